@@ -38,12 +38,12 @@ fn seal(log: &mut Log<SimDisk>, history: &mut History, now_ms: u64) {
 #[test]
 fn a_batch_with_better_compression_than_ours_may_grow() {
     // Random bytes compress only where they are repeated.
-    let noise = (0..60_000_u32).map(|at| crc32c(&at.to_be_bytes()).to_be_bytes()[0]);
+    let noise = (0..40_000_u32).map(|at| crc32c(&at.to_be_bytes()).to_be_bytes()[0]);
     let noise: Vec<u8> = noise.collect();
     let mut builder = BatchBuilder::new(Compression::None);
-    for key in 0..70_u8 {
+    for key in 0..200_u8 {
         // The last record has the same key as the first, so that one record is removed.
-        builder.push(1000, Some(&[key % 69]), Some(&noise), &[]);
+        builder.push(1000, Some(&[key % 199]), Some(&noise), &[]);
     }
     let batch = in_one_block(&parse(builder.build().unwrap()));
     let place = Place::prepare(SimDisk::new(1), Path::new("/"));
