@@ -14,6 +14,7 @@ pub mod checkpoint;
 mod compaction;
 pub mod config;
 pub mod data_dir;
+mod directories;
 pub mod disk;
 pub mod epochs;
 pub mod error;

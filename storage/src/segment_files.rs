@@ -17,7 +17,7 @@ use std::{
     },
 };
 
-use crate::disk::Disk;
+use crate::{directories::Directories, disk::Disk};
 
 /// The holder of an open file, which can close it and open it again.
 pub(crate) trait Closable: Send + Sync {
@@ -31,6 +31,7 @@ pub(crate) trait Closable: Send + Sync {
 pub struct SegmentFiles<D: Disk> {
     disk: D,
     open: Arc<OpenFiles>,
+    pub(crate) directories: Arc<Directories>,
 }
 
 impl<D: Disk> fmt::Debug for SegmentFiles<D> {
@@ -69,7 +70,7 @@ impl<D: Disk> SegmentFiles<D> {
             count: AtomicUsize::new(0),
             clock: Mutex::default(),
         };
-        Self { disk, open: Arc::new(open) }
+        Self { disk, open: Arc::new(open), directories: Arc::default() }
     }
 
     /// The disk the files are on.

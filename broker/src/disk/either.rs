@@ -186,6 +186,10 @@ impl DiskFile for File {
         each!(Self: self, file => file.write_at(offset, bytes))
     }
 
+    fn append_at(&self, offset: u64, parts: &[&[u8]]) -> Result<()> {
+        each!(Self: self, file => file.append_at(offset, parts))
+    }
+
     fn zero(&self, range: Range<u64>) -> Result<()> {
         each!(Self: self, file => file.zero(range))
     }

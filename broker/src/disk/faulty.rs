@@ -204,6 +204,10 @@ impl DiskFile for FaultyFile {
         self.real.write_at(offset, bytes)
     }
 
+    fn append_at(&self, offset: u64, parts: &[&[u8]]) -> Result<()> {
+        self.real.append_at(offset, parts)
+    }
+
     fn zero(&self, range: Range<u64>) -> Result<()> {
         self.real.zero(range)
     }

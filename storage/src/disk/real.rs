@@ -9,6 +9,7 @@
 //!
 //! It does not retry, does not cache, and never deletes a file by itself.
 
+mod append;
 mod deleted;
 mod mapped;
 mod resident;
@@ -292,6 +293,12 @@ impl DiskFile for MappedFile {
         let end = offset.checked_add(bytes.len() as u64).expect("no file is that long");
         self.mapping.check(offset..end);
         self.file.write_all_at(bytes, offset).map_err(self.failed(Operation::Write))
+    }
+
+    fn append_at(&self, offset: u64, parts: &[&[u8]]) -> Result<()> {
+        let range = offset..offset + parts.iter().map(|part| part.len() as u64).sum::<u64>();
+        self.mapping.check(range.clone());
+        append::write(&self.file, range, parts, self.len()).map_err(self.failed(Operation::Write))
     }
 
     fn zero(&self, range: Range<u64>) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Appending: assigns offsets, writes the batches to the segment's file and publishes them.
 //!
 //! The order matters. Space is allocated first, so that a full disk leaves the log unchanged. Then
-//! each batch is written, its payload before its header. Then the segment's end is published, and
+//! the batches are written. Then the segment's end is published, and
 //! last the log end offset. So readers never see an offset before the bytes that it covers.
 
 use std::sync::{Arc, atomic::Ordering};
@@ -169,7 +169,7 @@ impl<D: Disk> Log<D> {
         now_ms: u64,
     ) -> Result<Arc<OpenFile<D>>, AppendError> {
         if !self.dir_exists {
-            create_dirs(self.shared.disk(), &self.shared.dir)?;
+            self.shared.create_dir()?;
             self.dir_exists = true;
         }
         if !self.meta_written {
@@ -271,32 +271,14 @@ impl PlacedBatch<'_> {
     }
 }
 
-/// Copies batches into the file, the header of each after its payload.
+/// Copies batches into the file. One that a crash cuts short fails its CRC.
 fn copy<D: Disk>(
     file: &OpenFile<D>,
     start: u64,
     placed: &[PlacedBatch<'_>],
 ) -> Result<(), DiskError> {
-    let mut position = start;
-    for placed in placed {
-        let bytes = placed.batch.bytes();
-        let payload = &bytes[BatchHeader::BYTES..];
-        file.file.write_at(position + BatchHeader::BYTES as u64, payload)?;
-        file.file.write_at(position, &placed.header())?;
-        position += bytes.len() as u64;
-    }
-    Ok(())
-}
-
-/// Creates a directory and its missing parents.
-pub(super) fn create_dirs<D: Disk>(disk: &D, dir: &std::path::Path) -> Result<(), DiskError> {
-    match disk.create_dir(dir) {
-        Err(error) if error.is_not_found() => {
-            let Some(parent) = dir.parent() else { return Err(error) };
-            create_dirs(disk, parent)?;
-            disk.create_dir(dir)
-        }
-        Err(DiskError::Exists { .. }) => Ok(()),
-        other => other,
-    }
+    let headers: Vec<_> = placed.iter().map(PlacedBatch::header).collect();
+    let payloads = placed.iter().map(|placed| &placed.batch.bytes()[BatchHeader::BYTES..]);
+    let parts = headers.iter().zip(payloads).flat_map(|(header, payload)| [header, payload]);
+    file.file.append_at(start, &parts.collect::<Vec<_>>())
 }

@@ -124,13 +124,14 @@ impl<D: Disk> FlushJob<D> {
         for part in self.parts.iter().filter(|part| !part.range.is_empty()) {
             part.file.file.sync(part.range.clone())?;
         }
+        let mut sync_names = self.sync_names;
         if let Some(meta) = &self.meta {
-            self.shared.make_dir_durable(meta)?;
+            sync_names &= !self.shared.make_dir_durable(meta)?;
         }
         if let Some((version, epochs)) = &self.epochs {
             self.shared.save_epochs(*version, epochs)?;
         }
-        if self.sync_names { disk.sync_dir(dir) } else { Ok(()) }
+        if sync_names { disk.sync_dir(dir) } else { Ok(()) }
     }
 
     /// Saves the index of a durable part, and allocates space for the writer.
@@ -179,11 +180,17 @@ impl<D: Disk> FlushJob<D> {
 }
 
 impl<D: Disk> Shared<D> {
-    /// Makes `partition.meta` and the names of the directory and its parents durable.
-    fn make_dir_durable(&self, meta: &PartitionMeta) -> Result<(), DiskError> {
+    pub(super) fn create_dir(&self) -> Result<(), DiskError> {
+        self.files.directories.create(self.disk(), &self.dir)
+    }
+
+    /// Makes `partition.meta` and the names of the directory and its parents durable. Returns whether it
+    /// has synced the directory itself, with all names in it.
+    fn make_dir_durable(&self, meta: &PartitionMeta) -> Result<bool, DiskError> {
         let (disk, path) = (self.disk(), self.path(META_FILE));
         let state_files = self.state_files();
-        if !state_files.deleted && meta.incarnation >= state_files.incarnation {
+        let is_current = !state_files.deleted && meta.incarnation >= state_files.incarnation;
+        if is_current {
             let written = state_file::read_cache(disk, &path, Kind::PartitionMeta, META_BYTES_MAX);
             if written == Some(*meta) {
                 // The file has the right content, but after a crash that may be only in the page
@@ -201,9 +208,9 @@ impl<D: Disk> Shared<D> {
         drop(state_files);
         // The names of the partition in `<topic>`, of `<topic>` in `topics`, and of `topics`.
         for above in self.dir.ancestors().skip(1).take(3) {
-            self.disk().sync_dir(above)?;
+            self.files.directories.sync(disk, above)?;
         }
-        Ok(())
+        Ok(is_current)
     }
 
     /// Writes the leader-epoch history, unless a newer one is on disk already.

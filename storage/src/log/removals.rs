@@ -14,7 +14,7 @@ use std::{path::Path, sync::atomic::Ordering};
 
 use tidemark_protocol::Offset;
 
-use super::{Log, append::create_dirs};
+use super::Log;
 use crate::{
     disk::{DirEntry, Disk, DiskError},
     error::{OpenError, StorageError},
@@ -41,7 +41,7 @@ impl<D: Disk> Log<D> {
             return Ok(());
         }
         if !self.dir_exists {
-            create_dirs(self.shared.disk(), &self.shared.dir)?;
+            self.shared.create_dir()?;
             self.dir_exists = true;
         }
         self.make_dir_durable()?;

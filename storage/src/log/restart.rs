@@ -10,7 +10,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use tidemark_protocol::Offset;
 
-use super::{Log, append::create_dirs, quarantine};
+use super::{Log, quarantine};
 use crate::{
     disk::{Disk, DiskError},
     epochs::EpochHistory,
@@ -33,7 +33,7 @@ impl<D: Disk> Log<D> {
         }
         if !self.dir_exists {
             // The log is empty, but its start offset has to be stored.
-            create_dirs(self.shared.disk(), &self.shared.dir)?;
+            self.shared.create_dir()?;
             self.dir_exists = true;
         }
         let incarnation = self.meta.incarnation + 1;

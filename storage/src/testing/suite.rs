@@ -17,10 +17,11 @@ type Case<D> = (&'static str, fn(&D, &Path));
 ///
 /// Panics with the name of the first case that fails.
 pub fn suite<D: Disk>(make: impl Fn() -> (D, PathBuf)) {
-    let cases: [Case<D>; 14] = [
+    let cases: [Case<D>; 15] = [
         ("a new file is allocated and zero", new_file_is_allocated_and_zero),
         ("a name is taken once", name_is_taken_once),
         ("written bytes are read, by slice and by copy", written_is_read),
+        ("appended parts follow each other, up to the end of the file", parts_follow_each_other),
         ("a reopened file has the written bytes", reopened_file_has_written_bytes),
         ("a file grows up to its capacity and never shrinks", file_grows_and_never_shrinks),
         ("touching beyond the allocated end panics", beyond_the_end_panics),
@@ -80,6 +81,21 @@ fn written_is_read<D: Disk>(disk: &D, dir: &Path) {
     assert_eq!(file.slice(range.end..range.end + 1)[..], [0], "the byte after is unchanged");
     file.sync(range.clone()).expect("sync");
     assert_eq!(file.read_stored(range).expect("read past the cache"), pattern);
+}
+
+fn parts_follow_each_other<D: Disk>(disk: &D, dir: &Path) {
+    const BYTES: usize = 150_000;
+    let file = disk.create(&dir.join("a"), BYTES as u64, 1 << 20).expect("create");
+    let pattern: Vec<u8> = (1..=251).cycle().take(BYTES).collect();
+    for range in [0..10, 10..70_000, 70_000..BYTES] {
+        // More parts than one system call takes.
+        let parts: Vec<_> = pattern[range.clone()].chunks(61).collect();
+        file.append_at(range.start as u64, &parts).expect("append");
+        let all = file.slice(0..file.len());
+        assert!(all[..range.end] == pattern[..range.end], "{range:?}");
+        assert!(all[range.end..].iter().all(|byte| *byte == 0), "{range:?}");
+    }
+    assert_eq!(disk.list(dir).expect("list")[0].bytes, BYTES as u64, "the file has not grown");
 }
 
 fn reopened_file_has_written_bytes<D: Disk>(disk: &D, dir: &Path) {
