@@ -51,6 +51,8 @@ pub struct ControllerMachine<Q> {
     active: Option<Active>,
     /// Controllers whose connection closed and that have sent nothing since.
     lost_peers: BTreeSet<NodeId>,
+    /// The one of them that led the quorum when its connection closed, until it has a successor.
+    lost_leader: Option<NodeId>,
     /// Why this controller has stopped deciding. Final until a restart.
     failure: Option<Failure>,
     wants_flush: bool,
@@ -88,6 +90,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             leads: false,
             active: None,
             lost_peers: BTreeSet::new(),
+            lost_leader: None,
             failure: None,
             wants_flush: false,
             last_step_ms: 0,
@@ -324,6 +327,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
         self.actions = actions;
         self.publish(&mut unpublished, effects);
+        self.fence_lost_leader(now_ms);
         if self.failure.is_none()
             && self.quorum.wants_snapshot()
             && let Err(error) = self.quorum.snapshot(&self.committed)
@@ -332,11 +336,26 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
     }
 
+    /// The broker of the former leader sent its heartbeats within its own process. So the connection of the quorum stands for
+    /// that of its heartbeats, and the successor need not wait: a majority has lost that node, or it had elected no other.
+    fn fence_lost_leader(&mut self, now_ms: u64) {
+        if let Some(active) = &mut self.active
+            && let Some(node) = self.lost_leader.take()
+            && self.lost_peers.contains(&node)
+        {
+            active.sessions.end(node);
+            self.fence_expired(now_ms);
+        }
+    }
+
     fn track_peers(&mut self, now_ms: u64, event: &QuorumEvent) {
         match event {
             QuorumEvent::Flush => self.wants_flush = false,
             QuorumEvent::PeerLost { node } => {
                 self.lost_peers.insert(*node);
+                if self.leader == Some(*node) {
+                    self.lost_leader = Some(*node);
+                }
                 if let Some(active) = &mut self.active {
                     active.sessions.shorten(*node, now_ms);
                 }
@@ -408,6 +427,9 @@ impl<Q: Quorum> ControllerMachine<Q> {
     ) {
         let is_same = is_leader && self.leads && term == self.term;
         (self.term, self.leader, self.leads) = (term, leader, is_leader);
+        if leader.is_some() && !is_leader {
+            self.lost_leader = None;
+        }
         if is_same {
             return;
         }

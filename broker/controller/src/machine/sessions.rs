@@ -89,6 +89,13 @@ impl Sessions {
         }
     }
 
+    /// Ends the session of a broker, as if the connection of its heartbeats had closed.
+    pub(super) fn end(&mut self, id: BrokerId) {
+        if let Some(session) = self.by_broker.get_mut(&id) {
+            session.is_lost = true;
+        }
+    }
+
     /// Shortens the session of a broker whose node disconnected, unless a heartbeat has come
     /// already.
     pub(super) fn shorten(&mut self, id: BrokerId, now_ms: u64) {

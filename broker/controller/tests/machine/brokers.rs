@@ -151,10 +151,26 @@ fn a_new_controller_starts_a_session_for_every_broker() {
 }
 
 #[test]
+fn the_broker_of_a_lost_leader_is_fenced_by_its_successor_at_once() {
+    for (leader_between, is_fenced) in [(None, true), (Some(3), false)] {
+        let mut rig = Rig::with_brokers(3);
+        rig.control.set_other_leader(Some(2));
+        rig.tick();
+        rig.event(ControllerEvent::Quorum(QuorumEvent::PeerLost { node: 2 }));
+        for leader in [leader_between, None] {
+            rig.control.set_other_leader(leader);
+            rig.tick();
+        }
+        assert_eq!(rig.is_fenced(2), is_fenced, "under another leader it may have come back");
+        assert!(!rig.is_fenced(3));
+    }
+}
+
+#[test]
 fn brokers_that_failed_with_the_last_controller_get_a_short_session() {
     let mut rig = Rig::with_brokers(3);
     rig.create("orders", 3, 3);
-    rig.control.set_other_leader(Some(2));
+    rig.control.set_other_leader(Some(4));
     rig.tick();
     for node in [2, 3] {
         rig.event(ControllerEvent::Quorum(QuorumEvent::PeerLost { node }));
