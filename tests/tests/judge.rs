@@ -9,6 +9,7 @@ use tidemark_tests::{
         schema,
     },
     process::BrokerConfig,
+    up::Up,
 };
 
 #[test]
@@ -35,16 +36,22 @@ fn kafka_would_have_answered_the_same() -> Result<()> {
 
 #[test]
 fn kafkas_tools_say_the_same() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let broker = BrokerConfig::new(dir.path())?.start()?;
-    let (kept, said) = (commands::kept()?, commands::run(broker.address().parse()?)?);
-    let mut command = "";
-    for (kafka, tidemark) in kept.lines().zip(said.lines()) {
-        if kafka.starts_with("$ ") {
-            command = kafka;
-        }
-        ensure!(kafka == tidemark, "{command}\nKafka:    {kafka}\nTidemark: {tidemark}");
-    }
-    ensure!(kept.len() == said.len(), "one of them says more after {command}:\n{said}");
+    compare_tools(1)
+}
+
+#[test]
+fn kafkas_tools_say_the_same_of_three_nodes() -> Result<()> {
+    compare_tools(3)
+}
+
+fn compare_tools(nodes: usize) -> Result<()> {
+    let up = Up::start(&["--nodes", &nodes.to_string()])?;
+    let kept = std::fs::read_to_string(commands::file(nodes))?;
+    let said = commands::run(up.node(0, "address").parse()?, nodes)?;
+    let answers = kept.split("\n$ ").zip(said.split("\n$ "));
+    let other = answers.filter(|(kafka, tidemark)| kafka != tidemark);
+    let other: Vec<_> =
+        other.map(|(kafka, ours)| format!("Kafka: {kafka}\nTidemark: {ours}")).collect();
+    ensure!(kept == said, "{}", other.join("\n\n"));
     Ok(())
 }

@@ -28,13 +28,18 @@ use crate::{
     connection::{Begun, Pending},
     metrics::{Protocol, connections::Traffic},
     quotas,
-    service::{Guarded, fetch},
+    service::{
+        Guarded,
+        fetch::{Source, fetch_from},
+    },
 };
 
 /// The first version that names topics by id.
 const WITH_TOPIC_IDS: i16 = 13;
 /// The first version that bounds the whole answer.
 const WITH_MAX_BYTES: i16 = 3;
+/// The replica id with which `kafka-replica-verification` reads followers.
+const DEBUGGING_CONSUMER: i32 = -2;
 
 pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
     let replier = Replier::new(&door.broker, &request);
@@ -50,6 +55,7 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
         let reply = replier.reply(&FetchResponse::default().with_error_code(code));
         return Begun::Reply { held_bytes, pending: Pending::Ready(reply) };
     }
+    let source = source(&request);
     let (topics, mut wanted) = read(&context.broker, version, request);
     let (caller, client_id) = context.client();
     if let Some(bytes) = quotas::answer_bytes_max(&context.broker.image(), caller, client_id) {
@@ -58,7 +64,7 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
     let pending = async move {
         let broker = &context.broker;
         let fetched = match message_sets::magic_of_fetch(version) {
-            None => fetch::fetch(broker, &wanted, Protocol::Kafka).await,
+            None => fetch_from(source, broker, &wanted, Protocol::Kafka).await,
             Some(magic) => message_sets::fetch(broker, &wanted, magic).await,
         };
         let read_bytes = fetched.payload.iter().map(|slice| slice.len()).sum();
@@ -107,6 +113,12 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
     };
     // The records are mapped, not held in memory.
     Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
+}
+
+fn source(request: &FetchRequest) -> Source {
+    // The field has moved in version 15.
+    let ids = [*request.replica_id, *request.replica_state.replica_id];
+    if ids.contains(&DEBUGGING_CONSUMER) { Source::AnyReplica } else { Source::Leader }
 }
 
 /// The slices of a response, in which records have their files again, so that they can be sent from

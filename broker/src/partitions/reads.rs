@@ -88,8 +88,18 @@ pub(crate) async fn read(
     wanted: Wanted,
     metrics: &Metrics,
 ) -> Result<Read, Failure> {
-    let Wanted { leader_epoch, offset, max_bytes, isolation } = wanted;
-    let leader_epoch = view.leader_epoch(leader_epoch)?;
+    read_replica(pool, view, view.leader_epoch(wanted.leader_epoch)?, wanted, metrics).await
+}
+
+/// Like [`read`], also on a follower: as far as it knows that records are committed.
+pub(crate) async fn read_replica(
+    pool: &ColdReads,
+    view: &Arc<PartitionView>,
+    leader_epoch: LeaderEpoch,
+    wanted: Wanted,
+    metrics: &Metrics,
+) -> Result<Read, Failure> {
+    let Wanted { offset, max_bytes, isolation, .. } = wanted;
     // Read before the high watermark, so that it is never above it.
     let last_stable_offset = view.last_stable_offset();
     let high_watermark = view.high_watermark();

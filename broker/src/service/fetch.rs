@@ -15,7 +15,7 @@ use crate::{
     metrics::Protocol,
     partitions::{
         reads::{self, Wanted},
-        view::{PartitionView, Waiter},
+        view::{PartitionView, Waiter, unknown_partition},
     },
 };
 
@@ -29,6 +29,14 @@ pub(crate) struct Fetched {
     pub(crate) payload: Vec<FileSlice>,
 }
 
+/// Which replica may answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Source {
+    Leader,
+    /// For tools that compare replicas.
+    AnyReplica,
+}
+
 /// The result of one pass over all partitions.
 struct Look {
     fetched: Fetched,
@@ -39,6 +47,16 @@ struct Look {
 /// Answers when enough can be read, when a partition fails, when the request's longest wait is
 /// over, or when the broker stops.
 pub(crate) async fn fetch(broker: &Guarded, request: &FetchRequest, protocol: Protocol) -> Fetched {
+    fetch_from(Source::Leader, broker, request, protocol).await
+}
+
+/// Like [`fetch`], from this kind of replica.
+pub(crate) async fn fetch_from(
+    source: Source,
+    broker: &Guarded,
+    request: &FetchRequest,
+    protocol: Protocol,
+) -> Fetched {
     let deadline = Instant::now() + timeout(request.max_wait_ms);
     let image = broker.image();
     let mut views = Vec::with_capacity(request.partitions.len());
@@ -47,7 +65,7 @@ pub(crate) async fn fetch(broker: &Guarded, request: &FetchRequest, protocol: Pr
     }
     // Waiting for more than an answer may hold would never end.
     let min_bytes = (request.min_bytes as usize).min(max_bytes(request));
-    let first = look(broker, request, &views).await;
+    let first = look(source, broker, request, &views).await;
     if first.bytes >= min_bytes || first.any_failed || request.max_wait_ms == 0 {
         return first.hand_over(&views, protocol);
     }
@@ -70,7 +88,7 @@ pub(crate) async fn fetch(broker: &Guarded, request: &FetchRequest, protocol: Pr
         }
         // Looks again before the first wait: something may have changed before the partitions were
         // watched.
-        let found = look(broker, request, &views).await;
+        let found = look(source, broker, request, &views).await;
         if found.bytes >= min_bytes || found.any_failed {
             return found.hand_over(&views, protocol);
         }
@@ -88,6 +106,7 @@ fn max_bytes(request: &FetchRequest) -> usize {
 }
 
 async fn look(
+    source: Source,
     broker: &Broker,
     request: &FetchRequest,
     views: &[Result<Arc<PartitionView>, Failure>],
@@ -111,7 +130,7 @@ async fn look(
                     max_bytes: room,
                     isolation: request.isolation,
                 };
-                read_one(broker, view, wanted, look.bytes == 0).await
+                read_one(source, broker, view, wanted, look.bytes == 0).await
             }
             Err(failure) => Err(failure.clone()),
         };
@@ -132,12 +151,25 @@ async fn look(
 }
 
 async fn read_one(
+    source: Source,
     broker: &Broker,
     view: &Arc<PartitionView>,
     wanted: Wanted,
     is_first: bool,
 ) -> Result<(FetchedPartition, FileSlice), Failure> {
-    let mut read = reads::read(&broker.cold_reads, view, wanted, &broker.metrics).await?;
+    let leader_epoch = match source {
+        Source::Leader => view.leader_epoch(wanted.leader_epoch)?,
+        Source::AnyReplica => {
+            broker
+                .image()
+                .partition(view.id)
+                .ok_or_else(|| unknown_partition(view.id))?
+                .leader_epoch
+        }
+    };
+    let mut read =
+        reads::read_replica(&broker.cold_reads, view, leader_epoch, wanted, &broker.metrics)
+            .await?;
     // Storage returns at least one batch, which is too much when earlier partitions have filled the
     // answer.
     if read.bytes.len() > wanted.max_bytes && !is_first {

@@ -77,10 +77,10 @@ fn main() -> Result<()> {
             verdict.gone.iter().for_each(|one| println!("no longer differs: {one}"));
             Ok(())
         }
-        Verb::Tools => {
-            let kafka = Kafka::start()?;
-            commands::keep(&commands::run(kafka.address)?)
-        }
+        Verb::Tools => [1, 3].into_iter().try_for_each(|nodes| {
+            let kafka = Kafka::cluster(nodes)?;
+            Ok(std::fs::write(commands::file(nodes), commands::run(kafka[0].address, nodes)?)?)
+        }),
         Verb::Messages => schema::condense(&tools::kafka_messages()?),
     }
 }

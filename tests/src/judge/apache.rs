@@ -1,5 +1,4 @@
-//! A real Apache Kafka: one process that is broker and controller, on loopback, with its data in a
-//! folder that goes away.
+//! A real Apache Kafka: a process for each node, on loopback, with its data in a folder that goes away.
 
 use std::{
     fs::{self, File},
@@ -31,15 +30,24 @@ pub struct Kafka {
 
 impl Kafka {
     pub fn start() -> Result<Self> {
+        Ok(Self::cluster(1)?.remove(0))
+    }
+
+    /// Nodes with ids from 1. The first is the only controller.
+    pub fn cluster(nodes: usize) -> Result<Vec<Self>> {
+        // Held together, so that all differ.
+        let held = (0..=nodes).map(|_| TcpListener::bind("127.0.0.1:0"));
+        let held = held.collect::<Result<Vec<_>, _>>()?;
+        let addresses =
+            held.into_iter().map(|one| one.local_addr()).collect::<Result<Vec<_>, _>>()?;
+        (1..=nodes).map(|id| Self::node(id, addresses[id], addresses[0])).collect()
+    }
+
+    fn node(id: usize, address: SocketAddr, control: SocketAddr) -> Result<Self> {
         let jars = tools::jars("kafka")?;
         let dir = tempfile::tempdir()?;
-        let (address, control) = {
-            // Held together, so that the two differ.
-            let held = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
-            (held.0.local_addr()?, held.1.local_addr()?)
-        };
         let properties = dir.path().join("server.properties");
-        fs::write(&properties, settings(address, control, dir.path()))?;
+        fs::write(&properties, settings(id, address, control, dir.path()))?;
         let java = |main: &str| {
             let mut command = Command::new("java");
             command.args(["-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]);
@@ -87,13 +95,18 @@ impl Drop for Kafka {
 }
 
 /// Kafka's defaults, except for what one small node needs and what would only take time.
-fn settings(address: SocketAddr, control: SocketAddr, dir: &Path) -> String {
+fn settings(id: usize, address: SocketAddr, control: SocketAddr, dir: &Path) -> String {
+    let (role, listener) = if id == 1 {
+        (",controller", format!(",CONTROLLER://{control}"))
+    } else {
+        ("", String::new())
+    };
     format!(
-        "process.roles=broker,controller
-node.id=1
+        "process.roles=broker{role}
+node.id={id}
 controller.quorum.voters=1@{control}
 controller.listener.names=CONTROLLER
-listeners=PLAINTEXT://{address},CONTROLLER://{control}
+listeners=PLAINTEXT://{address}{listener}
 advertised.listeners=PLAINTEXT://{address}
 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
 log.dirs={}

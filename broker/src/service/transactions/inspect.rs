@@ -90,7 +90,8 @@ pub(crate) async fn active_producers(
     partition: TopicPartition,
 ) -> Result<Vec<ActiveProducer>, Failure> {
     let view = broker.find_partition(&broker.image(), Operation::Read, partition)?;
-    if &*view.topic == GROUPS {
+    // A follower has no coordinator to ask. `kafka-transactions find-hanging` asks it all the same.
+    if &*view.topic == GROUPS && view.leader_epoch(None).is_ok() {
         return producers_of_groups(broker, partition.partition).await;
     }
     let found = view.shard.ask(|reply| Command::ActiveProducers { partition, reply }).await?;

@@ -7,9 +7,15 @@ import java.lang.reflect.InvocationTargetException;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
+import java.time.Instant;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
+import java.util.regex.Pattern;
+import java.util.stream.Collectors;
 import org.apache.kafka.common.utils.internals.Exit;
 
 /**
@@ -20,27 +26,41 @@ final class Tools implements Scenario {
     /** Stands for the brokers in the file. */
     private static final String BROKERS = "localhost:9092";
 
+    private static final Duration PATIENCE = Duration.ofSeconds(20);
+
     private static final Map<String, String> CLASSES = Map.ofEntries(
             Map.entry("kafka-acls", "AclCommand"),
+            Map.entry("kafka-broker-api-versions", "BrokerApiVersionsCommand"),
+            Map.entry("kafka-client-compatibility-test", "ClientCompatibilityTest"),
             Map.entry("kafka-client-metrics", "ClientMetricsCommand"),
             Map.entry("kafka-cluster", "ClusterTool"),
             Map.entry("kafka-configs", "ConfigCommand"),
             Map.entry("kafka-console-consumer", "consumer.ConsoleConsumer"),
             Map.entry("kafka-console-producer", "ConsoleProducer"),
             Map.entry("kafka-consumer-groups", "consumer.group.ConsumerGroupCommand"),
+            Map.entry("kafka-consumer-perf-test", "ConsumerPerformance"),
             Map.entry("kafka-delegation-tokens", "DelegationTokenCommand"),
             Map.entry("kafka-delete-records", "DeleteRecordsCommand"),
+            Map.entry("kafka-e2e-latency", "EndToEndLatency"),
             Map.entry("kafka-features", "FeatureCommand"),
             Map.entry("kafka-get-offsets", "GetOffsetShell"),
             Map.entry("kafka-groups", "GroupsCommand"),
             Map.entry("kafka-leader-election", "LeaderElectionCommand"),
             Map.entry("kafka-log-dirs", "LogDirsCommand"),
+            Map.entry("kafka-metadata-quorum", "MetadataQuorumCommand"),
+            Map.entry("kafka-producer-perf-test", "ProducerPerformance"),
             Map.entry("kafka-reassign-partitions", "reassign.ReassignPartitionsCommand"),
             Map.entry("kafka-share-groups", "consumer.group.ShareGroupCommand"),
             Map.entry("kafka-streams-application-reset", "StreamsResetter"),
             Map.entry("kafka-streams-groups", "streams.StreamsGroupCommand"),
             Map.entry("kafka-topics", "TopicCommand"),
             Map.entry("kafka-transactions", "TransactionsCommand"));
+
+    /** Tools that leave threads behind, or go on until they are killed. */
+    private static final Map<String, String> ENDLESS = Map.of(
+            "kafka-replica-verification", "ReplicaVerificationTool",
+            "kafka-verifiable-consumer", "VerifiableConsumer",
+            "kafka-verifiable-producer", "VerifiableProducer");
 
     /** What the first call of {@link Exit} asked for. Some tools catch it, and call it once more. */
     private Integer code;
@@ -65,15 +85,48 @@ final class Tools implements Scenario {
         try {
             for (String line : Files.readAllLines(file)) {
                 if (line.startsWith("$ ")) {
-                    said.reset();
-                    code = null;
-                    execute(line.substring(2), cluster.bootstrap(), file.resolveSibling("tools"));
                     real.println(line);
-                    real.print(normal(cluster.bootstrap()));
+                    real.print(answer(line.substring(2), cluster.bootstrap(), file.resolveSibling("tools")));
                 }
             }
         } finally {
             System.setOut(real);
+        }
+    }
+
+    /** {@code until COMMAND | grep -o PATTERN}: only what matches, and once something does. Both are optional. */
+    private String answer(String line, String bootstrap, Path folder) throws Exception {
+        var parts = line.replaceFirst("^until ", "").split(" \\| grep -o ", 2);
+        var words = List.of(parts[0].replace(BROKERS, bootstrap).split(" "));
+        if (ENDLESS.containsKey(words.get(0))) {
+            return firstMatch(words, Pattern.compile(parts[1]));
+        }
+        var deadline = Instant.now().plus(PATIENCE);
+        String text;
+        do {
+            said.reset();
+            code = null;
+            execute(parts[0], bootstrap, folder);
+            text = normal(bootstrap);
+            if (parts.length == 2) {
+                var found = Pattern.compile(parts[1], Pattern.MULTILINE).matcher(text).results();
+                text = found.map(match -> match.group() + "\n").collect(Collectors.joining());
+            }
+        } while (line.startsWith("until ") && text.isEmpty() && Instant.now().isBefore(deadline));
+        return code == null || code == 0 ? text : text + "exit code " + code + "\n";
+    }
+
+    /** Runs a tool in a Java machine of its own, until it has said this. */
+    private static String firstMatch(List<String> words, Pattern pattern) throws Exception {
+        var main = "org.apache.kafka.tools." + ENDLESS.get(words.get(0));
+        var builder = new ProcessBuilder("java", "-XX:TieredStopAtLevel=1", "-cp", System.getProperty("java.class.path"), main);
+        builder.command().addAll(words.subList(1, words.size()));
+        var tool = builder.redirectErrorStream(true).start();
+        CompletableFuture.delayedExecutor(PATIENCE.toSeconds(), TimeUnit.SECONDS).execute(tool.toHandle()::destroyForcibly);
+        try (var lines = tool.inputReader().lines()) {
+            return lines.flatMap(line -> pattern.matcher(line).results()).findFirst().map(it -> it.group() + "\n").orElse("");
+        } finally {
+            tool.destroyForcibly();
         }
     }
 
@@ -90,7 +143,10 @@ final class Tools implements Scenario {
             main.invoke(null, (Object) placed.toArray(String[]::new));
         } catch (InvocationTargetException error) {
             if (!(error.getCause() instanceof Ended)) {
-                throw error;
+                // As when the Java machine ends with it.
+                System.out.println("Exception: " + error.getCause());
+                length = said.size();
+                code = 1;
             }
         }
     }
@@ -103,6 +159,7 @@ final class Tools implements Scenario {
         var normal = new StringBuilder();
         for (String line : text.replace(bootstrap, BROKERS).split("\n")) {
             var words = line.replaceAll("TopicId: \\S+", "TopicId: ID")
+                    .replaceAll("127\\.0\\.0\\.1:\\d+", "ADDRESS")
                     .replaceAll(": .*(org\\.apache\\.kafka\\.common\\.errors\\.\\w+).*", ": $1")
                     .replaceAll("(errors\\.\\w+|^Error[^:]*): (?!org).*", "$1")
                     .stripTrailing();
@@ -110,9 +167,6 @@ final class Tools implements Scenario {
             if (!words.isEmpty() && !words.matches("\\s+at .*|Caused by: .*|\\[.*\\] (WARN|ERROR) .*|java\\.util\\..*")) {
                 normal.append(words).append('\n');
             }
-        }
-        if (code != null && code != 0) {
-            normal.append("exit code ").append(code).append('\n');
         }
         return normal.toString();
     }
