@@ -7,6 +7,7 @@
 //! peer that does not read its replies is closed.
 
 mod door;
+mod read_size;
 mod send_queue;
 mod stream;
 
@@ -22,6 +23,7 @@ use tokio::{
 
 use self::{
     door::{Answered, InFlight, Unanswered},
+    read_size::ReadSize,
     send_queue::SendQueue,
 };
 pub(crate) use self::{
@@ -135,6 +137,7 @@ pub(crate) struct Connection<D: Door> {
     stream: Stream,
     door: D,
     received: BytesMut,
+    read_size: ReadSize,
     /// Whether `received` may hold a whole request that did not begin for lack of room.
     undecoded: bool,
     /// A request that waits for earlier ones.
@@ -168,6 +171,7 @@ impl<D: Door> Connection<D> {
             stream: stream.into(),
             door,
             received,
+            read_size: ReadSize::default(),
             undecoded: true,
             waiting: None,
             in_flight: FuturesOrdered::new(),
@@ -390,6 +394,9 @@ impl<D: Door> Connection<D> {
     async fn wait(&mut self, stop: Pin<&mut impl Future<Output = Closed>>) -> Result<(), Closed> {
         let has_place = self.waiting.is_none() || self.received.len() < READ_AHEAD_BYTES_MAX;
         let reads = self.draining.is_none() && self.takes_requests() && has_place;
+        if reads && !self.has_to_log_in() {
+            self.read_size.make_room(&mut self.received);
+        }
         let has_room = self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX;
         // In this order: rare events first, then received bytes. Every turn collects and sends what
         // is ready anyway, while a subscription that always has a push ready could otherwise keep
@@ -422,6 +429,7 @@ impl<D: Door> Connection<D> {
             self.draining = Some(Closed::ByPeer);
             return;
         }
+        self.read_size.has_read(bytes);
         self.undecoded = true;
         self.ticks.received = true;
     }
@@ -454,7 +462,7 @@ impl<D: Door> Connection<D> {
             && !self.door.has_subscriptions();
         ticks.idle = if idle { ticks.idle + 1 } else { 0 };
         if idle && self.received.is_empty() {
-            self.received = BytesMut::new();
+            (self.received, self.read_size) = Default::default();
         }
         if ticks.idle > ticks.idle_max { Err(Closed::Idle) } else { Ok(()) }
     }

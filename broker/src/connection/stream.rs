@@ -2,7 +2,7 @@
 
 mod tls;
 
-use bytes::BytesMut;
+use bytes::{BufMut as _, BytesMut};
 use tokio::{
     io::AsyncReadExt,
     net::{
@@ -12,6 +12,7 @@ use tokio::{
 };
 
 pub(crate) use self::tls::TlsSession;
+use super::read_size::READ_BYTES_MAX;
 
 /// A connected socket, plain or with TLS after its handshake.
 pub(crate) enum Stream {
@@ -74,7 +75,7 @@ impl Reader<'_> {
     /// Appends what the peer has sent. 0: it has closed its side. Dropping the future loses nothing.
     pub(super) async fn read_buf(&mut self, buffer: &mut BytesMut) -> std::io::Result<usize> {
         match self {
-            Self::Plain(reader) => reader.read_buf(buffer).await,
+            Self::Plain(reader) => reader.read_buf(&mut buffer.limit(READ_BYTES_MAX)).await,
             Self::Tls(reader) => reader.read_buf(buffer).await,
         }
     }

@@ -7,6 +7,7 @@
 
 mod closing;
 mod effects;
+mod group_append;
 mod markers;
 mod partition;
 mod port;
@@ -41,7 +42,7 @@ pub(crate) use self::{
     replicate::{Assigned, FollowerPosition, LeaderAnswer},
     snapshot::ReplicaFingerprint,
     verification::Verified,
-    workplace::Workplace,
+    workplace::{PendingWork, Workplace},
 };
 use self::{closing::Closing, partition::Partition, produce::Awaiting, replicate::Incoming};
 pub use self::{snapshot::ReplicaSnapshot, verification::Verification};
@@ -161,13 +162,26 @@ impl ShardHandle {
     /// Waits for room in the mailbox, which slows down the producers of a busy shard. May do the work itself.
     pub(crate) async fn send(&self, command: Command) -> Result<(), Failure> {
         let is_quick = command.is_quick();
-        self.mailbox.send(command).await.map_err(|_closed| stopping())?;
+        self.put(command).await?;
         if is_quick {
             self.workplace.work();
         } else {
             self.workplace.call_thread();
         }
         Ok(())
+    }
+
+    /// Like [`Self::send`], but the work may wait until the result is dropped, so that further requests can join this one.
+    pub(crate) async fn enqueue(&self, request: AppendRequest) -> Result<PendingWork, Failure> {
+        self.put(Command::Produce(request)).await?;
+        Ok(self.workplace.work_later())
+    }
+
+    async fn put(&self, command: Command) -> Result<(), Failure> {
+        let Err(refused) = self.mailbox.try_send(command) else { return Ok(()) };
+        // All that fills the mailbox may be waiting for this very sender to go on.
+        self.workplace.call_thread();
+        self.mailbox.send(refused.into_inner()).await.map_err(|_closed| stopping())
     }
 
     /// Like [`Self::send`], but returns the command at once if there is no room or the shard has
@@ -315,12 +329,18 @@ impl Shard {
             let Ok(flushed) = self.flushes.try_recv() else { break };
             self.flushed(flushed);
         }
+        let mut taken = None;
         for _ in 0..COMMANDS_PER_WAKE_MAX {
-            let Ok(command) = self.mailbox.try_recv() else { break };
-            // A closing shard drops commands. The end of the reply channel tells the caller.
-            if self.closing.is_none() {
-                self.handle(command);
+            match taken.take().or_else(|| self.mailbox.try_recv().ok()) {
+                None => break,
+                // A closing shard drops commands. The end of the reply channel tells the caller.
+                Some(_) if self.closing.is_some() => {}
+                Some(Command::Produce(first)) => taken = self.produce_group(first),
+                Some(command) => self.handle(command),
             }
+        }
+        if let Some(command) = taken {
+            self.handle(command);
         }
         if self.closing.is_some() {
             return !self.end_if_flushed();

@@ -23,7 +23,7 @@ use crate::{
     cluster::presence::leaders_decided,
     metrics::Protocol,
     partitions::{
-        shard::{self, ProduceOutcome},
+        shard::{self, PendingWork, ProduceOutcome},
         view::{PartitionView, unknown_partition},
     },
 };
@@ -96,12 +96,19 @@ pub(crate) struct Share {
 
 enum Begun {
     Refused(Refusal),
-    Queued { outcome: oneshot::Receiver<ProduceOutcome>, append_time_ms: Option<TimestampMs> },
+    Queued {
+        work: PendingWork,
+        outcome: oneshot::Receiver<ProduceOutcome>,
+        append_time_ms: Option<TimestampMs>,
+    },
 }
 
 /// Sends the batches to their shards in the order of the calls, and returns a future with the
 /// outcomes in the order of the shares. Waits only for room in the shards' mailboxes, and for a
 /// leadership that is on its way here.
+///
+/// The shards begin when the future is first polled or dropped. By then a connection has begun all requests that it has read, and
+/// they are appended together.
 pub(crate) async fn begin(
     broker: &Guarded,
     produce: Produce,
@@ -133,7 +140,7 @@ pub(crate) async fn begin(
         let first = batches.first().map(|batch| &batch.header);
         let stamped = first.filter(|first| first.timestamp_type() == TimestampType::LogAppend);
         let append_time_ms = stamped.map(|first| first.max_timestamp);
-        let command = shard::Command::Produce(shard::AppendRequest {
+        let request = shard::AppendRequest {
             partition: id,
             batches,
             leader_epoch: share.leader_epoch,
@@ -146,9 +153,9 @@ pub(crate) async fn begin(
             protocol: produce.protocol,
             queued_at,
             reply,
-        });
-        begun.push(match view.shard.send(command).await {
-            Ok(()) => Begun::Queued { outcome, append_time_ms },
+        };
+        begun.push(match view.shard.enqueue(request).await {
+            Ok(work) => Begun::Queued { work, outcome, append_time_ms },
             Err(failure) => Begun::Refused(failure.into()),
         });
     }
@@ -181,7 +188,8 @@ async fn outcome(begun: Begun) -> Outcome {
         Begun::Refused(Refusal { failure, records }) => {
             Outcome { result: Err(failure), refused_records: records, append_time_ms: None }
         }
-        Begun::Queued { outcome, append_time_ms } => {
+        Begun::Queued { work, outcome, append_time_ms } => {
+            drop(work);
             let result = outcome.await.unwrap_or_else(|_dropped| Err(unknown()));
             Outcome { result, refused_records: Vec::new(), append_time_ms }
         }

@@ -283,7 +283,9 @@ fn closing(layout: &str) -> usize {
 
 /// Whether `version` is one of a field's.
 pub(super) fn is_in(versions: &str, version: i16) -> bool {
-    let Some((first, last)) = versions.split_once("..") else { return true };
+    // Runs for each field of each request, where a search for two characters takes long to set up.
+    let Some((first, last)) = versions.split_once('.') else { return true };
+    let last = last.trim_start_matches('.');
     let bound = |text: &str| text.parse::<i16>().ok();
     bound(first).is_none_or(|first| first <= version)
         && bound(last).is_none_or(|last| version <= last)

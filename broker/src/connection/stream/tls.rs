@@ -12,8 +12,10 @@ use tokio::{
     },
 };
 
-/// Encrypted bytes per system call that reads.
-const READ_BYTES_MAX: usize = 64 << 10;
+use super::READ_BYTES_MAX;
+
+/// Least room for a system call that reads: some whole records.
+const READ_BYTES_MIN: usize = 64 << 10;
 /// Encrypted bytes that may wait for the socket. What is encrypted cannot be taken back.
 const ENCRYPTED_BYTES_MAX: usize = 128 << 10;
 
@@ -85,7 +87,8 @@ impl Reader<'_> {
             }
             // A connection that is silent holds no buffer.
             self.socket.readable().await?;
-            let mut encrypted = BytesMut::with_capacity(READ_BYTES_MAX);
+            let room = buffer.capacity() - buffer.len();
+            let mut encrypted = BytesMut::with_capacity(room.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
             if self.socket.read_buf(&mut encrypted).await? == 0 {
                 return Ok(0);
             }

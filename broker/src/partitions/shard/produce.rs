@@ -10,7 +10,7 @@ use tidemark_protocol::{
     messages::{Acks, Durability, ProduceReceipt},
 };
 use tidemark_replication::{Event, Produced, Receipt};
-use tidemark_storage::{AppendError, AppendOutcome};
+use tidemark_storage::AppendError;
 use tokio::sync::oneshot;
 
 use super::{Shard, ShardContext, partition::Partition};
@@ -51,6 +51,10 @@ pub(crate) struct AppendRequest {
 }
 
 impl AppendRequest {
+    pub(super) fn bytes(&self) -> u64 {
+        self.batches.iter().map(|batch| batch.bytes().len() as u64).sum()
+    }
+
     /// Refuses the request. Nothing was appended.
     pub(super) fn refuse(self, failure: Failure, context: &ShardContext) {
         let records = self.batches.iter().map(|batch| u64::from(batch.header.record_count));
@@ -120,7 +124,8 @@ impl Shard {
 
 /// How an append ended.
 enum Taken {
-    Appended(AppendOutcome),
+    /// From this offset on.
+    Appended(Offset),
     /// The log has the batches already, at these offsets.
     Repeated(Range<Offset>),
     Unverified(Guard),
@@ -137,7 +142,9 @@ impl Partition {
     ) -> Option<(Guard, AppendRequest)> {
         let began = context.clock.now();
         match self.append(&produce, guard, context) {
-            Ok(Taken::Appended(appended)) => self.appended(produce, &appended, began, context),
+            Ok(Taken::Appended(base_offset)) => {
+                self.appended(produce, base_offset, began, context);
+            }
             Ok(Taken::Repeated(offsets)) => {
                 context.metrics.transactions().repeated(produce.batches.len() as u64);
                 self.repeated(produce, offsets, context);
@@ -148,27 +155,27 @@ impl Partition {
         None
     }
 
-    fn appended(
+    /// Tells the replica of a request whose batches are in the log. Returns the offset behind them.
+    pub(super) fn appended(
         &mut self,
         produce: AppendRequest,
-        appended: &AppendOutcome,
+        base_offset: Offset,
         began: Instant,
         context: &mut ShardContext,
-    ) {
+    ) -> Offset {
         let appended_at = context.clock.now();
         let api = context.metrics.requests().api(Api::Produce);
         api.took(Stage::Queue, began.duration_since(produce.queued_at));
         api.took(Stage::Append, appended_at.duration_since(began));
-        let flow = Flow {
-            batches: produce.batches.len() as u64,
-            records: appended.next_offset - appended.base_offset,
-            bytes: appended.bytes,
-        };
+        let records =
+            produce.batches.iter().map(|batch| u64::from(batch.header.last_offset_delta) + 1).sum();
+        let flow = Flow { batches: produce.batches.len() as u64, records, bytes: produce.bytes() };
         self.view.metrics.produced(produce.protocol, flow);
         self.dirtied(context);
-        let offsets = appended.base_offset..appended.next_offset;
+        let offsets = base_offset..base_offset + records;
         let produced = self.await_acks(produce, offsets, appended_at, context);
         self.step(Event::Produced(produced), context);
+        base_offset + records
     }
 
     /// Answers a repeated request like the first one: only when the batches are as safe as
@@ -230,14 +237,20 @@ impl Partition {
             Admitted::Repeated(offsets) => return Ok(Taken::Repeated(offsets)),
             Admitted::Unverified(guard) => return Ok(Taken::Unverified(guard)),
         }
-        let appended = self
-            .log
-            .append(&produce.batches, epoch, context.wall_ms)
-            .map_err(|error| self.not_appended(&error, context))?;
-        self.producers_wrote(|producers| {
-            producers.appended(&produce.batches, appended.base_offset);
-        });
-        Ok(Taken::Appended(appended))
+        self.write(&produce.batches, epoch, context).map(Taken::Appended)
+    }
+
+    /// Appends batches that were admitted. Returns the offset of the first.
+    pub(super) fn write(
+        &mut self,
+        batches: &[Batch],
+        epoch: LeaderEpoch,
+        context: &mut ShardContext,
+    ) -> Result<Offset, Failure> {
+        let appended = self.log.append(batches, epoch, context.wall_ms);
+        let base_offset = appended.map_err(|error| self.not_appended(&error, context))?.base_offset;
+        self.producers_wrote(|producers| producers.appended(batches, base_offset));
+        Ok(base_offset)
     }
 
     /// Checks that records may be appended now, and returns the leader epoch.

@@ -7,7 +7,7 @@
 use std::{
     fmt,
     sync::{
-        Mutex, MutexGuard, OnceLock, TryLockError,
+        Arc, Mutex, MutexGuard, OnceLock, TryLockError,
         atomic::{AtomicBool, Ordering, fence},
     },
     thread::{self, Thread},
@@ -76,7 +76,24 @@ impl Command {
     }
 }
 
+/// Something was sent to a shard, and is done when this is dropped, unless a thread has come by before.
+#[derive(Debug)]
+pub(crate) struct PendingWork(Arc<Workplace>);
+
+impl Drop for PendingWork {
+    fn drop(&mut self) {
+        if self.0.is_announced() {
+            self.0.work();
+        }
+    }
+}
+
 impl Workplace {
+    pub(super) fn work_later(self: &Arc<Self>) -> PendingWork {
+        self.announce();
+        PendingWork(Arc::clone(self))
+    }
+
     /// Does what was just sent to the shard, unless another thread is there: that one looks again before it leaves.
     pub(crate) fn work(&self) {
         self.announce();
@@ -171,8 +188,6 @@ fn end(mut place: MutexGuard<'_, Option<Manned>>) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tokio::{
         sync::{Barrier, oneshot},
         task::JoinSet,

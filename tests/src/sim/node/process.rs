@@ -177,9 +177,14 @@ impl Process {
         let wall_ms = wall_ms(now_us, self.wall_skew_ms);
         self.hands.set((now_us - self.started_us) / MS, wall_ms);
         io.disk.set_time(wall_ms.unsigned_abs());
+        let produces = self.serving.waiting();
         match input {
             Input::Delivery(delivery) => self.deliver(delivery, io),
             Input::Timer(timer) => self.timer(timer, io),
+        }
+        if self.serving.waiting() > produces && io.core.chance(500) {
+            // As when a connection has read several requests at once: the shard appends them as a group.
+            return io.timer(2 * MS, NodeTimer::Wake);
         }
         self.pump(io);
     }

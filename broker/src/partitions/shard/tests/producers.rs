@@ -178,3 +178,24 @@ fn producers_without_identity_are_as_before() {
     let count = batches(pair.bytes(2)).count();
     assert_eq!(count, 5);
 }
+
+#[test]
+fn requests_that_wait_together_are_answered_as_they_would_be_alone() {
+    // Sequence and records of each: all new; one repeated; one out of order.
+    let groups: [&[_]; 3] =
+        [&[(0, 2), (2, 1), (3, 3)], &[(6, 1), (3, 3), (7, 1)], &[(8, 1), (20, 1), (9, 2)]];
+    let (mut alone, mut together) = (Pair::new(), Pair::new());
+    alone.lead(1, 1, &[1, 2]);
+    together.lead(1, 1, &[1, 2]);
+    for group in groups {
+        let requests = || group.iter().map(|&(sequence, records)| numbered(0, sequence, records));
+        let waiting: Vec<_> =
+            requests().map(|bytes| together.produce_batches(1, bytes, Acks::All)).collect();
+        together.pump();
+        for (mut outcome, bytes) in waiting.into_iter().zip(requests()) {
+            assert_eq!(answered(&mut outcome), alone.try_numbered(1, bytes));
+        }
+    }
+    assert_eq!(together.ends(1).log_end_offset, 11);
+    assert_eq!(together.bytes(2), alone.bytes(2));
+}

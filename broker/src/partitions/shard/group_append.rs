@@ -1,0 +1,77 @@
+//! Group append: produce requests for one partition that wait one behind the other go into the log with one write.
+//!
+//! A write costs the same two microseconds for one small batch as for thirty, and a long one needs fewer pieces of the page
+//! cache. Nothing waits for a group to form, and each request gets the answer that it would get alone.
+
+use super::{AppendRequest, Command, Shard, ShardContext, partition::Partition};
+use crate::partitions::producers::Admitted;
+
+/// Most requests of a group.
+const REQUESTS_MAX: usize = 64;
+/// Most bytes of a group. Longer writes are no cheaper, and delay the first answer.
+const BYTES_MAX: u64 = 512 << 10;
+
+impl AppendRequest {
+    /// Whether the same checks admit both. Transactions and coordinators have checks of their own for each request.
+    fn is_like(&self, other: &Self) -> bool {
+        let is_plain = |one: &Self| one.transactional_id.is_none() && one.base_offset.is_none();
+        let terms = |one: &Self| (one.partition, one.leader_epoch, one.acks);
+        is_plain(self) && is_plain(other) && terms(self) == terms(other)
+    }
+}
+
+impl Shard {
+    /// Carries out a request, and those like it that are next in the mailbox. Returns the command behind them, if it had to
+    /// take that out to see it.
+    pub(super) fn produce_group(&mut self, first: AppendRequest) -> Option<Command> {
+        let Some(partition) = self.partitions.get_mut(&first.partition) else {
+            self.produce(first);
+            return None;
+        };
+        // A group is neither too large for the log where its requests are not, nor does it overfill a segment.
+        let config = partition.log.config();
+        let bytes_max = BYTES_MAX.min(config.max_batch_bytes).min(config.segment_bytes);
+        let (mut bytes, mut group, mut behind) = (first.bytes(), vec![first], None);
+        while group.len() < REQUESTS_MAX && behind.is_none() {
+            match self.mailbox.try_recv() {
+                Ok(Command::Produce(next))
+                    if next.is_like(&group[0]) && bytes + next.bytes() <= bytes_max =>
+                {
+                    bytes += next.bytes();
+                    group.push(next);
+                }
+                Ok(other) => behind = Some(other),
+                Err(_empty) => break,
+            }
+        }
+        if group.len() > 1 {
+            partition.append_group(&mut group, &mut self.context);
+        }
+        for request in group {
+            self.produce(request);
+        }
+        behind
+    }
+}
+
+impl Partition {
+    /// Takes all requests, or none: one that is repeated or refused needs an answer of its own.
+    fn append_group(&mut self, group: &mut Vec<AppendRequest>, context: &mut ShardContext) {
+        let began = context.clock.now();
+        let AppendRequest { acks, leader_epoch, .. } = group[0];
+        let disk = self.disk_state(context);
+        let Ok(epoch) = self.may_append(disk, acks, leader_epoch, context) else { return };
+        let batches: Vec<_> = group.iter().flat_map(|one| &one.batches).cloned().collect();
+        let Ok(Admitted::New) = self.producers.admit(self.view.id, &batches, None, false) else {
+            return;
+        };
+        match self.write(&batches, epoch, context) {
+            Ok(mut offset) => {
+                for request in group.drain(..) {
+                    offset = self.appended(request, offset, began, context);
+                }
+            }
+            Err(failure) => group.drain(..).for_each(|one| one.refuse(failure.clone(), context)),
+        }
+    }
+}
