@@ -95,7 +95,8 @@ pub(super) enum Message {
 /// Sends messages to the controller of this node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ControllerHandle {
-    inbox: SyncSender<Message>,
+    /// In boxes, since the channel takes the memory for all its places at once.
+    inbox: SyncSender<Box<Message>>,
     images: watch::Receiver<Arc<Image>>,
     leader: watch::Receiver<Option<NodeId>>,
 }
@@ -174,7 +175,7 @@ impl ControllerHandle {
     /// Ends the thread after all earlier messages. May wait for room in the inbox.
     pub(crate) fn close(&self) {
         // An error means that the thread has ended already.
-        drop(self.inbox.send(Message::Close));
+        drop(self.inbox.send(Box::new(Message::Close)));
     }
 
     async fn ask<T>(
@@ -182,7 +183,7 @@ impl ControllerHandle {
         message: impl FnOnce(oneshot::Sender<T>) -> Message,
     ) -> Result<T, Failure> {
         let (reply, answer) = oneshot::channel();
-        match self.inbox.try_send(message(reply)) {
+        match self.inbox.try_send(Box::new(message(reply))) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => {
                 let text = format!("{INBOX_MAX} messages wait for the controller already");
@@ -194,7 +195,7 @@ impl ControllerHandle {
     }
 
     fn tell(&self, message: Message) {
-        if let Err(TrySendError::Full(_)) = self.inbox.try_send(message) {
+        if let Err(TrySendError::Full(_)) = self.inbox.try_send(Box::new(message)) {
             tracing::warn!("a message to the controller was dropped: its inbox is full");
         }
     }
@@ -212,11 +213,11 @@ pub(crate) mod testing {
     use super::*;
 
     /// Commands, with the channels for their answers.
-    pub(crate) struct Inbox(Receiver<Message>);
+    pub(crate) struct Inbox(Receiver<Box<Message>>);
 
     impl Inbox {
         pub(crate) fn next(&self) -> (Command, oneshot::Sender<Result<Committed, Failure>>) {
-            match self.0.recv().unwrap() {
+            match *self.0.recv().unwrap() {
                 Message::Command { command, reply } => (command, reply),
                 _ => panic!("not a command"),
             }

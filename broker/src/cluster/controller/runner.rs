@@ -61,7 +61,7 @@ pub(crate) struct RunnerConfig {
 pub(crate) struct Runner {
     config: RunnerConfig,
     machine: ControllerMachine<RaftQuorum<Disk>>,
-    inbox: Receiver<Message>,
+    inbox: Receiver<Box<Message>>,
     clock: Clock,
     metrics: Metrics,
     disk_watch: DiskWatch,
@@ -153,11 +153,11 @@ impl Runner {
             self.pulse.begin(self.clock.now());
             let mut taken = 0;
             while let Some(message) = next.take() {
-                if let Message::Close = message {
+                if let Message::Close = *message {
                     self.pulse.end();
                     return;
                 }
-                self.take_in(message);
+                self.take_in(*message);
                 taken += 1;
                 if taken < MESSAGES_PER_FLUSH_MAX {
                     next = self.inbox.try_recv().ok();
