@@ -58,7 +58,7 @@ pub struct Authority {
 impl Authority {
     /// Makes the text of `cluster.pem` with a new key. `now`: since the Unix epoch.
     pub fn generate(now: Duration) -> Result<String, AuthorityError> {
-        let key = KeyPair::generate().map_err(|error| unusable(&error))?;
+        let key = new_key()?;
         let certificate = params(&key, now).self_signed(&key).map_err(|error| unusable(&error))?;
         let (key, certificate) = (key.serialize_pem(), certificate.pem());
         Ok(format!(
@@ -139,7 +139,7 @@ impl Authority {
         let epoch = date_time_ymd(1970, 1, 1);
         params.not_before = epoch + now.saturating_sub(CLOCKS_DIFFER_BY);
         params.not_after = epoch + now + CERTIFICATE_VALID;
-        let key = KeyPair::generate().map_err(|error| unusable(&error))?;
+        let key = new_key()?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(|error| unusable(&error))?;
         let key = provider().key_provider.load_private_key(PrivateKeyDer::from(key));
         let key = key.map_err(|error| unusable(&error))?;
@@ -206,4 +206,9 @@ fn uri(name: &str) -> Result<SanType, AuthorityError> {
 
 fn unusable(error: &impl std::fmt::Display) -> AuthorityError {
     AuthorityError::Unusable(error.to_string())
+}
+
+/// On the curve P-256, which is as strong as the cipher. With the library's own choice, P-384, a handshake takes milliseconds.
+fn new_key() -> Result<KeyPair, AuthorityError> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|error| unusable(&error))
 }

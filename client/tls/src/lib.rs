@@ -15,7 +15,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use rustls::{CipherSuite, crypto::CryptoProvider};
+use rustls::{CipherSuite, NamedGroup, crypto::CryptoProvider};
 
 pub use self::{
     authority::{Authority, AuthorityError, CERTIFICATE_VALID},
@@ -36,6 +36,8 @@ pub const MEMBER_PROTOCOL: &[u8] = b"tidemark-node";
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| !has_key_of_128_bits(suite.suite()));
+    // P-384 is first by default, and by far the slowest.
+    provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
     Arc::new(provider)
 }
 
