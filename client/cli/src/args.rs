@@ -112,6 +112,7 @@ pub(crate) enum Command {
     Up(up::UpArgs),
     /// Create, list and delete users, and change their passwords
     User(user::UserArgs),
+    Access(cluster::access::AccessArgs),
     /// List, choose and change profiles: names for clusters
     Profile(profile::ProfileArgs),
     /// Print a script for shell completion, with the names of topics and groups
@@ -184,6 +185,9 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, CliError> {
         Command::Quota(args) => single_threaded()?.block_on(quota::run(&session, args)),
         Command::Up(args) => single_threaded()?.block_on(up::run(&session, args)),
         Command::User(args) => single_threaded()?.block_on(user::run(&session, args)),
+        Command::Access(args) => {
+            single_threaded()?.block_on(cluster::access::show(&session, &args))
+        }
         Command::Profile(args) => profile::run(&session, args),
         Command::Completion(args) => {
             output::print_bytes(&complete::script(args.shell)?).map(|()| Exit::Success)

@@ -1,6 +1,6 @@
 //! `tidemark cluster`: the cluster's nodes, health and controllers. One file per subject.
 
-mod access;
+pub(crate) mod access;
 mod health;
 mod info;
 mod quorum;

@@ -1,4 +1,4 @@
-//! `tidemark cluster access` and `enforce-access`: what no rule allows, and whether it is refused.
+//! `tidemark access` and `tidemark cluster enforce-access`: what no rule allows, and whether it is refused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,11 +27,12 @@ const RECENT: Duration = Duration::from_hours(1);
 /// Show what clients wanted to do and no rule allows
 ///
 /// Until `tidemark cluster enforce-access` it is done all the same, so that you can see whom enforcement would stop.
-/// Each broker remembers the latest 1,000 since it started.
+/// Each broker remembers the latest 1,000 since it started. `tidemark user can` says whether a user may do something, and
+/// by which rule.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  tidemark cluster access
+  tidemark access
   tidemark cluster access -o json")]
 pub(crate) struct AccessArgs {}
 
@@ -135,7 +136,7 @@ impl Report for Access {
     }
 }
 
-pub(super) async fn show(session: &Session, _args: &AccessArgs) -> Result<Exit, CliError> {
+pub(crate) async fn show(session: &Session, _args: &AccessArgs) -> Result<Exit, CliError> {
     let access = ask(&session.admin().await?).await?;
     session.output.print(&access)?;
     Ok(if access.silent_brokers.is_empty() { Exit::Success } else { Exit::Partial })
