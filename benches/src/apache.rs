@@ -3,14 +3,14 @@
 
 use std::{
     fs::{self, File},
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{SocketAddr, TcpListener},
     path::{Path, PathBuf},
     process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::{Buf, BufMut, BytesMut};
 
 use crate::{
@@ -24,7 +24,7 @@ const CREATE_TOPICS: (i16, i16) = (19, 2);
 const DELETE_TOPICS: (i16, i16) = (20, 1);
 const LIST_OFFSETS: (i16, i16) = (2, 1);
 const TIMEOUT_MS: i32 = 30_000;
-/// Longest wait for the node or a topic.
+/// Longest wait for a topic.
 const PATIENCE: Duration = Duration::from_mins(2);
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -67,20 +67,12 @@ pub fn start(dir: &Path) -> Result<Server> {
     let log = File::create(dir.join("log"))?;
     let child =
         java("kafka.Kafka").arg(&properties).stdout(log.try_clone()?).stderr(log).spawn()?;
-    let kafka = Server::of(child, address);
-    let deadline = Instant::now() + PATIENCE;
-    while TcpStream::connect(address).is_err() {
-        if Instant::now() > deadline || !Path::new("/proc").join(kafka.pid().to_string()).exists() {
-            bail!("Kafka does not start: {}", fs::read_to_string(dir.join("log"))?);
-        }
-        thread::sleep(INTERVAL);
-    }
-    Ok(kafka)
+    Server::listening(child, address, &dir.join("log")).context("Kafka does not start")
 }
 
 fn jars() -> Result<String> {
     let pom: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/java/kafka/pom.xml");
-    let built = built("kafka", &pom, |into| {
+    let built = built("kafka", &fs::read(&pom)?, |into| {
         let define = |name: &str, path: &Path| format!("-D{name}={}", path.display());
         let goals = ["--quiet", "--batch-mode", "dependency:build-classpath", "--file"];
         let outputs = [define("output", into), define("mdep.outputFile", &into.join("classpath"))];
@@ -89,7 +81,7 @@ fn jars() -> Result<String> {
     Ok(fs::read_to_string(built.join("classpath"))?.trim().to_owned())
 }
 
-/// Kafka's defaults, except for what a node by itself needs.
+/// Kafka's defaults, except for what a node by itself needs, and that deleted topics leave the page cache at once.
 fn settings(address: SocketAddr, control: SocketAddr, dir: &Path) -> String {
     format!(
         "process.roles=broker,controller
@@ -103,6 +95,8 @@ log.dirs={}
 offsets.topic.replication.factor=1
 transaction.state.log.replication.factor=1
 transaction.state.log.min.isr=1
+log.segment.delete.delay.ms=100
+log.initial.task.delay.ms=0
 ",
         dir.join("data").display()
     )

@@ -3,13 +3,16 @@
 //! It does not use the client library, so that only the broker is measured.
 
 use std::{
+    fs::{self, File},
     io::{self, BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpStream},
     path::Path,
     process::{Child, Command, Stdio},
+    time::{Duration, Instant},
 };
 
 use bytes::{Bytes, BytesMut};
+use rustix::fs::{Advice, fadvise};
 use tidemark_protocol::{
     Failure, TopicPartition,
     frame::{Frame, FrameDecoder, FrameKind, PREFACE_BYTES, Preface, encode_head},
@@ -21,12 +24,14 @@ use tidemark_protocol::{
     },
 };
 
-use crate::load::{Acknowledged, Head, ReadLane, Received, StoreLane, read_some};
+use crate::load::{Acknowledged, Head, ReadLane, Received, SCRATCH_BYTES, StoreLane, read_some};
 
 /// Bytes before a frame's header: length, kind, flags, API, correlation, header length, CRC.
 const PREFIX_BYTES: usize = 20;
 /// Timeout of requests, in milliseconds.
 const TIMEOUT_MS: u32 = 60_000;
+/// Longest wait for a peer's server.
+const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A child process that is killed when this is dropped.
 #[derive(Debug)]
@@ -77,9 +82,17 @@ impl Server {
         Self::start(&mut command, |line| line.split_whitespace().find_map(|word| word.parse().ok()))
     }
 
-    /// A program that was started already and serves at `address`.
-    pub(crate) fn of(child: Child, address: SocketAddr) -> Self {
-        Self { child, address }
+    /// Waits until a program that was just started listens at `address`. If it never does, the error has its `log`.
+    pub(crate) fn listening(child: Child, address: SocketAddr, log: &Path) -> io::Result<Self> {
+        let mut server = Self { child, address };
+        let deadline = Instant::now() + START_TIMEOUT;
+        while TcpStream::connect(address).is_err() {
+            if Instant::now() > deadline || server.child.try_wait()?.is_some() {
+                return Err(io::Error::other(fs::read_to_string(log)?));
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        Ok(server)
     }
 
     /// The process id, for `/proc`.
@@ -99,17 +112,6 @@ impl Server {
         let status = self.child.wait()?;
         if status.success() { Ok(()) } else { Err(io::Error::other(format!("ended: {status}"))) }
     }
-
-    /// Peak resident memory so far, in bytes.
-    ///
-    /// # Errors
-    /// If `/proc` cannot be read.
-    pub fn peak_memory_bytes(&self) -> io::Result<u64> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-        let kib = peak.and_then(|rest| rest.split_whitespace().next()).and_then(|n| n.parse().ok());
-        kib.map(|kib: u64| kib << 10).ok_or_else(|| io::Error::other("no VmHWM in /proc"))
-    }
 }
 
 impl Drop for Server {
@@ -120,24 +122,22 @@ impl Drop for Server {
     }
 }
 
-/// User and system time of all threads of a process since it started, in seconds. The resolution is
-/// 1/100.
+/// Flushes every file below `dir` and evicts it from the page cache.
 ///
 /// # Errors
-/// If `/proc` cannot be read.
-pub fn cpu_seconds(pid: u32) -> io::Result<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    cpu_seconds_in(&stat).ok_or_else(|| io::Error::other("no CPU times in /proc"))
-}
-
-/// User and system time from `/proc/PID/stat`: fields 14 and 15, in clock ticks. The second field
-/// is the program's name in parentheses, which may itself contain spaces and parentheses.
-#[expect(clippy::cast_precision_loss, reason = "seconds for people")]
-fn cpu_seconds_in(stat: &str) -> Option<f64> {
-    let (_, behind_name) = stat.rsplit_once(')')?;
-    let mut times = behind_name.split_whitespace().skip(11).map(str::parse::<u64>);
-    let ticks = times.next()?.ok()? + times.next()?.ok()?;
-    Some(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
+/// If a file cannot be read.
+pub fn evict(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            evict(&entry.path())?;
+        } else {
+            let file = File::open(entry.path())?;
+            file.sync_all()?;
+            fadvise(&file, 0, None, Advice::DontNeed)?;
+        }
+    }
+    Ok(())
 }
 
 /// Parameters of a new topic.
@@ -272,7 +272,7 @@ impl Connection {
             }
             Ok(answered)
         });
-        StoreLane { stream, head, acknowledged }
+        StoreLane { stream, head, tail: &[], acknowledged }
     }
 
     /// Converts the connection to one that subscribes to `partition` from its start.
@@ -301,7 +301,7 @@ impl Connection {
             partition.map_err(io::Error::other)?;
         }
         let mut source = BufferedThenStream { buffered: self.buffer.freeze() };
-        let mut scratch = vec![0; 1 << 20];
+        let mut scratch = vec![0; SCRATCH_BYTES];
         let received: Received = Box::new(move |stream| {
             let mut prefix = [0; PREFIX_BYTES];
             source.read_exact(stream, &mut prefix)?;
@@ -371,17 +371,4 @@ fn check_produced(frame: &Frame) -> io::Result<()> {
         .partitions
         .into_iter()
         .try_for_each(|partition| partition.map(drop).map_err(io::Error::other))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cpu_time_is_found_behind_any_program_name() {
-        let ticks = rustix::param::clock_ticks_per_second();
-        let stat = format!("7 (a) b) S 1 2 3 4 5 6 7 8 9 10 {} {ticks} 0 0", 2 * ticks);
-        assert_eq!(cpu_seconds_in(&stat), Some(3.0));
-        assert_eq!(cpu_seconds_in("7 (cut"), None);
-    }
 }

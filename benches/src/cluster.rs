@@ -113,6 +113,11 @@ impl Cluster {
         self.await_all_serving()
     }
 
+    /// The processes of the nodes that run.
+    pub fn pids(&self) -> Vec<u32> {
+        self.up.values().map(Server::pid).collect()
+    }
+
     pub fn bootstrap(&self) -> Vec<String> {
         self.addresses.values().map(|(listen, _)| listen.to_string()).collect()
     }

@@ -1,8 +1,8 @@
 //! The floor: a minimal log server. The broker's speed is given as a ratio to it.
 //!
-//! It receives a batch over loopback, checks its CRC, writes it to a file, flushes it if requested,
-//! and acknowledges it; and it sends stored bytes from the page cache back. Each connection has its
-//! own partition, file and thread. It has no offsets, names, limits or recovery.
+//! It receives batches over loopback, checks their CRCs, writes them to a file, flushes it if requested, and acknowledges
+//! them: all that has arrived with one system call each. It sends stored bytes from the page cache back. Each connection has
+//! its own partition, file and thread. It has no offsets, names, limits or recovery.
 
 use std::{
     fs::File,
@@ -19,17 +19,22 @@ use std::{
 
 use bytes::Bytes;
 use rustix::fs::FallocateFlags;
+use tidemark_protocol::batch::{BatchHeader, crc32c};
 
-use crate::load::{Acknowledged, Head, Load, ReadLane, Received, StoreLane, read_some};
+use crate::load::{
+    Acknowledged, Head, Load, ReadLane, Received, SCRATCH_BYTES, StoreLane, read_some,
+};
 
 /// First byte of a connection that stores batches, followed by flags, partition and capacity.
 const STORE: u8 = b'S';
 /// First byte of a connection that reads batches, followed by flags, partition and number of bytes.
 const READ: u8 = b'R';
+/// First byte of a connection that deletes all partitions.
+const DELETE: u8 = b'D';
 /// Flag: acknowledge a batch only after a flush.
 const FLUSH: u8 = 1;
-/// Flag: wait for further bytes, instead of reading only what is stored now.
-const FOLLOW: u8 = 2;
+/// Bytes that are received at a time, unless a batch is larger. More would not stay in the processor's cache.
+const RECEIVE_BYTES: usize = 256 << 10;
 /// Most bytes in one write to a reader.
 const SEND_BYTES: usize = 1 << 20;
 
@@ -93,7 +98,7 @@ impl Partition {
         })
     }
 
-    /// Writes a batch to the end. Only the connection that stores in this partition may call it.
+    /// Writes batches to the end. Only the connection that stores in this partition may call it.
     fn store(&self, batch: &[u8]) -> io::Result<u64> {
         let at = self.stored.load(Ordering::Relaxed);
         self.file.write_all_at(batch, at)?;
@@ -152,6 +157,10 @@ fn serve_connection(mut stream: TcpStream, dir: &Path, partitions: &Partitions) 
     stream.set_nodelay(true)?;
     let opening = Opening::read(&mut stream)?;
     let index = usize::try_from(opening.partition).expect("64-bit");
+    if opening.verb == DELETE {
+        partitions.lock().expect("no holder panics").clear();
+        return stream.write_all(&[DELETE]);
+    }
     if opening.verb == STORE {
         let flush = opening.flags & FLUSH != 0;
         let partition = Arc::new(Partition::create(dir, opening.bytes, flush)?);
@@ -177,26 +186,40 @@ fn store(mut stream: TcpStream, partition: &Arc<Partition>, flush: bool) -> io::
             io::Result::Ok(thread::spawn(move || flush_and_acknowledge(&partition, stream)))
         })
         .transpose()?;
-    let mut batch = Vec::new();
-    loop {
-        let mut length = [0; 4];
-        if stream.read_exact(&mut length).is_err() {
-            break;
+    let (mut buffer, mut filled) = (vec![0; RECEIVE_BYTES], 0);
+    while let Ok(count @ 1..) = stream.read(&mut buffer[filled..]) {
+        filled += count;
+        let whole = check_batches(&buffer[..filled]);
+        if whole == 0 {
+            buffer.resize(buffer.len().max(2 * filled), 0);
+            continue;
         }
-        batch.resize(u32::from_be_bytes(length) as usize, 0);
-        stream.read_exact(&mut batch)?;
-        // Bytes 17..21 of a v2 batch hold the CRC-32C of everything after them.
-        let crc = u32::from_be_bytes([batch[17], batch[18], batch[19], batch[20]]);
-        assert_eq!(tidemark_protocol::batch::crc32c(&batch[21..]), crc, "the load is well-formed");
-        let end = partition.store(&batch)?;
-        partition.announce(&partition.stored, end);
-        if !flush {
+        let end = partition.store(&buffer[..whole])?;
+        if flush {
+            partition.announce(&partition.stored, end);
+        } else {
+            partition.stored.store(end, Ordering::Relaxed);
             partition.announce(&partition.readable, end);
             stream.write_all(&end.to_be_bytes())?;
         }
+        buffer.copy_within(whole..filled, 0);
+        filled -= whole;
     }
     partition.close();
     flusher.map_or(Ok(()), |flusher| flusher.join().expect("the flusher does not panic"))
+}
+
+/// Checks the whole batches with which `bytes` begin. Returns their length.
+fn check_batches(bytes: &[u8]) -> usize {
+    let mut rest = bytes;
+    while let Ok(header) = BatchHeader::parse(rest)
+        && let Some((batch, behind)) = rest.split_at_checked(header.batch_bytes)
+    {
+        // Bytes 17..21 of a v2 batch hold the CRC-32C of everything after them.
+        assert_eq!(crc32c(&batch[21..]).to_be_bytes(), batch[17..21], "the load is well-formed");
+        rest = behind;
+    }
+    bytes.len() - rest.len()
 }
 
 /// Group commit: one flush and one acknowledgement cover all batches that were stored before the
@@ -216,11 +239,7 @@ fn send(stream: &mut TcpStream, partition: &Partition, opening: Opening) -> io::
     let wanted = usize::try_from(opening.bytes).expect("64-bit");
     let mut sent = 0;
     while sent < wanted {
-        let ready = if opening.flags & FOLLOW != 0 {
-            partition.wait_beyond(&partition.readable, sent as u64).unwrap_or(0)
-        } else {
-            partition.readable.load(Ordering::Acquire)
-        };
+        let ready = partition.wait_beyond(&partition.readable, sent as u64).unwrap_or(0);
         let ready = usize::try_from(ready).expect("64-bit").min(wanted);
         if ready <= sent {
             return Err(io::Error::other("the reader requested more bytes than are stored"));
@@ -247,15 +266,12 @@ fn open_store(
     Ok(stream)
 }
 
-/// Opens a connection that reads `bytes` of `partition`; with `follow`, as they are stored.
-fn open_read(
-    address: SocketAddr,
-    partition: u64,
-    bytes: u64,
-    follow: bool,
-) -> io::Result<TcpStream> {
-    let flags = if follow { FOLLOW } else { 0 };
-    open(address, Opening { verb: READ, flags, partition, bytes })
+/// Deletes all partitions.
+///
+/// # Errors
+/// If the connection fails.
+pub fn delete_all(address: SocketAddr) -> io::Result<()> {
+    open(address, Opening { verb: DELETE, flags: 0, partition: 0, bytes: 0 })?.read_exact(&mut [0])
 }
 
 fn open(address: SocketAddr, opening: Opening) -> io::Result<TcpStream> {
@@ -276,29 +292,23 @@ pub fn store_lane(
     flush: bool,
 ) -> io::Result<StoreLane> {
     let batch_bytes = load.batch.len();
-    let stream = open_store(address, partition, load.batches * batch_bytes as u64, flush)?;
-    let length = u32::try_from(batch_bytes).expect("below the batch limit").to_be_bytes();
-    let head: Head = Box::new(move |_| Bytes::copy_from_slice(&length));
+    let stream = open_store(address, partition, load.bytes(), flush)?;
+    let head: Head = Box::new(|_| Bytes::new());
     let acknowledged: Acknowledged = Box::new(move |stream| {
         let mut end = [0; 8];
         stream.read_exact(&mut end)?;
         Ok(u64::from_be_bytes(end) / batch_bytes as u64)
     });
-    Ok(StoreLane { stream, head, acknowledged })
+    Ok(StoreLane { stream, head, tail: &[], acknowledged })
 }
 
-/// A lane that reads `bytes` from the floor program.
+/// A lane that reads `bytes` from the floor program, as they are stored.
 ///
 /// # Errors
 /// If the connection fails.
-pub fn read_lane(
-    address: SocketAddr,
-    partition: u64,
-    bytes: u64,
-    follow: bool,
-) -> io::Result<ReadLane> {
-    let stream = open_read(address, partition, bytes, follow)?;
-    let mut scratch = vec![0; 1 << 20];
+pub fn read_lane(address: SocketAddr, partition: u64, bytes: u64) -> io::Result<ReadLane> {
+    let stream = open(address, Opening { verb: READ, flags: 0, partition, bytes })?;
+    let mut scratch = vec![0; SCRATCH_BYTES];
     let received: Received = Box::new(move |stream| read_some(stream, &mut scratch));
     Ok(ReadLane { stream, received })
 }

@@ -5,14 +5,14 @@
 //! measured.
 
 use std::{
-    io::{self, Read, Write},
+    io::{self, BufReader, Read, Write},
     net::{SocketAddr, TcpStream},
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tidemark_protocol::batch::BatchHeader;
 
-use crate::load::{Acknowledged, Head, ReadLane, Received, StoreLane};
+use crate::load::{Acknowledged, Head, ReadLane, Received, SCRATCH_BYTES, StoreLane};
 
 const PRODUCE: (i16, i16) = (0, 7);
 const FETCH: (i16, i16) = (1, 11);
@@ -49,8 +49,9 @@ pub fn store_lane(
         request(PRODUCE, number, &body, batch_bytes)
     });
     let (mut answered, mut answer) = (0, Vec::new());
-    let acknowledged: Acknowledged = Box::new(move |stream| {
-        read_frame(stream, &mut answer)?;
+    let mut answers = BufReader::new(stream.try_clone()?);
+    let acknowledged: Acknowledged = Box::new(move |_| {
+        read_frame(&mut answers, &mut answer)?;
         if answer[error_at..error_at + 2] != [0, 0] {
             let code = i16::from_be_bytes([answer[error_at], answer[error_at + 1]]);
             return Err(io::Error::other(format!("produce was refused with error {code}")));
@@ -58,7 +59,7 @@ pub fn store_lane(
         answered += 1;
         Ok(answered)
     });
-    Ok(StoreLane { stream, head, acknowledged })
+    Ok(StoreLane { stream, head, tail: &[], acknowledged })
 }
 
 /// A connection that fetches a partition of batches like `batch` from its start.
@@ -78,7 +79,7 @@ pub fn read_lane(
     stream.set_nodelay(true)?;
     let records = u64::from(BatchHeader::parse(batch).expect("a batch").record_count);
     let (topic, batch_bytes) = (topic.to_owned(), batch.len() as u64);
-    let (mut offset, mut number, mut answer) = (0, 0, Vec::new());
+    let (mut offset, mut number, mut scratch) = (0, 0, vec![0; SCRATCH_BYTES]);
     // The records follow throttle time, error, session, one topic, one partition with its offsets,
     // no aborted transactions and no preferred replica.
     let records_at = 4 + 4 + 2 + 4 + 4 + string_bytes(&topic) + 4 + 4 + 2 + 8 + 8 + 8 + 4 + 4;
@@ -105,10 +106,14 @@ pub fn read_lane(
         body.put_i16(0);
         number += 1;
         stream.write_all(&request(FETCH, number, &body, 0))?;
-        read_frame(stream, &mut answer)?;
-        let bytes = answer.len().saturating_sub(records_at + 4) as u64;
-        offset += bytes / batch_bytes * records;
-        Ok(bytes)
+        let length = read_length(stream)?;
+        for taken in (0..length).step_by(SCRATCH_BYTES) {
+            stream.read_exact(&mut scratch[..SCRATCH_BYTES.min(length - taken)])?;
+        }
+        // Kafka fills its answer with a part of the next batch.
+        let batches = length.saturating_sub(records_at + 4) as u64 / batch_bytes;
+        offset += batches * records;
+        Ok(batches * batch_bytes)
     });
     Ok(ReadLane { stream, received })
 }
@@ -141,9 +146,13 @@ pub(crate) fn put_string(out: &mut BytesMut, string: &str) {
 }
 
 /// Reads the next response, without its length.
-pub(crate) fn read_frame(stream: &mut TcpStream, into: &mut Vec<u8>) -> io::Result<()> {
+pub(crate) fn read_frame(stream: &mut impl Read, into: &mut Vec<u8>) -> io::Result<()> {
+    into.resize(read_length(stream)?, 0);
+    stream.read_exact(into)
+}
+
+fn read_length(stream: &mut impl Read) -> io::Result<usize> {
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
-    into.resize(u32::from_be_bytes(length) as usize, 0);
-    stream.read_exact(into)
+    Ok(u32::from_be_bytes(length) as usize)
 }

@@ -11,7 +11,23 @@ use std::{
 
 use hdrhistogram::Histogram;
 
-use crate::load::{Load, ReadLane, StoreLane, store_lane};
+use crate::load::{Load, ReadLane, StoreLane, batch, store_lane};
+
+/// The quantiles that are reported, with their names.
+pub const QUANTILES: [(&str, f64); 3] = [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999)];
+
+/// About so many bytes in batches of 10 KiB, whose sender never waits for an acknowledgement.
+pub fn load(bytes: u64) -> Load {
+    let batch = batch(1024, 10 << 10);
+    let batches = bytes / batch.len() as u64;
+    Load { batch, batches, window: batches }
+}
+
+/// The [`QUANTILES`] in microseconds.
+pub fn micros(latencies: &Histogram<u64>) -> [f64; 3] {
+    let at = |quantile| Duration::from_nanos(latencies.value_at_quantile(quantile));
+    QUANTILES.map(|(_, quantile)| at(quantile).as_secs_f64() * 1e6)
+}
 
 /// Sends the load at `bytes_per_second` through one lane while another reads it. Returns latencies
 /// in nanoseconds.

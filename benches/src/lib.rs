@@ -7,10 +7,13 @@
 pub mod apache;
 pub mod broker;
 pub mod cluster;
+pub mod contender;
 pub mod floor;
 pub mod kafka;
 pub mod latency;
 pub mod load;
+pub mod nats;
 pub mod producers;
 pub mod report;
 pub mod running;
+pub mod usage;

@@ -16,6 +16,9 @@ use std::{
 use bytes::Bytes;
 use tidemark_protocol::batch::{BatchBuilder, Compression};
 
+/// Bytes that each reader takes at a time. They stay in the processor's cache, which makes the readers of all servers equally fast.
+pub(crate) const SCRATCH_BYTES: usize = 128 << 10;
+
 /// Encodes the bytes that precede batch number `n`.
 pub type Head = Box<dyn FnMut(u64) -> Bytes + Send>;
 /// Waits for the next acknowledgement. Returns the total number of acknowledged batches.
@@ -27,6 +30,8 @@ pub type Received = Box<dyn FnMut(&mut TcpStream) -> io::Result<u64> + Send>;
 pub struct StoreLane {
     pub stream: TcpStream,
     pub head: Head,
+    /// The bytes that follow each batch.
+    pub tail: &'static [u8],
     pub acknowledged: Acknowledged,
 }
 
@@ -55,6 +60,13 @@ pub struct Load {
     pub batches: u64,
     /// Most unacknowledged batches per lane.
     pub window: u64,
+}
+
+impl Load {
+    /// Bytes of batches for each lane.
+    pub fn bytes(&self) -> u64 {
+        self.batches * self.batch.len() as u64
+    }
 }
 
 /// Milliseconds since the Unix epoch.
@@ -135,7 +147,7 @@ pub(crate) fn store_lane(
     load: &Load,
     mut before: impl FnMut(u64),
 ) -> io::Result<()> {
-    let StoreLane { mut stream, mut head, mut acknowledged } = lane;
+    let StoreLane { mut stream, mut head, tail, mut acknowledged } = lane;
     let window = Arc::new(Window::default());
     let acknowledging = {
         let (mut stream, window, batches) =
@@ -160,18 +172,17 @@ pub(crate) fn store_lane(
     for number in 0..load.batches {
         window.wait_until((number + 1).saturating_sub(load.window));
         before(number);
-        write_both(&mut stream, &head(number), &load.batch)?;
+        write_all(&mut stream, &mut [&head(number), &load.batch, tail].map(IoSlice::new))?;
     }
     acknowledging.join().expect("the acknowledging thread does not panic")
 }
 
-fn write_both(stream: &mut TcpStream, head: &[u8], body: &[u8]) -> io::Result<()> {
-    let written = stream.write_vectored(&[IoSlice::new(head), IoSlice::new(body)])?;
-    if written < head.len() {
-        stream.write_all(&head[written..])?;
-        return stream.write_all(body);
+fn write_all(stream: &mut TcpStream, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+    while !parts.is_empty() {
+        let written = stream.write_vectored(parts)?;
+        IoSlice::advance_slices(&mut parts, written);
     }
-    stream.write_all(&body[written - head.len()..])
+    Ok(())
 }
 
 /// Reads `bytes` from each lane at once. Returns the time until the last byte.

@@ -27,6 +27,8 @@ const PYTHON_PACKAGES: [&str; 3] =
 #[serde(rename_all = "kebab-case")]
 pub enum KafkaClient {
     Librdkafka,
+    /// Connected to all brokers, and with short waits of its own.
+    LibrdkafkaTuned,
     Java,
     FranzGo,
     Sarama,
@@ -51,9 +53,9 @@ impl KafkaClient {
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients");
         let name = self.to_string();
         Ok(match self {
-            Self::Librdkafka | Self::KafkaPython | Self::Aiokafka => {
+            Self::Librdkafka | Self::LibrdkafkaTuned | Self::KafkaPython | Self::Aiokafka => {
                 let script = sources.join("python/producer.py");
-                let packages = built("python", &script, |into| {
+                let packages = built("python", &fs::read(&script)?, |into| {
                     let install = ["-m", "pip", "install", "--quiet", "--only-binary=:all:"];
                     run(Command::new("python3")
                         .args(install)
@@ -67,7 +69,7 @@ impl KafkaClient {
             }
             Self::FranzGo | Self::Sarama => {
                 let source = sources.join("go");
-                let program = built("go", &source.join("main.go"), |into| {
+                let program = built("go", &fs::read(source.join("main.go"))?, |into| {
                     let mut build = Command::new("go");
                     run(build.args(["build", "-o"]).arg(into).arg(".").current_dir(&source))
                 })?;
@@ -77,7 +79,7 @@ impl KafkaClient {
             }
             Self::Kafkajs => {
                 let source = sources.join("node");
-                let packages = built("node", &source.join("producer.js"), |into| {
+                let packages = built("node", &fs::read(source.join("producer.js"))?, |into| {
                     for file in ["package.json", "producer.js"] {
                         fs::copy(source.join(file), into.join(file))?;
                     }
@@ -95,7 +97,7 @@ impl KafkaClient {
 
 fn java(source: &Path) -> Result<Command> {
     let main = source.join("src/main/java/tidemark/Producer.java");
-    let built = built("java", &main, |into| {
+    let built = built("java", &fs::read(main)?, |into| {
         let define = |name: &str, path: &Path| format!("-D{name}={}", path.display());
         let goals = ["--quiet", "--batch-mode", "compile", "dependency:build-classpath"];
         run(Command::new("mvn")
@@ -115,18 +117,18 @@ fn java(source: &Path) -> Result<Command> {
 /// The folder that `fill` has filled for this source, now or in an earlier run.
 pub(crate) fn built(
     name: &str,
-    source: &Path,
+    source: &[u8],
     fill: impl FnOnce(&Path) -> Result<()>,
 ) -> Result<PathBuf> {
     let mut version = DefaultHasher::new();
-    fs::read(source)?.hash(&mut version);
+    source.hash(&mut version);
     PYTHON_PACKAGES.hash(&mut version);
     let programs = env::current_exe()?.parent().context("a program has a folder")?.to_owned();
     let folder = programs.join("clients").join(format!("{name}-{:016x}", version.finish()));
     if !folder.is_dir() {
         fs::create_dir_all(programs.join("clients"))?;
         let filling = tempfile::tempdir_in(programs.join("clients"))?;
-        fill(filling.path()).with_context(|| format!("build the client in {name}"))?;
+        fill(filling.path()).with_context(|| format!("build {name}"))?;
         fs::rename(filling.keep(), &folder)?;
     }
     Ok(folder)

@@ -24,11 +24,16 @@ impl Spread {
         };
         Some(Self { median, min, max })
     }
+
+    /// Digits behind the point that are worth showing.
+    pub fn digits(&self) -> usize {
+        if self.median < 10.0 { 2 } else { 0 }
+    }
 }
 
 impl std::fmt::Display for Spread {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let digits = if self.median < 10.0 { 2 } else { 0 };
+        let digits = self.digits();
         write!(out, "{:.digits$} ({:.digits$}-{:.digits$})", self.median, self.min, self.max)
     }
 }
@@ -58,12 +63,7 @@ impl Comparison {
     }
 }
 
-/// The aligned table.
-pub fn table(rows: &[Comparison]) -> String {
-    table_of(rows, ["floor", "broker"])
-}
-
-/// The table for two other sides.
+/// The aligned table, with the names of both sides.
 pub fn table_of(rows: &[Comparison], [first, second]: [&str; 2]) -> String {
     use std::fmt::Write as _;
 

@@ -1,6 +1,6 @@
 """Writes a record every 5 ms with `acks=all`, and prints a line for each acknowledgement: `producer.py CLIENT BOOTSTRAP TOPIC`.
 
-Ends with its standard input. All settings but `acks` are the client's own.
+Ends with its standard input. All settings but `acks` are the client's own, unless it is called tuned.
 """
 
 import asyncio
@@ -21,10 +21,10 @@ def refused(error: object) -> None:
     print(error, file=sys.stderr, flush=True)
 
 
-def with_librdkafka() -> None:
+def with_librdkafka(settings: dict) -> None:
     from confluent_kafka import Producer
 
-    settings = dict(word.split("=", 1) for word in os.environ.get("SETTINGS", "").split())
+    settings |= dict(word.split("=", 1) for word in os.environ.get("SETTINGS", "").split())
     producer = Producer({"bootstrap.servers": BOOTSTRAP, "acks": "all", "log_level": 2, **settings})
     while True:
         producer.produce(TOPIC, b"x", on_delivery=lambda error, _: refused(error) if error else acknowledged())
@@ -68,7 +68,9 @@ def end_with_input() -> None:
 
 threading.Thread(target=end_with_input, daemon=True).start()
 if CLIENT == "librdkafka":
-    with_librdkafka()
+    with_librdkafka({})
+elif CLIENT == "librdkafka-tuned":
+    with_librdkafka({"enable.sparse.connections": False, "retry.backoff.ms": 10, "reconnect.backoff.ms": 20, "reconnect.backoff.max.ms": 50})
 elif CLIENT == "kafka-python":
     with_kafka_python()
 else:

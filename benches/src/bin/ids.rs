@@ -6,7 +6,7 @@
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 
 use std::{
-    fs, io,
+    io,
     path::PathBuf,
     sync::atomic::{AtomicU64, Ordering},
     thread,
@@ -15,7 +15,10 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use tidemark_benches::broker::{Connection, Server};
+use tidemark_benches::{
+    broker::{Connection, Server},
+    usage::own_memory_bytes,
+};
 use tidemark_protocol::{
     Failure, TopicPartition,
     message::Request,
@@ -147,12 +150,7 @@ fn is_retriable(error: &io::Error) -> bool {
 }
 
 fn print_row(count: u64, took: Duration, broker: &Server) -> Result<()> {
-    let status = fs::read_to_string(format!("/proc/{}/status", broker.pid()))?;
-    let anonymous = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-    let kib: u64 = anonymous
-        .and_then(|rest| rest.split_whitespace().next())
-        .context("no RssAnon in /proc")?
-        .parse()?;
-    println!("{count:>10}  {:>9.1}  {:>6} MiB", took.as_secs_f64(), kib >> 10);
+    let mib = own_memory_bytes(broker.pid())? >> 20;
+    println!("{count:>10}  {:>9.1}  {mib:>6} MiB", took.as_secs_f64());
     Ok(())
 }

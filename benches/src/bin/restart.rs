@@ -6,10 +6,10 @@
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 
 use std::{
-    fs::{self, File},
+    fs,
     io::{self, IsTerminal, Write},
     num::NonZeroU32,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -22,10 +22,9 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use clap::Parser;
-use rustix::fs::{Advice, fadvise};
 use serde::Serialize;
 use tidemark_benches::{
-    broker::{Connection, Server},
+    broker::{Connection, Server, evict},
     load::{self, Load, StoreLane},
     report::Spread,
 };
@@ -288,7 +287,7 @@ impl Writing {
 
 /// Wraps a lane so that it publishes its acknowledgements.
 fn counting(lane: StoreLane, count: Arc<AtomicU64>, each: mpsc::Sender<()>) -> StoreLane {
-    let StoreLane { stream, head, mut acknowledged } = lane;
+    let StoreLane { stream, head, tail, mut acknowledged } = lane;
     let acknowledged = Box::new(move |stream: &mut std::net::TcpStream| {
         let now = acknowledged(stream)?;
         for _ in count.swap(now, Ordering::AcqRel)..now {
@@ -297,22 +296,7 @@ fn counting(lane: StoreLane, count: Arc<AtomicU64>, each: mpsc::Sender<()>) -> S
         }
         Ok(now)
     });
-    StoreLane { stream, head, acknowledged }
-}
-
-/// Flushes every file below `dir` and evicts it from the page cache.
-fn evict(dir: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            evict(&entry.path())?;
-        } else {
-            let file = File::open(entry.path())?;
-            file.sync_all()?;
-            fadvise(&file, 0, None, Advice::DontNeed)?;
-        }
-    }
-    Ok(())
+    StoreLane { stream, head, tail, acknowledged }
 }
 
 /// Shows progress on one line of a terminal; an empty text clears it.

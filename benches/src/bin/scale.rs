@@ -17,8 +17,9 @@ use bytes::Bytes;
 use clap::Parser;
 use serde::Serialize;
 use tidemark_benches::{
-    broker::{Connection, Server, cpu_seconds, produce_head},
+    broker::{Connection, Server, produce_head},
     load::{self, Head, Load, StoreLane},
+    usage::{cpu_seconds, own_memory_bytes, resident_bytes},
 };
 use tidemark_protocol::{
     TopicPartition, limits::REQUEST_PARTITIONS_MAX, messages::MetadataRequest,
@@ -64,7 +65,7 @@ struct Arguments {
 /// Resources that a process uses.
 #[derive(Clone, Copy, Debug, Serialize)]
 struct Usage {
-    /// CPU time of all its threads since it started, in seconds, with a resolution of 1/100.
+    /// CPU time of all its threads since it started, in seconds.
     cpu_seconds: f64,
     /// Anonymous memory, `RssAnon`.
     anonymous_bytes: u64,
@@ -257,16 +258,10 @@ impl Walk<'_> {
 impl Usage {
     fn of(pid: u32) -> io::Result<Self> {
         let proc = Path::new("/proc").join(pid.to_string());
-        let status = fs::read_to_string(proc.join("status"))?;
-        let bytes = |name: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name));
-            let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-            kib.map(|kib| kib << 10).ok_or_else(|| io::Error::other(format!("no {name} in /proc")))
-        };
         Ok(Self {
             cpu_seconds: cpu_seconds(pid)?,
-            anonymous_bytes: bytes("RssAnon:")?,
-            resident_bytes: bytes("VmRSS:")?,
+            anonymous_bytes: own_memory_bytes(pid)?,
+            resident_bytes: resident_bytes(pid)?,
             open_files: fs::read_dir(proc.join("fd"))?.count(),
         })
     }

@@ -1,7 +1,7 @@
 //! `secured`: what TLS costs the broker, and how long a thousand clients wait that come back at once.
 //!
 //! Each round puts the same load on a broker with `security_dir` and on one without, directly one after the other, in
-//! alternating order. Then many clients, each with a login, lose the secured broker together and find it again.
+//! alternating order. Then many producers, each with a login, lose their leader together and find its successor.
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 
 use std::{
@@ -9,16 +9,18 @@ use std::{
     net::{SocketAddr, TcpListener},
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    time::{Duration, Instant},
+    thread,
+    time::Instant,
 };
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use tidemark_benches::{
-    broker::{Server, cpu_seconds},
+    broker::Server,
     report::{Comparison, Spread, table_of},
+    usage::{cpu_seconds, warm_memory},
 };
-use tidemark_client::{Client, ClientConfig, Security};
+use tidemark_client::{Client, ClientConfig, Producer, ProducerConfig, ProducerRecord, Security};
 use tokio::task::JoinSet;
 
 const TOPIC: &str = "secured";
@@ -55,19 +57,20 @@ fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let dir = tempfile::tempdir_in(&arguments.dir)?;
     let programs = std::env::current_exe()?.parent().context("a program has a folder")?.to_owned();
-    let plain = start(&programs, &dir.path().join("plain"), free_address()?, None)?;
+    let plain = start(&programs, &dir.path().join("plain"), free_address()?, None, &[])?;
     let (address, secret) = (free_address()?, dir.path().join("secret"));
-    let secured = start(&programs, &dir.path().join("secured"), address, Some(&secret))?;
+    let secured = start(&programs, &dir.path().join("secured"), address, Some(&secret), &[])?;
     let sides = [plain, secured];
     print!("{}", table_of(&costs(&programs, &sides, &arguments)?, ["plain", "TLS"]));
 
-    let [_plain, secured] = sides;
-    let create = ["user", "create", USER, "--consume", TOPIC, "--password"];
-    tidemark(&programs, &secured, &create, PASSWORD.as_bytes())?;
-    let restart = || start(&programs, &dir.path().join("secured"), address, Some(&secret));
-    let waits = storm(secured, restart, &secret, &arguments)?;
+    drop(sides);
+    let waits =
+        storm(&programs, start_cluster(&programs, dir.path(), &secret)?, &secret, &arguments)?;
     let waits = Spread::of(&waits).context("at least one client")?;
-    println!("{} clients that come back at once are served after {waits} s", arguments.clients);
+    println!(
+        "{} clients are served again {waits} s after their leader was killed",
+        arguments.clients
+    );
     Ok(())
 }
 
@@ -80,12 +83,28 @@ fn start(
     dir: &Path,
     address: SocketAddr,
     security_dir: Option<&Path>,
+    more_flags: &[String],
 ) -> Result<Side> {
     let mut flags = vec![format!("--listen={address}"), "--http-listen=127.0.0.1:0".to_owned()];
+    flags.extend_from_slice(more_flags);
     flags.extend(security_dir.map(|dir| format!("--security-dir={}", dir.display())));
     let server = Server::node(&programs.join("tidemarkd"), dir, &flags)
         .context("start `tidemarkd`; build it with `cargo build --release --workspace`")?;
     Ok(Side { server, security_dir: security_dir.map(Path::to_owned) })
+}
+
+/// Three secured nodes, in the order of their ids.
+fn start_cluster(programs: &Path, dir: &Path, secret: &Path) -> Result<Vec<Side>> {
+    let nodes = [(1, free_address()?), (2, free_address()?), (3, free_address()?)];
+    let voters = nodes.map(|(id, address)| format!("{id}@{address}")).join(",");
+    thread::scope(|scope| {
+        let starting = nodes.map(|(id, address)| {
+            let flags = [format!("--node-id={id}"), format!("--controllers={voters}")];
+            let dir = dir.join(format!("node-{id}"));
+            scope.spawn(move || start(programs, &dir, address, Some(secret), &flags))
+        });
+        starting.into_iter().map(|node| node.join().expect("a start does not panic")).collect()
+    })
 }
 
 /// Runs `tidemark` as the administrator.
@@ -119,6 +138,7 @@ fn costs(programs: &Path, sides: &[Side; 2], arguments: &Arguments) -> Result<Ve
                 &["topic", "create", TOPIC, "--set", "durability=memory"],
                 &[],
             )?;
+            warm_memory(arguments.records * arguments.record_bytes);
             for (load, costs) in [&produce[..], &consume].into_iter().zip(&mut costs) {
                 let before = cpu_seconds(side.server.pid())?;
                 tidemark(programs, side, load, &[])?;
@@ -131,7 +151,10 @@ fn costs(programs: &Path, sides: &[Side; 2], arguments: &Arguments) -> Result<Ve
     let row = |name: &str, [plain, secured]: &[Vec<f64>; 2]| {
         Comparison::of(format!("{name}, processor time"), "s/GB", plain, secured)
     };
-    Ok(vec![row("produce", &costs[0]), row("consume", &costs[1])])
+    let [produce, consume] = &costs;
+    let both =
+        [0, 1].map(|side| produce[side].iter().zip(&consume[side]).map(|(a, b)| a + b).collect());
+    Ok(vec![row("produce", produce), row("consume", consume), row("both", &both)])
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
@@ -139,33 +162,40 @@ fn gigabytes(arguments: &Arguments) -> f64 {
     (arguments.records * arguments.record_bytes) as f64 / 1e9
 }
 
-/// Connects all clients, kills the broker, starts it again, and returns for each client how many seconds after the
-/// start it has its first answer.
+/// Lets all clients write to one partition and kills its leader. Returns for each client how many seconds after that its next
+/// record is acknowledged.
 #[tokio::main]
 async fn storm(
-    secured: Side,
-    restart: impl Fn() -> Result<Side>,
+    programs: &Path,
+    mut nodes: Vec<Side>,
     secret: &Path,
     arguments: &Arguments,
 ) -> Result<Vec<f64>> {
-    let authorities = std::fs::read(secret.join("cluster.pem"))?;
-    let security = Security::trusting(&authorities)?;
-    let config = ClientConfig::new(secured.server.address.to_string());
-    let mut connecting = JoinSet::new();
+    tidemark(programs, &nodes[0], &["topic", "create", TOPIC, "--replication-factor", "3"], &[])?;
+    let create = ["user", "create", USER, "--produce", TOPIC, "--password"];
+    tidemark(programs, &nodes[0], &create, PASSWORD.as_bytes())?;
+    let security = Security::trusting(&std::fs::read(secret.join("cluster.pem"))?)?;
+    let config = ClientConfig::new(nodes[0].server.address.to_string());
+    let connect = || Client::connect_as(config.clone(), security.clone(), USER, PASSWORD);
+    let mut producers = Vec::new();
     for _ in 0..arguments.clients {
-        let (config, security) = (config.clone(), security.clone());
-        connecting.spawn(Client::connect_as(config, security, USER, PASSWORD));
+        let producer = connect().await?.producer(ProducerConfig::default());
+        write(&producer).await?;
+        producers.push(producer);
     }
-    let clients: Vec<Client> = connecting.join_all().await.into_iter().collect::<Result<_, _>>()?;
-    drop(secured);
-    let _secured = restart()?;
-    let back = Instant::now();
-    let mut asking = JoinSet::new();
-    for client in clients {
-        asking.spawn(async move {
-            let admin = client.admin().with_timeout(Duration::from_mins(1));
-            admin.list_topics().await.map(|_topics| back.elapsed().as_secs_f64())
-        });
+    let metadata = connect().await?.admin().metadata(None).await?;
+    let leader = metadata.topics[0].partitions[0].leader.context("the partition has a leader")?;
+    let killed = Instant::now();
+    drop(nodes.remove(leader as usize - 1));
+    let mut writing = JoinSet::new();
+    for producer in producers {
+        writing
+            .spawn(async move { write(&producer).await.map(|()| killed.elapsed().as_secs_f64()) });
     }
-    Ok(asking.join_all().await.into_iter().collect::<Result<_, _>>()?)
+    writing.join_all().await.into_iter().collect()
+}
+
+async fn write(producer: &Producer) -> Result<()> {
+    producer.send(ProducerRecord::to(TOPIC).value("x")).await?.await?;
+    Ok(())
 }

@@ -1,30 +1,43 @@
-//! `versus`: compares the broker with the floor program and with Apache Kafka, or with an earlier build of itself, in one
-//! run, as ratios with their spread: throughput, processor time of the server, latency.
+//! `versus`: compares the broker with the floor program, Apache Kafka, NATS and three replicas, or with an earlier build of
+//! itself: throughput, processor time of the server, latency and memory, in one table.
 //!
-//! Each round runs all with the same load, directly one after the other, in alternating order, and
-//! gives one ratio for each. So a change in the machine's speed affects all. The floor program gets
-//! the load of Tidemark's protocol, Kafka that of its own, and each broker both.
+//! Each round puts the same load on all, one after the other and in alternating order, and gives one ratio for each pair. So a
+//! change in the machine's speed affects both sides of a ratio.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this program prints its results")]
+#![expect(clippy::cast_precision_loss, reason = "rates for people")]
 
 use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
+    fs::{self, File},
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result};
 use clap::Parser;
 use tidemark_benches::{
     apache,
-    broker::{Connection, Server, cpu_seconds},
-    floor, kafka, latency,
-    load::{self, Load, ReadLane, StoreLane},
-    report::{Comparison, table_of},
+    broker::Server,
+    cluster::Cluster,
+    contender::{Contender, Topic},
+    latency,
+    load::{self, Load},
+    nats,
+    report::{Comparison, Spread},
+    usage::{holds_deleted_segment, own_memory_bytes, warm_memory},
 };
 
-/// Compares the broker with the floor program and with Kafka, side by side on one machine.
+const BUILD_FIRST: &str = "build the programs with `cargo build --release --workspace`";
+/// Places of the broker among the sides: through its own protocol, and through Kafka's.
+const BROKER: usize = 0;
+const BROKER_AS_KAFKA: usize = 1;
+/// The servers are quiet when together they use less than a tenth of one core for this long.
+const QUIET: Duration = Duration::from_millis(50);
+/// Most times that a turn waits for that.
+const QUIET_LOOKS_MAX: usize = 60;
+
+/// Compares the broker with the floor program, Kafka and NATS, side by side on one machine.
 #[derive(Parser)]
 struct Arguments {
     /// Number of rounds. The result is the median, with minimum and maximum.
@@ -33,7 +46,7 @@ struct Arguments {
     /// MiB stored per round without flushes, over all partitions.
     #[arg(long, default_value_t = 512)]
     round_mib: u64,
-    /// MiB stored per round with flushes, where the disk limits the rate.
+    /// MiB stored per round with flushes, where the disk limits the rate. 0 leaves them out.
     #[arg(long, default_value_t = 128)]
     flush_round_mib: u64,
     /// Largest size of a batch, in bytes. A larger record gets a batch of its own.
@@ -43,7 +56,7 @@ struct Arguments {
     #[arg(long, default_value_t = 32)]
     window: u64,
     /// Sizes of records, in bytes.
-    #[arg(long, value_delimiter = ',', default_values_t = [100, 1024, 16_384])]
+    #[arg(long, value_delimiter = ',', default_values_t = [100, 1024])]
     record_bytes: Vec<usize>,
     /// Numbers of partitions; each partition has its own connection.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8])]
@@ -57,6 +70,12 @@ struct Arguments {
     /// Leave out Kafka, which needs Java, Maven and Maven Central.
     #[arg(long)]
     without_kafka: bool,
+    /// Leave out NATS, which needs Go and its modules.
+    #[arg(long)]
+    without_nats: bool,
+    /// Leave out the cluster of three brokers.
+    #[arg(long)]
+    without_replicas: bool,
     /// Compare with this `tidemarkd` of another build, and with nothing else.
     #[arg(long)]
     earlier: Option<PathBuf>,
@@ -66,7 +85,7 @@ struct Arguments {
     /// Rate of the latency measurement, in MB/s (10^6 bytes).
     #[arg(long, default_value_t = 10)]
     latency_mb_per_second: u64,
-    /// Duration of one latency measurement, in seconds.
+    /// Duration of one latency measurement, in seconds. 0 leaves them out.
     #[arg(long, default_value_t = 5)]
     latency_seconds: u64,
     /// Also write the results to this file, as JSON.
@@ -74,44 +93,7 @@ struct Arguments {
     json: Option<PathBuf>,
 }
 
-/// What the load is sent to, and how.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Side {
-    Floor,
-    Broker,
-    Kafka,
-    /// The broker, through Kafka's protocol.
-    BrokerAsKafka,
-    /// Another build of the broker.
-    Earlier,
-    EarlierAsKafka,
-}
-
-impl Side {
-    const COUNT: usize = Self::EarlierAsKafka as usize + 1;
-
-    fn program(self) -> &'static str {
-        match self {
-            Self::Floor => "floor",
-            Self::Kafka => "Kafka",
-            Self::Broker | Self::BrokerAsKafka => "broker",
-            Self::Earlier | Self::EarlierAsKafka => "earlier",
-        }
-    }
-}
-
-struct Servers {
-    broker: Server,
-    others: Others,
-}
-
-/// What the broker is compared with.
-enum Others {
-    Programs { floor: Server, kafka: Option<Server> },
-    Earlier(Server),
-}
-
-/// The parameters of one comparison.
+/// The parameters of one load.
 #[derive(Clone, Copy)]
 struct Shape {
     record_bytes: usize,
@@ -121,53 +103,56 @@ struct Shape {
     single: bool,
 }
 
-/// The duration of a load, and the processor time that the server took for it.
-#[derive(Clone, Copy)]
-struct Cost {
-    seconds: f64,
-    cpu_seconds: f64,
+/// A figure, for each side and round.
+struct Row {
+    load: String,
+    unit: &'static str,
+    sides: Vec<Vec<f64>>,
 }
 
-/// The rows of the two tables.
-type Rows = [Vec<Comparison>; 2];
+/// The running servers, and what was measured so far.
+struct Contest<'a> {
+    arguments: &'a Arguments,
+    dir: &'a Path,
+    sides: Vec<(&'static str, Contender)>,
+    /// Places in `sides`: the first is divided by the second.
+    ratios: Vec<[usize; 2]>,
+    rows: Vec<Row>,
+}
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let dir = tempfile::tempdir_in(&arguments.dir)?;
-    let servers = Servers::start(dir.path(), &arguments)?;
-    servers.warm_up(arguments.warm_up_mib)?;
-    let mut rows = Rows::default();
+    let mut contest = Contest::start(dir.path(), &arguments)?;
+    contest.memory("own memory, idle")?;
+    contest.warm_up()?;
     for shape in shapes(&arguments) {
-        let Shape { record_bytes, partitions, flush, .. } = shape;
-        servers
-            .throughput(&arguments, shape, &mut rows)
-            .with_context(|| format!("{record_bytes} B, {partitions} partitions, flush {flush}"))?;
+        contest.throughput(shape)?;
     }
-    for flush in [false, true] {
-        servers.latencies(&arguments, flush, &mut rows)?;
+    if arguments.latency_seconds > 0 {
+        for &flush in flushes(&arguments) {
+            contest.latency(flush)?;
+        }
     }
-    for (([other, broker], rows), whose) in
-        servers.pairs().into_iter().zip(&rows).zip(["Tidemark", "Kafka"])
-    {
-        println!("{whose}'s protocol:\n{}", table_of(rows, [other, broker].map(Side::program)));
-    }
-    // Two sides may be one process.
-    let programs = servers.pairs().into_iter().flatten().map(|side| (side.program(), side));
-    for (program, side) in programs.collect::<BTreeMap<_, _>>() {
-        let mib = servers.server(side).peak_memory_bytes()? >> 20;
-        println!("peak resident memory of {program}: {mib} MiB");
-    }
-    if let Some(path) = arguments.json {
-        std::fs::write(path, serde_json::to_vec_pretty(&rows.concat())?)?;
+    contest.memory("own memory after all loads")?;
+    contest.print();
+    if let Some(path) = &arguments.json {
+        let of_pair = |&pair| contest.rows.iter().map(move |row| row.compare(pair));
+        let comparisons: Vec<_> = contest.ratios.iter().flat_map(of_pair).collect();
+        fs::write(path, serde_json::to_vec_pretty(&comparisons)?)?;
     }
     Ok(())
 }
 
+fn flushes(arguments: &Arguments) -> &'static [bool] {
+    if arguments.flush_round_mib > 0 { &[false, true] } else { &[false] }
+}
+
 fn shapes(arguments: &Arguments) -> Vec<Shape> {
     let mut shapes = Vec::new();
-    for &record_bytes in &arguments.record_bytes {
-        for &partitions in &arguments.partitions {
-            for flush in [false, true] {
+    for &flush in flushes(arguments) {
+        for &record_bytes in &arguments.record_bytes {
+            for &partitions in &arguments.partitions {
                 shapes.push(Shape { record_bytes, partitions, flush, single: false });
             }
         }
@@ -178,81 +163,119 @@ fn shapes(arguments: &Arguments) -> Vec<Shape> {
     shapes
 }
 
-impl Servers {
-    fn start(dir: &Path, arguments: &Arguments) -> Result<Self> {
-        let programs = std::env::current_exe()?;
-        let programs = programs.parent().context("a program has a folder")?;
-        let broker = Server::tidemarkd(&programs.join("tidemarkd"), &dir.join("broker"))
-            .context("start `tidemarkd`; build it with `cargo build --release --workspace`")?;
+impl<'a> Contest<'a> {
+    fn start(dir: &'a Path, arguments: &'a Arguments) -> Result<Self> {
+        let program = std::env::current_exe()?.with_file_name("tidemarkd");
+        let broker = |program: &Path, name: &str| {
+            Server::tidemarkd(program, &dir.join(name))
+                .with_context(|| format!("start {}; {BUILD_FIRST}", program.display()))
+        };
+        let mut sides = vec![
+            ("broker", Contender::Broker(broker(&program, "broker")?)),
+            ("as Kafka", Contender::BrokerAsKafka(broker(&program, "as-kafka")?)),
+        ];
+        let mut add = |name, contender| {
+            sides.push((name, contender));
+            sides.len() - 1
+        };
+        let mut ratios = Vec::new();
         if let Some(earlier) = &arguments.earlier {
-            let earlier = Server::tidemarkd(earlier, &dir.join("earlier"))
-                .with_context(|| format!("start {}", earlier.display()))?;
-            return Ok(Self { broker, others: Others::Earlier(earlier) });
+            ratios.push([BROKER, add("earlier", Contender::Broker(broker(earlier, "earlier")?))]);
+            let as_kafka = Contender::BrokerAsKafka(broker(earlier, "earlier-as-kafka")?);
+            ratios.push([BROKER_AS_KAFKA, add("earlier as Kafka", as_kafka)]);
+            return Ok(Self { arguments, dir, sides, ratios, rows: Vec::new() });
         }
-        let floor_dir = dir.join("floor");
-        std::fs::create_dir(&floor_dir)?;
-        let mut command = Command::new(programs.join("floor"));
-        let floor = Server::start(command.arg("--dir").arg(&floor_dir), |line| line.parse().ok())
-            .context("start `floor`; build it with `cargo build --release --workspace`")?;
-        let kafka =
-            (!arguments.without_kafka).then(|| apache::start(&dir.join("kafka"))).transpose();
-        let kafka = kafka.context("start Kafka; `--without-kafka` leaves it out")?;
-        Ok(Self { broker, others: Others::Programs { floor, kafka } })
+        let mut floor = Command::new(program.with_file_name("floor"));
+        let floor = Server::start(floor.arg("--dir").arg(dir), |line| line.parse().ok());
+        ratios.push([BROKER, add("floor", Contender::Floor(floor.context(BUILD_FIRST)?))]);
+        if !arguments.without_kafka {
+            let kafka =
+                apache::start(&dir.join("kafka")).context("`--without-kafka` leaves it out")?;
+            ratios.push([BROKER_AS_KAFKA, add("Kafka", Contender::Kafka(kafka))]);
+        }
+        if !arguments.without_nats {
+            let start = |name, flush| {
+                nats::start(&dir.join(name), flush).context("`--without-nats` leaves it out")
+            };
+            let (in_memory, flushing) = (start("nats", false)?, start("nats-flushing", true)?);
+            ratios.push([BROKER, add("NATS", Contender::Nats { in_memory, flushing })]);
+        }
+        if !arguments.without_replicas {
+            let cluster = Cluster::start(&program, dir, 3)?;
+            ratios.push([add("3 replicas", Contender::Replicated(cluster)), BROKER]);
+        }
+        Ok(Self { arguments, dir, sides, ratios, rows: Vec::new() })
     }
 
-    /// What is compared with what, by protocol.
-    fn pairs(&self) -> Vec<[Side; 2]> {
-        match &self.others {
-            Others::Programs { kafka: None, .. } => vec![[Side::Floor, Side::Broker]],
-            Others::Programs { .. } => {
-                vec![[Side::Floor, Side::Broker], [Side::Kafka, Side::BrokerAsKafka]]
-            }
-            Others::Earlier(_) => {
-                vec![[Side::Earlier, Side::Broker], [Side::EarlierAsKafka, Side::BrokerAsKafka]]
-            }
-        }
-    }
-
-    /// Half of it in large batches, and some more in small ones.
-    fn warm_up(&self, mib: u64) -> Result<()> {
-        let shape = Shape { record_bytes: 1024, partitions: 1, flush: false, single: false };
-        for side in self.turns(0) {
-            for (batch_bytes, batches) in [(64 << 10, mib * 8), (1, mib * 10)] {
-                let batch = load::batch(shape.record_bytes, batch_bytes);
-                self.round(side, &Load { batch, batches, window: 32 }, shape, usize::MAX)?;
+    /// Large batches, and small ones until Java has compiled what each request runs through.
+    fn warm_up(&self) -> Result<()> {
+        let mib = self.arguments.warm_up_mib;
+        for (name, contender) in self.sides.iter().filter(|_| mib > 0) {
+            for (record_bytes, batch_bytes, batches) in
+                [(1024, 64 << 10, mib * 16), (100, 1, mib * 100)]
+            {
+                let load =
+                    Load { batch: load::batch(record_bytes, batch_bytes), batches, window: 32 };
+                let topic = contender.create(format!("warm-{batch_bytes}"), 1, false, &load)?;
+                load::store(topic.store_lanes()?, &load).context(*name)?;
+                load::read(topic.read_lanes()?, load.bytes()).context(*name)?;
+                topic.delete()?;
             }
         }
         Ok(())
     }
 
-    /// All sides, in the order of this round.
-    fn turns(&self, round: usize) -> Vec<Side> {
-        let mut sides = self.pairs().concat();
-        if round % 2 == 1 {
-            sides.reverse();
+    /// Gives each side a new topic in each round. `turn` returns a figure for each of `figures`.
+    fn measure(
+        &mut self,
+        figures: Vec<(String, &'static str)>,
+        (load, partitions, flush): (&Load, u32, bool),
+        turn: impl Fn(&Contender, &Topic<'_>) -> Result<Vec<f64>>,
+    ) -> Result<()> {
+        let row = |(load, unit)| Row { load, unit, sides: vec![Vec::new(); self.sides.len()] };
+        let mut rows: Vec<_> = figures.into_iter().map(row).collect();
+        let mut turns: Vec<_> = self.sides.iter().enumerate().collect();
+        let mut kept = Vec::new();
+        for round in 0..self.arguments.rounds {
+            for &(place, (name, contender)) in &turns {
+                let topic = format!("versus-{}-{round}", self.rows.len());
+                let topic = contender.create(topic, partitions, flush, load)?;
+                self.await_quiet()?;
+                warm_memory(load.bytes() * u64::from(partitions) * contender.replicas());
+                let measured = turn(contender, &topic);
+                let measured = measured.with_context(|| format!("{name}: {}", rows[0].load))?;
+                for (row, figure) in rows.iter_mut().zip(measured) {
+                    row.sides[place].push(figure);
+                }
+                // Some disks flush blocks several times faster that were written a moment ago.
+                if flush { kept.push(topic) } else { topic.delete()? }
+            }
+            turns.reverse();
         }
-        sides
+        kept.into_iter().try_for_each(Topic::delete)?;
+        eprintln!("measured: {}", rows[0].load);
+        self.rows.append(&mut rows);
+        Ok(())
     }
 
-    fn server(&self, side: Side) -> &Server {
-        match (side, &self.others) {
-            (Side::Broker | Side::BrokerAsKafka, _) => &self.broker,
-            (Side::Floor, Others::Programs { floor, .. }) => floor,
-            (Side::Kafka, Others::Programs { kafka: Some(kafka), .. }) => kafka,
-            (Side::Earlier | Side::EarlierAsKafka, Others::Earlier(earlier)) => earlier,
-            _ => unreachable!("{side:?} gets a load only if it runs"),
+    /// No side is to pay for what the one before it has left to the disk, or still cleans up.
+    fn await_quiet(&self) -> Result<()> {
+        let used = || self.sides.iter().map(|(_, side)| side.cpu_seconds()).sum::<Result<f64, _>>();
+        for _ in 0..QUIET_LOOKS_MAX {
+            let before = used()?;
+            thread::sleep(QUIET);
+            let mut pids = self.sides.iter().flat_map(|(_, side)| side.pids());
+            let is_deleting = pids.any(|pid| holds_deleted_segment(pid).unwrap_or(false));
+            if !is_deleting && used()? - before < QUIET.as_secs_f64() / 10.0 {
+                break;
+            }
         }
+        Ok(rustix::fs::syncfs(File::open(self.dir)?)?)
     }
 
-    fn cost(&self, side: Side, work: impl FnOnce() -> Result<Duration>) -> Result<Cost> {
-        let pid = self.server(side).pid();
-        let before = cpu_seconds(pid)?;
-        let seconds = work()?.as_secs_f64();
-        Ok(Cost { seconds, cpu_seconds: cpu_seconds(pid)? - before })
-    }
-
-    fn throughput(&self, arguments: &Arguments, shape: Shape, rows: &mut Rows) -> Result<()> {
-        let Shape { record_bytes, partitions, flush, single } = shape;
+    fn throughput(&mut self, shape: Shape) -> Result<()> {
+        let (Shape { record_bytes, partitions, flush, single }, arguments) =
+            (shape, self.arguments);
         let batch = load::batch(record_bytes, if single { 1 } else { arguments.batch_bytes });
         let mib = if flush { arguments.flush_round_mib } else { arguments.round_mib };
         let batches = if single {
@@ -261,192 +284,83 @@ impl Servers {
             ((mib << 20) / u64::from(partitions)).div_ceil(batch.len() as u64)
         };
         let load = Load { batch, batches, window: arguments.window };
-        let mut costs: [Vec<(Cost, Cost)>; Side::COUNT] = Default::default();
-        for round in 0..arguments.rounds {
-            for side in self.turns(round) {
-                costs[side as usize].push(self.round(side, &load, shape, round)?);
-            }
-        }
-        for round in (0..arguments.rounds).filter(|_| flush) {
-            for side in self.turns(round) {
-                self.delete(side, &topic(side, round))?;
-            }
-        }
-        let amount = Amount::of(&load, shape);
-        let how = if single { ", one a request" } else { "" };
-        let flushed = if flush { ", flushed" } else { "" };
-        let name = |verb| format!("{verb} {record_bytes} B x {partitions}{how}{flushed}");
-        for (pair, rows) in self.pairs().into_iter().zip(rows) {
-            let of = |what: &dyn Fn(&(Cost, Cost)) -> f64| {
-                pair.map(|side| costs[side as usize].iter().map(what).collect::<Vec<_>>())
-            };
-            let mut add = |verb, of_costs: &dyn Fn(&(Cost, Cost)) -> Cost| {
-                let rate = of(&|costs| amount.rate / of_costs(costs).seconds);
-                let cpu = of(&|costs| of_costs(costs).cpu_seconds / amount.cpu);
-                rows.push(Comparison::of(name(verb), amount.rate_unit, &rate[0], &rate[1]));
-                rows.push(Comparison::of(name(verb), amount.cpu_unit, &cpu[0], &cpu[1]));
-                eprintln!("{}: {} of {:?}", name(verb), rows[rows.len() - 2].ratio, pair[0]);
-            };
-            add("produce", &|costs| costs.0);
-            if !flush && !single {
-                add("consume", &|costs| costs.1);
-            }
-        }
-        Ok(())
-    }
-
-    /// Stores the load and reads it.
-    fn round(&self, side: Side, load: &Load, shape: Shape, round: usize) -> Result<(Cost, Cost)> {
-        let (address, topic) = (self.server(side).address, topic(side, round));
-        let lanes = Lanes::create(side, address, &topic, shape, load)?;
-        let store = lanes.store()?;
-        let stored = self.cost(side, || Ok(load::store(store, load)?))?;
-        let read = lanes.read(false)?;
-        let bytes = load.batches * load.batch.len() as u64;
-        let read = self.cost(side, || Ok(load::read(read, bytes)?))?;
-        // Flushed topics stay until all rounds are done, like the files of the floor program.
-        if !shape.flush {
-            self.delete(side, &topic)?;
-        }
-        Ok((stored, read))
-    }
-
-    fn delete(&self, side: Side, topic: &str) -> Result<()> {
-        let address = self.server(side).address;
-        match side {
-            Side::Floor => Ok(()),
-            Side::Broker | Side::BrokerAsKafka | Side::Earlier | Side::EarlierAsKafka => {
-                Ok(Connection::open(address)?.delete_topic(topic)?)
-            }
-            Side::Kafka => apache::delete_topic(address, topic),
-        }
-    }
-
-    fn latencies(&self, arguments: &Arguments, flush: bool, rows: &mut Rows) -> Result<()> {
-        let batch = load::batch(1024, 10 << 10);
-        let rate = arguments.latency_mb_per_second * 1_000_000;
-        let batches = rate * arguments.latency_seconds / batch.len() as u64;
-        let load = Load { batch, batches, window: batches };
-        let quantiles = [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999)];
-        let mut runs: [[Vec<f64>; Side::COUNT]; 3] = Default::default();
-        let shape = Shape { record_bytes: 1024, partitions: 1, flush, single: false };
-        for round in 0..arguments.rounds {
-            for side in self.turns(round) {
-                let (address, topic) = (self.server(side).address, topic(side, round));
-                let lanes = Lanes::create(side, address, &topic, shape, &load)?;
-                let (mut store, mut read) = (lanes.store()?, lanes.read(true)?);
-                let lane = store.pop().zip(read.pop()).context("one partition has one lane")?;
-                let latencies = latency::end_to_end(lane.0, lane.1, &load, rate)?;
-                for (runs, (_, quantile)) in runs.iter_mut().zip(quantiles) {
-                    let micros = u32::try_from(latencies.value_at_quantile(quantile) / 1000)?;
-                    runs[side as usize].push(f64::from(micros));
-                }
-                self.delete(side, &topic)?;
-            }
-        }
-        let flushed = if flush { ", flushed" } else { "" };
-        for ((quantile, _), runs) in quantiles.iter().zip(&runs) {
-            let mb = arguments.latency_mb_per_second;
-            let name = format!("end to end {quantile} at {mb} MB/s{flushed}");
-            for ([other, broker], rows) in self.pairs().into_iter().zip(rows.iter_mut()) {
-                let (other, broker) = (&runs[other as usize], &runs[broker as usize]);
-                rows.push(Comparison::of(name.clone(), "us", other, broker));
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Each side has topics of its own: two of them are one broker.
-fn topic(side: Side, round: usize) -> String {
-    format!("versus-{side:?}-{round}")
-}
-
-/// In what a load's rate and its processor time are counted.
-struct Amount {
-    rate: f64,
-    rate_unit: &'static str,
-    cpu: f64,
-    cpu_unit: &'static str,
-}
-
-impl Amount {
-    #[expect(clippy::cast_precision_loss, reason = "rates for people")]
-    fn of(load: &Load, shape: Shape) -> Self {
-        let requests = (load.batches * u64::from(shape.partitions)) as f64;
-        if shape.single {
-            let (rate, cpu) = (requests / 1e3, requests / 1e6);
-            return Self { rate, rate_unit: "k/s", cpu, cpu_unit: "µs CPU" };
-        }
-        let bytes = requests * load.batch.len() as f64;
-        Self { rate: bytes / 1e6, rate_unit: "MB/s", cpu: bytes / 1e9, cpu_unit: "s CPU/GB" }
-    }
-}
-
-/// The connections of one side, one for each partition.
-struct Lanes<'a> {
-    side: Side,
-    address: SocketAddr,
-    topic: &'a str,
-    shape: Shape,
-    load: &'a Load,
-    /// The partitions' ids in Tidemark's protocol.
-    ids: Vec<tidemark_protocol::TopicPartition>,
-}
-
-impl<'a> Lanes<'a> {
-    /// Creates the topic.
-    fn create(
-        side: Side,
-        address: SocketAddr,
-        topic: &'a str,
-        shape: Shape,
-        load: &'a Load,
-    ) -> Result<Self> {
-        let Shape { partitions, flush, .. } = shape;
-        let ids = match side {
-            Side::Floor => Vec::new(),
-            Side::Broker | Side::BrokerAsKafka | Side::Earlier | Side::EarlierAsKafka => {
-                Connection::open(address)?.create_topic(topic, partitions, flush)?
-            }
-            Side::Kafka => {
-                apache::create_topic(address, topic, partitions, flush)?;
-                Vec::new()
-            }
+        // Thousands of requests or megabytes. Processor time is given for a thousand of these.
+        let (amount, units) = if single {
+            (batches as f64 / 1e3, ["k/s", "µs CPU"])
+        } else {
+            (load.bytes() as f64 / 1e6, ["MB/s", "s CPU/GB"])
         };
-        Ok(Self { side, address, topic, shape, load, ids })
+        let amount = amount * f64::from(partitions);
+        let how = if single { ", one a request" } else { flushed(flush) };
+        let reads = !flush && !single;
+        let verbs = if reads { &["produce", "consume"][..] } else { &["produce"] };
+        let named =
+            |verb| units.map(|unit| (format!("{verb} {record_bytes} B x {partitions}{how}"), unit));
+        let figures = verbs.iter().flat_map(named).collect();
+        self.measure(figures, (&load, partitions, flush), |contender, topic| {
+            let cost = |work: &dyn Fn() -> Result<Duration>| {
+                let (began, before) = (Instant::now(), contender.cpu_seconds()?);
+                work()?;
+                let (took, used) = (began.elapsed(), contender.cpu_seconds()? - before);
+                anyhow::Ok(vec![amount / took.as_secs_f64(), used * 1e3 / amount])
+            };
+            let mut figures = cost(&|| Ok(load::store(topic.store_lanes()?, &load)?))?;
+            if reads {
+                figures.extend(cost(&|| Ok(load::read(topic.read_lanes()?, load.bytes())?))?);
+            }
+            Ok(figures)
+        })
     }
 
-    fn store(&self) -> Result<Vec<StoreLane>> {
-        let (address, batch) = (self.address, &self.load.batch);
-        let lanes = (0..self.shape.partitions).map(|index| match self.side {
-            Side::Floor => {
-                Ok(floor::store_lane(address, index.into(), self.load, self.shape.flush)?)
-            }
-            Side::Broker | Side::Earlier => {
-                let id = self.ids[index as usize];
-                Ok(Connection::open(address)?.store_lane(id, batch.len()))
-            }
-            Side::Kafka | Side::BrokerAsKafka | Side::EarlierAsKafka => {
-                Ok(kafka::store_lane(address, self.topic, i32::try_from(index)?, batch)?)
-            }
-        });
-        lanes.collect()
+    fn latency(&mut self, flush: bool) -> Result<()> {
+        let Arguments { latency_mb_per_second: mb, latency_seconds, .. } = *self.arguments;
+        let load = latency::load(mb * 1_000_000 * latency_seconds);
+        let name = |quantile| format!("end to end {quantile} at {mb} MB/s{}", flushed(flush));
+        let figures = latency::QUANTILES.map(|(quantile, _)| (name(quantile), "µs"));
+        self.measure(figures.into(), (&load, 1, flush), |_, topic| {
+            let (store, read) = (topic.store_lanes()?.remove(0), topic.read_lanes()?.remove(0));
+            let latencies = latency::end_to_end(store, read, &load, mb * 1_000_000)?;
+            Ok(latency::micros(&latencies).into())
+        })
     }
 
-    /// With `follow`, the floor program sends batches as they are stored; the others always do.
-    fn read(&self, follow: bool) -> Result<Vec<ReadLane>> {
-        let (address, batch) = (self.address, &self.load.batch);
-        let bytes = self.load.batches * batch.len() as u64;
-        let lanes = (0..self.shape.partitions).map(|index| match self.side {
-            Side::Floor => Ok(floor::read_lane(address, index.into(), bytes, follow)?),
-            Side::Broker | Side::Earlier => {
-                Ok(Connection::open(address)?.read_lane(self.ids[index as usize])?)
-            }
-            Side::Kafka | Side::BrokerAsKafka | Side::EarlierAsKafka => {
-                Ok(kafka::read_lane(address, self.topic, i32::try_from(index)?, batch)?)
-            }
-        });
-        lanes.collect()
+    /// Of the largest process of each side.
+    fn memory(&mut self, name: &str) -> Result<()> {
+        let mut sides = Vec::new();
+        for (_, contender) in &self.sides {
+            let mut each = contender.pids().into_iter().map(own_memory_bytes);
+            let bytes = each.try_fold(0, |most, bytes| bytes.map(|bytes| bytes.max(most)))?;
+            sides.push(vec![bytes as f64 / f64::from(1 << 20)]);
+        }
+        self.rows.push(Row { load: name.to_owned(), unit: "MiB", sides });
+        Ok(())
     }
+
+    /// The median of each side, then the ratios with their spread.
+    fn print(&self) {
+        let name = |place: usize| self.sides[place].0;
+        let mut head = vec!["load".to_owned(), "unit".to_owned()];
+        head.extend(self.sides.iter().map(|(name, _)| (*name).to_owned()));
+        head.extend(self.ratios.iter().map(|&[one, by]| format!("{}/{}", name(one), name(by))));
+        let mut table = comfy_table::Table::new();
+        table.load_style(comfy_table::presets::ASCII_MARKDOWN).set_header(head);
+        for row in &self.rows {
+            let mut cells = vec![row.load.clone(), row.unit.to_owned()];
+            let medians = row.sides.iter().filter_map(|runs| Spread::of(runs));
+            cells.extend(medians.map(|spread| format!("{:.*}", spread.digits(), spread.median)));
+            cells.extend(self.ratios.iter().map(|&pair| row.compare(pair).ratio.to_string()));
+            table.add_row(cells);
+        }
+        println!("{table}");
+    }
+}
+
+impl Row {
+    fn compare(&self, [one, by]: [usize; 2]) -> Comparison {
+        Comparison::of(self.load.clone(), self.unit, &self.sides[by], &self.sides[one])
+    }
+}
+
+fn flushed(flush: bool) -> &'static str {
+    if flush { ", flushed" } else { "" }
 }

@@ -1,0 +1,54 @@
+//! What a process uses of the machine.
+
+use std::{fs, io};
+
+use nix::{time::clock_getcpuclockid, unistd::Pid};
+
+/// User and system time of all threads of a process since it started, in seconds.
+///
+/// # Errors
+/// If the process has ended.
+pub fn cpu_seconds(pid: u32) -> io::Result<f64> {
+    // `/proc` counts hundredths of a second, and sending a gigabyte takes only a few.
+    let clock = clock_getcpuclockid(Pid::from_raw(pid.cast_signed()))?;
+    Ok(std::time::Duration::from(clock.now()?).as_secs_f64())
+}
+
+/// Resident memory that no file backs, so that the kernel cannot take it back.
+///
+/// # Errors
+/// If the process has ended.
+pub fn own_memory_bytes(pid: u32) -> io::Result<u64> {
+    status_bytes(pid, "RssAnon:")
+}
+
+/// Resident memory, with mapped files.
+///
+/// # Errors
+/// If the process has ended.
+pub fn resident_bytes(pid: u32) -> io::Result<u64> {
+    status_bytes(pid, "VmRSS:")
+}
+
+/// Whether the process has deleted a segment and has yet to give its space back.
+///
+/// # Errors
+/// If the process has ended.
+pub fn holds_deleted_segment(pid: u32) -> io::Result<bool> {
+    let files = fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
+    let mut paths = files.filter_map(|file| fs::read_link(file.path()).ok());
+    Ok(paths.any(|path| path.to_string_lossy().ends_with(".log (deleted)")))
+}
+
+/// Uses so much memory and frees it. A virtual machine gives free memory back to its host, and whichever program needs it next
+/// would pay for getting it again.
+pub fn warm_memory(bytes: u64) {
+    std::hint::black_box(vec![1_u8; usize::try_from(bytes).expect("64-bit")]);
+}
+
+fn status_bytes(pid: u32, name: &str) -> io::Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(name));
+    let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
+    kib.map(|kib| kib << 10).ok_or_else(|| io::Error::other(format!("no {name} in /proc")))
+}
