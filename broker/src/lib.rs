@@ -15,6 +15,8 @@ pub mod config;
 mod connection;
 mod coordinators;
 pub mod disk;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod kafka;
 mod lag;
 mod login;

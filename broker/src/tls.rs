@@ -31,10 +31,8 @@ use tokio::{net::TcpStream, sync::watch, task::spawn_blocking};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client, server};
 use x509_cert::der::DateTime;
 
-use self::{
-    certificate::{end_of_first, subject},
-    enforcement::Enforcement,
-};
+pub(crate) use self::certificate::subject;
+use self::{certificate::end_of_first, enforcement::Enforcement};
 use crate::{
     access::Identity,
     config::Config,

@@ -22,8 +22,8 @@ use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
 use crate::kafka_logins::allow;
 
-const TOPIC: &str = "orders";
-const PASSWORD: &str = "the first password";
+pub(crate) const TOPIC: &str = "orders";
+pub(crate) const PASSWORD: &str = "the first password";
 /// How soon a refused client has to know: a second, and another one beside a busy processor.
 const SOON: Duration = Duration::from_secs(2);
 /// The same where its password does not count any more: each refused login of an address takes longer, up to two seconds.
@@ -148,7 +148,11 @@ fn read(client: &Client, group: &'static str, until: watch::Receiver<Option<u64>
     Worker { done, ended }
 }
 
-async fn log_in(broker: &Broker, user: &str, password: &str) -> Result<Client, ConnectError> {
+pub(crate) async fn log_in(
+    broker: &Broker,
+    user: &str,
+    password: &str,
+) -> Result<Client, ConnectError> {
     let config = ClientConfig::new(broker.address());
     Client::connect_as(config, Security::default(), user, password).await
 }
@@ -170,7 +174,7 @@ fn rules(user: &str) -> [Rule; 3] {
 }
 
 /// A broker with the topic, which these users may write and read, and a client that may do everything.
-async fn with_users(dir: &TempDir, users: &[&str]) -> Result<(Broker, Client)> {
+pub(crate) async fn with_users(dir: &TempDir, users: &[&str]) -> Result<(Broker, Client)> {
     let secure = dir.path().join("secure");
     let config = BrokerConfig::new(&dir.path().join("data"))?;
     let broker = config.flag("security-dir", &secure.display().to_string()).start()?;

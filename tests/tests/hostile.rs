@@ -4,32 +4,26 @@
 //! and acknowledged records are there.
 
 use std::{
-    io::{Read as _, Write as _},
+    io::{Read, Write},
     net::TcpStream,
 };
 
 use anyhow::{Context, Result};
 use bytes::{BufMut as _, BytesMut};
-use tidemark_client::{AccessChanges, Client, ClientConfig, NewTopic, Security};
 use tidemark_protocol::{
     ErrorCode, Failure, TopicPartition,
     batch::{BatchBuilder, BatchHeader, Compression, crc32c},
     frame::{FrameKind, Preface, encode_head},
     limits::FRAME_BYTES_MAX,
     message::{Api, Request},
-    messages::{
-        FetchRequest, Isolation, ListOffsetsRequest, Mechanism, MetadataRequest, Operation,
-        ProduceRequest, ResourceKind, Verifier,
-    },
-    scram::ITERATIONS_MIN,
+    messages::{FetchRequest, Isolation, ListOffsetsRequest, MetadataRequest, ProduceRequest},
 };
 use tidemark_tests::{
     process::{Broker, BrokerConfig},
     raw::{Raw, TIMESTAMP_MS, batch, produce_request},
 };
-use tokio::task::block_in_place;
 
-use crate::{kafka_logins::allow, security::await_log};
+use crate::security::await_log;
 
 /// A broker with one topic, and the promise to check on it at the end.
 struct Fixture {
@@ -319,11 +313,11 @@ fn decompression_bombs_are_refused_within_bounded_memory() -> Result<()> {
     fixture.check()
 }
 
-fn resident_bytes(broker: &Broker) -> Result<u64> {
+pub(crate) fn resident_bytes(broker: &Broker) -> Result<u64> {
     status_kib(broker, "VmRSS:").map(|kib| kib << 10)
 }
 
-fn peak_bytes(broker: &Broker) -> Result<u64> {
+pub(crate) fn peak_bytes(broker: &Broker) -> Result<u64> {
     status_kib(broker, "VmHWM:").map(|kib| kib << 10)
 }
 
@@ -448,60 +442,8 @@ fn a_client_that_never_reads_costs_bounded_memory() -> Result<()> {
     Ok(())
 }
 
-/// More than the broker takes, from the address of the client that logs in. Some leave requests unfinished.
-#[tokio::test(flavor = "multi_thread")]
-async fn connections_that_never_log_in_cost_bounded_memory_and_stop_nobody() -> Result<()> {
-    const STRANGERS: usize = 3_000;
-    const CONNECTIONS_MAX: u64 = 1_000;
-    let dir = tempfile::tempdir()?;
-    let secure = dir.path().join("secure");
-    let broker = BrokerConfig::new(&dir.path().join("data"))?
-        .flag("security-dir", &secure.display().to_string())
-        .flag("max-connections", &CONNECTIONS_MAX.to_string())
-        .start()?;
-    let config = ClientConfig::new(broker.address());
-    let administrator = Security::administrator(&secure)?;
-    let administrator = Client::connect_with(config.clone(), administrator).await?;
-    let verifier =
-        Verifier::of_password(Mechanism::ScramSha256, "secret", b"salt".into(), ITERATIONS_MIN);
-    let changes = AccessChanges {
-        set_verifiers: vec![("shop".to_owned(), verifier)],
-        add_rules: vec![allow("shop", Operation::All, (ResourceKind::Topic, "of-shop"))],
-        ..AccessChanges::default()
-    };
-    for outcome in administrator.admin().change_access(changes).await? {
-        outcome?;
-    }
-    let ca = std::fs::read(secure.join("cluster.pem"))?;
-    let log_in = || async {
-        let security = Security::trusting(&ca)?;
-        anyhow::Ok(Client::connect_as(config.clone(), security, "shop", "secret").await?)
-    };
-    let earlier = log_in().await?;
-
-    let before = resident_bytes(&broker)?;
-    let strangers = block_in_place(|| -> Result<Vec<Raw>> {
-        let head = encode_head(FrameKind::Request, 20, 1, &MetadataRequest::default(), 60_000)?;
-        let unfinished = [&head[..], &vec![1; 50_000]].concat();
-        let open = |number| {
-            let mut stranger = Raw::open(&broker)?;
-            if number % 4 == 0 {
-                stranger.send(&unfinished)?;
-            }
-            Ok(stranger)
-        };
-        (0..STRANGERS).map(open).collect()
-    })?;
-    log_in().await?.admin().create_topic(NewTopic::new("of-shop-late")).await?;
-    earlier.admin().create_topic(NewTopic::new("of-shop-early")).await?;
-    let grown = peak_bytes(&broker)?.saturating_sub(before);
-    assert!(grown < CONNECTIONS_MAX * (96 << 10), "they cost {} MiB", grown >> 20);
-    drop(strangers);
-    Ok(())
-}
-
 /// A request in the Kafka protocol, of the client `till`.
-fn kafka_request(api: i16, version: i16, body: &[u8]) -> BytesMut {
+pub(crate) fn kafka_request(api: i16, version: i16, body: &[u8]) -> BytesMut {
     let mut request = BytesMut::new();
     request.put_i32(14 + i32::try_from(body.len()).expect("a short body"));
     request.put_i16(api);
@@ -511,6 +453,16 @@ fn kafka_request(api: i16, version: i16, body: &[u8]) -> BytesMut {
     request.put_slice(b"till");
     request.put_slice(body);
     request
+}
+
+/// Sends a request, and returns its answer from the correlation id on.
+pub(crate) fn kafka_answer(stream: &mut (impl Read + Write), request: &[u8]) -> Result<Vec<u8>> {
+    stream.write_all(request)?;
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    let mut answer = vec![0; usize::try_from(u32::from_be_bytes(length))?];
+    stream.read_exact(&mut answer)?;
+    Ok(answer)
 }
 
 /// Most clients show their user a code and no reason.
@@ -523,11 +475,7 @@ fn the_log_names_a_kafka_client_whose_request_makes_no_sense_and_says_so_once() 
     // Of a member that the group "g" does not have, which happens every day.
     let heartbeat = kafka_request(12, 0, b"\0\x01g\0\0\0\x01\0\x01m");
     for request in [&produce, &produce, &heartbeat] {
-        stream.write_all(request)?;
-        let mut length = [0; 4];
-        stream.read_exact(&mut length)?;
-        let mut answer = vec![0; usize::try_from(u32::from_be_bytes(length))?];
-        stream.read_exact(&mut answer)?;
+        kafka_answer(&mut stream, request)?;
     }
     await_log(&fixture.broker, "till")?;
     let log = fixture.broker.log();

@@ -1,6 +1,12 @@
 //! Clients log in with each mechanism that they have, and say within seconds that they are refused, or what they may not do.
 
-use std::{fmt::Debug, fs, process::Command, time::Duration};
+use std::{
+    fmt::Debug,
+    fs,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    process::Command,
+    time::Duration,
+};
 
 use anyhow::{Context, Result, ensure};
 use tidemark_client::{
@@ -24,6 +30,8 @@ use crate::kafka_clients::{FORMER, PRESENT};
 
 /// It repeats its nonce, and checks nothing that newer ones check.
 const DOUBLES_ITS_NONCE: &[&str] = &["confluent-kafka==2.6.0"];
+/// It begins with version 0 of `SaslHandshake`, and sends the messages of its login bare.
+const LOGS_IN_BARE: &[&str] = &["kafka-python==2.0.6"];
 const PASSWORD: &str = "secret of the shop";
 
 /// Beside a busy processor. A client that is told nothing waits longer.
@@ -32,8 +40,13 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// A broker that knows the user `shop`. It may write and read the topic `logins` in groups and transactions of its own name,
 /// and nothing with the topic `hidden`.
 async fn with_user(dir: &tempfile::TempDir) -> Result<Broker> {
+    with_user_at(dir, Ipv4Addr::LOCALHOST.into()).await
+}
+
+async fn with_user_at(dir: &tempfile::TempDir, host: IpAddr) -> Result<Broker> {
     let secure = dir.path().join("secure");
-    let config = BrokerConfig::new(&dir.path().join("data"))?;
+    let mut config = BrokerConfig::new(&dir.path().join("data"))?;
+    config.listen.set_ip(host);
     let config = config.flag("security-dir", &secure.display().to_string());
     let broker = config.flag("log-level", "debug").start()?;
     let config = ClientConfig::new(broker.address());
@@ -87,10 +100,14 @@ async fn log_in(packages: &[&str], client: &str) -> Result<()> {
     let broker = with_user(&dir).await?;
     block_in_place(|| {
         let mut script = python("kafka/login.py", packages)?;
-        let output = script.args([&broker.address(), client]).output()?;
+        let output = script.args([&broker.address(), &authority(&dir), client]).output()?;
         check_script(&output).with_context(|| format!("broker log:\n{}", broker.log()))?;
         keeps_secrets(&broker, &administrator(&broker, &dir))
     })
+}
+
+fn authority(dir: &tempfile::TempDir) -> String {
+    dir.path().join("secure/cluster.pem").display().to_string()
 }
 
 fn administrator(broker: &Broker, dir: &tempfile::TempDir) -> Cli {
@@ -160,6 +177,40 @@ async fn former_kafka_python_logs_in() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_doubles_its_nonce_logs_in() -> Result<()> {
     log_in(DOUBLES_ITS_NONCE, "librdkafka").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_log_in_at_an_address_of_ipv6() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = with_user_at(&dir, Ipv6Addr::LOCALHOST.into()).await?;
+    let present = ["librdkafka", "kafka-python", "aiokafka"];
+    for (packages, clients) in [(PRESENT, &present[..]), (LOGS_IN_BARE, &["kafka-python"])] {
+        let mut script = python("kafka/reached.py", packages)?;
+        script.args([broker.address(), authority(&dir)]).args(clients);
+        check_script(&script.output()?).with_context(|| broker.log())?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn greedy_clients_get_their_quota_and_stay_in_their_groups() -> Result<()> {
+    const RATE: &str = "50000";
+    let dir = tempfile::tempdir()?;
+    let broker = with_user(&dir).await?;
+    let security = Security::administrator(&dir.path().join("secure"))?;
+    let root = Client::connect_with(ClientConfig::new(broker.address()), security).await?;
+    // One by one, since a consumer gets whole batches.
+    for _ in 0..100 {
+        root.send(ProducerRecord::to("logins").value(vec![0; 10_000])).await?;
+    }
+    let quota = ["quota", "set", "--client-id", "*", "--produce", RATE, "--consume", RATE];
+    administrator(&broker, &dir).done(&quota);
+    let mut script = python("kafka/quotas.py", PRESENT)?;
+    check_script(&script.args([&broker.address(), &authority(&dir), RATE]).output()?)?;
+    let removed =
+        |why| broker.metric(&format!("tidemark_group_removals_total{{reason=\"{why}\"}}"));
+    assert_eq!([removed("left")?, removed("session_timed_out")?], [Some(3.0), Some(0.0)]);
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -250,7 +301,8 @@ async fn kcat_logs_in() -> Result<()> {
         let kcat = debian_program(&["kcat", "librdkafka1", "libyajl2"], "kcat")?;
         let list = |mechanism: &str, password: &str| {
             let login = [
-                "security.protocol=sasl_plaintext".to_owned(),
+                "security.protocol=sasl_ssl".to_owned(),
+                format!("ssl.ca.location={}", authority(&dir)),
                 format!("sasl.mechanism={mechanism}"),
                 "sasl.username=shop".to_owned(),
                 format!("sasl.password={password}"),

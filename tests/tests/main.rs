@@ -25,6 +25,7 @@ mod scale;
 mod secured_cluster;
 mod security;
 mod simulator;
+mod strangers;
 mod tidy;
 mod tokens;
 mod tour;

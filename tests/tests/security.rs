@@ -12,12 +12,15 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
 use tidemark_client::{AccessChanges, Client, ClientConfig, ErrorCode, NewTopic, Security};
-use tidemark_protocol::{DirectoryId, NodeId, messages::QuorumHelloRequest};
+use tidemark_protocol::{
+    DirectoryId, NodeId,
+    messages::{Operation, Permission, QuorumHelloRequest, ResourceKind, Rule},
+};
 use tidemark_tests::{
     cli::Cli,
-    cluster::{self, Cluster, ClusterConfig, PATIENCE},
+    cluster::{self, Cluster, ClusterConfig, PATIENCE, view},
     process::{Broker, BrokerConfig},
-    raw::Raw,
+    raw::{Raw, batch},
     tools::{check_script, python},
     workload::{
         Workload, WorkloadConfig,
@@ -25,7 +28,10 @@ use tidemark_tests::{
     },
 };
 
-use crate::kafka_clients::{PRESENT, kill_leaders};
+use crate::{
+    kafka_clients::{PRESENT, kill_leaders},
+    kafka_logins::allow,
+};
 
 const PARTITIONS: u32 = 3;
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
@@ -128,7 +134,7 @@ fn rights_are_given_and_taken_away() -> Result<()> {
     cli.done(&["user", "grant", "shop", "--consume", "orders"]);
     cli.done(&["user", "can", "shop", "read", "--group", "shop-1"]);
     cli.run(&["user", "can", "shop", "read", "--group", "shopping"]).exits(4);
-    let access = cli.done(&["cluster", "access", "-o", "json"]).json();
+    let access = cli.done(&["access", "-o", "json"]).json();
     ensure!(access["enforced"] == true, "{access}");
     cli.done(&["cluster", "enforce-access", "--off", "--yes"]);
     cli.done(&["cluster", "enforce-access", "--yes"]);
@@ -231,6 +237,47 @@ fn a_running_cluster_is_secured_node_by_node() -> Result<()> {
             enforced.await_progress(PATIENCE).with_context(|| format!("node {id} is back"))?;
         }
         judge(cluster, enforced, "enforced").map(drop)
+    })
+}
+
+/// The node that takes over has not heard of the change when the leader dies.
+#[test]
+fn a_right_that_was_taken_away_stays_so_through_a_failover() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let shown = dir.path().display().to_string();
+    Cli::at("").done(&["cluster", "secure", &shown]);
+    cluster::with(ClusterConfig::nodes(3).secured(dir.path())?, |cluster| {
+        cluster.create_topic(NewTopic::new("orders").replication_factor(3))?;
+        cluster.await_in_sync("orders")?;
+        let leader = cluster.await_leader("orders", 0, None)?;
+        let at = |id| anyhow::Ok(cluster.place(id)?.listen);
+        let administrator =
+            Cli::at(at(leader)?.to_string()).variable("TIDEMARK_SECURITY_DIR", &shown);
+        administrator.done(&["user", "grant", "ANONYMOUS", "--produce", "orders"]);
+        let metadata = cluster.metadata()?;
+        let topic = view::find(&metadata, "orders").context("it was created")?;
+        let produce = |address| {
+            let outcome =
+                Raw::open_at(address, PATIENCE)?.produce((topic.id, 0).into(), &batch(&[b"x"]))?;
+            anyhow::Ok(outcome.err().map(|failure| failure.code))
+        };
+        ensure!(produce(at(leader)?)?.is_none(), "the right does not count");
+        let next = topic.partitions[0].replicas.iter().find(|id| **id != leader);
+        let next = *next.context("there are followers")?;
+        let address = at(next)?;
+        cluster.pause(next)?;
+        cluster.await_controller(Some(next))?;
+        let writes = allow("ANONYMOUS", Operation::Write, (ResourceKind::Topic, "orders"));
+        let add_rules = vec![Rule { permission: Permission::Deny, ..writes }];
+        let deny = AccessChanges { add_rules, ..AccessChanges::default() };
+        cluster.ask(async |admin| Ok(admin.change_access(deny).await?.remove(0)?))?;
+        cluster.kill(leader)?;
+        cluster.resume(next)?;
+        let is_refused = || match produce(address) {
+            Ok(Some(code)) => code == ErrorCode::NotAuthenticated,
+            other => panic!("node {next} answers {other:?}"),
+        };
+        await_that(is_refused, "the node knows the rule")
     })
 }
 

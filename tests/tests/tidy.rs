@@ -117,6 +117,7 @@ const BROKER_LAYERS: &[&str] = &[
     "server",
     "program",
     "simulation",
+    "fuzz",
 ];
 
 #[test]

@@ -154,7 +154,9 @@ fn certificate_of_shop() -> (String, CertificateDer<'static>, PrivateKeyDer<'sta
     shop.distinguished_name = DistinguishedName::new();
     shop.distinguished_name.push(DnType::OrganizationName, "Example, Ltd.");
     shop.distinguished_name.push(DnType::CommonName, "shop");
-    shop.subject_alt_names = vec![SanType::URI("tidemark:admin".try_into().unwrap())];
+    shop.subject_alt_names = ["tidemark:node:1", "tidemark:admin"]
+        .map(|name| SanType::URI(name.try_into().unwrap()))
+        .into();
     let shop = shop.signed_by(&key, &Issuer::new(authority, authority_key)).unwrap();
     (trusted, shop.der().clone(), key.into())
 }
@@ -168,22 +170,27 @@ async fn a_certificate_of_another_authority_makes_its_subject_a_user() {
     let provider = Arc::clone(client.crypto_provider());
     let shown = CertifiedKey::from_der(vec![certificate], key, &provider).unwrap();
     client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(shown));
-    let client = TlsConnector::from(Arc::new(client));
-    let connect = async || {
+    let connect_offering = async |protocols, name| {
+        let mut client = client.clone();
+        client.alpn_protocols = protocols;
+        let client = TlsConnector::from(Arc::new(client));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let socket = TcpStream::connect(address).await.unwrap();
         let accepting = server.accept(listener.accept().await.unwrap().0, address);
-        let connecting = client.connect("localhost".try_into().unwrap(), socket);
+        let connecting = client.connect(name, socket);
         let (accepted, _connected) = tokio::join!(accepting, connecting);
         accepted.map(|(_, identity)| identity)
     };
+    let connect = || connect_offering(Vec::new(), "localhost".try_into().unwrap());
     assert_eq!(connect().await.unwrap(), Identity::Anonymous, "it is not asked for");
     let file = dir.path().join("secure").join(CLIENT_AUTHORITY_FILE);
     fs::write(&file, trusted).unwrap();
     server.look().unwrap();
     let name = "CN=shop,O=Example\\, Ltd.";
     assert_eq!(connect().await.unwrap(), Identity::External(name.into()));
+    let as_node = connect_offering(vec![MEMBER_PROTOCOL.to_vec()], node_name(1)).await.unwrap_err();
+    assert!(as_node.to_string().contains("UnknownIssuer"), "{as_node}");
     fs::write(&file, certificate_of_shop().0).unwrap();
     server.look().unwrap();
     connect().await.unwrap_err();

@@ -15,6 +15,8 @@ PATIENCE = 20
 SOON = 5
 # The same for mistakes that show when it connects.
 AT_ONCE = 1
+MECHANISMS = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]
+PASSWORD = "secret of the shop"
 
 reports: "queue.Queue[str]" = queue.Queue()
 

@@ -1,0 +1,13 @@
+"""Clients log in with each mechanism inside TLS: `python3 reached.py BOOTSTRAP CA CLIENT…`. Prints `ok` at the end."""
+
+import sys
+
+import common  # noqa: F401: its deadline
+from reports import MECHANISMS, PASSWORD, PATIENCE, Login, Place, awaits
+
+BOOTSTRAP, CA, *CLIENTS = sys.argv[1:]
+
+for client in CLIENTS:
+    for mechanism in MECHANISMS:
+        awaits("delivered", client, Place(BOOTSTRAP, CA, Login(mechanism, "shop", PASSWORD)), PATIENCE)
+print("ok")
