@@ -32,8 +32,7 @@ impl ReadSize {
     }
 
     pub(super) fn has_read(&mut self, bytes: usize) {
-        self.is_peer_ahead = bytes
-            >= (self.room_bytes - self.room_bytes / 16).clamp(AHEAD_BYTES_MIN, READ_BYTES_MAX / 2);
+        self.is_peer_ahead = bytes >= self.room_bytes.clamp(AHEAD_BYTES_MIN, READ_BYTES_MAX / 2);
     }
 }
 

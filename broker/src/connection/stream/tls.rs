@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, IoSlice, Write};
 
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 use rustls::ServerConnection;
 use tokio::{
     io::AsyncReadExt,
@@ -14,8 +14,8 @@ use tokio::{
 
 use super::READ_BYTES_MAX;
 
-/// Least room for a system call that reads: some whole records.
-const READ_BYTES_MIN: usize = 64 << 10;
+/// Longest record. None of it can be decrypted before all of it is there.
+const RECORD_BYTES_MAX: usize = 18 << 10;
 /// Encrypted bytes that may wait for the socket. What is encrypted cannot be taken back.
 const ENCRYPTED_BYTES_MAX: usize = 128 << 10;
 
@@ -23,12 +23,14 @@ const ENCRYPTED_BYTES_MAX: usize = 128 << 10;
 pub(crate) struct TlsSession {
     socket: TcpStream,
     session: ServerConnection,
+    /// What was read and is not decrypted yet.
+    encrypted: BytesMut,
 }
 
 impl TlsSession {
     pub(crate) fn new(socket: TcpStream, mut session: ServerConnection) -> Self {
         session.set_buffer_limit(Some(ENCRYPTED_BYTES_MAX));
-        Self { socket, session }
+        Self { socket, session, encrypted: BytesMut::new() }
     }
 
     pub(super) fn socket(&self) -> &TcpStream {
@@ -48,7 +50,7 @@ impl TlsSession {
 
     pub(super) fn split(&mut self) -> (Reader<'_>, WriteHalf<'_>) {
         let (socket, writer) = self.socket.split();
-        (Reader { socket, session: &mut self.session }, writer)
+        (Reader { socket, session: &mut self.session, encrypted: &mut self.encrypted }, writer)
     }
 
     /// Encrypts as much as may wait for the socket. Returns how many bytes were taken.
@@ -74,55 +76,55 @@ impl TlsSession {
 pub(in crate::connection) struct Reader<'a> {
     socket: ReadHalf<'a>,
     session: &'a mut ServerConnection,
+    encrypted: &'a mut BytesMut,
 }
 
 impl Reader<'_> {
+    /// Like a plain socket, it gives no more than `buffer` has room for: to grow it would copy the whole request.
     pub(super) async fn read_buf(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
-        let before = buffer.len();
+        buffer.reserve(1);
+        let (before, room) = (buffer.len(), buffer.capacity() - buffer.len());
         loop {
             // Requests may have come together with the end of the handshake.
-            let is_open = self.take_decrypted(buffer)?;
+            let is_open = self.decrypt(buffer)?;
+            if self.encrypted.is_empty() {
+                // A connection that is silent holds no buffer.
+                *self.encrypted = BytesMut::new();
+            }
             if buffer.len() > before || !is_open {
                 return Ok(buffer.len() - before);
             }
-            // A connection that is silent holds no buffer.
             self.socket.readable().await?;
-            let room = buffer.capacity() - buffer.len();
-            let mut encrypted = BytesMut::with_capacity(room.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
+            let mut encrypted =
+                BytesMut::with_capacity(READ_BYTES_MAX.min(room + RECORD_BYTES_MAX));
             if self.socket.read_buf(&mut encrypted).await? == 0 {
                 return Ok(0);
             }
-            self.decrypt(&encrypted, buffer)?;
+            *self.encrypted = encrypted;
         }
     }
 
-    fn decrypt(&mut self, mut encrypted: &[u8], buffer: &mut BytesMut) -> io::Result<()> {
-        while !encrypted.is_empty() {
-            // Takes a few KiB at a time.
-            self.session.read_tls(&mut encrypted)?;
-            self.session.process_new_packets().map_err(io::Error::other)?;
-            if !self.take_decrypted(buffer)? {
-                return Ok(());
-            }
-        }
-        Ok(())
-    }
-
-    /// Moves what is decrypted to `buffer`. Says whether more may come.
-    fn take_decrypted(&mut self, buffer: &mut BytesMut) -> io::Result<bool> {
-        let mut reader = self.session.reader();
-        loop {
+    /// Decrypts until `buffer` is full or nothing is left. Says whether more may come.
+    fn decrypt(&mut self, buffer: &mut BytesMut) -> io::Result<bool> {
+        while let room @ 1.. = buffer.capacity() - buffer.len() {
+            let mut reader = self.session.reader();
             match reader.fill_buf() {
                 Ok([]) => return Ok(false),
                 Ok(decrypted) => {
-                    let count = decrypted.len();
-                    buffer.extend_from_slice(decrypted);
+                    let count = decrypted.len().min(room);
+                    buffer.extend_from_slice(&decrypted[..count]);
                     reader.consume(count);
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(true),
-                Err(error) => return Err(error),
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                Err(_) if self.encrypted.is_empty() => break,
+                Err(_) => {
+                    // Takes a few KiB at a time.
+                    self.session.read_tls(&mut self.encrypted.reader())?;
+                    self.session.process_new_packets().map_err(io::Error::other)?;
+                }
             }
         }
+        Ok(true)
     }
 }
 
@@ -164,6 +166,8 @@ mod tests {
 
     /// More than the session and the kernel keep of either side.
     const ECHOED_BYTES: usize = 8 << 20;
+    /// Less than a record.
+    const ROOM_BYTES: usize = 10_000;
 
     /// Answers with what it has received.
     struct Echo;
@@ -172,8 +176,13 @@ mod tests {
         type Request = Bytes;
 
         fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Bytes>, Refusal> {
-            buffer.reserve(1);
-            Ok((!buffer.is_empty()).then(|| buffer.split().freeze()))
+            let request = (!buffer.is_empty()).then(|| std::mem::take(buffer).freeze());
+            assert!(
+                request.as_ref().is_none_or(|it| it.len() <= ROOM_BYTES),
+                "the buffer has grown"
+            );
+            buffer.reserve(ROOM_BYTES);
+            Ok(request)
         }
 
         fn order(&self, _request: &Bytes) -> Order {
