@@ -27,8 +27,7 @@ const RECENT: Duration = Duration::from_hours(1);
 /// Show what clients wanted to do and no rule allows
 ///
 /// Until `tidemark cluster enforce-access` it is done all the same, so that you can see whom enforcement would stop.
-/// Each broker remembers the latest 1,000 since it started. `tidemark user can` says whether a user may do something, and
-/// by which rule.
+/// Each broker remembers the latest 1,000 since it started. `tidemark user can` says whether a user may do something.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
