@@ -6,7 +6,7 @@
 //! | What is asked, one file an API | `tests/data/kafka/conversation` |
 //! | What Kafka answered | `tests/data/kafka/answers`; `cargo run -p tidemark-tests --bin judge -- renew` writes it |
 //! | What differs on purpose | the table in `docs/kafka.md`; `tests/data/kafka/differences.yaml` says where answers show it |
-//! | What Kafka's command-line tools say | `tests/data/kafka/tools.txt` |
+//! | What Kafka's command-line tools say | `tests/data/kafka/tools-1.txt`, `tools-3.txt` |
 //! | Kafka's own description of its messages | `tests/data/kafka/messages.json` |
 //!
 //! Requests and answers are JSON here, read and written by Kafka's description of its messages. So

@@ -58,6 +58,7 @@ use crate::{
 };
 
 /// Commands and flushes handled before the next look at the other queue and at the clock.
+/// Produce requests that are taken as a group count as one.
 const COMMANDS_PER_WAKE_MAX: usize = 256;
 /// Pause before a flush that met a full disk is tried again.
 const FLUSH_RETRY: Duration = Duration::from_millis(500);
