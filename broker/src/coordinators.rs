@@ -40,7 +40,7 @@ use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::{held_heartbeats::HeldHeartbeats, task::HostTask};
 use self::{host::Tally, producer_ids::ProducerIdBlocks};
-use crate::{config::Config, node::Node};
+use crate::node::Node;
 
 /// Requests that may wait in front of all coordinators of a kind.
 const ASKS_QUEUED_MAX: usize = 1024;
@@ -86,7 +86,7 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
 /// What a broker does for its coordinators.
 pub(crate) trait CarryOut: Coordinator {
     /// The broker's settings, as the machine takes them.
-    fn config(config: &Config) -> Self::Config;
+    fn config(node: &Node) -> Self::Config;
 
     /// Carries out what was decided and is committed by now. Must not wait: what takes time is a
     /// task of its own.

@@ -4,5 +4,6 @@ pub mod clock;
 pub mod health;
 pub mod listen_error;
 pub mod logging;
+pub(crate) mod sandbox;
 pub mod supervisor;
 pub mod tasks;

@@ -7,7 +7,7 @@
 pub mod banner;
 mod bootstrap;
 pub mod console;
-mod control_plane;
+pub(crate) mod control_plane;
 mod greeting;
 pub mod http;
 mod identity;
@@ -453,7 +453,7 @@ impl Server {
 }
 
 /// The broker on top of a node, and the mailboxes of its coordinators.
-fn broker_on(
+pub(crate) fn broker_on(
     node: &Arc<Node>,
     sessions: Arc<Sessions>,
 ) -> (Arc<Broker>, Mailbox<GroupCoordinator>, Mailbox<TransactionCoordinator>) {

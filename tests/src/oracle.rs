@@ -1,4 +1,4 @@
-//! Properties that must hold, one file each, numbered as in `docs/simulator.md` (S1 to S27; L1 to
+//! Properties that must hold, one file each, numbered as in `docs/simulator.md` (S1 to S28; L1 to
 //! L12).
 //!
 //! The oracles see what no node can: every log at once, everything that was ever committed, and who
@@ -35,6 +35,7 @@ mod quorum_superset;
 mod raft;
 mod recovery;
 pub mod retention;
+pub mod rights;
 mod scan;
 mod single_leader;
 mod stable_offset;

@@ -1,4 +1,4 @@
-//! A cluster in one thread, from one seed: the shipped controllers, replicas, shards and logs, over a simulated network, a
+//! A cluster in one thread, from one seed: the shipped brokers and controllers, over a simulated network, a
 //! simulated disk and simulated time, while everything that can go wrong does. See `docs/simulator.md`.
 //!
 //! Everything random is drawn from the seed; nothing depends on real time, on addresses in memory or on the order of a
@@ -6,7 +6,6 @@
 
 #![expect(
     clippy::unnecessary_wraps,
-    clippy::needless_pass_by_value,
     clippy::struct_excessive_bools,
     clippy::case_sensitive_file_extension_comparisons,
     missing_debug_implementations,
@@ -27,5 +26,6 @@ pub mod network;
 pub mod node;
 pub mod run;
 pub mod shape;
+pub mod timers;
 pub mod trace;
 pub mod world;

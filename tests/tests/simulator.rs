@@ -34,7 +34,10 @@ fn a_hundred_seeds_are_clean() {
             .collect()
     });
     if let Some(seed) = failed.first() {
-        panic!("{}\nseeds that fail: {failed:?}", explain(*seed, &OPTIONS));
+        let explained = explain(*seed, &OPTIONS);
+        // The hook of `keep_panics` would swallow the message.
+        drop(std::panic::take_hook());
+        panic!("{explained}\nseeds that fail: {failed:?}");
     }
 }
 

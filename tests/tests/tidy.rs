@@ -188,6 +188,31 @@ fn pure_crates_have_no_runtime() {
     }
 }
 
+/// Without `biased`, tokio chooses among the branches at random, and a seed is no longer one run.
+#[test]
+fn code_that_the_simulator_runs_selects_in_a_fixed_order() {
+    let simulated = [
+        "background",
+        "cluster",
+        "coordinators",
+        "replicas",
+        "service/cluster",
+        "service/transactions",
+        "simulation",
+    ];
+    for path in tracked(".rs") {
+        if !simulated.iter().any(|part| path.starts_with(&format!("broker/src/{part}"))) {
+            continue;
+        }
+        let text = read(&path);
+        let (text, _) = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&text, ""));
+        for branches in text.split("select! {").skip(1) {
+            let is_biased = branches.trim_start().starts_with("biased;");
+            assert!(is_biased || path.contains("test"), "{path} has a `select!` without `biased`");
+        }
+    }
+}
+
 #[test]
 fn files_are_short_and_say_what_they_are() {
     for path in tracked(".rs") {
@@ -358,7 +383,7 @@ fn every_known_bug_can_be_put_back() {
         }
     }
     bugs::apply_patches(copy.path()).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(bugs::names().len(), 52, "known bugs are added, and none is forgotten");
+    assert_eq!(bugs::names().len(), 53, "known bugs are added, and none is forgotten");
 }
 
 fn names_a_file(token: &str) -> bool {

@@ -2,10 +2,9 @@
 //!
 //! [`Assignments`] is a state machine without tasks, timers, clocks or channels. It compares the
 //! image that it last followed with the newest, so that a burst of changes costs one comparison.
-//! [`logs`] does what it decides; `task.rs` drives both in a broker, `simulation/assign.rs` in the
-//! simulator.
+//! [`logs`] does what it decides; `task.rs` drives both.
 
-pub(crate) mod logs;
+mod logs;
 mod task;
 
 use std::sync::Arc;
@@ -70,10 +69,6 @@ impl Opening {
 impl Assignments {
     pub(crate) fn new(broker_id: BrokerId, incarnation: IncarnationId) -> Self {
         Self { broker_id, incarnation, followed: Image::default(), retry_at_ms: None }
-    }
-
-    pub(crate) fn followed(&self) -> &Image {
-        &self.followed
     }
 
     /// The logs of everything that was assigned to this broker before it started. They have no role

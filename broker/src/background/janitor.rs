@@ -44,16 +44,19 @@ impl Janitor {
         self.write_checkpoint().await;
         loop {
             tokio::select! {
+                biased;
                 () = shutdown.started() => return,
-                _ = checkpoints.tick() => self.checkpoint().await,
-                () = self.flusher.checkpoint_due() => {
-                    self.checkpoint().await;
-                    checkpoints.reset();
-                }
                 _ = upkeep.tick() => {
                     let ask = |partitions, reply| Command::Upkeep { partitions, reply };
                     self.ask_in_turn(ask, |()| {}).await;
                     self.delete_left_behind().await;
+                    // Upkeep goes first, and must leave time for checkpoints however long it takes.
+                    upkeep.reset();
+                }
+                _ = checkpoints.tick() => self.checkpoint().await,
+                () = self.flusher.checkpoint_due() => {
+                    self.checkpoint().await;
+                    checkpoints.reset();
                 }
             }
         }
@@ -66,7 +69,7 @@ impl Janitor {
         }
     }
 
-    async fn write_checkpoint(&self) {
+    pub(crate) async fn write_checkpoint(&self) {
         let mut summaries = Vec::new();
         self.data_dir.begin_checkpoints();
         let mut logs = self.node.partitions.not_open_checkpoints();
@@ -81,8 +84,8 @@ impl Janitor {
             store_summaries(summaries);
             data_dir.write_checkpoints(&logs.into_iter().collect::<Vec<_>>())
         };
-        let written = tokio::task::spawn_blocking(write).await;
-        if let Ok(Err(error)) = written {
+        let written = self.node.tasks.blocking().run("write checkpoints", write).await;
+        if let Some(Err(error)) = written {
             // Nothing is lost: the next start reads more.
             tracing::warn!(%error, "the checkpoint file was not written");
         }
@@ -91,8 +94,9 @@ impl Janitor {
     async fn delete_left_behind(&self) {
         let (orphans, now_ms) = (self.orphans.clone(), self.node.clock.wall_ms());
         let now_ms = u64::try_from(now_ms).unwrap_or(0);
-        let deleted = tokio::task::spawn_blocking(move || orphans.delete_old(now_ms)).await;
-        if let Ok(Err(error)) = deleted {
+        let delete = move || orphans.delete_old(now_ms);
+        let deleted = self.node.tasks.blocking().run("delete orphans", delete).await;
+        if let Some(Err(error)) = deleted {
             tracing::warn!(%error, "what was left behind is not deleted");
         }
     }
@@ -107,7 +111,9 @@ impl Janitor {
         for view in self.node.partitions.all() {
             by_shard.entry(view.shard.index).or_default().push(view.id);
         }
-        for (index, partitions) in by_shard {
+        for (index, mut partitions) in by_shard {
+            // The registry has them in random order, and a simulation must be repeatable.
+            partitions.sort_unstable();
             for some in partitions.chunks(PARTITIONS_PER_COMMAND) {
                 let asked =
                     self.node.shards[index].ask(|reply| command(some.to_vec(), reply)).await;

@@ -2,7 +2,7 @@
 //! a heartbeat, and what the answers mean. It decides nothing about partitions.
 //!
 //! [`Registration`] is a state machine without tasks, timers, clocks or channels. `task.rs` drives
-//! it in a broker, the simulator drives it in `tests/src/sim/node/member.rs`.
+//! it.
 
 mod task;
 
@@ -20,7 +20,7 @@ const HEARTBEATS_PER_SESSION: u32 = 4;
 
 /// The registration of this run of the broker. One request is on its way at a time.
 #[derive(Debug)]
-pub struct Registration {
+pub(crate) struct Registration {
     register: RegisterBroker,
     session_timeout_ms: u64,
     state: RegistrationState,
@@ -49,7 +49,7 @@ enum News {
 
 /// What the broker is to ask the active controller.
 #[derive(Debug)]
-pub enum ControllerRequest {
+pub(crate) enum ControllerRequest {
     /// [`Registration::registered`] takes the outcome.
     Register(RegisterBroker),
     /// [`Registration::answered`] takes the outcome.
@@ -62,7 +62,7 @@ pub enum ControllerRequest {
 }
 
 impl Registration {
-    pub fn new(register: RegisterBroker, session_timeout_ms: u64, now_ms: u64) -> Self {
+    pub(crate) fn new(register: RegisterBroker, session_timeout_ms: u64, now_ms: u64) -> Self {
         Self {
             register,
             session_timeout_ms,
@@ -78,7 +78,7 @@ impl Registration {
 
     /// The next request, if it is due. `metadata_index`: up to which the partitions here are as the
     /// metadata says.
-    pub fn next_request(
+    pub(crate) fn next_request(
         &mut self,
         now_ms: u64,
         metadata_index: u64,
@@ -106,7 +106,7 @@ impl Registration {
     }
 
     /// When the next request is due; `None` while the answer to the last one is awaited.
-    pub fn wake_at_ms(&self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn wake_at_ms(&self, now_ms: u64) -> Option<u64> {
         let is_urgent = match self.news {
             News::None => false,
             News::Followed => self.is_fenced,
@@ -117,17 +117,17 @@ impl Registration {
 
     /// Something has changed that the controller should learn at once, or there is another
     /// controller.
-    pub fn hurry(&mut self) {
+    pub(crate) fn hurry(&mut self) {
         self.news = News::Urgent;
     }
 
     /// The partitions here are as newer metadata says.
-    pub fn followed(&mut self) {
+    pub(crate) fn followed(&mut self) {
         self.news = self.news.max(News::Followed);
     }
 
     /// The controller has registered this broker, or has not.
-    pub fn registered(&mut self, now_ms: u64, outcome: &Result<BrokerEpoch, Failure>) {
+    pub(crate) fn registered(&mut self, now_ms: u64, outcome: &Result<BrokerEpoch, Failure>) {
         match outcome {
             Ok(broker_epoch) => {
                 self.state.epoch = Some(*broker_epoch);
@@ -138,7 +138,7 @@ impl Registration {
     }
 
     /// The controller has answered a heartbeat, or has not.
-    pub fn answered(&mut self, now_ms: u64, outcome: &Result<HeartbeatResponse, Failure>) {
+    pub(crate) fn answered(&mut self, now_ms: u64, outcome: &Result<HeartbeatResponse, Failure>) {
         match outcome {
             Ok(HeartbeatResponse { fenced, may_shut_down }) => {
                 (self.failures, self.timeouts, self.heard_ms) = (0, 0, now_ms);
@@ -178,20 +178,6 @@ impl Registration {
 
     pub(crate) fn state(&self) -> RegistrationState {
         self.state
-    }
-
-    /// The epoch this broker is registered with, once it is.
-    pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
-        self.state.epoch
-    }
-
-    /// Whether this broker takes part: registered and not fenced.
-    pub fn is_active(&self) -> bool {
-        self.state.active
-    }
-
-    pub fn may_shut_down(&self) -> bool {
-        self.state.may_shut_down
     }
 }
 

@@ -89,6 +89,7 @@ impl ControllerClient {
             let mut leader_changes = self.leader_changes();
             leader_changes.mark_unchanged();
             tokio::select! {
+                biased;
                 () = sleep(Duration::from_millis(pause_ms)) => {}
                 _ = leader_changes.changed() => {}
             }

@@ -1,6 +1,5 @@
 //! Committed metadata between a controller and the nodes that follow it: what a controller answers,
-//! and what a node makes of the answer. Values in, values out: the broker and the simulator carry
-//! both.
+//! and what a node makes of the answer. Values in, values out.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +12,7 @@ use tidemark_protocol::{
 
 /// What a node has yet to learn that has applied the metadata up to some index.
 #[derive(Clone, Debug)]
-pub struct MetadataNews {
+pub(crate) struct MetadataNews {
     pub(crate) leader: Option<NodeId>,
     term: u64,
     committed_index: u64,
@@ -25,7 +24,7 @@ pub struct MetadataNews {
 impl MetadataNews {
     /// Everything from `from_index` on, about `bytes_max` of it. `previous_term`: of the last entry
     /// that the node has.
-    pub fn since(
+    pub(crate) fn since(
         quorum: &impl Quorum,
         (from_index, previous_term): (u64, u64),
         bytes_max: usize,
@@ -44,12 +43,12 @@ impl MetadataNews {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.snapshot.is_none()
     }
 
     /// The answer, and its payload.
-    pub fn into_response(self, cluster_id: String) -> (FetchMetadataResponse, Bytes) {
+    pub(crate) fn into_response(self, cluster_id: String) -> (FetchMetadataResponse, Bytes) {
         let mut response = FetchMetadataResponse {
             cluster_id,
             leader: self.leader,
@@ -84,7 +83,7 @@ impl MetadataNews {
 /// refuses to guess: what does not apply ends the node's trust in its image, and everything is
 /// fetched again.
 #[derive(Debug)]
-pub struct FetchedMetadata {
+pub(crate) struct FetchedMetadata {
     cluster_id: String,
     image: Image,
     /// Term of the last entry applied.
@@ -92,12 +91,12 @@ pub struct FetchedMetadata {
 }
 
 impl FetchedMetadata {
-    pub fn new(cluster_id: String) -> Self {
+    pub(crate) fn new(cluster_id: String) -> Self {
         Self { cluster_id, image: Image::default(), term: 0 }
     }
 
     /// Asks for what follows; the controller waits up to `wait` for news.
-    pub fn request(&self, node: NodeId, wait: Duration) -> FetchMetadataRequest {
+    pub(crate) fn request(&self, node: NodeId, wait: Duration) -> FetchMetadataRequest {
         FetchMetadataRequest {
             node,
             from_index: self.image.metadata_index(),
@@ -107,7 +106,7 @@ impl FetchedMetadata {
     }
 
     /// Takes in an answer. Gives the image if it has changed, or says why the answer is of no use.
-    pub fn take_in(
+    pub(crate) fn take_in(
         &mut self,
         response: &FetchMetadataResponse,
         payload: Bytes,

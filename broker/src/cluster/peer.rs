@@ -31,7 +31,10 @@ use tokio::{
 };
 
 use crate::{
-    process::tasks::{Shutdown, Tasks},
+    process::{
+        sandbox::Sandbox,
+        tasks::{Shutdown, Tasks},
+    },
     tls::Tls,
 };
 
@@ -123,6 +126,17 @@ impl Peer {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Connects to a node of a simulated cluster.
+    pub(crate) async fn connect_in(
+        sandbox: &dyn Sandbox,
+        tasks: &Tasks,
+        node: NodeId,
+        address: &str,
+    ) -> io::Result<(Self, mpsc::Receiver<Frame>)> {
+        let (reader, writer) = within(sandbox.connect(node)).await?;
+        Ok(Self::start(tasks, address, reader, writer))
     }
 
     async fn connect_plain(

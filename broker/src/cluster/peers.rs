@@ -4,8 +4,8 @@
 //! connection of their own, and so has every kind of question: one that a slow disk keeps waiting
 //! must not look like a node that is gone.
 //!
-//! A message without an answer is dropped while there is no connection: who sends such messages
-//! sends them again. A connection that is lost is reported, because the end of a process shows
+//! A message without an answer is dropped while there is no connection: its sender
+//! repeats it. A connection that is lost is reported, because the end of a process shows
 //! nowhere sooner.
 
 use std::{
@@ -138,7 +138,10 @@ impl Addresses {
             None => Protection::Plain,
             Some(tls) => Protection::Tls { tls, node, or_plain: !tls.is_enforced() },
         };
-        let (peer, pushes) = Peer::connect(tasks, address, protection).await?;
+        let (peer, pushes) = match &tasks.sandbox {
+            None => Peer::connect(tasks, address, protection).await?,
+            Some(sandbox) => Peer::connect_in(&**sandbox, tasks, node, address).await?,
+        };
         if let Some(introduction) = &self.introduction {
             // Nothing is in front of it, so there is room.
             peer.post(introduction, Bytes::new());
@@ -336,6 +339,7 @@ impl Peers {
         self.shared.tasks.spawn("peer-watch", async move {
             let watch = async {
                 tokio::select! {
+                    biased;
                     () = peer.closed() => {}
                     () = silence(&peer) => {
                         tracing::debug!(node, "a node does not answer any more");

@@ -1,5 +1,5 @@
 //! A command on its way to the active controller: how long an attempt may take, when to try again,
-//! and when to give up. Values in, values out: the broker and the simulator send the attempts.
+//! and when to give up. Values in, values out: the controller's client sends the attempts.
 
 use tidemark_controller::Command;
 use tidemark_protocol::{ErrorCode, Failure};
@@ -11,30 +11,30 @@ const ATTEMPT_TIMEOUT_MS: u64 = 2_000;
 
 /// A command that is tried until it is carried out or its time is over.
 #[derive(Clone, Debug)]
-pub struct PendingCommand {
+pub(crate) struct PendingCommand {
     command: Command,
     deadline_ms: u64,
     failures: u32,
 }
 
 impl PendingCommand {
-    pub fn new(command: Command, deadline_ms: u64) -> Self {
+    pub(crate) fn new(command: Command, deadline_ms: u64) -> Self {
         Self { command, deadline_ms, failures: 0 }
     }
 
     /// The command as the next attempt sends it: a repeated one says so, since it may have been
     /// carried out before.
-    pub fn command(&self) -> &Command {
+    pub(crate) fn command(&self) -> &Command {
         &self.command
     }
 
     /// How long an attempt may take that begins now; 0: the time is over.
-    pub fn attempt_timeout_ms(&self, now_ms: u64) -> u64 {
+    pub(crate) fn attempt_timeout_ms(&self, now_ms: u64) -> u64 {
         self.deadline_ms.saturating_sub(now_ms).min(ATTEMPT_TIMEOUT_MS)
     }
 
     /// An attempt has failed. Gives the pause before the next one; `None`: the failure is final.
-    pub fn retry_in_ms(&mut self, now_ms: u64, failure: &Failure) -> Option<u64> {
+    pub(crate) fn retry_in_ms(&mut self, now_ms: u64, failure: &Failure) -> Option<u64> {
         self.failures += 1;
         let pause_ms = u64::try_from(pause(self.failures).as_millis()).unwrap_or(u64::MAX);
         if !is_worth_another_try(failure.code) || now_ms + pause_ms >= self.deadline_ms {

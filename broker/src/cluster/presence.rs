@@ -122,6 +122,7 @@ pub(crate) async fn leaders_decided(
             let looks: FuturesUnordered<_> = others.map(|id| peers.has_just_gone(id)).collect();
             let all_there = looks.all(|has_gone| async move { !has_gone });
             tokio::select! {
+                biased;
                 all_there = all_there => if all_there || images.changed().await.is_err() { return },
                 // A broker that is frozen does not answer, and is replaced meanwhile.
                 changed = images.changed() => if changed.is_err() { return },
@@ -195,7 +196,7 @@ mod tests {
     }
 
     async fn peers_without_2(images: &watch::Receiver<Arc<Image>>) -> Peers {
-        // Nobody listens at a port that was free a moment ago.
+        // Nothing listens at a port that was free a moment ago.
         let port = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
         let addresses = BTreeMap::from([(2, format!("127.0.0.1:{port}"))]);
         let tasks = Tasks::new(Shutdown::new());

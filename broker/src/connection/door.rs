@@ -129,9 +129,9 @@ pub(crate) enum Pending {
 /// The bytes of one frame: a head, then payload slices that are sent without a copy. An empty reply
 /// sends nothing, but keeps its place in the order.
 pub(crate) struct Reply {
-    pub(super) head: Bytes,
-    pub(super) payload: Vec<FileSlice>,
-    pub(super) placed: Option<Box<dyn FnOnce() + Send>>,
+    pub(crate) head: Bytes,
+    pub(crate) payload: Vec<FileSlice>,
+    pub(crate) placed: Option<Box<dyn FnOnce() + Send>>,
     /// Set when the connection closes after this reply: the reason.
     pub(super) closes: Option<Closed>,
     /// How long the broker reads no further request of this connection.

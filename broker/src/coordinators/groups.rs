@@ -12,7 +12,7 @@ use tidemark_coordinator::{
 use tidemark_protocol::{Offset, PartitionIndex, TopicPartition, kafka::decode_assignment};
 
 use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, ms, topics};
-use crate::{access::readers, config::Config};
+use crate::{access::readers, node::Node};
 
 impl Coordinator for GroupCoordinator {
     const TOPIC: &'static str = topics::GROUPS;
@@ -64,7 +64,11 @@ impl Coordinator for GroupCoordinator {
 }
 
 impl CarryOut for GroupCoordinator {
-    fn config(config: &Config) -> GroupConfig {
+    fn config(node: &Node) -> GroupConfig {
+        if let Some(sandbox) = &node.tasks.sandbox {
+            return sandbox.limits().groups.clone();
+        }
+        let config = &node.config;
         let retention_ms = ms(config.group_offset_retention);
         GroupConfig {
             session_timeout_ms: ms(config.group_session_timeout),

@@ -3,8 +3,7 @@
 //!
 //! A state machine without tasks, timers, clocks or channels. It takes in what has happened (a
 //! request, a change in a partition, a log that was read, the outcome of an append) and says what
-//! is to be done ([`Action`]). `task.rs` drives it in a broker, `simulation/coordinators.rs` in the
-//! simulator.
+//! is to be done ([`Action`]). `task.rs` drives it.
 
 use std::sync::Arc;
 

@@ -36,18 +36,6 @@ pub(crate) struct Replay<C: Coordinator> {
     records: u64,
 }
 
-impl<C: Coordinator> Clone for Replay<C> {
-    fn clone(&self) -> Self {
-        let Self { load, loader, next_offset, records } = self;
-        Self {
-            load: load.clone(),
-            loader: loader.clone(),
-            next_offset: *next_offset,
-            records: *records,
-        }
-    }
-}
-
 impl<C: Coordinator> Replay<C> {
     pub(crate) fn new(load: Load) -> Self {
         let next_offset = load.view.reader.log_start_offset();

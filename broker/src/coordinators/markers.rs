@@ -19,6 +19,7 @@ use crate::{
     coordinators::topics::GROUPS,
     node::timeout,
     partitions::shard::{Command, WriteMarker},
+    process::sandbox::Report,
 };
 
 /// Writes them, and answers when each is committed or could not be.
@@ -32,6 +33,7 @@ pub(crate) async fn write_markers(
     }
     let deadline = tokio::time::Instant::now() + timeout(request.timeout_ms);
     let groups = coordinators.node.image().topic(GROUPS).map(|topic| topic.id);
+    let arrived = coordinators.node.tasks.sandbox.as_ref().map(|it| (it, it.now_us()));
     let ids = request.partitions.clone();
     let writing = ids.into_iter().map(|id| {
         timeout_at(deadline, write_one(&coordinators, id, &request, groups == Some(id.topic_id)))
@@ -41,7 +43,14 @@ pub(crate) async fn write_markers(
             Err(Failure::new(ErrorCode::Timeout, "the marker is not committed yet"))
         })
     });
-    Ok(WriteMarkersResponse { partitions: written.collect() })
+    let partitions: Vec<_> = written.collect();
+    if let Some((sandbox, arrived_us)) = arrived {
+        let outcomes = request.partitions.iter().zip(&partitions);
+        for (&partition, _) in outcomes.filter(|(_, outcome)| outcome.is_ok()) {
+            sandbox.report(Report::MarkerWritten { request: &request, partition, arrived_us });
+        }
+    }
+    Ok(WriteMarkersResponse { partitions })
 }
 
 async fn write_one(

@@ -4,16 +4,15 @@
 //! logs are read beside it, appends go to the shards. It never waits for a commit or for a disk,
 //! only for room in a shard's mailbox.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use tidemark_controller::Image;
 use tidemark_coordinator::Now;
 use tokio::{
-    sync::{mpsc, oneshot},
-    time::{Instant as TokioInstant, sleep_until},
+    sync::{mpsc, oneshot, watch},
+    task::yield_now,
+    time::sleep,
 };
 
 use super::{
@@ -28,7 +27,7 @@ use crate::{
         shard::{Command, ProduceOutcome},
         view::Waiter,
     },
-    process::tasks::Shutdown,
+    process::{sandbox::Report, tasks::Shutdown},
 };
 
 /// Requests taken before the next look at everything else. What they lead to is appended together.
@@ -41,6 +40,10 @@ pub(crate) struct HostTask<C: CarryOut> {
     coordinators: Arc<Coordinators>,
     node: Arc<Node>,
     mailbox: Mailbox<C>,
+    /// Empty between two steps; kept for its memory.
+    asks: Vec<Ask<C>>,
+    images: watch::Receiver<Arc<Image>>,
+    assigned: watch::Receiver<u64>,
     host: Host<C>,
     waiter: Arc<Waiter>,
     appends: FuturesUnordered<BoxFuture<'static, (Ticket, ProduceOutcome)>>,
@@ -57,42 +60,64 @@ impl<C: CarryOut> HostTask<C> {
         let (loads, loaded) = mpsc::channel(LOADED_QUEUED_MAX);
         let waiter = Arc::<Waiter>::default();
         let (host, appends) = (Host::new(Arc::clone(&waiter)), FuturesUnordered::new());
-        Self { coordinators, node, mailbox, host, waiter, appends, loads, loaded }
+        let asks = Vec::with_capacity(ASKS_PER_WAKE_MAX);
+        let (images, assigned) = (node.images.clone(), node.assigned.clone());
+        Self {
+            coordinators,
+            node,
+            mailbox,
+            asks,
+            images,
+            assigned,
+            host,
+            waiter,
+            appends,
+            loads,
+            loaded,
+        }
     }
 
     /// Serves until shutdown.
     pub(crate) async fn run(mut self, shutdown: Shutdown) {
-        let mut images = self.node.images.clone();
-        let mut assigned = self.node.assigned.clone();
-        let mut asks = Vec::with_capacity(ASKS_PER_WAKE_MAX);
-        loop {
-            let wake_at = self.wake_at();
-            tokio::select! {
-                () = shutdown.started() => break,
-                changed = self.waiter.changed() => self.changed(changed),
-                Some((load, outcome)) = self.loaded.recv() => {
-                    self.host.loaded(now(&self.node), &load, outcome);
-                }
-                Some((ticket, outcome)) = self.appends.next() => {
-                    self.host.appended(now(&self.node), ticket, outcome);
-                }
-                Ok(()) = images.changed() => self.host.metadata_changed(now(&self.node)),
-                Ok(()) = assigned.changed() => self.host.assignments_changed(now(&self.node)),
-                count = self.mailbox.asks.recv_many(&mut asks, ASKS_PER_WAKE_MAX) => {
-                    if count == 0 {
-                        break;
-                    }
-                    let now = now(&self.node);
-                    for ask in asks.drain(..) {
-                        self.asked(now, ask);
-                    }
-                }
-                () = sleep_until(TokioInstant::from_std(wake_at)) => {}
-            }
-            self.turn().await;
-        }
+        while self.step(&shutdown).await {}
         self.host.end_all(&stopping());
         self.act().await;
+    }
+
+    /// Waits for the next event and acts on it. `false`: the broker is stopping.
+    pub(crate) async fn step(&mut self, shutdown: &Shutdown) -> bool {
+        let wake_in_ms = self.host.wake_at_ms().saturating_sub(self.node.clock.monotonic_ms());
+        // Work in progress goes before new requests. Every turn looks at the time.
+        tokio::select! {
+            biased;
+            () = shutdown.started() => return false,
+            Ok(()) = self.images.changed() => self.host.metadata_changed(now(&self.node)),
+            Ok(()) = self.assigned.changed() => self.host.assignments_changed(now(&self.node)),
+            Some((load, outcome)) = self.loaded.recv() => {
+                self.host.loaded(now(&self.node), &load, outcome);
+            }
+            changed = self.waiter.changed() => self.changed(changed),
+            Some((ticket, outcome)) = self.appends.next() => {
+                self.host.appended(now(&self.node), ticket, outcome);
+            }
+            count = self.mailbox.asks.recv_many(&mut self.asks, ASKS_PER_WAKE_MAX) => {
+                if count == 0 {
+                    return false;
+                }
+                let (now, mut asks) = (now(&self.node), std::mem::take(&mut self.asks));
+                for ask in asks.drain(..) {
+                    self.asked(now, ask);
+                }
+                self.asks = asks;
+            }
+            () = sleep(Duration::from_millis(wake_in_ms)) => {}
+        }
+        self.turn().await;
+        true
+    }
+
+    pub(crate) fn host(&mut self) -> &mut Host<C> {
+        &mut self.host
     }
 
     fn asked(&mut self, now: Now, ask: Ask<C>) {
@@ -149,15 +174,17 @@ impl<C: CarryOut> HostTask<C> {
         self.node.tasks.spawn("coordinator-load", async move {
             let loading = read::<C>(&node, load.clone());
             let Some(outcome) = shutdown.or_stop(loading).await else { return };
+            if let (Some(sandbox), Err(Unloadable::Invalid(why))) = (&node.tasks.sandbox, &outcome)
+            {
+                sandbox.report(Report::InvalidLog {
+                    topic: C::TOPIC,
+                    partition: load.view.id,
+                    why,
+                });
+            }
             // An error: the host has ended.
             drop(loads.send((load, outcome)).await);
         });
-    }
-
-    fn wake_at(&self) -> Instant {
-        let clock = &self.node.clock;
-        let in_ms = self.host.wake_at_ms().saturating_sub(clock.monotonic_ms());
-        clock.now() + Duration::from_millis(in_ms)
     }
 }
 
@@ -166,10 +193,13 @@ impl<C: CarryOut> HostTask<C> {
 async fn read<C: CarryOut>(node: &Arc<Node>, load: Load) -> Outcome<C> {
     let began = node.clock.now();
     let mut replay = Replay::<C>::new(load);
-    while replay.step(&node.cold_reads, &node.metrics).await? {}
+    while replay.step(&node.cold_reads, &node.metrics).await? {
+        // A simulated read never waits, and the log must be able to change between two.
+        yield_now().await;
+    }
     let beside = Arc::clone(node);
     let finish = move || {
-        let (config, excerpt) = (C::config(&beside.config), C::excerpt(&beside.image()));
+        let (config, excerpt) = (C::config(&beside), C::excerpt(&beside.image()));
         replay.finish(&config, &excerpt, now(&beside), beside.clock.since(began))
     };
     node.cold_reads.run(finish).await?

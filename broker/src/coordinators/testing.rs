@@ -10,10 +10,7 @@ use tidemark_coordinator::{Decision, LoadError, Now, Record, Token, decision};
 use tidemark_protocol::{Offset, PartitionIndex};
 
 use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start};
-use crate::{
-    config::Config,
-    simulation::host::{Compare, CoordinatorSettings},
-};
+use crate::node::Node;
 
 /// Answers every request with the offset of the record that it writes for it, and has an effect of
 /// it.
@@ -86,19 +83,9 @@ impl Coordinator for Counter {
 }
 
 impl CarryOut for Counter {
-    fn config(_config: &Config) {}
+    fn config(_node: &Node) {}
 
     fn carry_out(_coordinators: &Arc<Coordinators>, _partition: PartitionIndex, _effect: Offset) {}
 
     fn ended(_coordinators: &Coordinators, _partition: PartitionIndex) {}
-}
-
-impl Compare for Counter {
-    fn config(_settings: &CoordinatorSettings) -> &() {
-        &()
-    }
-
-    fn difference(&self, _shadow: Vec<ThreadId>) -> Option<String> {
-        None
-    }
 }

@@ -19,9 +19,9 @@ use tokio::time::sleep;
 
 use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, ms, topics};
 use crate::{
-    config::Config,
     coordinators::{markers::write_markers, producer_ids},
     metrics::TransactionEnd,
+    node::Node,
 };
 
 /// How long the leaders of partitions have for markers. After a while the coordinator asks for them
@@ -68,15 +68,18 @@ impl Coordinator for TransactionCoordinator {
         self.on_timer(now)
     }
 
-    /// Comes once, when it begins to serve: producer ids are asked for before anybody needs them.
+    /// Comes once, when it begins to serve: producer ids are asked for before they are needed.
     fn on_excerpt(&mut self, _excerpt: &()) -> DecisionOf<Self> {
         self.on_start()
     }
 }
 
 impl CarryOut for TransactionCoordinator {
-    fn config(config: &Config) -> TransactionConfig {
-        let timeout_ms_max = ms(config.transaction_timeout_max);
+    fn config(node: &Node) -> TransactionConfig {
+        if let Some(sandbox) = &node.tasks.sandbox {
+            return sandbox.limits().transactions.clone();
+        }
+        let timeout_ms_max = ms(node.config.transaction_timeout_max);
         TransactionConfig {
             timeout_ms_max: u32::try_from(timeout_ms_max).unwrap_or(u32::MAX),
             ..TransactionConfig::default()

@@ -33,6 +33,7 @@ use tidemark_replication::{Assignment, Event, ReplicaId, Token};
 use tidemark_storage::{Checkpoint, EpochEnd};
 use tokio::sync::{mpsc, oneshot};
 
+pub use self::snapshot::ReplicaSnapshot;
 pub(crate) use self::{
     closing::Closed,
     markers::WriteMarker,
@@ -41,11 +42,10 @@ pub(crate) use self::{
     produce::{AppendRequest, ProduceOutcome},
     replicate::{Assigned, FollowerPosition, LeaderAnswer},
     snapshot::ReplicaFingerprint,
-    verification::Verified,
+    verification::{Verification, Verified},
     workplace::{PendingWork, Workplace},
 };
 use self::{closing::Closing, partition::Partition, produce::Awaiting, replicate::Incoming};
-pub use self::{snapshot::ReplicaSnapshot, verification::Verification};
 use crate::{
     disk::{CompactionJob, CompactionOutcome, Log, SummaryJob, watch::DiskWatch},
     metrics::Metrics,

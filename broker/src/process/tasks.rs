@@ -15,6 +15,8 @@ use std::{
 use tokio::{runtime::Handle, task::JoinHandle};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use super::sandbox::{self, Sandbox};
+
 /// The signal to stop. Clones share it. Once given it stays.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown {
@@ -61,6 +63,8 @@ pub struct Tasks {
     shutdown: Shutdown,
     /// The runtime of the tasks, whichever thread starts them.
     runtime: Option<Handle>,
+    /// `None` outside of the simulator.
+    pub(crate) sandbox: Option<Arc<dyn Sandbox>>,
 }
 
 /// Where work runs that waits for the disk.
@@ -117,7 +121,18 @@ impl Tasks {
     /// runtime.
     pub fn new(shutdown: Shutdown) -> Self {
         let runtime = Handle::try_current().ok();
-        Self { tracker: TaskTracker::new(), running: Arc::default(), shutdown, runtime }
+        Self {
+            tracker: TaskTracker::new(),
+            running: Arc::default(),
+            shutdown,
+            runtime,
+            sandbox: None,
+        }
+    }
+
+    /// Where work runs that waits for the disk.
+    pub(crate) fn blocking(&self) -> BlockingWork {
+        if self.sandbox.is_some() { BlockingWork::Inline } else { BlockingWork::OnThreads }
     }
 
     /// The signal that these tasks watch.
@@ -141,6 +156,9 @@ impl Tasks {
             let _entry = entry;
             future.await
         });
+        if let Some(sandbox) = &self.sandbox {
+            return sandbox::spawn(&**sandbox, name, Box::pin(tracked));
+        }
         match &self.runtime {
             Some(runtime) => runtime.spawn(tracked),
             None => tokio::spawn(tracked),

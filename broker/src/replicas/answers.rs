@@ -1,5 +1,5 @@
 //! Answers of the leaders here to a follower, one in each partition: which of two counts, and what
-//! an answer consists of. Sessions carry them in a broker, and the simulator's sessions in tests.
+//! an answer consists of. Sessions carry them.
 
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
@@ -20,7 +20,7 @@ use crate::{
 
 /// What a leader has for a follower in one partition.
 #[derive(Clone, Copy, Debug)]
-pub struct ReplicaAnswer {
+pub(crate) struct ReplicaAnswer {
     to: FetchId,
     pub(super) due: Due,
 }
@@ -50,12 +50,12 @@ impl ReplicaAnswer {
 
     /// The partition is not here: it was deleted, or is not open yet. The follower asks again, or
     /// learns it from the controller.
-    pub fn unknown_partition(to: FetchId) -> Self {
+    pub(crate) fn unknown_partition(to: FetchId) -> Self {
         let code = ErrorCode::UnknownTopicOrPartition;
         Self::new(to, Due::Refusal(ReplicaRefusal::Error { code }))
     }
 
-    pub fn follower(&self) -> ReplicaId {
+    pub(crate) fn follower(&self) -> ReplicaId {
         self.to.follower
     }
 
@@ -64,7 +64,7 @@ impl ReplicaAnswer {
     /// What has moved goes along with an answer to the same question. And a leader that has refused
     /// a question, because it does not know its epoch yet, may still have batches for the epoch
     /// before: the follower waits for the refusal, and would wait for ever.
-    pub fn stays(&self, newer: &Self) -> bool {
+    pub(crate) fn stays(&self, newer: &Self) -> bool {
         let question = |answer: &Self| (answer.to.leader_epoch, answer.to.round);
         let (before, now) = (question(self), question(newer));
         let is_moved = |answer: &Self| matches!(answer.due, Due::Moved(_));

@@ -78,6 +78,7 @@ impl Budget {
             let changed = self.bound_changed.notified();
             let Some(paid_at) = self.spent_until() else { return };
             tokio::select! {
+                biased;
                 () = sleep_until(paid_at) => {}
                 () = changed => {}
             }

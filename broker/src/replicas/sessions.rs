@@ -142,6 +142,7 @@ impl Session {
         let ended = self.ended.clone();
         let pushing = async {
             tokio::select! {
+                biased;
                 () = self.push_all(&node, &pushes) => {}
                 () = self.copy_all(&sessions.copying, &node, &pushes) => {}
             }
@@ -161,6 +162,7 @@ impl Session {
     async fn push_all(&self, node: &Node, pushes: &impl ReplicaPushes) {
         loop {
             let due = tokio::select! {
+                biased;
                 due = self.due.take(PARTITIONS_PER_LOOK_MAX) => due,
                 () = self.pinged.notified() => Vec::new(),
             };
@@ -207,7 +209,7 @@ impl Session {
     fn is_copy(&self, node: &Node, partition: TopicPartition, offset: Offset) -> bool {
         let Some(view) = node.partitions.get(partition) else { return false };
         let is_waited_for = |known: &FollowerStatus| known.is_in_sync || known.is_proposed;
-        view.bytes_from(offset) > PARTITION_BYTES_MAX as u64
+        view.bytes_from(offset) > partition_bytes_max(node) as u64
             && !view
                 .followers()
                 .iter()
@@ -225,7 +227,12 @@ async fn read(
     answer: ReplicaAnswer,
 ) -> (ReplicaPush, FileSlice) {
     let Node { partitions, cold_reads, metrics, .. } = node;
-    answer.read(partition, Source { partitions, cold_reads, metrics }, PARTITION_BYTES_MAX).await
+    let source = Source { partitions, cold_reads, metrics };
+    answer.read(partition, source, partition_bytes_max(node)).await
+}
+
+fn partition_bytes_max(node: &Node) -> usize {
+    node.tasks.sandbox.as_ref().map_or(PARTITION_BYTES_MAX, |sandbox| sandbox.push_bytes_max())
 }
 
 /// A push in the making.

@@ -213,6 +213,7 @@ impl Stream {
         let mut superseded = pin!(node.registration_ended(connected.broker_epoch));
         loop {
             tokio::select! {
+                biased;
                 positions = self.outbox.take(POSITIONS_PER_FRAME_MAX) => {
                     if connected.send(positions).await.is_err() {
                         return;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tidemark_controller::Image;
+use tidemark_controller::{Image, QuorumError};
 use tidemark_protocol::{DirectoryId, NodeId, messages::VoterId};
 use tidemark_storage::DataDir;
 use tokio::sync::watch;
@@ -26,9 +26,9 @@ use crate::{
     tls::Tls,
 };
 
-pub(super) struct ControlPlane {
-    pub(super) control: ControllerClient,
-    pub(super) images: watch::Receiver<Arc<Image>>,
+pub(crate) struct ControlPlane {
+    pub(crate) control: ControllerClient,
+    pub(crate) images: watch::Receiver<Arc<Image>>,
 }
 
 impl ControlPlane {
@@ -41,6 +41,24 @@ impl ControlPlane {
         tls: Option<Arc<Tls>>,
         (threads, tasks): (&Tasks, &Tasks),
     ) -> Result<Self, ServerError> {
+        let (plane, runner) =
+            Self::open(data_dir, config, clock, (metrics, disk_watch), tls, tasks)?;
+        if let Some(runner) = runner {
+            // The thread cannot report an error, but then every request through its handle fails.
+            drop(threads.spawn_thread("controller", move || runner.run())?);
+        }
+        Ok(plane)
+    }
+
+    /// Starts the tasks only. The caller runs the controller, if the node has one.
+    pub(crate) fn open(
+        data_dir: &DataDir<Disk>,
+        config: &Config,
+        clock: &Clock,
+        (metrics, disk_watch): (&Metrics, &DiskWatch),
+        tls: Option<Arc<Tls>>,
+        tasks: &Tasks,
+    ) -> Result<(Self, Option<Runner>), QuorumError> {
         let identity = data_dir.identity();
         let me = VoterId { node: identity.node_id, directory: DirectoryId(identity.directory_id) };
         let (images_in, images) = watch::channel(Arc::<Image>::default());
@@ -52,13 +70,14 @@ impl ControlPlane {
         tasks.spawn("fenced", async move {
             shutdown.or_stop(following).await;
         });
-        let local = if config.roles.is_controller() {
+        let (runner, local) = if config.roles.is_controller() {
             let runner = RunnerConfig {
                 me,
                 cluster_id: identity.cluster_id.clone(),
                 broker_session_timeout: config.broker_session_timeout,
                 election_timeout: config.election_timeout,
                 leader_balance_interval: config.leader_balance_interval,
+                sandbox: tasks.sandbox.clone(),
             };
             let outlets = (images_in.clone(), leader_in.clone(), peers.clone());
             let (runner, handle) = Runner::open(
@@ -69,12 +88,10 @@ impl ControlPlane {
                 outlets,
             )?;
             tasks.spawn("pulse", runner.pulse(tasks.shutdown().clone()));
-            // The thread cannot report an error, but then every request through its handle fails.
-            drop(threads.spawn_thread("controller", move || runner.run())?);
             tasks.spawn("losses", tell_losses(losses, handle.clone(), tasks.shutdown().clone()));
-            Some(handle)
+            (Some(runner), Some(handle))
         } else {
-            None
+            (None, None)
         };
         let feed = MetadataFeed::new(
             me,
@@ -85,7 +102,7 @@ impl ControlPlane {
         );
         tasks.spawn("metadata", feed.run(tasks.shutdown().clone()));
         let control = ControllerClient::new(me.node, local, peers, leader);
-        Ok(Self { control, images })
+        Ok((Self { control, images }, runner))
     }
 }
 

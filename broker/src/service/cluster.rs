@@ -108,6 +108,7 @@ pub(crate) async fn fetch_metadata(
         // At the deadline, too, the request returns what there is.
         let changed = async {
             tokio::select! {
+                biased;
                 changed = images.changed() => changed,
                 changed = leader.changed() => changed,
                 () = broker.tasks.shutdown().started() => Ok(()),

@@ -1,31 +1,78 @@
-//! Looks at a simulated broker from outside: what has changed of its replicas, and what their logs
-//! hold.
+//! Looks at a simulated broker from outside, for the oracles: its state, what has changed of its
+//! replicas, and what their logs hold.
 
-use std::collections::BTreeMap;
+use std::sync::{Arc, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
-use tidemark_protocol::{Failure, LeaderEpoch, Offset, TopicPartition};
+use tidemark_controller::{Image, IncarnationId, Quorum, QuorumStatus};
+use tidemark_protocol::{BrokerEpoch, Offset, TopicPartition, messages::WantedState};
 use tidemark_replication::FollowerStatus;
 use tidemark_storage::{ReadError, ReadOutcome, Residency};
 
-use super::SimBroker;
-pub use crate::partitions::shard::ReplicaSnapshot;
-use crate::partitions::{shard::ReplicaFingerprint, view::unknown_partition};
+use super::{Applied, ReplicaSnapshot, Reports, Runner, SimBroker, sandbox::lock};
 
 /// Most bytes read at once.
 const READ_BYTES_MAX: usize = 16 << 20;
 
-/// What was seen last of every replica.
-pub(super) type ReplicaFingerprints = BTreeMap<TopicPartition, ReplicaFingerprint>;
-
 impl SimBroker {
+    /// The oracles take out what they have checked.
+    pub fn reports(&self) -> MutexGuard<'_, Reports> {
+        lock(&self.sandbox.reports)
+    }
+
+    pub fn incarnation(&self) -> IncarnationId {
+        self.broker.incarnation
+    }
+
+    /// The metadata by which the broker answers requests.
+    pub fn image(&self) -> Arc<Image> {
+        self.broker.image()
+    }
+
+    /// The metadata index up to which its partitions match the metadata.
+    pub fn assigned_index(&self) -> u64 {
+        *self.broker.assigned.borrow()
+    }
+
+    pub fn quorum(&self) -> Option<QuorumStatus> {
+        self.controller.as_ref().map(|controller| controller.quorum().status())
+    }
+
+    pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
+        self.broker.standing.borrow().epoch
+    }
+
+    /// Whether it is registered and not fenced.
+    pub fn is_active(&self) -> bool {
+        self.broker.standing.borrow().active
+    }
+
+    pub fn is_leaving(&self) -> bool {
+        *self.broker.wanted.borrow() == WantedState::ShutDown
+    }
+
+    pub fn may_shut_down(&self) -> bool {
+        self.broker.standing.borrow().may_shut_down
+    }
+
+    /// Whether a failed flush keeps the directory from taking writes, those of metadata included.
+    pub fn has_disk_failed(&self) -> bool {
+        self.broker.disk_watch.failure().is_some()
+    }
+
+    /// Tasks and requests that wait in this process.
+    pub fn waiting(&self) -> usize {
+        let controller = self.controller.as_ref().map_or(0, Runner::unanswered);
+        controller + self.executor.task_count() + lock(&self.sandbox.state).unanswered
+    }
+
     /// Replicas of which something has changed since the last call, with what their leaders know of
     /// followers.
     pub fn observe(&mut self) -> Vec<(ReplicaSnapshot, Vec<FollowerStatus>)> {
         let mut changed = Vec::new();
         for shard in &self.shards {
             for (id, glance) in shard.glances() {
-                if self.glances.insert(id, glance) != Some(glance) {
+                if self.fingerprints.insert(id, glance) != Some(glance) {
                     changed.extend(shard.look_at(id));
                 }
             }
@@ -33,15 +80,20 @@ impl SimBroker {
         changed
     }
 
+    /// Forgets replicas that are gone, so that [`SimBroker::observe`] shows one that comes back.
+    pub fn forget_removed(&mut self) {
+        self.fingerprints.retain(|id, _| self.broker.partitions.get(*id).is_some());
+    }
+
     /// Whether the log of a partition is here, open or not.
     pub fn holds(&self, id: TopicPartition) -> bool {
-        self.partitions.get(id).is_some() || self.partitions.is_unopened(id)
+        self.broker.partitions.get(id).is_some() || self.broker.partitions.is_unopened(id)
     }
 
     /// What the log holds from one offset to another, committed or not: as much of it as can be
     /// read. Damage is left out.
     pub fn read_log(&self, id: TopicPartition, from: Offset, to: Offset) -> Bytes {
-        let Some(view) = self.partitions.get(id) else { return Bytes::new() };
+        let Some(view) = self.broker.partitions.get(id) else { return Bytes::new() };
         let mut all = BytesMut::new();
         let (mut offset, mut end) = (from, to);
         while offset < to {
@@ -65,17 +117,16 @@ impl SimBroker {
         }
         all.freeze()
     }
+}
 
-    /// Where a partition begins or ends, as a client gets it, and the epoch of the leader that
-    /// answers.
-    pub fn list_offsets(
-        &self,
-        id: TopicPartition,
-        earliest: bool,
-    ) -> Result<(Offset, LeaderEpoch), Failure> {
-        let view = self.partitions.get(id).ok_or_else(|| unknown_partition(id))?;
-        let leader_epoch = view.leader_epoch(None)?;
-        let offset = if earliest { view.reader.log_start_offset() } else { view.latest_offset()? };
-        Ok((offset, leader_epoch))
+/// What a controller's disk says was committed: the newest snapshot, and the entries behind it.
+pub(super) fn recovered(quorum: &impl Quorum) -> Vec<Applied> {
+    if let Some(entries) = quorum.committed_entries(0, 0, usize::MAX) {
+        return entries.into_iter().map(Applied::Entry).collect();
     }
+    let Some(snapshot) = quorum.latest_snapshot() else { return Vec::new() };
+    let image = Image::from_snapshot(&snapshot.bytes).expect("the controller has read it");
+    let entries = quorum.committed_entries(snapshot.index, snapshot.term, usize::MAX);
+    let entries = entries.unwrap_or_default().into_iter().map(Applied::Entry);
+    std::iter::once(Applied::Snapshot(Arc::new(image))).chain(entries).collect()
 }

@@ -1,14 +1,26 @@
 //! Starts with metadata that is older than the logs.
 
-use tidemark_controller::{Image, MetadataRecord};
-use tidemark_protocol::{
-    DirectoryId, TopicId,
-    batch::{BatchBuilder, Compression},
-    messages::TopicSettings,
+use std::{
+    path::Path,
+    pin::pin,
+    task::{Context, Poll, Waker},
 };
-use tidemark_storage::Disk as _;
 
-use super::*;
+use tidemark_controller::{IncarnationId, MetadataRecord};
+use tidemark_protocol::{
+    BrokerEpoch, DirectoryId, TopicId,
+    batch::{Batch, BatchBuilder, Compression},
+    messages::{Acks, Durability, TopicSettings},
+};
+use tidemark_storage::{DataDirIdentity, Disk as _, disk::SimDisk};
+use tokio::sync::oneshot;
+
+use super::{lifecycle::Start, *};
+use crate::{
+    config::Config,
+    metrics::Protocol,
+    partitions::shard::{AppendRequest, Command},
+};
 
 const ID: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 0 };
 pub(crate) const ROOT: &str = "/data";
@@ -66,47 +78,105 @@ pub(crate) fn identity() -> DataDirIdentity {
     DataDirIdentity { cluster_id: "c".to_owned(), node_id: 1, directory_id: [7; 16] }
 }
 
-fn start(disk: &SimDisk, incarnation: u8) -> SimBroker {
+/// A broker whose tasks do not run: the test takes the steps of its start.
+pub(crate) struct Process {
+    sim: SimBroker,
+    start: Start,
+}
+
+fn start(disk: &SimDisk, incarnation: u8) -> Process {
+    let settings = [("data_dir", ROOT), ("roles", "broker"), ("shard_threads", "1")];
     let config = SimBrokerConfig {
-        broker_id: 1,
+        settings: Config::with(&settings).unwrap(),
+        identity: identity(),
         incarnation: IncarnationId([incarnation; 16]),
-        shards: 1,
+        voters: None,
         queue_max: 100,
-        flush_interval: Duration::from_secs(1),
-        disk_reserve_bytes: 0,
-        open_files_max: 16,
-        replica_lag_ms: 10_000,
-        coordinators: CoordinatorSettings::default(),
+        limits: Limits::default(),
+        alarm: Waker::noop().clone(),
     };
-    SimBroker::open(disk, Path::new(ROOT), identity(), Arc::default(), config).unwrap()
+    let (sim, start) = SimBroker::assemble(disk, config).unwrap();
+    Process { sim, start }
+}
+
+/// Runs `work` to its end. It waits for nothing but shards and flushes.
+fn finish<T>(sim: &mut SimBroker, work: impl Future<Output = T>) -> T {
+    let (mut work, mut context) = (pin!(work), Context::from_waker(Waker::noop()));
+    for _ in 0..ROUNDS_MAX {
+        if let Poll::Ready(done) = work.as_mut().poll(&mut context) {
+            return done;
+        }
+        sim.shards[0].wake();
+        for flush in sim.flusher.take_waiting() {
+            sim.flusher.run(flush, &sim.broker.clock, &sim.broker.metrics);
+        }
+    }
+    panic!("it waits for something that no shard does");
+}
+
+impl Process {
+    fn open_logs(&mut self, image: &Image) {
+        finish(&mut self.sim, self.start.assignments.open_existing(image));
+    }
+
+    fn registered(&self, epoch: BrokerEpoch) {
+        self.start.standing.send_modify(|standing| standing.epoch = Some(epoch));
+    }
+
+    fn follow(&mut self, image: &Image) {
+        self.sim.images.send_replace(Arc::new(image.clone()));
+        finish(&mut self.sim, self.start.assignments.follow(image));
+    }
+
+    fn produce(&mut self, value: &[u8]) {
+        let mut batch = BatchBuilder::new(Compression::None);
+        batch.push(1000, None, Some(value), &[]);
+        let (reply, outcome) = oneshot::channel();
+        let request = AppendRequest {
+            partition: ID,
+            batches: vec![Batch::parse(&mut batch.build().unwrap()).unwrap()],
+            leader_epoch: None,
+            base_offset: None,
+            transactional_id: None,
+            keeps_epoch: false,
+            acks: Acks::All,
+            durability: Durability::Disk,
+            deadline_ms: 1000,
+            protocol: Protocol::Native,
+            queued_at: self.sim.broker.clock.now(),
+            reply,
+        };
+        assert!(self.sim.broker.shards[0].try_send(Command::Produce(request)).is_ok());
+        finish(&mut self.sim, outcome).unwrap().unwrap();
+    }
+
+    pub(crate) fn write_checkpoints(&mut self) {
+        finish(&mut self.sim, self.start.janitor.write_checkpoint());
+    }
+
+    fn previous_broker_epoch(&self) -> Option<BrokerEpoch> {
+        self.start.previous_broker_epoch(&self.sim.broker)
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.sim.broker.partitions.get(ID).is_some_and(|view| view.reader.damaged_from().is_some())
+    }
+
+    /// Says whether that was a clean shutdown.
+    fn close(self) -> bool {
+        drop(self.start);
+        self.sim.close().unwrap()
+    }
 }
 
 /// The first process, with what it was given on the disk.
-pub(crate) fn first_process(disk: &SimDisk) -> SimBroker {
+pub(crate) fn first_process(disk: &SimDisk) -> Process {
     let mut broker = start(disk, FIRST);
     broker.open_logs(&image(OLD));
     broker.registered(EPOCHS[0]);
     broker.follow(&image(OLD + 1));
-    for value in [b"a", b"b"] {
-        let mut batch = BatchBuilder::new(Compression::None);
-        batch.push(1000, None, Some(value), &[]);
-        let produce = SteeredProduce {
-            partition: ID,
-            leader_epoch: None,
-            acks: Acks::All,
-            durability: Durability::Disk,
-            timeout_ms: 1000,
-            batches: batch.build().unwrap(),
-            transactional_id: None,
-        };
-        let mut ticket = broker.produce(&produce).unwrap();
-        broker.wake();
-        for flush in broker.take_flushes() {
-            broker.run_flush(flush);
-        }
-        broker.wake();
-        ticket.outcome().expect("it is flushed").unwrap();
-    }
+    broker.produce(b"a");
+    broker.produce(b"b");
     broker
 }
 
@@ -119,7 +189,7 @@ pub(crate) fn rot(disk: &SimDisk) {
 }
 
 /// The second process, until its registration has come to it.
-fn follow_on(broker: &mut SimBroker) {
+fn follow_on(broker: &mut Process) {
     broker.registered(EPOCHS[1]);
     broker.follow(&image(history().len()));
 }
@@ -127,9 +197,9 @@ fn follow_on(broker: &mut SimBroker) {
 /// Older metadata does not speak of every log that was closed, and to be clean is a claim for all
 /// of them. A process that wrote its checkpoints and was killed, and the next one, whose metadata
 /// does not speak of its log yet.
-fn killed_and_on_old_metadata(disk: &SimDisk) -> SimBroker {
+fn killed_and_on_old_metadata(disk: &SimDisk) -> Process {
     let mut broker = first_process(disk);
-    broker.write_checkpoints().unwrap();
+    broker.write_checkpoints();
     drop(broker);
     disk.crash();
     let mut broker = start(disk, SECOND);
@@ -137,68 +207,68 @@ fn killed_and_on_old_metadata(disk: &SimDisk) -> SimBroker {
     broker
 }
 
-#[test]
-fn logs_that_were_closed_in_order_are_opened_by_metadata_that_speaks_of_them_all() {
+#[tokio::test]
+async fn logs_that_were_closed_in_order_are_opened_by_metadata_that_speaks_of_them_all() {
     let disk = SimDisk::new(1);
-    assert!(first_process(&disk).close().unwrap());
+    assert!(first_process(&disk).close());
     let mut broker = start(&disk, SECOND);
-    assert_eq!(broker.opens_from(), image(OLD + 1).metadata_index());
+    assert_eq!(broker.start.opens_from(), image(OLD + 1).metadata_index());
     broker.open_logs(&image(OLD + 1));
     assert_eq!(broker.previous_broker_epoch(), Some(EPOCHS[0]));
-    assert!(broker.partitions.get(ID).is_some());
+    assert!(broker.sim.broker.partitions.get(ID).is_some());
     drop(broker);
     // That was a crash: nothing is claimed, and what there is need not wait.
     disk.crash();
     let broker = start(&disk, SECOND);
-    assert_eq!((broker.opens_from(), broker.previous_broker_epoch()), (1, None));
+    assert_eq!((broker.start.opens_from(), broker.previous_broker_epoch()), (1, None));
 }
 
-#[test]
-fn who_stops_before_every_log_was_looked_for_has_not_stopped_cleanly() {
+#[tokio::test]
+async fn a_broker_that_stops_before_every_log_was_looked_for_has_not_stopped_cleanly() {
     let disk = SimDisk::new(1);
     let broker = killed_and_on_old_metadata(&disk);
-    assert!(!broker.close().unwrap());
+    assert!(!broker.close());
     rot(&disk);
     let mut broker = start(&disk, SECOND);
     broker.open_logs(&image(OLD));
     follow_on(&mut broker);
-    assert!(broker.is_damaged(ID), "its checkpoint was forgotten");
+    assert!(broker.is_damaged(), "its checkpoint was forgotten");
 }
 
 /// A partition that comes here again later is another log.
-#[test]
-fn what_is_not_here_any_more_when_this_run_is_registered_is_forgotten() {
+#[tokio::test]
+async fn what_is_not_here_any_more_when_this_run_is_registered_is_forgotten() {
     let disk = SimDisk::new(1);
     let mut broker = killed_and_on_old_metadata(&disk);
-    assert!(broker.partitions.checkpoint_of(ID).is_some());
+    assert!(broker.sim.broker.partitions.checkpoint_of(ID).is_some());
     let mut image = image(history().len());
     let gone = MetadataRecord::TopicDeleted { topic_id: ID.topic_id };
     image.apply(image.metadata_index(), &[gone]).unwrap();
     broker.registered(EPOCHS[1]);
     broker.follow(&image);
-    assert_eq!(broker.partitions.checkpoint_of(ID), None);
-    assert!(broker.close().unwrap());
+    assert_eq!(broker.sim.broker.partitions.checkpoint_of(ID), None);
+    assert!(broker.close());
 }
 
-#[test]
-fn damage_in_a_log_that_the_first_metadata_does_not_know_is_not_a_torn_end() {
+#[tokio::test]
+async fn damage_in_a_log_that_the_first_metadata_does_not_know_is_not_a_torn_end() {
     for is_killed_again in [false, true] {
         let disk = SimDisk::new(1);
         let mut broker = first_process(&disk);
-        broker.write_checkpoints().unwrap();
+        broker.write_checkpoints();
         drop(broker);
         disk.crash();
         rot(&disk);
         let mut broker = start(&disk, SECOND);
         broker.open_logs(&image(OLD));
         if is_killed_again {
-            broker.write_checkpoints().unwrap();
+            broker.write_checkpoints();
             drop(broker);
             disk.crash();
             broker = start(&disk, SECOND);
             broker.open_logs(&image(OLD));
         }
         follow_on(&mut broker);
-        assert!(broker.is_damaged(ID), "killed again: {is_killed_again}");
+        assert!(broker.is_damaged(), "killed again: {is_killed_again}");
     }
 }

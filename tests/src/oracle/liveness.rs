@@ -125,7 +125,7 @@ fn is_in_order(world: &World) -> Option<Violation> {
     if !world.wiped.is_empty() {
         return Some(violation("L1", format!("the disks of {:?} have no vote yet", world.wiped)));
     }
-    let statuses: Vec<_> = up().filter_map(|(_, process)| process.quorum()).collect();
+    let statuses: Vec<_> = up().filter_map(|(_, process)| process.broker.quorum()).collect();
     let leaders = statuses.iter().filter(|status| status.is_leader).count();
     let known = statuses.first().and_then(|status| status.leader);
     if leaders != 1 || known.is_none() || statuses.iter().any(|status| status.leader != known) {
@@ -133,10 +133,10 @@ fn is_in_order(world: &World) -> Option<Violation> {
     }
     let image = &world.ghost.metadata.image;
     for (id, process) in up() {
-        if !image.is_eligible(id) || !process.is_active() {
+        if !image.is_eligible(id) || !process.broker.is_active() {
             return Some(violation("L2", format!("broker {id} is fenced: {:?}", image.broker(id))));
         }
-        let (has, all) = (process.followed().metadata_index(), world.ghost.metadata.end());
+        let (has, all) = (process.broker.assigned_index(), world.ghost.metadata.end());
         if has < all {
             return Some(violation("L4", format!("broker {id} has followed to {has} of {all}")));
         }
@@ -264,7 +264,7 @@ fn are_equal(world: &mut World) -> Option<Violation> {
 
 fn are_queues_short(world: &World) -> Option<Violation> {
     for (id, process) in world.nodes.values().filter_map(|it: &Node| Some((it.id, it.process()?))) {
-        let waiting = process.waiting();
+        let waiting = process.broker.waiting();
         if waiting > WAITING_MAX {
             return Some(violation("L12", format!("{waiting} things wait in node {id}")));
         }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use tidemark_broker::simulation::ToldEnded;
 use tidemark_coordinator::transactions::{Transaction, TransactionState};
 use tidemark_protocol::{TopicPartition, batch::BatchHeader};
 
@@ -12,7 +13,6 @@ use super::{
     Verdict, require,
     scan::{Committed, Scan},
 };
-use crate::sim::node::ToldEnded;
 
 /// The processes that have had one transactional id: the highest epoch of each producer id.
 #[derive(Debug, Default)]

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use tidemark_broker::simulation::ToldEnded;
 use tidemark_coordinator::{
     Record, TransactionLoader,
     producer_state::Marker,
@@ -22,7 +23,7 @@ use super::{
     group_log::{Around, GroupLog, Said},
     idempotence, producer_fencing, stable_offset, verified, violation,
 };
-use crate::sim::{client::Written, core::Micros, node::ToldEnded};
+use crate::sim::{client::Written, core::Micros};
 
 /// A producer's id and epoch.
 pub(super) type Epoch = (i64, i16);

@@ -17,8 +17,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tidemark_client::RequestError;
 use tidemark_protocol::{
-    Failure, LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition,
-    partitioner::partition_for_key,
+    Failure, LeaderEpoch, NodeId, TopicId, TopicPartition, partitioner::partition_for_key,
 };
 
 pub use self::numbers::Written;
@@ -35,6 +34,8 @@ pub type ClientId = u32;
 
 /// How long an answer is waited for.
 const ANSWER_US: Micros = 1_500 * MS;
+/// How long a broker may try to commit offsets in a transaction: longer than its client waits.
+const OFFSETS_TIMEOUT_MS: u32 = 3_000;
 /// How old a client lets its knowledge of topics become.
 const METADATA_AGE_US: Micros = 1_000 * MS;
 /// How long a client waits before it looks for leaders again.
@@ -289,13 +290,13 @@ impl Caller {
         self.topics.iter().filter(|topic| topic.name == name).flat_map(partitions_of).collect()
     }
 
-    /// Partition, leader and leader epoch of this key's coordinator.
-    pub fn coordinator(&self, topic: &str, key: &str) -> Option<(PartitionIndex, NodeId)> {
+    /// The broker that coordinates this key.
+    pub fn coordinator(&self, topic: &str, key: &str) -> Option<NodeId> {
         let topic = self.topics.iter().find(|it| it.name == topic)?;
         let count = u32::try_from(topic.partitions.len()).ok()?;
         let partition = partition_for_key(key.as_bytes(), count);
         let (leader, _) = topic.partitions.get(partition as usize)?;
-        Some((partition, (*leader)?))
+        *leader
     }
 
     /// The metadata that it has learned last.
@@ -307,6 +308,11 @@ impl Caller {
 fn partitions_of(topic: &TopicView) -> impl Iterator<Item = TopicPartition> + use<> {
     let (topic_id, count) = (topic.id, topic.partitions.len());
     (0..).take(count).map(move |partition| TopicPartition { topic_id, partition })
+}
+
+/// The user as which a client is logged in.
+pub fn user_name(id: ClientId) -> String {
+    format!("client-{id}")
 }
 
 /// A partition as a history names it: by the topic's id, since names come back.

@@ -104,7 +104,8 @@ impl World {
         let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) else {
             return Ok(());
         };
-        for step in process.take_compacted() {
+        let steps = std::mem::take(&mut process.broker.reports().compacted);
+        for step in steps {
             match step {
                 Compacted::Rewritten(partition, end) => {
                     let known = self.ghost.compacted.entry(partition).or_insert(0);
@@ -114,7 +115,6 @@ impl World {
                     self.core.figures.happened("compactions");
                     self.compare_compacted(id, partition)?;
                 }
-                Compacted::Nothing => {}
             }
         }
         Ok(())
@@ -209,13 +209,13 @@ impl World {
                 core.figures.check("commits read later");
             }
         }
-        for (partition, last_stable_offset) in process.take_shown() {
+        for (partition, last_stable_offset) in process.served.shown.drain(..) {
             if !is_off && ghost.scan.end(partition) >= ghost.true_end(partition) {
                 core.figures.check("last stable offsets");
                 ghost.scan.shown(partition, last_stable_offset)?;
             }
         }
-        for told in process.take_told_ended() {
+        for told in process.broker.reports().told_ended.drain(..) {
             let leads = ghost.replicas.get(&(id, told.partition)).and_then(|it| it.led.as_ref());
             let newest = ghost.metadata.partition(told.partition).map(|it| it.leader_epoch);
             // A former leader that does not know its successor may know less.
@@ -228,7 +228,7 @@ impl World {
             core.figures.check("log starts");
             retention::check(ghost, key, start)?;
         }
-        match std::mem::take(&mut process.differences).first() {
+        match std::mem::take(&mut process.broker.reports().differences).first() {
             Some(difference) if !is_off && !is_groups_off => {
                 Err(violation("S22", difference.clone()))
             }
@@ -285,7 +285,7 @@ impl World {
                     }
                 }
                 GroupEvent::Assigned { generation, partitions } => {
-                    // Here no member counts its session, and nobody claims anything.
+                    // Here no member counts its session, and none claims anything.
                     for partition in &partitions {
                         self.ghost.claims.forget(&(group.clone(), *partition));
                     }

@@ -11,6 +11,7 @@ use super::{
     figures::Figures,
     network::ConnectionId,
     node::NodeTimer,
+    timers::Timers,
     trace::{Trace, Who},
 };
 use crate::random::Random;
@@ -132,17 +133,19 @@ pub struct Core {
     now_us: Micros,
     queue: BinaryHeap<Due>,
     order: u64,
+    pub timers: Timers,
     pub random: Random,
     pub trace: Trace,
     pub figures: Figures,
 }
 
 impl Core {
-    pub fn new(random: Random, trace: Trace) -> Self {
+    pub fn new(random: Random, trace: Trace, timers: Timers) -> Self {
         Self {
             now_us: 0,
             queue: BinaryHeap::new(),
             order: 0,
+            timers,
             random,
             trace,
             figures: Figures::default(),
@@ -166,6 +169,7 @@ impl Core {
 
     /// Goes on to the next event, unless it is later than `until_us`.
     pub fn next(&mut self, until_us: Micros) -> Option<Event> {
+        self.expire_timers(self.queue.peek().map_or(until_us, |due| due.at_us.min(until_us)));
         if self.queue.peek().is_none_or(|due| due.at_us > until_us) {
             self.now_us = self.now_us.max(until_us);
             return None;
@@ -174,6 +178,17 @@ impl Core {
         self.now_us = due.at_us;
         self.figures.events += 1;
         Some(due.event)
+    }
+
+    /// Queues a wake for the processes whose tasks have the first timer, if that expires by `until_us`.
+    fn expire_timers(&mut self, until_us: Micros) {
+        if until_us / MS <= self.timers.now_ms() {
+            return;
+        }
+        for (node, life) in self.timers.advance(until_us / MS) {
+            let event = Event::Node { node, life, timer: NodeTimer::Wake };
+            self.after(self.timers.now_ms() * MS - self.now_us, event);
+        }
     }
 
     /// Events that wait, for the oracle that wants queues to stay short.

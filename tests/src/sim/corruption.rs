@@ -7,7 +7,7 @@ use tidemark_protocol::batch::batches;
 
 use super::{
     core::Core,
-    message::{Message, Request},
+    message::{Message, Request, push},
 };
 
 /// Where a batch says which leader appended it. No checksum covers that, and not every wrong one contradicts the rest.
@@ -16,25 +16,27 @@ const LEADER_EPOCH_BYTES: usize = 4;
 
 /// Flips a bit of the batches in a message. Says whether there are any.
 pub(super) fn corrupt(message: &mut Message, core: &mut Core) -> bool {
-    let pieces = match message {
-        Message::Request(_, request) => match &mut **request {
-            Request::Produce { batches, .. } => std::slice::from_mut(batches),
+    let push = push(message);
+    let (bytes, batch_bytes) = match (message, push) {
+        (Message::Request(_, request), _) => match &mut **request {
+            Request::Produce { batches, .. } => {
+                let batch_bytes = batches.len();
+                (batches, batch_bytes)
+            }
             _ => return false,
         },
-        Message::Push { payload, .. } => payload.as_mut_slice(),
+        (Message::Frames(bytes), Some(push)) if !push.payload.is_empty() => {
+            (bytes, push.payload.len())
+        }
         _ => return false,
     };
-    let mut filled: Vec<_> = pieces.iter_mut().filter(|bytes| !bytes.is_empty()).collect();
-    if filled.is_empty() {
-        return false;
-    }
-    let piece = pick(filled.len(), core);
-    flip(filled.swap_remove(piece), core);
+    flip(bytes, bytes.len() - batch_bytes, core);
     true
 }
 
-fn flip(piece: &mut Bytes, core: &mut Core) {
-    let lengths: Vec<_> = batches(piece.clone())
+/// Flips a bit in one of the batches that begin at `first`.
+fn flip(piece: &mut Bytes, first: usize, core: &mut Core) {
+    let lengths: Vec<_> = batches(piece.slice(first..))
         .map_while(Result::ok)
         .map(|batch| batch.header.batch_bytes)
         .collect();
@@ -45,7 +47,7 @@ fn flip(piece: &mut Bytes, core: &mut Core) {
         at += LEADER_EPOCH_BYTES;
     }
     let mut bytes = BytesMut::from(&piece[..]);
-    bytes[begins + at] ^= 1 << pick(8, core);
+    bytes[first + begins + at] ^= 1 << pick(8, core);
     *piece = bytes.freeze();
 }
 

@@ -4,21 +4,19 @@
 
 mod ambushes;
 mod promises;
+mod rules;
 
 use tidemark_controller::{
-    AccessChange, AlterTopic, Command, DeleteTopic, ElectLeaders, Election, QuorumStatus, Reassign,
+    AlterTopic, Command, DeleteTopic, ElectLeaders, Election, QuorumStatus, Reassign,
     ReassignPartition, SetDraining, VoterChange,
 };
-use tidemark_protocol::{
-    NodeId, TopicPartition,
-    messages::{Operation, Pattern, Permission, ResourceKind, Rule, VoterId},
-};
+use tidemark_protocol::{NodeId, TopicPartition, messages::VoterId};
 use tidemark_storage::disk::{Disk as _, Faults};
 
 use super::{
     core::{Ambush, Event, MS, Mend, Micros, SECOND},
     network::Address,
-    node::{Io, Node, Process},
+    node::{Io, Node, NodeTimer, Process},
     shape::FaultClass,
     trace::Who,
     world::World,
@@ -100,6 +98,7 @@ impl World {
             }
             FaultClass::LateChange => self.change_late(),
             FaultClass::LateAnswer => self.answer_late(),
+            FaultClass::Rules => self.change_rules(),
         }
     }
 
@@ -156,14 +155,17 @@ impl World {
         }
         self.injected(FaultClass::CleanRestart, id);
         self.leaving.insert(id, self.core.now_us() + 5 * SECOND);
-        self.with_process(id, Process::leave);
+        self.with_process(id, |process, _| process.broker.leave());
         Ok(())
     }
 
     /// Has a node's process do something from outside.
     pub(super) fn with_process(&mut self, id: NodeId, act: impl FnOnce(&mut Process, &mut Io<'_>)) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        node.act(&mut self.core, &mut self.net, &self.shape, act);
+        node.act(&mut self.core, &mut self.net, &self.shape, |process, io| {
+            act(process, io);
+            io.timer(0, NodeTimer::Wake);
+        });
     }
 
     fn fill(&mut self, id: NodeId) -> Verdict {
@@ -296,7 +298,6 @@ impl World {
         let min = self.core.draw(1, u64::from(topic.replication_factor));
         let set = [("min_insync_replicas".to_owned(), min.to_string())].into();
         let (name, unset) = (topic.name, Vec::new());
-        self.wish(change_rules(&name, min));
         let command = AlterTopic { name, set, unset, validate_only: false, given: None };
         self.wish(Command::AlterTopic(command));
         Ok(())
@@ -308,7 +309,7 @@ impl World {
             let command = ElectLeaders { election: Election::Preferred, partitions: None };
             self.wish(Command::ElectLeaders(command));
         } else {
-            self.with_process(id, Process::transfer_leadership);
+            self.with_process(id, |process, _| process.broker.transfer_leadership());
         }
         self.after_node(id)
     }
@@ -431,12 +432,12 @@ impl World {
             (false, _) => VoterChange::Add(me),
         };
         self.core.note(Who::Node(leader), "voters", [0, 0], || format!("{change:?}"));
-        self.with_process(leader, |process, io| process.change_voters(change, io));
+        self.with_process(leader, |process, _| process.broker.change_voters(change));
     }
 
     /// The controller that leads the quorum, as far as it knows.
     fn leading_controller(&self) -> Option<(NodeId, QuorumStatus)> {
-        let status = |node: &Node| Some((node.id, node.process()?.quorum()?));
+        let status = |node: &Node| Some((node.id, node.process()?.broker.quorum()?));
         self.nodes.values().filter_map(status).find(|(_, status)| status.is_leader)
     }
 
@@ -476,7 +477,7 @@ impl World {
             }
             Mend::Transfer { partition, from, to } => {
                 let until_us = self.core.now_us() + self.core.draw(SECOND, 4 * SECOND);
-                self.with_process(from, |process, _| process.hold_metadata(until_us));
+                self.with_process(from, |process, _| process.held_until_us = until_us);
                 self.elect(partition, to);
                 Ok(())
             }
@@ -534,22 +535,4 @@ impl World {
     pub(super) fn is_quiet(&self, within_us: Micros) -> bool {
         self.core.now_us() >= within_us
     }
-}
-
-/// Adds a rule for a topic or removes it. The clients here are not asked for their rights: this is about the metadata, whose
-/// snapshots have another version once there are rules.
-fn change_rules(topic: &str, number: u64) -> Command {
-    let rule = Rule {
-        resource: ResourceKind::Topic,
-        pattern: Pattern::Literal,
-        name: topic.to_owned(),
-        user: format!("user-{}", number / 2),
-        host: "*".to_owned(),
-        operation: Operation::Read,
-        permission: Permission::Allow,
-    };
-    let is_added = number.is_multiple_of(2);
-    let change =
-        if is_added { AccessChange::AddRule(rule) } else { AccessChange::RemoveRule(rule) };
-    Command::ChangeAccess { changes: vec![change] }
 }

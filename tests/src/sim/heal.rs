@@ -64,6 +64,7 @@ impl World {
         // With pushes as small as they are drawn, a replica that is far behind a busy leader never
         // catches up.
         self.shape.push_bytes = self.shape.push_bytes.max(HEALED_PUSH_BYTES);
+        self.shape.stalls_per_mille = 0;
         self.net.unblock_all(&mut self.core);
         self.net.corrupt(0);
         for id in self.shape.nodes.clone() {
@@ -73,10 +74,7 @@ impl World {
             let node = &self.nodes[&id];
             if node.is_up() {
                 let process = node.process().expect("it is up");
-                if process.broker.disk_failure().is_some()
-                    || process.has_controller_failed()
-                    || process.is_leaving()
-                {
+                if process.broker.has_disk_failed() || process.broker.is_leaving() {
                     self.crash(id);
                 }
             }

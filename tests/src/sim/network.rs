@@ -15,7 +15,7 @@ use super::{
     client::ClientId,
     core::{Core, Event, MS, Micros, SECOND},
     corruption::corrupt,
-    message::Message,
+    message::{self, Message},
 };
 
 /// Names a connection; none is ever used again.
@@ -394,8 +394,9 @@ impl Network {
             state.held.push_back(parcel);
             return;
         }
-        let is_pushed = matches!(parcel, Parcel::Message(Message::Push { .. }));
-        let stalled_us = self.stalled.get(&pair).copied().filter(|_| is_pushed).unwrap_or(0);
+        let is_push = || matches!(&parcel, Parcel::Message(it) if message::push(it).is_some());
+        let stalled_us = self.stalled.get(&pair).copied();
+        let stalled_us = stalled_us.filter(|it| *it > core.now_us() && is_push()).unwrap_or(0);
         let at_us = state.last_us.max(core.now_us() + delay_us).max(stalled_us);
         state.last_us = at_us;
         state.in_flight.push_back((at_us, parcel));

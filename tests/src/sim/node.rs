@@ -1,39 +1,22 @@
-//! A node: a disk, and on it one process after the other. A process is a controller (on some nodes)
-//! and a broker, both the shipped machines; the files below this one are what the network code of
-//! the real broker is, as faithfully as a simulation can model it.
+//! A node: a disk, and on it one process after the other.
 //!
 //! A node that is paused takes nothing in; everything waits for it, and comes in order when it goes
 //! on.
 
-mod commands;
-mod controller;
-mod coordination;
-mod member;
-mod metadata;
-mod peers;
 mod process;
-mod serve;
-mod sessions;
-mod streams;
+mod served;
 
 use std::{collections::VecDeque, path::Path};
 
-use tidemark_broker::simulation::FlushId;
-use tidemark_protocol::{BrokerId, DirectoryId, NodeId, PartitionIndex, messages::VoterId};
+use tidemark_broker::{server::ServerError, simulation::FlushId};
+use tidemark_protocol::{DirectoryId, NodeId, messages::VoterId};
 use tidemark_storage::disk::{Disk as _, FaultCounts, SimDisk};
 
-pub use self::{
-    commands::CommandId,
-    controller::Seen,
-    coordination::ToldEnded,
-    process::{Boot, Process, StartError},
-};
+pub use self::process::Process;
 use super::{
     core::{Core, Event, Micros},
-    message::{Correlation, Message},
-    network::{Address, ConnectionId, Delivery, Ending, Network},
+    network::{Address, Delivery, Ending, Network},
     shape::Shape,
-    trace::Who,
 };
 
 /// Where a node keeps everything.
@@ -42,42 +25,14 @@ pub const ROOT: &str = "/data";
 /// Something a process reminds itself of.
 #[derive(Debug)]
 pub enum NodeTimer {
-    /// The quorum's and the controller's clock.
-    Tick,
-    /// The quorum has something to flush.
-    FlushQuorum,
-    /// The shards have something to do.
+    /// Tasks, shards or the controller have something to do.
     Wake,
     /// A flush of a log has come so far that it can be run.
     Flush(FlushId),
+    /// The same for the controller's log.
+    FlushMetadata,
     /// The newest image has arrived at the broker.
     Image,
-    Beat,
-    /// An attempt, or the pause after one.
-    Command(CommandId),
-    AskTimeout {
-        connection: ConnectionId,
-        correlation: Correlation,
-    },
-    /// The isr changes that have come together are sent.
-    AlterIsr,
-    SendPositions {
-        leader: BrokerId,
-    },
-    Follow {
-        leader: BrokerId,
-    },
-    Push {
-        follower: BrokerId,
-    },
-    Ping,
-    Feed,
-    Upkeep,
-    Checkpoint,
-    /// Another attempt to make a partition part of a transaction.
-    Join(coordination::JobId),
-    /// Another attempt to get producer ids for a coordinator.
-    Ids(PartitionIndex),
 }
 
 /// Something that comes to a process from outside.
@@ -85,13 +40,6 @@ pub enum NodeTimer {
 pub enum Input {
     Delivery(Delivery),
     Timer(NodeTimer),
-}
-
-/// What a node is doing.
-#[derive(Debug)]
-enum State {
-    Down,
-    Up(Box<Process>),
 }
 
 /// One node.
@@ -106,7 +54,7 @@ pub struct Node {
     pub has_stopped: bool,
     /// Milliseconds its wall clock is ahead of simulated time.
     pub wall_skew_ms: i64,
-    state: State,
+    process: Option<Box<Process>>,
     paused: bool,
     backlog: VecDeque<Input>,
     /// How long a flush takes, at most.
@@ -126,33 +74,6 @@ pub struct Io<'a> {
 }
 
 impl Io<'_> {
-    pub fn node(&self) -> NodeId {
-        let Address::Node { node, .. } = self.address else {
-            unreachable!("a process is a node's")
-        };
-        node
-    }
-
-    /// Whether the process was killed in the middle of what it is doing: nothing gets out of it any
-    /// more.
-    pub fn is_dead(&self) -> bool {
-        self.disk.is_stopped()
-    }
-
-    pub fn send(&mut self, connection: ConnectionId, message: Message) {
-        if !self.is_dead() {
-            self.net.send(self.core, connection, self.address, message);
-        }
-    }
-
-    pub fn dial(&mut self, to: NodeId) -> ConnectionId {
-        self.net.dial(self.core, self.address, to)
-    }
-
-    pub fn close(&mut self, connection: ConnectionId) {
-        self.net.close(self.core, connection, self.address);
-    }
-
     pub fn timer(&mut self, delay_us: Micros, timer: NodeTimer) {
         let Address::Node { node, life } = self.address else {
             unreachable!("a process is a node's")
@@ -164,11 +85,6 @@ impl Io<'_> {
     pub fn flush_takes_us(&mut self) -> Micros {
         self.core.draw(20, self.flush_us.max(21))
     }
-
-    pub fn note(&mut self, label: &'static str, figures: [u64; 2], text: impl FnOnce() -> String) {
-        let who = Who::Node(self.node());
-        self.core.note(who, label, figures, text);
-    }
 }
 
 impl Node {
@@ -177,11 +93,11 @@ impl Node {
         Self {
             id,
             disk,
-            directory: draw_directory(core),
+            directory: DirectoryId(draw_id(core)),
             life: 0,
             has_stopped: false,
             wall_skew_ms: 0,
-            state: State::Down,
+            process: None,
             paused: false,
             backlog: VecDeque::new(),
             flush_us,
@@ -194,7 +110,7 @@ impl Node {
     }
 
     pub fn is_up(&self) -> bool {
-        matches!(self.state, State::Up(_))
+        self.process.is_some()
     }
 
     pub fn is_paused(&self) -> bool {
@@ -202,17 +118,11 @@ impl Node {
     }
 
     pub fn process(&self) -> Option<&Process> {
-        match &self.state {
-            State::Up(process) => Some(process),
-            State::Down => None,
-        }
+        self.process.as_deref()
     }
 
     pub fn process_mut(&mut self) -> Option<&mut Process> {
-        match &mut self.state {
-            State::Up(process) => Some(process),
-            State::Down => None,
-        }
+        self.process.as_deref_mut()
     }
 
     /// Starts a process. One that cannot start (a damaged disk, one that stops) leaves the node
@@ -222,8 +132,8 @@ impl Node {
         core: &mut Core,
         net: &mut Network,
         shape: &Shape,
-        boot: &Boot,
-    ) -> Result<(), StartError> {
+        voters: Option<Vec<VoterId>>,
+    ) -> Result<(), ServerError> {
         assert!(!self.is_up(), "a node runs one process at a time");
         self.life += 1;
         self.has_stopped = false;
@@ -235,10 +145,10 @@ impl Node {
         net.listen(self.id, self.life);
         let flush_us = self.flush_us;
         let mut io = Io { core, net, shape, address, disk: &self.disk, flush_us };
-        match Process::start(self, boot, &mut io) {
+        match Process::start(self, voters, &mut io) {
             Ok(process) => {
                 core.figures.happened("starts");
-                self.state = State::Up(Box::new(process));
+                self.process = Some(Box::new(process));
                 Ok(())
             }
             Err(error) => {
@@ -254,10 +164,7 @@ impl Node {
             self.backlog.push_back(input);
             return;
         }
-        let State::Up(process) = &mut self.state else { return };
-        let address = Address::Node { node: self.id, life: self.life };
-        let mut io = Io { core, net, shape, address, disk: &self.disk, flush_us: self.flush_us };
-        process.handle(input, &mut io);
+        self.act(core, net, shape, |process, io| process.handle(input, io));
     }
 
     /// Has the process do something from outside.
@@ -268,7 +175,7 @@ impl Node {
         shape: &Shape,
         act: impl FnOnce(&mut Process, &mut Io<'_>),
     ) {
-        let State::Up(process) = &mut self.state else { return };
+        let Some(process) = &mut self.process else { return };
         let address = Address::Node { node: self.id, life: self.life };
         let mut io = Io { core, net, shape, address, disk: &self.disk, flush_us: self.flush_us };
         act(process, &mut io);
@@ -310,16 +217,17 @@ impl Node {
         self.count_faults(core);
         self.fault_counts = FaultCounts::default();
         self.disk = SimDisk::new(core.random.next_u64());
-        self.directory = draw_directory(core);
+        self.directory = DirectoryId(draw_id(core));
         self.has_stopped = false;
     }
 
     /// Stops the process in order, when it has nothing left to do for others.
     pub fn stop(&mut self, core: &mut Core, net: &mut Network) {
-        let State::Up(process) = std::mem::replace(&mut self.state, State::Down) else { return };
+        let Some(process) = self.process.take() else { return };
         self.paused = false;
         self.backlog.clear();
-        let (epoch, is_clean) = process.close();
+        let epoch = process.broker.broker_epoch();
+        let is_clean = process.broker.close().unwrap_or(false);
         net.process_ended(core, self.id, self.life, Ending::Process);
         self.disk.crash();
         // The mark of a clean shutdown is written when every log is closed, and counts as soon as
@@ -331,7 +239,7 @@ impl Node {
     fn end(&mut self, core: &mut Core, net: &mut Network, ending: Ending) {
         let was_up = self.is_up();
         // Before the disk forgets its handles.
-        self.state = State::Down;
+        self.process = None;
         self.paused = false;
         self.backlog.clear();
         if was_up {
@@ -350,9 +258,9 @@ impl Node {
     }
 }
 
-fn draw_directory(core: &mut Core) -> DirectoryId {
+fn draw_id(core: &mut Core) -> [u8; 16] {
     let halves = [core.random.next_u64().to_be_bytes(), core.random.next_u64().to_be_bytes()];
-    DirectoryId(halves.concat().try_into().expect("twice eight bytes"))
+    halves.concat().try_into().expect("twice eight bytes")
 }
 
 /// Where everything of a node is.

@@ -13,6 +13,7 @@ use super::{
     figures::Figures,
     heal::Wrong,
     shape::Shape,
+    timers::Timers,
     trace::{Trace, Verbosity},
     world::World,
 };
@@ -87,9 +88,12 @@ pub fn keep_panics() {
 
 /// Runs one seed.
 pub fn run(seed: u64, options: &Options) -> Outcome {
+    let timers = Timers::default();
+    let runtime = timers.handle();
+    let _entered = runtime.enter();
     let mut world = None;
     let lived = catch_unwind(AssertUnwindSafe(|| {
-        let world = world.insert(World::new(seed, Trace::new(options.verbosity)));
+        let world = world.insert(World::new(seed, Trace::new(options.verbosity), timers));
         world.run(options.seconds * SECOND).map_err(Wrong::Safety)?;
         world.heal()
     }));

@@ -62,6 +62,8 @@ pub enum FaultClass {
     LateChange,
     /// A leader's answer arrives when another one has led meanwhile, and it leads again.
     LateAnswer,
+    /// Rules of access change, often together with a leader.
+    Rules,
 }
 
 impl FaultClass {
@@ -113,6 +115,7 @@ impl FaultClass {
             Self::Corruption => "corruption on the way",
             Self::LateChange => "late change of an in-sync set",
             Self::LateAnswer => "late answer of a leader",
+            Self::Rules => "rules changed",
         }
     }
 }
@@ -162,6 +165,8 @@ pub struct Shape {
     /// How long metadata may take from the controller's mouth to the broker's ear.
     pub metadata_lag_us: Micros,
     pub flush_us: Micros,
+    /// So many of a thousand flushes of metadata keep the controller waiting for long.
+    pub stalls_per_mille: u64,
     /// Topics of users that lose what is old, by key, age or size; none in most runs.
     pub kept: Vec<TopicShape>,
     /// Producers that write there and nowhere else.
@@ -232,6 +237,7 @@ impl Shape {
             fault_pause_us: random.between(500 * MS, 8 * SECOND),
             metadata_lag_us: random.between(MS, 2 * SECOND),
             flush_us: random.between(100, 20 * MS),
+            stalls_per_mille: 0,
             kept: Vec::new(),
             keepers: 0,
             coordinated: Vec::new(),
@@ -250,24 +256,33 @@ impl Shape {
         if random.one_in(2) {
             shape.coordinate(random);
         }
+        shape.draw_extras(&mut apart);
+        shape
+    }
+
+    /// Draws from a source of its own, so that an addition here leaves the rest of a seed as it is.
+    fn draw_extras(&mut self, apart: &mut Random) {
         if apart.one_in(4) {
-            shape.faults.push(FaultClass::ThereAndBack);
+            self.faults.push(FaultClass::ThereAndBack);
         }
         for class in [FaultClass::Corruption, FaultClass::LateChange, FaultClass::LateAnswer] {
             if apart.one_in(3) {
-                shape.faults.push(class);
+                self.faults.push(class);
             }
         }
         if apart.one_in(3) {
-            shape.keep(&mut apart);
+            self.keep(apart);
         }
-        shape.mixes_protocols = apart.one_in(2);
+        self.mixes_protocols = apart.one_in(2);
         if apart.one_in(3) {
             // As many as are in use at the same time, or their users would drive each other out.
-            let users = (shape.transactors + shape.copiers).max(1);
-            shape.transactional_ids_max = usize::try_from(users).expect("a few");
+            let users = (self.transactors + self.copiers).max(1);
+            self.transactional_ids_max = usize::try_from(users).expect("a few");
         }
-        shape
+        if apart.one_in(2) {
+            self.faults.push(FaultClass::Rules);
+        }
+        self.stalls_per_mille = *apart.pick(&[0, 10, 30]);
     }
 
     /// Draws topics that lose what is old, and who writes there.

@@ -5,9 +5,9 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
-    sync::Arc,
 };
 
+use tidemark_broker::simulation::Applied;
 use tidemark_controller::Command;
 use tidemark_protocol::{NodeId, Offset, TopicId, TopicPartition, messages::VoterId};
 use tidemark_storage::{Extent, disk::Faults, log_dir_owner};
@@ -19,13 +19,14 @@ use super::{
     },
     core::{Ambush, Core, Event, MS, Mend, Micros},
     network::{Address, Delivery, Network},
-    node::{Boot, Input, Node, NodeTimer, Seen, root},
+    node::{Input, Node, NodeTimer, root},
     shape::Shape,
+    timers::Timers,
     trace::{Trace, Who},
 };
 use crate::{
     history::History,
-    oracle::{Ghost, Observed, Verdict, violation},
+    oracle::{Ghost, Observed, Verdict, rights, violation},
     random::Random,
 };
 
@@ -76,10 +77,10 @@ pub struct World {
 
 impl World {
     /// A cluster that is about to start.
-    pub fn new(seed: u64, trace: Trace) -> Self {
+    pub fn new(seed: u64, trace: Trace, timers: Timers) -> Self {
         let mut random = Random::new(seed);
         let shape = Shape::draw(&mut random);
-        let mut core = Core::new(random.fork(), trace);
+        let mut core = Core::new(random.fork(), trace, timers);
         let net = Network::new(shape.delays);
         let mut nodes = BTreeMap::new();
         for (at, id) in shape.nodes.iter().enumerate() {
@@ -266,19 +267,16 @@ impl World {
             return Ok(());
         }
         let voter = node.voter();
-        let boot = Boot {
-            controllers: self.shape.controllers.clone(),
-            voters: self.founders.contains(&voter).then(|| self.founders.clone()),
-        };
+        let voters = self.founders.contains(&voter).then(|| self.founders.clone());
         self.core.note(Who::Node(id), "start", [node.life, 0], String::new);
         self.note_truncations(id);
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
         let fault_counts = node.disk.fault_counts();
         self.ghost.unsynced.remove(&id);
-        match node.start(&mut self.core, &mut self.net, &self.shape, &boot) {
+        match node.start(&mut self.core, &mut self.net, &self.shape, voters) {
             Ok(()) => {
                 if let Some(process) = node.process() {
-                    self.ghost.loss.started(id, process.incarnation());
+                    self.ghost.loss.started(id, process.broker.incarnation());
                 }
                 self.after_node(id)
             }
@@ -331,9 +329,12 @@ impl World {
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
         let (life, is_dead) = (node.life, node.disk.is_stopped());
         let Some(process) = node.process_mut() else { return Ok(()) };
-        for seen in process.take_seen() {
-            match seen {
-                Seen::Committed(entry) => {
+        for what in process.broker.reports().happened.drain(..) {
+            self.core.figures.happened(what);
+        }
+        for applied in process.broker.reports().metadata.drain(..) {
+            match applied {
+                Applied::Entry(entry) => {
                     if entry.index >= self.ghost.metadata.end() {
                         let figures = [entry.index, entry.term];
                         self.core.note(Who::Node(id), "commits", figures, || {
@@ -345,19 +346,18 @@ impl World {
                     }
                     self.ghost.committed(id, life, &entry, &mut self.core.figures)?;
                 }
-                Seen::Restored(image) => self.ghost.restored(id, life, &image)?,
+                Applied::Snapshot(image) => self.ghost.restored(id, life, &image)?,
             }
         }
         if is_dead {
             return self.crashed_midway(id);
         }
-        if let Some(status) = process.quorum() {
+        if let Some(status) = process.broker.quorum() {
             self.ghost.quorum_seen(id, life, &status)?;
         }
-        let has_followed = std::mem::take(&mut process.has_followed);
-        if has_followed {
-            let image = Arc::clone(process.followed());
-            self.ghost.followed(id, life, &image)?;
+        let followed = process.newly_followed();
+        if let Some(image) = &followed {
+            self.ghost.followed(id, life, image)?;
         }
         for (replica, followers) in process.broker.observe() {
             let observed = Observed::of(id, &replica, &followers);
@@ -377,7 +377,7 @@ impl World {
             let read = |from: Offset, to: Offset| broker.read_log(partition, from, to);
             self.ghost.observe(id, life, &observed, read, &mut self.core.figures)?;
         }
-        if has_followed {
+        if followed.is_some() {
             for partition in self.ghost.held_by(id) {
                 if !process.broker.holds(partition) {
                     self.ghost.removed((id, partition));
@@ -385,19 +385,30 @@ impl World {
             }
         }
         self.scan(id)?;
+        self.check_answers(id)?;
+        self.react(id)
+    }
+
+    /// Checks what a node has answered its clients.
+    fn check_answers(&mut self, id: NodeId) -> Verdict {
         let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) else {
             return Ok(());
         };
-        for (partition, end) in process.take_acknowledged() {
+        for (partition, end) in process.served.acknowledged.drain(..) {
             self.ghost.acknowledged(partition, end)?;
         }
-        self.react(id)
+        for decision in process.served.decisions.drain(..) {
+            let is_refused = decision.granted == rights::Granted::No;
+            self.core.figures.check(if is_refused { "rights refused" } else { "rights granted" });
+            rights::check(&self.ghost.metadata, id, &decision)?;
+        }
+        Ok(())
     }
 
     /// What an operator, or a supervisor, does about a process that says that it is done for.
     fn react(&mut self, id: NodeId) -> Verdict {
         let Some(process) = self.nodes.get(&id).and_then(Node::process) else { return Ok(()) };
-        if self.leaving.contains_key(&id) && process.may_shut_down() {
+        if self.leaving.contains_key(&id) && process.broker.may_shut_down() {
             return self.stop(id);
         }
         Ok(())
@@ -449,6 +460,7 @@ impl World {
     fn look(&mut self) -> Verdict {
         self.ghost.check_no_loss()?;
         self.tend_voters();
+        self.tend_rules();
         self.tend_leaving()?;
         self.tend_failed()
     }
@@ -468,9 +480,7 @@ impl World {
     fn tend_failed(&mut self) -> Verdict {
         for id in self.shape.nodes.clone() {
             let process = self.nodes.get(&id).and_then(Node::process);
-            let has_failed = process.is_some_and(|process| {
-                process.broker.disk_failure().is_some() || process.has_controller_failed()
-            });
+            let has_failed = process.is_some_and(|process| process.broker.has_disk_failed());
             if has_failed && self.core.chance(300) {
                 self.crash(id);
                 self.start_later(id, 2_000 * MS);

@@ -14,10 +14,7 @@ use crate::{
     disk::Disk,
     node::Node,
     partitions::log_dirs::LogDirs,
-    process::{
-        health::Reason,
-        tasks::{BlockingWork, Shutdown},
-    },
+    process::{health::Reason, tasks::Shutdown},
 };
 
 /// Drives [`Assignments`] in a broker.
@@ -62,6 +59,7 @@ impl AssignmentsTask {
             let retry_at_ms = self.assignments.retry_at_ms(now_ms, &self.node.partitions);
             let pause = Duration::from_millis(retry_at_ms.unwrap_or(now_ms).saturating_sub(now_ms));
             tokio::select! {
+                biased;
                 () = shutdown.started() => return,
                 changed = images.changed() => {
                     if changed.is_err() {
@@ -79,7 +77,7 @@ impl AssignmentsTask {
         }
     }
 
-    pub(super) async fn follow(&mut self, image: &Image) {
+    pub(crate) async fn follow(&mut self, image: &Image) {
         let Some(changes) = self.assignments.follow(image, &self.node.partitions) else { return };
         self.node.behind_since.send_replace(Some(self.node.clock.now()));
         if self.logs().change(changes).await {
@@ -100,7 +98,7 @@ impl AssignmentsTask {
             shards: &node.shards,
             clock: &node.clock,
             metrics: &node.metrics,
-            blocking: BlockingWork::OnThreads,
+            blocking: node.tasks.blocking(),
             shutdown: node.tasks.shutdown(),
         }
     }

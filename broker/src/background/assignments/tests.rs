@@ -45,7 +45,7 @@ fn metadata_of_an_earlier_run_or_an_earlier_time_is_not_followed() {
 async fn damage_in_a_log_that_the_first_metadata_does_not_know_is_not_a_torn_end() {
     let disk = SimDisk::new(1);
     let mut first = first_process(&disk);
-    first.write_checkpoints().unwrap();
+    first.write_checkpoints();
     drop(first);
     disk.crash();
     rot(&disk);

@@ -81,10 +81,11 @@ impl RegistrationTask {
             let now_ms = self.now_ms();
             let due_ms = self.registration.wake_at_ms(now_ms).unwrap_or(now_ms);
             tokio::select! {
-                () = sleep(Duration::from_millis(due_ms.saturating_sub(now_ms))) => {}
+                biased;
                 _ = leader.changed() => self.registration.hurry(),
                 _ = self.wanted.changed() => self.registration.hurry(),
                 _ = assigned.changed() => self.registration.followed(),
+                () = sleep(Duration::from_millis(due_ms.saturating_sub(now_ms))) => {}
             }
         }
     }

@@ -48,9 +48,9 @@ fn a_broker_registers_and_then_sends_heartbeats() {
     assert!(next(&mut registration, 10).is_none(), "the answer is awaited");
     registration.registered(20, &Ok(5));
     assert_eq!(heartbeat(&mut registration, 20), Some(5));
-    assert!(!registration.is_active());
+    assert!(!registration.state().active);
     answer(&mut registration, 30, false);
-    assert!(registration.is_active());
+    assert!(registration.state().active);
     assert_eq!(registration.wake_at_ms(30), Some(280));
     assert_eq!(heartbeat(&mut registration, 279), None);
     assert_eq!(heartbeat(&mut registration, 280), Some(5));
@@ -87,7 +87,7 @@ fn a_broker_that_was_forgotten_registers_again() {
     registration.registered(0, &Ok(5));
     assert_eq!(heartbeat(&mut registration, 0), Some(5));
     refuse(&mut registration, 10, ErrorCode::StaleBrokerEpoch);
-    assert_eq!((registration.broker_epoch(), registration.is_active()), (None, false));
+    assert_eq!((registration.state().epoch, registration.state().active), (None, false));
     let again_ms = registration.wake_at_ms(10).unwrap();
     assert!(again_ms > 10, "after a pause");
     assert!(matches!(next(&mut registration, again_ms), Some(ControllerRequest::Register(_))));

@@ -1,5 +1,5 @@
 //! The thread of the controller: drives the state machine and the quorum, and carries out their
-//! effects.
+//! effects. The simulator takes the same turns without a thread.
 
 use std::{
     collections::HashMap,
@@ -32,7 +32,11 @@ use crate::{
     cluster::{metadata_exchange::MetadataNews, peers::Peers},
     disk::{Disk, watch::DiskWatch},
     metrics::{Metrics, cluster::QuorumState},
-    process::{clock::Clock, tasks::Shutdown},
+    process::{
+        clock::Clock,
+        sandbox::{Report, Sandbox},
+        tasks::Shutdown,
+    },
 };
 
 /// Ticks of the quorum in one election timeout.
@@ -55,6 +59,33 @@ pub(crate) struct RunnerConfig {
     pub(crate) broker_session_timeout: Duration,
     pub(crate) election_timeout: Duration,
     pub(crate) leader_balance_interval: Duration,
+    pub(crate) sandbox: Option<Arc<dyn Sandbox>>,
+}
+
+impl RunnerConfig {
+    fn tick(&self) -> Duration {
+        (self.election_timeout / TICKS_PER_ELECTION).max(Duration::from_millis(1))
+    }
+
+    fn quorum(&self) -> QuorumConfig {
+        let heartbeat_ms = millis(self.election_timeout / HEARTBEATS_PER_ELECTION);
+        let mut quorum = QuorumConfig {
+            tick_ms: millis(self.tick()),
+            heartbeat_ms,
+            election_timeout_ms: millis(self.election_timeout),
+            lost_leader_pause_ms: heartbeat_ms,
+            seed: uuid::Uuid::new_v4().as_u64_pair().0,
+            ..QuorumConfig::default()
+        };
+        if let Some(limits) = self.sandbox.as_deref().map(Sandbox::limits) {
+            (quorum.seed, quorum.snapshot_every_bytes) = (limits.seed, limits.snapshot_every_bytes);
+        }
+        quorum
+    }
+
+    fn followed_bytes_max(&self) -> usize {
+        self.sandbox.as_ref().map_or(FOLLOWED_BYTES_MAX, |it| it.limits().metadata_bytes_max)
+    }
 }
 
 /// The state of the thread.
@@ -73,6 +104,7 @@ pub(crate) struct Runner {
     commands: HashMap<u64, (Instant, oneshot::Sender<Result<Committed, Failure>>)>,
     heartbeats: HashMap<u64, oneshot::Sender<Result<HeartbeatResponse, Failure>>>,
     next_token: u64,
+    next_tick: Instant,
     /// The end of the newest snapshot, and since when it exists.
     snapshot: Option<(u64, Instant)>,
     effects: Vec<ControllerEffect>,
@@ -96,16 +128,7 @@ impl Runner {
         (clock, metrics, disk_watch): (Clock, Metrics, DiskWatch),
         (images, leader, peers): Outlets,
     ) -> Result<(Self, ControllerHandle), QuorumError> {
-        let tick = config.election_timeout / TICKS_PER_ELECTION;
-        let quorum = QuorumConfig {
-            tick_ms: millis(tick).max(1),
-            heartbeat_ms: millis(config.election_timeout / HEARTBEATS_PER_ELECTION),
-            election_timeout_ms: millis(config.election_timeout),
-            lost_leader_pause_ms: millis(config.election_timeout / HEARTBEATS_PER_ELECTION),
-            seed: uuid::Uuid::new_v4().as_u64_pair().0,
-            ..QuorumConfig::default()
-        };
-        let (quorum, image) = RaftQuorum::open(disk, dir, config.me, quorum)?;
+        let (quorum, image) = RaftQuorum::open(disk, dir, config.me, config.quorum())?;
         let machine = ControllerConfig {
             broker_session_timeout_ms: millis(config.broker_session_timeout),
             leader_balance_interval_ms: millis(config.leader_balance_interval),
@@ -119,6 +142,7 @@ impl Runner {
             leader: leader.subscribe(),
         };
         let runner = Self {
+            next_tick: clock.now() + config.tick(),
             config,
             machine,
             inbox,
@@ -140,40 +164,75 @@ impl Runner {
 
     /// Serves until it is told to close, or until every handle is dropped.
     pub(crate) fn run(mut self) {
-        let tick =
-            (self.config.election_timeout / TICKS_PER_ELECTION).max(Duration::from_millis(1));
-        let mut next_tick = self.clock.now() + tick;
         loop {
-            let now = self.clock.now();
-            let mut next = match self.inbox.recv_timeout(next_tick.saturating_duration_since(now)) {
+            let first = match self.inbox.recv_timeout(self.tick_in()) {
                 Ok(message) => Some(message),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            self.pulse.begin(self.clock.now());
-            let mut taken = 0;
-            while let Some(message) = next.take() {
-                if let Message::Close = *message {
-                    self.pulse.end();
-                    return;
-                }
-                self.take_in(*message);
-                taken += 1;
-                if taken < MESSAGES_PER_FLUSH_MAX {
-                    next = self.inbox.try_recv().ok();
-                }
+            if !self.decide(first) {
+                return;
             }
-            if self.clock.now() >= next_tick {
-                next_tick = self.clock.now() + tick;
-                self.step(ControllerEvent::Tick);
-                self.keep_connected();
-            }
-            if self.machine.wants_flush() {
-                self.step(ControllerEvent::Quorum(QuorumEvent::Flush));
-            }
-            self.pulse.end();
-            self.show_quorum();
+            self.flush();
         }
+    }
+
+    /// How long the controller can sleep if no message arrives.
+    pub(crate) fn tick_in(&self) -> Duration {
+        self.next_tick.saturating_duration_since(self.clock.now())
+    }
+
+    /// Begins a turn if a message waits or a tick is due, and says whether it did.
+    pub(crate) fn decide_waiting(&mut self) -> bool {
+        let first = self.inbox.try_recv().ok();
+        (first.is_some() || self.tick_in().is_zero()) && self.decide(first)
+    }
+
+    /// The first half of a turn: passes the waiting messages and the time to the machine. `false`:
+    /// the controller was told to close.
+    fn decide(&mut self, mut next: Option<Box<Message>>) -> bool {
+        self.pulse.begin(self.clock.now());
+        let mut taken = 0;
+        while let Some(message) = next.take() {
+            if let Message::Close = *message {
+                self.pulse.end();
+                return false;
+            }
+            self.take_in(*message);
+            taken += 1;
+            if taken < MESSAGES_PER_FLUSH_MAX {
+                next = self.inbox.try_recv().ok();
+            }
+        }
+        if self.clock.now() >= self.next_tick {
+            self.next_tick = self.clock.now() + self.config.tick();
+            self.step(ControllerEvent::Tick);
+            self.keep_connected();
+        }
+        true
+    }
+
+    /// Whether [`Runner::flush`] has anything to persist or to send.
+    pub(crate) fn wants_flush(&self) -> bool {
+        self.machine.wants_flush()
+    }
+
+    /// The second half of a turn: persists and sends what was decided.
+    pub(crate) fn flush(&mut self) {
+        if self.wants_flush() {
+            self.step(ControllerEvent::Quorum(QuorumEvent::Flush));
+        }
+        self.pulse.end();
+        self.show_quorum();
+    }
+
+    pub(crate) fn quorum(&self) -> &impl Quorum {
+        self.machine.quorum()
+    }
+
+    /// Commands and heartbeats that wait for their answers.
+    pub(crate) fn unanswered(&self) -> usize {
+        self.commands.len() + self.heartbeats.len()
     }
 
     fn take_in(&mut self, message: Message) {
@@ -200,7 +259,11 @@ impl Runner {
             Message::Followed { from_index, previous_term, reply } => {
                 // The caller may have given up; the same holds below.
                 let (quorum, known) = (self.machine.quorum(), (from_index, previous_term));
-                drop(reply.send(MetadataNews::since(quorum, known, FOLLOWED_BYTES_MAX)));
+                drop(reply.send(MetadataNews::since(
+                    quorum,
+                    known,
+                    self.config.followed_bytes_max(),
+                )));
             }
             Message::Status { reply } => drop(reply.send(self.machine.quorum().status())),
             Message::ChangeVoters { change, reply } => {
@@ -212,7 +275,7 @@ impl Runner {
                 self.step(ControllerEvent::Quorum(QuorumEvent::TransferLeadership { to }));
                 reply.send(()).ok();
             }
-            Message::Close => unreachable!("the loop deals with it"),
+            Message::Close => unreachable!("`decide` deals with it"),
         }
     }
 
@@ -232,6 +295,9 @@ impl Runner {
     }
 
     fn carry_out(&mut self, effect: ControllerEffect) {
+        if let Some(sandbox) = &self.config.sandbox {
+            sandbox.report(Report::Controller(&effect));
+        }
         match effect {
             ControllerEffect::Send { to, message, is_keepalive } => {
                 if is_keepalive {

@@ -1,6 +1,7 @@
 //! What requests get while a coordinator begins, fails and ends.
 
 mod bench;
+mod driver;
 
 use std::{sync::atomic::Ordering, thread, time::Duration};
 

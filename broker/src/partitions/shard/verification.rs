@@ -23,7 +23,7 @@ const WAITING_MAX: usize = 64;
 
 /// Asks the coordinator of a transaction to add the partition. [`Verified`] is the answer.
 #[derive(Clone, Debug)]
-pub struct Verification {
+pub(crate) struct Verification {
     pub partition: TopicPartition,
     pub transactional_id: Arc<str>,
     pub producer: ProducerIdentity,

@@ -117,7 +117,7 @@ async fn attempt(
 
 /// Whether a retry may succeed, because another node coordinates by then or the same one has made
 /// progress.
-pub fn is_worth_another_try(code: ErrorCode) -> bool {
+pub(crate) fn is_worth_another_try(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::NotCoordinator

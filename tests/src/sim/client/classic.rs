@@ -45,7 +45,7 @@ const BEAT_US: Micros = 300 * MS;
 /// How long the others wait for a member that does not join. Less than a session, often: a static member that is paused may have
 /// its place in the next generation without knowing.
 const REBALANCES_MS: [u32; 3] = [500, 500, 2_000];
-/// The same beside members of the new protocol: longer than a session, so that nobody consumes what another has got.
+/// The same beside members of the new protocol: longer than a session, so that no member consumes what another has got.
 const MIXED_REBALANCE_MS: u32 = 5_000;
 /// How long a member waits for the others, and a little more.
 const JOIN_US: Micros = 3_000 * MS;
@@ -407,7 +407,7 @@ impl Classic {
         }
     }
 
-    /// Nobody else gets what it has for the length of a session, from when it sent what was answered.
+    /// No other member gets what it has for the length of a session, from when it sent what was answered.
     fn claim(&mut self) {
         let until_us = self.asked_us + u64::from(self.session_timeout_ms) * MS;
         for partition in self.share.positions.keys() {

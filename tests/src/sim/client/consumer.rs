@@ -114,7 +114,7 @@ impl Consumer {
         }
         let is_list = reach.core.chance(50);
         let request = if is_list {
-            Request::ListOffsets { partition, earliest: false }
+            Request::LatestOffset(partition)
         } else {
             Request::Fetch {
                 partition,
@@ -172,7 +172,7 @@ impl Consumer {
                 }
                 history.complete(fetching.op, now_ns, Outcome::Ok);
             }
-            Answer::Response(Response::ListOffsets { offset, leader_epoch }) => {
+            Answer::Response(Response::LatestOffset { offset, leader_epoch }) => {
                 reach.core.figures.operation("list offsets ok");
                 if let Action::ReadEnd { end, .. } = &mut history.operations[fetching.op].action {
                     *end = Some((offset, leader_epoch));

@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tidemark_coordinator::{
-    groups::{CommitTransactionalOffsets, Committer, FetchOffsets, GroupRequest, GroupResponse},
+    groups::{FetchOffsets, GroupRequest, GroupResponse},
     transactions::{EndTxn, InitProducerId, TransactionRequest, TransactionResponse},
 };
 use tidemark_protocol::{
     ErrorCode, NodeId, Offset, TopicPartition,
     batch::batches,
-    messages::{Isolation, OffsetToCommit, ProducerIdentity},
+    messages::{CommitTransactionalOffsetsRequest, Isolation, OffsetToCommit, ProducerIdentity},
 };
 
 use super::{
-    Answer, Caller, ClientId, REFRESH_US, Reach,
+    Answer, Caller, ClientId, OFFSETS_TIMEOUT_MS, REFRESH_US, Reach,
     member::GroupEvent,
     numbers::{Number, Numbers, Written},
     pipeline::{Outcome, Pipeline},
@@ -265,10 +265,10 @@ impl Copier {
 
     fn ask_transactions(&mut self, request: TransactionRequest, reach: &mut Reach<'_>) {
         let id = self.transactional_id();
-        let Some((partition, leader)) = self.caller.coordinator(TRANSACTIONS, &id) else {
+        let Some(leader) = self.caller.coordinator(TRANSACTIONS, &id) else {
             return self.refresh(reach);
         };
-        let request = Request::Transaction { partition, request, metadata_index: 0 };
+        let request = Request::Transaction(id, request);
         self.asked = Some(self.caller.ask(leader, request, reach));
     }
 
@@ -277,12 +277,12 @@ impl Copier {
         let partitions = self.caller.partitions_of(LEDGER);
         let group = self.group();
         let known = self.caller.coordinator(GROUPS, &group);
-        let Some((partition, leader)) = known.filter(|_| !partitions.is_empty()) else {
+        let Some(leader) = known.filter(|_| !partitions.is_empty()) else {
             return self.refresh(reach);
         };
         let (member, partitions) = (None, Some(partitions));
-        let fetch = FetchOffsets { group, member, partitions, require_stable: true };
-        let request = Request::Group(partition, Box::new(GroupRequest::FetchOffsets(fetch)));
+        let fetch = FetchOffsets { group: group.clone(), member, partitions, require_stable: true };
+        let request = Request::Group(group, Box::new(GroupRequest::FetchOffsets(fetch)));
         self.sent_us = reach.core.now_us();
         self.asked = Some(self.caller.ask(leader, request, reach));
     }
@@ -364,7 +364,7 @@ impl Copier {
     fn offer(&mut self, reach: &mut Reach<'_>) {
         let Some(producer) = self.identity else { return };
         let group = self.group();
-        let Some((partition, leader)) = self.caller.coordinator(GROUPS, &group) else {
+        let Some(leader) = self.caller.coordinator(GROUPS, &group) else {
             return self.refresh(reach);
         };
         let offset = |(partition, offset): (&TopicPartition, &Offset)| OffsetToCommit {
@@ -373,17 +373,14 @@ impl Copier {
             leader_epoch: None,
             metadata: String::new(),
         };
-        let commit = CommitTransactionalOffsets {
+        let request = Request::OffsetsInTransaction(CommitTransactionalOffsetsRequest {
+            transactional_id: self.transactional_id(),
+            producer,
             group,
-            producer_id: producer.producer_id,
-            producer_epoch: producer.epoch,
-            guard: None,
-            committer: Committer::NonMember,
+            member: None,
             offsets: self.taken.iter().map(offset).collect(),
-        };
-        let transactional_id = self.transactional_id();
-        let commit = Box::new(commit);
-        let request = Request::OffsetsInTransaction { partition, transactional_id, commit };
+            timeout_ms: OFFSETS_TIMEOUT_MS,
+        });
         self.asked = Some(self.caller.ask(leader, request, reach));
     }
 

@@ -87,8 +87,8 @@ impl Share {
         patience_us: Micros,
         reach: &mut Reach<'_>,
     ) -> Option<Correlation> {
-        let (partition, leader) = self.caller.coordinator(GROUPS, &self.group)?;
-        let request = Request::Group(partition, Box::new(request));
+        let leader = self.caller.coordinator(GROUPS, &self.group)?;
+        let request = Request::Group(self.group.clone(), Box::new(request));
         Some(self.caller.ask_within(patience_us, leader, request, reach))
     }
 

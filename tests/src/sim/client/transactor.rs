@@ -3,19 +3,16 @@
 //! is the other's zombie.
 
 use tidemark_coordinator::{
-    groups::{
-        CommitOffsets, CommitTransactionalOffsets, Committer, DeleteOffsets, GroupRequest,
-        GroupResponse,
-    },
+    groups::{CommitOffsets, Committer, DeleteOffsets, GroupRequest, GroupResponse},
     transactions::{EndTxn, InitProducerId, TransactionRequest, TransactionResponse},
 };
 use tidemark_protocol::{
     ErrorCode, NodeId, Offset, TopicPartition,
-    messages::{OffsetToCommit, ProducerIdentity},
+    messages::{CommitTransactionalOffsetsRequest, OffsetToCommit, ProducerIdentity},
 };
 
 use super::{
-    Answer, Caller, ClientId, REFRESH_US, Reach,
+    Answer, Caller, ClientId, OFFSETS_TIMEOUT_MS, REFRESH_US, Reach,
     numbers::{Number, Numbers, Written},
     pipeline::{IN_FLIGHT_MAX, Outcome, Pipeline},
     producer::build,
@@ -197,11 +194,11 @@ impl Transactor {
     }
 
     fn ask_coordinator(&mut self, request: TransactionRequest, reach: &mut Reach<'_>) {
-        let Some((partition, leader)) = self.caller.coordinator(TRANSACTIONS, &self.id) else {
+        let Some(leader) = self.caller.coordinator(TRANSACTIONS, &self.id) else {
             self.refreshing = Some(self.caller.refresh(reach));
             return;
         };
-        let request = Request::Transaction { partition, request, metadata_index: 0 };
+        let request = Request::Transaction(self.id.clone(), request);
         self.asked = Some(self.caller.ask(leader, request, reach));
     }
 
@@ -210,7 +207,7 @@ impl Transactor {
     fn commit_loose_offsets(&mut self, reach: &mut Reach<'_>) {
         let mut partitions = self.caller.partitions_of(LEDGER);
         let known = self.caller.coordinator(GROUPS, LOOSE);
-        let (Some(producer), Some((partition, leader))) = (self.identity, known) else {
+        let (Some(producer), Some(leader)) = (self.identity, known) else {
             self.refreshing = Some(self.caller.refresh(reach));
             return;
         };
@@ -220,21 +217,19 @@ impl Transactor {
             let offset = |id: &TopicPartition| loose(*id, self.next_value);
             partitions.iter().map(offset).collect::<Vec<_>>()
         };
-        let commit = CommitTransactionalOffsets {
+        let request = Request::OffsetsInTransaction(CommitTransactionalOffsetsRequest {
+            transactional_id: self.id.clone(),
+            producer,
             group: LOOSE.to_owned(),
-            producer_id: producer.producer_id,
-            producer_epoch: producer.epoch,
-            guard: None,
-            committer: Committer::NonMember,
+            member: None,
             offsets: offsets(),
-        };
-        let (commit, transactional_id) = (Box::new(commit), self.id.clone());
+            timeout_ms: OFFSETS_TIMEOUT_MS,
+        });
         let others = CommitOffsets {
             group: LOOSE.to_owned(),
             committer: Committer::NonMember,
             offsets: offsets(),
         };
-        let request = Request::OffsetsInTransaction { partition, transactional_id, commit };
         self.asked = Some(self.caller.ask(leader, request, reach));
         let beside = match reach.core.draw(0, 9) {
             0..4 => GroupRequest::CommitOffsets(others),
@@ -243,7 +238,7 @@ impl Transactor {
             }
             _ => return,
         };
-        self.caller.ask(leader, Request::Group(partition, Box::new(beside)), reach);
+        self.caller.ask(leader, Request::Group(LOOSE.to_owned(), Box::new(beside)), reach);
     }
 
     /// Sends the next batches, as many as may be on their way, and those that were refused again.

@@ -1,12 +1,13 @@
 //! Faults that wait for their moment: what no random time would hit often enough.
 
 use tidemark_controller::Command;
+use tidemark_protocol::{frame::FrameKind, message::Api, messages::ControllerCommandRequest};
 
 use super::{
     Ambush, Event, FaultClass, MS, Mend, Micros, NodeId, Process, SECOND, TopicPartition, Verdict,
     World,
 };
-use crate::sim::message::{Message, Request};
+use crate::sim::message::{Message, frames};
 
 impl World {
     /// A leader is to miss an epoch: it goes on while another one leads, who lacks some of what it
@@ -159,8 +160,11 @@ impl World {
 
     pub(super) fn overtake_change(&mut self, pair: (NodeId, NodeId), late_us: Micros) -> Verdict {
         let is_change = |message: &Message| {
-            let Message::Request(_, request) = message else { return false };
-            matches!(&**request, Request::Command(Command::AlterPartitions(_)))
+            frames(message, FrameKind::Request, Api::ControllerCommand).iter().any(|frame| {
+                let request = frame.message::<ControllerCommandRequest>();
+                let command = request.map(|request| Command::decode(&request.command));
+                matches!(command, Ok(Ok(Command::AlterPartitions(_))))
+            })
         };
         if self.net.overtake(&mut self.core, pair, late_us, is_change) {
             self.core.figures.fault("changes of in-sync sets overtaken");

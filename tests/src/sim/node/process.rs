@@ -1,570 +1,284 @@
-//! One process of a node: starts, takes in what comes from outside and passes it on. The machines
-//! decide, it does not.
+//! One process of a node: carries the broker's messages, gives it the time, and decides how long
+//! its flushes take and how late its metadata is.
 
-mod care;
-mod coordinate;
-mod isr;
-mod membership;
-mod outside;
-mod start;
-
-pub use self::start::StartError;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tidemark_broker::{
-    clock::ManualClock,
-    simulation::{PortEffect, Registration, SimBroker, SimBrokerConfig},
+    config::Config,
+    server::ServerError,
+    simulation::{Dial, Limits, Output, SimBroker, SimBrokerConfig},
 };
-use tidemark_controller::{
-    AlterPartition, AlterPartitions, Answer, Command, Image, IncarnationId, IsrMember,
-    RegisterBroker,
-};
-use tidemark_protocol::{
-    BrokerEpoch, DirectoryId, ErrorCode, Failure, NodeId, TopicPartition,
-    messages::{VoterId, WantedState},
-};
-use tidemark_replication::{IsrChange, ReplicaId};
+use tidemark_controller::{Image, IncarnationId};
+use tidemark_coordinator::{GroupConfig, TransactionConfig};
+use tidemark_protocol::{frame::FrameKind, message::Api, messages::VoterId};
 use tidemark_storage::DataDirIdentity;
 
-use super::{
-    Input, Io, Node, NodeTimer,
-    commands::{Commands, Outcome, Wanted, no_controller},
-    controller::{Controller, Local, Seen},
-    coordination::{self, Coordination, MarkersFor, NeedsIds},
-    member::Member,
-    metadata::{Feed, Metadata},
-    peers::{Answered, Peers, Purpose},
-    root,
-    serve::Serving,
-    sessions::Sessions,
-    streams::{PING_US, Streams},
-};
+use super::{Input, Io, Node, NodeTimer, ROOT, draw_id, served::Served};
 use crate::sim::{
-    core::{MS, Micros, SECOND},
-    message::{Correlation, Message, Request, Response},
+    client::user_name,
+    core::{MS, Micros},
+    message::{Message, Request, frames},
     network::{Address, ConnectionId, Delivery, Parcel},
+    shape::{FaultClass, Shape},
     world::EPOCH_MS,
 };
 
-/// The name of every simulated cluster.
-pub(super) const CLUSTER_ID: &str = "simulated";
-/// How long one attempt to register may take.
-const REGISTER_US: Micros = 5 * SECOND;
-/// How long a change of in-sync replicas is pursued; the leader asks again by itself.
-const ALTER_ISR_US: Micros = 2 * SECOND;
-const UPKEEP_US: Micros = 700 * MS;
-const CHECKPOINT_US: Micros = 2 * SECOND;
-
-/// What a process starts with.
-#[derive(Clone, Debug)]
-pub struct Boot {
-    /// The configured controllers.
-    pub controllers: Vec<NodeId>,
-    /// The voters a cluster begins with; no node begins another once there is one.
-    pub voters: Option<Vec<VoterId>>,
-}
+/// The longest that a flush of metadata takes, unless it stalls.
+const METADATA_FLUSH_US: Micros = 20 * MS;
+/// How long a stall is at least: so long that the broker repeats what its controller has sent.
+const STALL_US: Micros = 130 * MS;
 
 /// A running process.
 #[derive(Debug)]
 pub struct Process {
-    started_us: Micros,
-    wall_skew_ms: i64,
-    hands: Arc<ManualClock>,
     pub broker: SimBroker,
-    controller: Option<Controller>,
-    leader: Option<NodeId>,
-    metadata: Metadata,
-    /// The image that the broker has followed.
-    followed: Arc<Image>,
-    has_opened: bool,
-    /// What interrupted deletions left has been cleared.
-    has_cleared: bool,
-    /// For the oracles: the broker has followed a new image.
-    pub has_followed: bool,
-    register: RegisterBroker,
-    member: Member,
-    commands: Commands,
-    peers: Peers,
-    streams: Streams,
-    sessions: Sessions,
-    pub(super) serving: Serving,
-    isr_changes: Vec<(TopicPartition, IsrChange)>,
-    is_altering: bool,
+    started_ms: u64,
+    wall_skew_ms: i64,
+    /// The timer that is set for shards and controller.
     wake_at_us: Micros,
-    coordination: Coordination,
-    /// Where a coordinator and its log differ.
-    pub differences: Vec<String>,
+    dialling: BTreeMap<ConnectionId, Dial>,
+    /// The last message of each connection to a node.
+    last_sent: BTreeMap<ConnectionId, Message>,
+    is_image_due: bool,
+    /// No metadata reaches the broker before this; then the newest does.
+    pub held_until_us: Micros,
+    /// The metadata index that the oracles have seen the broker follow.
+    followed_index: u64,
+    pub served: Served,
 }
 
 impl Process {
-    pub(super) fn start(node: &Node, boot: &Boot, io: &mut Io<'_>) -> Result<Self, StartError> {
-        let hands = Arc::<ManualClock>::default();
-        hands.set(0, wall_ms(io.core.now_us(), node.wall_skew_ms));
-        let incarnation = draw_incarnation(io);
-        let identity = DataDirIdentity {
-            cluster_id: CLUSTER_ID.to_owned(),
-            node_id: node.id,
-            directory_id: node.directory.0,
-        };
+    /// `voters`: those that a cluster begins with, if this node is one of them.
+    pub(super) fn start(
+        node: &Node,
+        voters: Option<Vec<VoterId>>,
+        io: &mut Io<'_>,
+    ) -> Result<Self, ServerError> {
         let config = SimBrokerConfig {
-            broker_id: node.id,
-            incarnation,
-            shards: io.shape.shards,
+            settings: settings(node, io),
+            identity: DataDirIdentity {
+                cluster_id: "simulated".to_owned(),
+                node_id: node.id,
+                directory_id: node.directory.0,
+            },
+            incarnation: IncarnationId(draw_id(io.core)),
+            voters,
             queue_max: io.shape.queue_max,
-            flush_interval: Duration::from_millis(200),
-            disk_reserve_bytes: 0,
-            open_files_max: 16,
-            replica_lag_ms: io.shape.replica_lag_ms,
-            coordinators: coordination::settings(io.shape),
-        };
-        let broker = SimBroker::open(&node.disk, root(), identity, Arc::clone(&hands), config)
-            .map_err(|error| StartError(format!("cannot use the data directory: {error}")))?;
-        let (controller, recovered) = start::open_controller(node, boot, &broker, io)?;
-        let feed = controller.is_none().then(|| Feed::new(boot.controllers.clone()));
-        let register = RegisterBroker {
-            broker_id: node.id,
-            incarnation,
-            directory: DirectoryId(node.directory.0),
-            host: format!("node-{}", node.id),
-            port: 9092,
-            rack: None,
-            // Known when the logs are open.
-            previous_broker_epoch: None,
-            supports_access: true,
+            limits: limits(io.shape, io.core.random.next_u64()),
+            alarm: io.core.timers.alarm((node.id, node.life)),
         };
         let mut process = Self {
-            started_us: io.core.now_us(),
+            broker: SimBroker::start(&node.disk, config)?,
+            started_ms: io.core.now_ms(),
             wall_skew_ms: node.wall_skew_ms,
-            hands,
-            broker,
-            controller,
-            leader: None,
-            metadata: Metadata::new(Arc::clone(&recovered), feed),
-            followed: Arc::default(),
-            has_opened: false,
-            has_cleared: false,
-            has_followed: false,
-            register,
-            member: Member::new(),
-            commands: Commands::default(),
-            peers: Peers::default(),
-            streams: Streams::default(),
-            sessions: Sessions::default(),
-            serving: Serving::default(),
-            isr_changes: Vec::new(),
-            is_altering: false,
             wake_at_us: Micros::MAX,
-            coordination: Coordination::default(),
-            differences: Vec::new(),
+            dialling: BTreeMap::new(),
+            last_sent: BTreeMap::new(),
+            is_image_due: false,
+            held_until_us: 0,
+            followed_index: 0,
+            served: Served::default(),
         };
-        if recovered.metadata_index() > 0 {
-            process.follow(&recovered, io);
-        }
-        io.timer(PING_US, NodeTimer::Ping);
-        let upkeep_us = io.core.draw(MS, UPKEEP_US);
-        io.timer(upkeep_us, NodeTimer::Upkeep);
-        io.timer(CHECKPOINT_US, NodeTimer::Checkpoint);
-        if let Some(feed) = &mut process.metadata.feed {
-            feed.go_on(io);
-        }
-        process.pump(io);
+        process.handle(Input::Timer(NodeTimer::Wake), io);
         Ok(process)
     }
 
     /// Takes something in, and passes on what comes of it.
     pub(super) fn handle(&mut self, input: Input, io: &mut Io<'_>) {
-        let now_us = io.core.now_us();
-        let wall_ms = wall_ms(now_us, self.wall_skew_ms);
-        self.hands.set((now_us - self.started_us) / MS, wall_ms);
+        let now_ms = io.core.now_ms();
+        let wall_ms =
+            i64::try_from(EPOCH_MS + now_ms).expect("not so far in the future") + self.wall_skew_ms;
+        self.broker.set_time(now_ms - self.started_ms, wall_ms, io.core.now_us());
+        self.broker.set_push_bytes_max(io.shape.push_bytes);
         io.disk.set_time(wall_ms.unsigned_abs());
-        let produces = self.serving.waiting();
         match input {
-            Input::Delivery(delivery) => self.deliver(delivery, io),
-            Input::Timer(timer) => self.timer(timer, io),
-        }
-        if self.serving.waiting() > produces && io.core.chance(500) {
-            // As when a connection has read several requests at once: the shard appends them as a group.
-            return io.timer(2 * MS, NodeTimer::Wake);
-        }
-        self.pump(io);
-    }
-
-    /// Who it registers as.
-    pub fn incarnation(&self) -> IncarnationId {
-        self.register.incarnation
-    }
-
-    fn now_ms(&self, io: &Io<'_>) -> u64 {
-        (io.core.now_us() - self.started_us) / MS
-    }
-
-    fn deliver(&mut self, delivery: Delivery, io: &mut Io<'_>) {
-        let connection = delivery.connection;
-        match delivery.parcel {
-            Parcel::Open => {}
-            Parcel::Accepted => self.accepted(connection, io),
-            Parcel::Message(message) => self.message(connection, delivery.from, message, io),
-            Parcel::Closed => self.closed(connection, io),
-        }
-    }
-
-    fn accepted(&mut self, connection: ConnectionId, io: &mut Io<'_>) {
-        let epoch = self.broker_epoch();
-        let Self { peers, member, streams, metadata, .. } = self;
-        let known = peers.accepted(connection, io)
-            || member.accepted(connection, peers, io)
-            || streams.accepted(connection, epoch, peers, io)
-            || metadata.feed.as_mut().is_some_and(|feed| feed.accepted(connection, peers, io));
-        if !known {
-            io.close(connection);
-        }
-    }
-
-    fn closed(&mut self, connection: ConnectionId, io: &mut Io<'_>) {
-        let now_ms = self.now_ms(io);
-        let (lost, failed) = self.peers.closed(connection, io);
-        for answered in failed {
-            self.answered(answered, io);
-        }
-        self.member.closed(connection, now_ms);
-        self.streams.closed(connection, &mut self.broker, io);
-        self.sessions.closed(connection, &mut self.broker);
-        if let Some(feed) = &mut self.metadata.feed {
-            feed.closed(connection, io);
-        }
-        if let Some(controller) = &mut self.controller {
-            controller.connection_closed(now_ms, connection, io);
-            if let Some(node) = lost {
-                controller.peer_lost(now_ms, node, io);
-            }
-        }
-    }
-
-    fn message(
-        &mut self,
-        connection: ConnectionId,
-        _from: Address,
-        message: Message,
-        io: &mut Io<'_>,
-    ) {
-        match message {
-            Message::Quorum { from, to, message } => {
-                let now_ms = self.now_ms(io);
-                if let Some(controller) = &mut self.controller {
-                    controller.received(now_ms, from, to, message, io);
+            Input::Delivery(delivery) => {
+                let is_produce = matches!(&delivery.parcel, Parcel::Message(Message::Request(_, request))
+                    if matches!(**request, Request::Produce { .. }));
+                self.deliver(delivery);
+                if is_produce && io.core.chance(500) {
+                    // As when a connection reads several requests at once: the shard appends them
+                    // as a group.
+                    return io.timer(2 * MS, NodeTimer::Wake);
                 }
             }
-            Message::Request(correlation, request) => {
-                self.request((connection, correlation), *request, io);
+            Input::Timer(NodeTimer::Wake) => {}
+            Input::Timer(NodeTimer::Flush(flush)) => self.broker.flush(flush),
+            Input::Timer(NodeTimer::FlushMetadata) => self.broker.flush_metadata(),
+            Input::Timer(NodeTimer::Image) => {
+                self.is_image_due = false;
+                self.broker.deliver_metadata();
             }
-            Message::Answer(correlation, outcome) => {
-                let answered = self.peers.answered(connection, correlation, *outcome);
-                if let Some(answered) = answered {
-                    self.answered(answered, io);
-                }
-            }
-            Message::Positions(positions) => {
-                self.sessions.positions(connection, positions, &mut self.broker, io);
-            }
-            Message::Push { header, payload } => {
-                self.streams.pushed(connection, &header, payload, &mut self.broker, io);
+        }
+        self.run(io);
+        if self.broker.has_new_metadata() {
+            self.delay_metadata(io);
+        }
+        self.wake_in_time(io);
+    }
+
+    /// The metadata that the broker's partitions match, if it is newer than at the last call.
+    pub fn newly_followed(&mut self) -> Option<Arc<Image>> {
+        let index = self.broker.assigned_index();
+        let is_new = std::mem::replace(&mut self.followed_index, index) != index;
+        is_new.then(|| {
+            self.broker.forget_removed();
+            let image = self.broker.image();
+            assert_eq!(image.metadata_index(), index, "a simulated disk follows metadata at once");
+            image
+        })
+    }
+
+    /// Breaks the connection over which the broker sends its heartbeats.
+    pub fn lose_session(&mut self, io: &mut Io<'_>) {
+        for (connection, message) in &self.last_sent {
+            if !frames(message, FrameKind::Request, Api::Heartbeat).is_empty() {
+                io.net.reset(io.core, *connection);
             }
         }
     }
 
-    fn request(&mut self, asker: (ConnectionId, Correlation), request: Request, io: &mut Io<'_>) {
-        let now_ms = self.now_ms(io);
-        let (connection, correlation) = asker;
-        let refuse = |io: &mut Io<'_>, code: ErrorCode| {
-            let failure = Failure::new(code, "not here");
-            io.send(connection, Message::Answer(correlation, Box::new(Err(failure))));
-        };
-        match request {
-            Request::Command(command) => match &mut self.controller {
-                Some(controller) => controller.remote_command(now_ms, command, asker, io),
-                None => refuse(io, ErrorCode::NotController),
-            },
-            Request::Heartbeat(request) => match &mut self.controller {
-                Some(controller) => controller.remote_heartbeat(now_ms, request, asker, io),
-                None => refuse(io, ErrorCode::NotController),
-            },
-            Request::FetchMetadata(request) => match &mut self.controller {
-                Some(controller) => controller.follow(connection, correlation, request, io),
-                None => refuse(io, ErrorCode::NotController),
-            },
-            Request::Replicate { broker_id, broker_epoch, leader_id } => {
-                if leader_id != io.node() {
-                    return refuse(io, ErrorCode::UnknownBroker);
+    fn deliver(&mut self, Delivery { connection, from, parcel, .. }: Delivery) {
+        match (parcel, from) {
+            (Parcel::Open, Address::Node { node, .. }) => self.broker.accept_node(connection, node),
+            (Parcel::Open, Address::Client(id)) => {
+                self.broker.accept_client(connection, &user_name(id));
+            }
+            (Parcel::Accepted, _) => {
+                let dial = self.dialling.remove(&connection).expect("this process has dialled");
+                self.broker.connected(connection, dial);
+            }
+            (Parcel::Message(message), from) => {
+                if let (Message::Request(correlation, request), Address::Client(id)) =
+                    (&message, from)
+                {
+                    self.served.asked((connection, *correlation), id, request, &self.broker);
                 }
-                let follower = ReplicaId { broker_id, broker_epoch };
-                let answer = Message::Answer(correlation, Box::new(Ok(Response::Replicate)));
-                io.send(connection, answer);
-                self.sessions.begin(connection, follower, &mut self.broker);
+                self.broker.received(connection, message);
             }
-            Request::InitProducer => self.need_ids(NeedsIds::Client(asker), io),
-            Request::Group(partition, request) => self.ask_groups(asker, partition, *request),
-            Request::OffsetsInTransaction { partition, transactional_id, commit } => {
-                self.commit_in_transaction(asker, partition, transactional_id, commit, io);
-            }
-            Request::Transaction { partition, request, metadata_index } => {
-                self.ask_transactions(asker, partition, request, metadata_index, io);
-            }
-            Request::WriteMarkers { markers, partitions } => {
-                self.write_markers(MarkersFor::Peer(asker), &markers, partitions, io);
-            }
-            request => {
-                self.serving.serve(asker, request, &self.followed, &mut self.broker, io);
-            }
+            (Parcel::Closed, _) => self.closed(connection),
         }
     }
 
-    fn timer(&mut self, timer: NodeTimer, io: &mut Io<'_>) {
-        let now_ms = self.now_ms(io);
-        match timer {
-            NodeTimer::Tick => {
-                if let Some(controller) = &mut self.controller {
-                    controller.tick(now_ms, io);
-                }
+    fn closed(&mut self, connection: ConnectionId) {
+        self.dialling.remove(&connection);
+        self.last_sent.remove(&connection);
+        self.broker.closed(connection);
+    }
+
+    fn run(&mut self, io: &mut Io<'_>) {
+        let mut outputs = self.broker.run();
+        // A flush of metadata may run the broker again, and what that sends must not overtake the rest.
+        outputs.sort_by_key(|output| matches!(output, Output::FlushMetadata));
+        for output in outputs {
+            self.carry_out(output, io);
+        }
+    }
+
+    fn carry_out(&mut self, output: Output, io: &mut Io<'_>) {
+        match output {
+            Output::Dial(node, dial) => {
+                self.dialling.insert(io.net.dial(io.core, io.address, node), dial);
             }
-            NodeTimer::FlushQuorum => {
-                if let Some(controller) = &mut self.controller {
-                    controller.flush(now_ms, io);
-                }
-            }
-            // Due work is done after every event.
-            NodeTimer::Wake | NodeTimer::Beat => {}
-            NodeTimer::Flush(flush) => self.broker.run_flush(flush),
-            NodeTimer::Image => {
-                let image = self.metadata.arrived();
-                self.follow(&image, io);
-            }
-            NodeTimer::Command(id) => {
-                if let Some((wanted, outcome)) = self.commands.expired(id, io) {
-                    self.carried_out(wanted, outcome, io);
+            Output::Send(connection, message) => {
+                if let Message::Answer(correlation, outcome) = &message {
+                    self.served.answered((connection, *correlation), outcome, &self.broker);
                 } else {
-                    self.attempt(id, io);
+                    self.last_sent.insert(connection, message.clone());
                 }
+                io.net.send(io.core, connection, io.address, message);
             }
-            NodeTimer::AskTimeout { connection, correlation } => {
-                if let Some(answered) = self.peers.timed_out(connection, correlation) {
-                    self.answered(answered, io);
-                }
+            Output::Close(connection) => {
+                self.closed(connection);
+                io.net.close(io.core, connection, io.address);
             }
-            NodeTimer::AlterIsr => self.alter_isr(io),
-            NodeTimer::SendPositions { leader } => self.streams.send(leader, io),
-            NodeTimer::Follow { leader } => self.streams.again(leader, io),
-            NodeTimer::Push { follower } => self.sessions.push(follower, &self.broker, io),
-            NodeTimer::Ping => {
-                io.timer(PING_US, NodeTimer::Ping);
-                self.streams.ping(&mut self.broker, io);
-            }
-            NodeTimer::Feed => {
-                if let Some(feed) = &mut self.metadata.feed {
-                    feed.go_on(io);
-                }
-            }
-            NodeTimer::Upkeep => {
-                io.timer(UPKEEP_US, NodeTimer::Upkeep);
-                self.broker.upkeep();
-                self.look_after_logs(io);
-                self.relinquish(io);
-            }
-            NodeTimer::Checkpoint => {
-                io.timer(CHECKPOINT_US, NodeTimer::Checkpoint);
-                // One that was not written costs the next start some reading.
-                self.broker.write_checkpoints().ok();
-            }
-            NodeTimer::Join(job) => self.join(job, io),
-            NodeTimer::Ids(partition) => self.need_ids(NeedsIds::Coordinator(partition), io),
-        }
-    }
-
-    /// Passes on what the parts have for each other, until there is nothing left.
-    fn pump(&mut self, io: &mut Io<'_>) {
-        loop {
-            self.broker.wake();
-            if io.is_dead() {
-                return;
-            }
-            self.beat(io);
-            for flush in self.broker.take_flushes() {
+            Output::Flush(flush) => {
                 let takes_us = io.flush_takes_us();
                 io.timer(takes_us, NodeTimer::Flush(flush));
             }
-            let effects = self.broker.take_port_effects();
-            let local = self.controller.as_mut().map(|it| std::mem::take(&mut it.local));
-            let local = local.unwrap_or_default();
-            let has_coordinated = self.coordinate(io);
-            if effects.is_empty() && local.is_empty() && !has_coordinated {
-                break;
-            }
-            for effect in effects {
-                self.port_effect(effect, io);
-            }
-            for local in local {
-                self.local(local, io);
-            }
+            Output::FlushMetadata => self.flush_metadata(io),
         }
-        self.differences.append(&mut self.broker.compare_coordinators());
-        self.wake_in_time(io);
-        self.member.wake_in_time(self.started_us, io);
     }
 
-    /// Sees to it that the shards are woken when something is due.
+    /// Most turns of a controller only send, however slow the disk is.
+    fn flush_metadata(&mut self, io: &mut Io<'_>) {
+        if io.core.chance(io.shape.stalls_per_mille) {
+            io.core.figures.fault("controller stalled");
+            let takes_us = STALL_US + io.flush_takes_us();
+            io.timer(takes_us, NodeTimer::FlushMetadata);
+        } else if io.core.chance(300) {
+            let takes_us = io.flush_takes_us().min(METADATA_FLUSH_US);
+            io.timer(takes_us, NodeTimer::FlushMetadata);
+        } else {
+            self.broker.flush_metadata();
+            self.run(io);
+        }
+    }
+
+    /// The broker gets the node's new metadata after a while, or some that is newer still.
+    fn delay_metadata(&mut self, io: &mut Io<'_>) {
+        if std::mem::replace(&mut self.is_image_due, true) {
+            return io.core.figures.fault("metadata coalesced");
+        }
+        let lags = io.shape.has(FaultClass::MetadataLag) && io.core.chance(200);
+        if lags {
+            io.core.figures.fault("metadata delayed");
+        }
+        let lag_us = io.core.draw(0, if lags { io.shape.metadata_lag_us } else { MS });
+        let held_us = self.held_until_us.saturating_sub(io.core.now_us());
+        io.timer(lag_us.max(held_us), NodeTimer::Image);
+    }
+
     fn wake_in_time(&mut self, io: &mut Io<'_>) {
         let now_us = io.core.now_us();
-        let in_us = u64::try_from(self.broker.wake_in().as_micros()).unwrap_or(u64::MAX);
-        // The shards' clock counts in milliseconds: a wake that comes earlier finds nothing due.
-        let at_us = now_us.saturating_add(in_us.max(MS));
+        let in_ms = u64::try_from(self.broker.wake_in().as_millis()).expect("shards wake often");
+        // The broker's clock counts in milliseconds: a wake that comes earlier finds nothing due.
+        let at_us = (io.core.now_ms() + in_ms.max(1)) * MS;
         if at_us < self.wake_at_us || self.wake_at_us <= now_us {
             self.wake_at_us = at_us;
             io.timer(at_us - now_us, NodeTimer::Wake);
         }
     }
-
-    fn port_effect(&mut self, effect: PortEffect, io: &mut Io<'_>) {
-        match effect {
-            PortEffect::Position { leader, partition, position } => {
-                self.streams.position(leader, partition, position, io);
-            }
-            PortEffect::AlterIsr { partition, change } => {
-                self.isr_changes.retain(|(id, _)| *id != partition);
-                self.isr_changes.push((partition, change));
-                io.timer(MS, NodeTimer::AlterIsr);
-            }
-            PortEffect::Verify(verification) => self.verify(verification, io),
-            effect => {
-                let (partition, answer) = effect.answer().expect("the others are for followers");
-                self.sessions.due(partition, answer, io);
-            }
-        }
-    }
-
-    fn local(&mut self, local: Local, io: &mut Io<'_>) {
-        match local {
-            Local::Post(node, message) => self.peers.post(node, message, io),
-            Local::Command(id, outcome) => {
-                if let Some((wanted, outcome)) = self.commands.answered(id, outcome, io) {
-                    self.carried_out(wanted, outcome, io);
-                }
-            }
-            Local::Beat(outcome) => self.member.answered(outcome, self.now_ms(io)),
-            Local::Image(image) => self.metadata.publish(image, io),
-            Local::Leader(leader) => self.led_by(leader, io),
-            Local::Failed => self.metadata.ask_others(io),
-        }
-    }
-
-    fn led_by(&mut self, leader: Option<NodeId>, io: &mut Io<'_>) {
-        if self.leader != leader {
-            self.leader = leader;
-            self.member.hurry();
-            for id in self.commands.idle() {
-                self.attempt(id, io);
-            }
-        }
-    }
-
-    fn attempt(&mut self, id: super::CommandId, io: &mut Io<'_>) {
-        let Some(attempt) = self.commands.attempt(id, self.leader, io) else { return };
-        let now_ms = self.now_ms(io);
-        match &mut self.controller {
-            Some(controller) if attempt.leader == io.node() => {
-                controller.local_command(now_ms, attempt.command, id, io);
-            }
-            _ => {
-                let request = Request::Command(attempt.command);
-                let purpose = Purpose::Command(id);
-                self.peers.ask(attempt.leader, request, purpose, attempt.wait_us, io);
-            }
-        }
-    }
-
-    fn answered(&mut self, (purpose, outcome): Answered, io: &mut Io<'_>) {
-        match purpose {
-            Purpose::Command(id) => {
-                let outcome = outcome.and_then(|response| match response {
-                    Response::Command(committed) => Ok(committed),
-                    _ => Err(no_controller()),
-                });
-                if let Some((wanted, outcome)) = self.commands.answered(id, outcome, io) {
-                    self.carried_out(wanted, outcome, io);
-                }
-            }
-            Purpose::Beat => {
-                let outcome = outcome.and_then(|response| match response {
-                    Response::Heartbeat(response) => Ok(response),
-                    _ => Err(no_controller()),
-                });
-                self.member.answered(outcome, self.now_ms(io));
-            }
-            Purpose::OpenStream { leader } => {
-                self.streams.opened(leader, outcome, &mut self.broker, io);
-            }
-            Purpose::Join(job) => self.joined(job, outcome, io),
-            Purpose::Markers(job) => self.markers_answered(job, outcome),
-            Purpose::Feed => {
-                let Self { metadata, peers, .. } = self;
-                let news = metadata.feed.as_mut().and_then(|it| it.answered(outcome, peers, io));
-                let Some(news) = news else { return };
-                self.led_by(news.leader, io);
-                if let Some(image) = news.image {
-                    self.metadata.publish(image, io);
-                }
-            }
-        }
-    }
-
-    fn carried_out(&mut self, wanted: Wanted, outcome: Outcome, io: &mut Io<'_>) {
-        match wanted {
-            Wanted::Register => {
-                let outcome = outcome.and_then(|committed| match committed.answer {
-                    Answer::BrokerRegistered { broker_epoch } => Ok(broker_epoch),
-                    _ => Err(no_controller()),
-                });
-                if let Ok(broker_epoch) = outcome {
-                    self.streams.superseded(&mut self.broker, io);
-                    self.broker.registered(broker_epoch);
-                    // Leaders may have waited for it.
-                    io.timer(MS, NodeTimer::AlterIsr);
-                }
-                let now_ms = self.now_ms(io);
-                if let Some(registration) = &mut self.member.registration {
-                    registration.registered(now_ms, &outcome);
-                }
-            }
-            Wanted::Relinquish => {}
-            Wanted::ProducerIds(needs) => self.got_ids(needs, outcome, io),
-            Wanted::AlterIsr(changes) => {
-                self.is_altering = false;
-                if let Ok(committed) = outcome
-                    && let Answer::PartitionsAltered(outcomes) = committed.answer
-                {
-                    for ((partition, change), outcome) in changes.into_iter().zip(outcomes) {
-                        let outcome = outcome.map(|_state| ()).map_err(|failure| failure.code);
-                        let epoch = change.partition_epoch;
-                        self.broker.isr_answered(partition, epoch, outcome);
-                    }
-                }
-                if !self.isr_changes.is_empty() {
-                    io.timer(MS, NodeTimer::AlterIsr);
-                }
-            }
-        }
-    }
-
-    /// Closes everything in order. The broker epoch, if that makes a clean shutdown.
-    pub(super) fn close(self) -> (Option<BrokerEpoch>, bool) {
-        (self.broker_epoch(), self.broker.close().unwrap_or(false))
-    }
 }
 
-fn wall_ms(now_us: Micros, skew_ms: i64) -> i64 {
-    i64::try_from(EPOCH_MS + now_us / MS).expect("not so far in the future") + skew_ms
+fn settings(node: &Node, io: &mut Io<'_>) -> Config {
+    let shape = io.shape;
+    let controllers: Vec<_> =
+        shape.controllers.iter().map(|id| format!("{id}@node-{id}:9092")).collect();
+    let settings = [
+        ("node_id", &*node.id.to_string()),
+        ("data_dir", ROOT),
+        ("controllers", &controllers.join(",")),
+        ("roles", if shape.controllers.contains(&node.id) { "both" } else { "broker" }),
+        ("broker_session_timeout", &format!("{}ms", shape.session_timeout_ms)),
+        ("replica_lag_timeout", &format!("{}ms", shape.replica_lag_ms)),
+        ("leader_balance_interval", &format!("{}ms", io.core.draw(1_000, 20_000))),
+        ("network_threads", "1"),
+        ("shard_threads", &shape.shards.to_string()),
+        ("flush_interval", "200ms"),
+        ("checkpoint_interval", "2s"),
+        ("retention_interval", "700ms"),
+    ];
+    Config::with(&settings).expect("a shape keeps within the bounds of the settings")
 }
 
-fn draw_incarnation(io: &mut Io<'_>) -> IncarnationId {
-    let halves = [io.core.random.next_u64(), io.core.random.next_u64()];
-    let bytes = halves.map(u64::to_be_bytes).concat();
-    IncarnationId(bytes.try_into().expect("twice eight bytes"))
+/// So small that everything in a transaction's life happens within a minute.
+fn limits(shape: &Shape, seed: u64) -> Limits {
+    let transactions = TransactionConfig {
+        epoch_max: shape.epoch_max,
+        producer_ids_min: 10,
+        ids_max: shape.transactional_ids_max,
+        ended_kept_ms: 300,
+        ..TransactionConfig::default()
+    };
+    let groups = GroupConfig {
+        session_timeout_ms: 2_000,
+        heartbeat_interval_ms: 300,
+        reconcile_interval_ms: 100,
+        initial_rebalance_delay_ms: 200,
+        classic_session_timeout_ms: (500, 10_000),
+        ..GroupConfig::default()
+    };
+    let snapshot_every_bytes = shape.snapshot_every * 100;
+    Limits { seed, snapshot_every_bytes, metadata_bytes_max: 4 << 10, groups, transactions }
 }

@@ -1,4 +1,4 @@
-//! A host as the simulator drives it, a partition on a simulated disk, and a clock that stands
+//! A host that is driven by hand, a partition on a simulated disk, and a clock that stands
 //! until the test moves it.
 
 use std::{path::Path, sync::Arc, time::Duration};
@@ -13,7 +13,10 @@ use tidemark_replication::{Assignment, Config as ReplicaConfig, ReplicaBroker};
 use tidemark_storage::{LogIdentity, disk::SimDisk};
 use tokio::sync::oneshot;
 
-use super::super::{Host, State};
+use super::{
+    super::{Host, State, Surroundings},
+    driver::Driver,
+};
 use crate::{
     coordinators::{Coordinator, Coordinators, Handle, HostTask, channel, testing::Counter},
     disk::{Disk, Log, SegmentFiles, watch::DiskWatch},
@@ -22,7 +25,6 @@ use crate::{
     partitions::{
         flusher::Flusher,
         producers::Producers,
-        reads::ColdReads,
         registry::PartitionRegistry,
         shard::{Adoption, Assigned, Command, Shard, ShardConfig, ShardHandle, log_config},
         view::PartitionView,
@@ -32,10 +34,7 @@ use crate::{
         health::Health,
         tasks::{Shutdown, Tasks},
     },
-    simulation::{
-        host::{CoordinatorSettings, SimHost, TurnContext},
-        replicas::Kept,
-    },
+    simulation::replicas::Kept,
 };
 
 pub(super) const ME: BrokerId = 1;
@@ -46,7 +45,7 @@ const LOG_DIR: &str = "/data/topics/__counters/0";
 pub(super) type Answer = oneshot::Receiver<Result<Offset, Failure>>;
 
 pub(super) struct Bench {
-    driver: SimHost<Counter>,
+    driver: Driver,
     pub(super) view: Arc<PartitionView>,
     pub(super) disk: SimDisk,
     image: Image,
@@ -108,7 +107,7 @@ impl Bench {
         let partitions = PartitionRegistry::default();
         partitions.insert(Arc::clone(&view));
         let mut bench = Self {
-            driver: SimHost::default(),
+            driver: Driver::default(),
             view,
             disk,
             image: image(),
@@ -206,7 +205,6 @@ impl Bench {
     /// The host waits for something to happen.
     pub(super) fn assert_is_idle(&mut self) {
         assert!(self.driver.wake_at_ms() > self.now_ms, "there is nothing to wake for");
-        assert!(self.driver.differences.is_empty(), "{:?}", self.driver.differences);
     }
 
     pub(super) fn host(&mut self) -> &mut Host<Counter> {
@@ -215,8 +213,9 @@ impl Bench {
 
     /// Sends a request that the host takes at once.
     pub(super) fn ask(&mut self) -> Answer {
-        let now = self.now();
-        self.driver.ask(ID.partition, (), now)
+        let (now, (reply, answer)) = (self.now(), oneshot::channel());
+        self.host().request(now, ID.partition, (), reply);
+        answer
     }
 
     /// Why a request is refused at once.
@@ -226,10 +225,9 @@ impl Bench {
 
     /// Lets the host do what has come up, and the shard what that leads to.
     pub(super) fn turn(&mut self) {
-        let Self { image, partitions, clock, metrics, .. } = self;
-        let (cold_reads, settings) = (&ColdReads::inline(), &CoordinatorSettings::default());
-        let context = TurnContext { image, partitions, clock, cold_reads, metrics, settings };
-        for (_, command) in self.driver.turn(context) {
+        let now = self.now();
+        let Self { driver, image, partitions, clock, metrics, .. } = self;
+        for command in driver.turn(now, Surroundings { image, partitions }, (clock, metrics)) {
             self.tell(command);
         }
         self.work();

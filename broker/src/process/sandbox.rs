@@ -1,0 +1,86 @@
+//! The port through which the simulator runs the broker's tasks: all that they do differently there.
+//!
+//! A real broker has no sandbox. Its tasks run on tokio's threads and connect over TCP.
+
+use std::{fmt::Debug, io};
+
+use futures_util::future::BoxFuture;
+use tidemark_controller::ControllerEffect;
+use tidemark_coordinator::{GroupConfig, TransactionConfig};
+use tidemark_protocol::{NodeId, TopicPartition, messages::WriteMarkersRequest};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::oneshot,
+    task::JoinHandle,
+};
+
+/// The two halves of a connection.
+pub(crate) type Halves = (Box<dyn AsyncRead + Unpin + Send>, Box<dyn AsyncWrite + Unpin + Send>);
+
+/// What a simulated broker has in place of the operating system.
+pub(crate) trait Sandbox: Debug + Send + Sync {
+    /// Takes over a task. The seed decides when it runs.
+    fn spawn(&self, name: &str, task: BoxFuture<'static, ()>);
+
+    /// Connects to a node over the simulated network.
+    fn connect(&self, node: NodeId) -> BoxFuture<'static, io::Result<Halves>>;
+
+    fn limits(&self) -> &Limits;
+
+    /// Most bytes of one partition in one push to a follower. It grows when the faults end.
+    fn push_bytes_max(&self) -> usize;
+
+    /// Simulated time, which all nodes share. Only for reports.
+    fn now_us(&self) -> u64;
+
+    /// Tells the oracles what they cannot see from outside. It changes nothing in the broker.
+    fn report(&self, report: Report<'_>);
+}
+
+/// Values that are constants in a real broker. The simulator makes them small, so that a run of one
+/// minute reaches them.
+#[derive(Clone, Debug, Default)]
+pub struct Limits {
+    /// Decides the order of tasks, and the election timeouts of the controller.
+    pub seed: u64,
+    pub snapshot_every_bytes: u64,
+    /// Most bytes of entries in one answer to a node that follows the metadata.
+    pub metadata_bytes_max: usize,
+    pub groups: GroupConfig,
+    pub transactions: TransactionConfig,
+}
+
+/// Something that the oracles check.
+#[derive(Debug)]
+pub(crate) enum Report<'a> {
+    Controller(&'a ControllerEffect),
+    /// A coordinator is about to learn that its transaction has ended in a partition.
+    MarkerWritten {
+        request: &'a WriteMarkersRequest,
+        partition: TopicPartition,
+        arrived_us: u64,
+    },
+    /// A coordinator's log is whole, and says what no coordinator writes.
+    InvalidLog {
+        topic: &'a str,
+        partition: TopicPartition,
+        why: &'a str,
+    },
+}
+
+/// Starts a task in a sandbox.
+pub(super) fn spawn<T: Send + 'static>(
+    sandbox: &dyn Sandbox,
+    name: &str,
+    task: BoxFuture<'static, T>,
+) -> JoinHandle<T> {
+    let (done, output) = oneshot::channel();
+    sandbox.spawn(name, Box::pin(async move { drop(done.send(task.await)) }));
+    // Only tokio can make a `JoinHandle`, so a task of tokio's passes the output on.
+    tokio::runtime::Handle::current().spawn(async move {
+        match output.await {
+            Ok(output) => output,
+            Err(_killed) => std::future::pending().await,
+        }
+    })
+}

@@ -1,0 +1,166 @@
+//! The [`Sandbox`] of a simulated broker: it collects what the tasks start, send and report, until
+//! the simulator takes it.
+
+use std::{
+    fmt, io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use futures_util::{future::BoxFuture, poll};
+use tidemark_controller::{Committed, ControllerEffect, Image};
+use tidemark_protocol::{NodeId, Offset, TopicPartition};
+use tidemark_storage::disk::SimDisk;
+use tokio::{sync::oneshot, time::sleep};
+
+use super::{ConnectionId, Dial, FlushId, Message};
+use crate::process::sandbox::{Halves, Limits, Report, Sandbox};
+
+/// What a broker wants the simulator to do.
+#[derive(Debug)]
+pub enum Output {
+    /// Pass the [`Dial`] to [`super::SimBroker::connected`], or drop it.
+    Dial(NodeId, Dial),
+    Send(ConnectionId, Message),
+    Close(ConnectionId),
+    /// Call [`super::SimBroker::flush`] after the time that the disk takes.
+    Flush(FlushId),
+    /// The same with [`super::SimBroker::flush_metadata`]. The controller is blocked until then.
+    FlushMetadata,
+}
+
+/// What has happened in a broker, for the oracles.
+#[derive(Debug, Default)]
+pub struct Reports {
+    pub metadata: Vec<Applied>,
+    pub told_ended: Vec<ToldEnded>,
+    pub compacted: Vec<Compacted>,
+    /// Where a coordinator and its log differ.
+    pub differences: Vec<String>,
+    /// Names of rare events, to be counted.
+    pub happened: Vec<&'static str>,
+}
+
+/// Metadata that a controller has applied.
+#[derive(Clone, Debug)]
+pub enum Applied {
+    Entry(Committed),
+    /// A snapshot replaced what was applied before.
+    Snapshot(Arc<Image>),
+}
+
+/// A coordinator learnt that a transaction has ended in a partition.
+#[derive(Clone, Copy, Debug)]
+pub struct ToldEnded {
+    pub partition: TopicPartition,
+    pub producer_id: i64,
+    pub coordinator_epoch: i32,
+    /// When the coordinator's request came.
+    pub arrived_us: u64,
+}
+
+/// A step of compaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compacted {
+    /// What is below this offset is about to be replaced.
+    Rewritten(TopicPartition, Offset),
+    Installed(TopicPartition),
+}
+
+pub(super) struct SimSandbox {
+    pub(super) limits: Limits,
+    pub(super) disk: SimDisk,
+    pub(super) state: Mutex<State>,
+    pub(super) reports: Mutex<Reports>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) now_us: u64,
+    pub(super) push_bytes_max: usize,
+    pub(super) spawned: Vec<BoxFuture<'static, ()>>,
+    pub(super) outputs: Vec<Output>,
+    /// Requests of other nodes that are not answered yet.
+    pub(super) unanswered: usize,
+}
+
+impl fmt::Debug for SimSandbox {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("SimSandbox").finish_non_exhaustive()
+    }
+}
+
+impl SimSandbox {
+    /// Nothing leaves a process that was killed in the middle of a disk operation.
+    pub(super) fn output(&self, output: Output) {
+        if !self.disk.is_stopped() {
+            lock(&self.state).outputs.push(output);
+        }
+    }
+}
+
+impl Sandbox for SimSandbox {
+    fn spawn(&self, name: &str, task: BoxFuture<'static, ()>) {
+        let task = if name == "coordinator-load" { Box::pin(slowly(task)) } else { task };
+        lock(&self.state).spawned.push(task);
+    }
+
+    fn connect(&self, node: NodeId) -> BoxFuture<'static, io::Result<Halves>> {
+        let (dial, halves) = oneshot::channel();
+        self.output(Output::Dial(node, Dial(dial)));
+        Box::pin(async { halves.await.map_err(|_dropped| io::ErrorKind::ConnectionRefused.into()) })
+    }
+
+    fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    fn push_bytes_max(&self) -> usize {
+        lock(&self.state).push_bytes_max
+    }
+
+    fn now_us(&self) -> u64 {
+        lock(&self.state).now_us
+    }
+
+    fn report(&self, report: Report<'_>) {
+        let mut reports = lock(&self.reports);
+        match report {
+            Report::Controller(ControllerEffect::Published { image, entries }) => {
+                if entries.is_empty() {
+                    reports.metadata.push(Applied::Snapshot(Arc::clone(image)));
+                }
+                reports.metadata.extend(entries.iter().cloned().map(Applied::Entry));
+            }
+            Report::Controller(ControllerEffect::Audit(_)) => {
+                reports.happened.push("audit records");
+            }
+            Report::Controller(_) => {}
+            Report::MarkerWritten { request, partition, arrived_us } => {
+                reports.told_ended.push(ToldEnded {
+                    partition,
+                    producer_id: request.producer.producer_id,
+                    coordinator_epoch: request.coordinator_epoch,
+                    arrived_us,
+                });
+            }
+            Report::InvalidLog { topic, partition, why } => {
+                reports.differences.push(format!("{topic}/{}: {why}", partition.partition));
+            }
+        }
+    }
+}
+
+/// Runs a task one step a millisecond, so that much can happen meanwhile.
+async fn slowly(mut task: BoxFuture<'static, ()>) {
+    loop {
+        sleep(Duration::from_millis(1)).await;
+        if poll!(&mut task).is_ready() {
+            return;
+        }
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

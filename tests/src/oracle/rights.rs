@@ -1,0 +1,64 @@
+//! S28, rights: a broker serves no produce or fetch request that the rules forbid, and refuses none
+//! that they allow.
+//!
+//! Rules reach the brokers at different times. So those count that the broker had at some time
+//! while it had the request, and they must be no older than the leader epoch in which it served.
+
+use std::ops::RangeInclusive;
+
+use tidemark_controller::{Image, access::ANY};
+use tidemark_protocol::{
+    LeaderEpoch, NodeId, TopicPartition,
+    messages::{Operation, Permission, ResourceKind},
+};
+
+use super::{Verdict, metadata::Metadata, require};
+use crate::sim::client::{ClientId, user_name};
+
+/// What a broker has decided about a client's request.
+#[derive(Clone, Debug)]
+pub struct Decision {
+    pub client: ClientId,
+    pub operation: Operation,
+    pub partition: TopicPartition,
+    /// The broker's metadata index when the request came, and when it was answered.
+    pub metadata: RangeInclusive<u64>,
+    pub granted: Granted,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Granted {
+    InEpoch(LeaderEpoch),
+    No,
+}
+
+pub fn check(metadata: &Metadata, node: NodeId, decision: &Decision) -> Verdict {
+    let explains = |image: &Image| {
+        let Some(partition) = image.partition(decision.partition) else { return false };
+        match decision.granted {
+            Granted::InEpoch(epoch) => partition.leader_epoch >= epoch && allows(image, decision),
+            Granted::No => !allows(image, decision),
+        }
+    };
+    let mut images = metadata.images.range(decision.metadata.clone());
+    require(images.any(|(_, image)| explains(image)), "S28", || {
+        format!("node {node} has decided against the rules of its metadata: {decision:?}")
+    })
+}
+
+/// Looks at every rule, without the shipped decision. The simulator's rules have no prefixes and
+/// no hosts.
+fn allows(image: &Image, decision: &Decision) -> bool {
+    let access = image.access();
+    let topic = image.topic_by_id(decision.partition.topic_id);
+    let Some(topic) = topic.filter(|_| access.enforced) else { return true };
+    let user = user_name(decision.client);
+    let apply = access.rules.iter().filter(|rule| {
+        rule.resource == ResourceKind::Topic
+            && [ANY, &*topic.name].contains(&&*rule.name)
+            && [ANY, &*user].contains(&&*rule.user)
+            && [Operation::All, decision.operation].contains(&rule.operation)
+    });
+    let permissions: Vec<_> = apply.map(|rule| rule.permission).collect();
+    permissions.contains(&Permission::Allow) && !permissions.contains(&Permission::Deny)
+}

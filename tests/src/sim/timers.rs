@@ -1,0 +1,98 @@
+//! Keeps tokio's clock, by which the brokers' tasks sleep, in step with simulated time.
+//!
+//! The clock is paused, and jumps from one timer to the next. Tokio does not say which timer comes
+//! next, so the simulator lets the clock go until a task is woken.
+
+use std::{
+    collections::BTreeSet,
+    future::poll_fn,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard},
+    task::{Poll, Wake, Waker},
+    time::Duration,
+};
+
+use tidemark_protocol::NodeId;
+use tokio::{
+    runtime::{Builder, Handle, Runtime},
+    time::{Instant, sleep_until},
+};
+
+/// A process: its node, and which of the node's lives it is.
+type Life = (NodeId, u64);
+
+pub struct Timers {
+    runtime: Runtime,
+    began: Instant,
+    now_ms: u64,
+    woken: Arc<Woken>,
+}
+
+/// The processes whose timers have expired, and what waits for them. `None` while the clock
+/// stands: then only a process itself wakes its tasks.
+#[derive(Default)]
+struct Woken(Mutex<Option<(BTreeSet<Life>, Waker)>>);
+
+struct Alarm(Life, Arc<Woken>);
+
+impl Wake for Alarm {
+    fn wake(self: Arc<Self>) {
+        if let Some((woken, waiter)) = &mut *self.1.lock() {
+            woken.insert(self.0);
+            waiter.wake_by_ref();
+        }
+    }
+}
+
+impl Woken {
+    fn lock(&self) -> MutexGuard<'_, Option<(BTreeSet<Life>, Waker)>> {
+        self.0.lock().expect("nothing panics under this lock")
+    }
+}
+
+impl Default for Timers {
+    fn default() -> Self {
+        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
+        let runtime = runtime.expect("a runtime without threads or sockets cannot fail");
+        let began = runtime.block_on(async { Instant::now() });
+        Self { runtime, began, now_ms: 0, woken: Arc::default() }
+    }
+}
+
+impl Timers {
+    /// The runtime that the thread of a simulation has to enter.
+    pub fn handle(&self) -> Handle {
+        self.runtime.handle().clone()
+    }
+
+    /// What a process wakes with each of its tasks.
+    pub fn alarm(&self, life: Life) -> Waker {
+        Arc::new(Alarm(life, Arc::clone(&self.woken))).into()
+    }
+
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Lets the clock go to `until_ms`, or to the first timer before. Returns the processes whose
+    /// timers have expired.
+    pub fn advance(&mut self, until_ms: u64) -> BTreeSet<Life> {
+        let Self { runtime, began, now_ms, woken } = self;
+        runtime.block_on(async {
+            let mut until = pin!(sleep_until(*began + Duration::from_millis(until_ms)));
+            let expired = poll_fn(|context| {
+                let is_there = until.as_mut().poll(context).is_ready();
+                let mut woken = woken.lock();
+                let lives = woken.take().map(|(lives, _)| lives).unwrap_or_default();
+                if is_there || !lives.is_empty() {
+                    return Poll::Ready(lives);
+                }
+                *woken = Some((lives, context.waker().clone()));
+                Poll::Pending
+            });
+            let lives = expired.await;
+            *now_ms = u64::try_from(began.elapsed().as_millis()).expect("a run is short");
+            lives
+        })
+    }
+}
