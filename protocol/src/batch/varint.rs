@@ -29,19 +29,25 @@ pub(super) fn write(out: &mut [u8], mut at: usize, value: i64) -> usize {
 /// Reads a value that must fit an `i32`, and moves `at` past it. `None`: malformed or cut off.
 #[inline]
 pub(super) fn read_i32(bytes: &[u8], at: &mut usize) -> Option<i32> {
-    let first = *bytes.get(*at)?;
-    if first < 0x80 {
-        *at += 1;
-        let raw = i32::from(first);
-        return Some((raw >> 1) ^ -(raw & 1));
-    }
-    read_i64(bytes, at, 5).and_then(|value| i32::try_from(value).ok())
+    read_short(bytes, at).or_else(|| i32::try_from(read_i64(bytes, at, 5)?).ok())
 }
 
 /// Reads a value of any size, and moves `at` past it. `None`: malformed or cut off.
 #[inline]
 pub(super) fn read_long(bytes: &[u8], at: &mut usize) -> Option<i64> {
-    read_i64(bytes, at, VARLONG_BYTES_MAX)
+    read_short(bytes, at).map(i64::from).or_else(|| read_i64(bytes, at, VARLONG_BYTES_MAX))
+}
+
+/// Reads a value of one or two bytes, as nearly all in a record are. `None`: it is no such value.
+#[inline]
+fn read_short(bytes: &[u8], at: &mut usize) -> Option<i32> {
+    let (raw, length) = match *bytes.get(*at..)? {
+        [low @ ..0x80, ..] => (i32::from(low), 1),
+        [low, high @ ..0x80, ..] => (i32::from(low & 0x7f) | i32::from(high) << 7, 2),
+        _ => return None,
+    };
+    *at += length;
+    Some((raw >> 1) ^ -(raw & 1))
 }
 
 fn read_i64(bytes: &[u8], at: &mut usize, bytes_max: usize) -> Option<i64> {
@@ -100,6 +106,17 @@ mod tests {
         );
         assert_eq!(read_i32(&[], &mut 0), None);
         assert_eq!(read_i32(&[0x80], &mut 0), None);
+    }
+
+    #[test]
+    fn the_short_way_reads_what_the_long_one_does() {
+        for [low, high] in (0..=u16::MAX).map(u16::to_le_bytes) {
+            for bytes in [&[low][..], &[low, high], &[low, high, 1]] {
+                let (mut at, mut long_at) = (0, 0);
+                let expected = read_i64(bytes, &mut long_at, VARLONG_BYTES_MAX);
+                assert_eq!((read_long(bytes, &mut at), at), (expected, long_at), "{bytes:?}");
+            }
+        }
     }
 
     proptest! {
