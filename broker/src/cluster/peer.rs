@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use socket2::SockRef;
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
@@ -41,6 +41,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const SEND_QUEUE_FRAMES: usize = 1024;
 /// Pushes waiting to be taken; beyond it the socket is not read.
 const PUSHES_QUEUED_MAX: usize = 8;
+/// Bytes that are read before the length of their frame is known. They are copied if it does not fit behind them.
+const READ_AHEAD_BYTES: usize = 32 << 10;
 /// Data that is not acknowledged by the peer's kernel for this long ends the connection: after a cut the kernel's own
 /// pauses would grow past the cut.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -346,10 +348,25 @@ async fn read(
                 }
             }
         }
-        if reader.read_buf(&mut received).await? == 0 {
+        let wanted_bytes = make_room(&mut received);
+        if reader.read_buf(&mut (&mut received).limit(wanted_bytes)).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
+}
+
+/// Makes room for the whole frame that has begun, and returns how much to read. A buffer that grows
+/// step by step, as that of a client does, would copy each push once more.
+///
+/// The decoder must have seen the frame's length, which bounds it.
+fn make_room(received: &mut BytesMut) -> usize {
+    let frame_bytes =
+        received.first_chunk::<4>().map_or(0, |length| 4 + u32::from_be_bytes(*length) as usize);
+    let missing_bytes = frame_bytes.saturating_sub(received.len());
+    if received.capacity() - received.len() < missing_bytes.max(1) {
+        received.reserve(missing_bytes + READ_AHEAD_BYTES);
+    }
+    missing_bytes + READ_AHEAD_BYTES
 }
 
 #[cfg(test)]
@@ -357,6 +374,28 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
+
+    #[test]
+    fn a_long_frame_is_read_to_one_place() {
+        let payload = vec![7; 3 << 20];
+        let head = encode_head(FrameKind::Push, 0, 1, &(), payload.len()).unwrap();
+        let sent = [&head[..], &payload].concat();
+        let (mut decoder, mut received) = (FrameDecoder::new(FRAME_BYTES_MAX), BytesMut::new());
+        let (mut left, mut moved_bytes) = (&sent[..], 0);
+        let frame = loop {
+            let (place, held_bytes) = (received.as_ptr(), received.len());
+            if let Some(frame) = decoder.decode(&mut received).unwrap() {
+                break frame;
+            }
+            let wanted_bytes = make_room(&mut received).min(received.capacity() - received.len());
+            moved_bytes += if received.as_ptr() == place { 0 } else { held_bytes };
+            received.extend_from_slice(
+                left.split_off(..wanted_bytes.min(left.len()).min(50_000)).unwrap(),
+            );
+        };
+        assert!(frame.payload == payload);
+        assert!(moved_bytes <= READ_AHEAD_BYTES, "{moved_bytes} bytes were copied");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn an_address_that_is_silent_does_not_hide_the_others_of_its_name() {
