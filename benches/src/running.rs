@@ -142,7 +142,7 @@ impl RunningCluster {
         command.envs(process.environment.iter().cloned()).process_group(0);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut child = command.spawn()?;
-        // It outlives this program. Until then somebody has to take note of its end.
+        // It outlives this program. Until then a thread has to wait for its end.
         thread::spawn(move || child.wait());
         let deadline = Instant::now() + PATIENCE;
         while TcpStream::connect(process.address).is_err() {

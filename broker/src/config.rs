@@ -130,7 +130,7 @@ impl Written {
             let Some(rest) = variable.strip_prefix(ENVIRONMENT_PREFIX) else { continue };
             let name = rest.to_ascii_lowercase();
             if let Some(setting) = find(&name) {
-                // Where the data goes is never guessed if somebody meant to say it.
+                // Where the data goes is never guessed if the operator meant to set it.
                 let counts = setting.default.is_empty() || setting.name == "data_dir";
                 if counts || !text.is_empty() {
                     self.set(setting, text, Source::Environment);
@@ -242,7 +242,7 @@ impl Config {
         written.resolve()
     }
 
-    /// Whether nobody has written a value for this setting.
+    /// Whether no flag, variable or file has a value for this setting.
     pub fn is_default(&self, name: &str) -> bool {
         !self.sources.contains_key(name)
     }

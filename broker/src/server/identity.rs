@@ -69,7 +69,7 @@ pub(super) async fn join(
     };
     let is_configured =
         config.controllers.is_empty() || config.controllers.contains_key(&identity.node_id);
-    // Whoever secures a cluster from its first moment wants its rules to count from then on.
+    // An operator who secures a cluster from its first moment wants its rules to count from then on.
     let enforced = AccessChange::Enforce(true);
     let enforced = MetadataRecord::AccessChanged { changes: vec![enforced] };
     let first: Vec<_> = tls.map(|_| enforced).into_iter().collect();

@@ -56,7 +56,7 @@ pub(crate) struct Outcome {
 }
 
 /// The bytes of a request that count for its client's quota: none if it may write to none of the topics. Others may share
-/// the quota, by a client id that anybody can use.
+/// the quota, by a client id that any client can use.
 pub(crate) fn charged_bytes(outcomes: &[Outcome], request_bytes: usize) -> usize {
     let may_write = |outcome: &Outcome| {
         let code = outcome.result.as_ref().err().map(|failure| failure.code);

@@ -1,4 +1,4 @@
-//! Removes what nobody needs any more: idle producers, groups that have neither members nor offsets,
+//! Removes what is no longer needed: idle producers, groups that have neither members nor offsets,
 //! and idle offsets if an operator has set a retention or the coordinator has little room for new
 //! groups.
 //!
@@ -139,7 +139,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Whether a group has no members, and nobody is about to join.
+    /// Whether a group has no members, and none is about to join.
     fn is_deserted(&self, name: &str, group: &Group) -> bool {
         !group.has_members() && !self.expects_classic_members(name)
     }

@@ -2,7 +2,7 @@
 //! never forgotten before the transaction has ended everywhere.
 //!
 //! With an id the coordinator forgets who was fenced. A producer could come back that another
-//! process has replaced, and continue its work. After seven days nobody expects that; after a few
+//! process has replaced, and continue its work. After seven days that is unlikely; after a few
 //! minutes it happens. So for ids that are forgotten early one number is kept: their producer ids
 //! are below [`Transaction::fenced_below`], and no producer with such an id continues under a
 //! forgotten id. A process that begins anew can always have it.

@@ -1,6 +1,6 @@
 //! Deleted files that are still open.
 //!
-//! The file system frees the space of a deleted file when it is closed for the last time, and whoever
+//! The file system frees the space of a deleted file when it is closed for the last time, and the thread that
 //! closes it waits: 0.16 s for 256 MiB on ext4 mounted with `discard`. So a thread that others wait for
 //! must not be the last. Large files are kept open here until another thread takes them.
 

@@ -28,7 +28,7 @@ const COOPERATIVE_STICKY: &str = "cooperative-sticky";
 impl GroupCoordinator {
     /// The group with server-side assignment that a classic group with members can become. Each
     /// member has what it may be consuming: what its leader assigned to it, and what it owned when it
-    /// joined and nobody else got.
+    /// joined and no other member got.
     pub(in crate::groups) fn as_consumer_group(&self, name: &str) -> Result<Group, Failure> {
         self.check_can_mix(name)?;
         let classic = self.classic(name).expect("the caller found its members");
