@@ -58,7 +58,6 @@ use crate::{
 };
 
 /// Commands and flushes handled before the next look at the other queue and at the clock.
-/// Produce requests that are taken as a group count as one.
 const COMMANDS_PER_WAKE_MAX: usize = 256;
 /// Pause before a flush that met a full disk is tried again.
 const FLUSH_RETRY: Duration = Duration::from_millis(500);
@@ -330,19 +329,26 @@ impl Shard {
             let Ok(flushed) = self.flushes.try_recv() else { break };
             self.flushed(flushed);
         }
-        let mut taken = None;
-        for _ in 0..COMMANDS_PER_WAKE_MAX {
-            match taken.take().or_else(|| self.mailbox.try_recv().ok()) {
-                None => break,
+        let (mut handled, mut behind) = (0, None);
+        // A group leaves room for the command behind it, so none is left over.
+        while handled < COMMANDS_PER_WAKE_MAX {
+            let Some(command) = behind.take().or_else(|| self.mailbox.try_recv().ok()) else {
+                break;
+            };
+            handled += 1;
+            match command {
                 // A closing shard drops commands. The end of the reply channel tells the caller.
-                Some(_) if self.closing.is_some() => {}
-                Some(Command::Produce(first)) => taken = self.produce_group(first),
-                Some(command) => self.handle(command),
+                _ if self.closing.is_some() => {}
+                Command::Produce(first) => {
+                    let group;
+                    (group, behind) = self.take_group(first, COMMANDS_PER_WAKE_MAX - handled);
+                    handled += group.len() - 1;
+                    self.produce_group(group);
+                }
+                command => self.handle(command),
             }
         }
-        if let Some(command) = taken {
-            self.handle(command);
-        }
+        assert!(behind.is_none(), "a command that was taken from the mailbox is carried out");
         if self.closing.is_some() {
             return !self.end_if_flushed();
         }

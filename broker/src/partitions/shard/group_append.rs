@@ -21,18 +21,21 @@ impl AppendRequest {
 }
 
 impl Shard {
-    /// Carries out a request, and those like it that are next in the mailbox. Returns the command behind them, if it had to
-    /// take that out to see it.
-    pub(super) fn produce_group(&mut self, first: AppendRequest) -> Option<Command> {
-        let Some(partition) = self.partitions.get_mut(&first.partition) else {
-            self.produce(first);
-            return None;
+    /// A request, and up to `more_max` like it that are next in the mailbox. Also returns the command behind them, if it had
+    /// to take that out to see it.
+    pub(super) fn take_group(
+        &mut self,
+        first: AppendRequest,
+        more_max: usize,
+    ) -> (Vec<AppendRequest>, Option<Command>) {
+        let Some(partition) = self.partitions.get(&first.partition) else {
+            return (vec![first], None);
         };
         // A group is neither too large for the log where its requests are not, nor does it overfill a segment.
         let config = partition.log.config();
         let bytes_max = BYTES_MAX.min(config.max_batch_bytes).min(config.segment_bytes);
         let (mut bytes, mut group, mut behind) = (first.bytes(), vec![first], None);
-        while group.len() < REQUESTS_MAX && behind.is_none() {
+        while group.len() < REQUESTS_MAX.min(1 + more_max) && behind.is_none() {
             match self.mailbox.try_recv() {
                 Ok(Command::Produce(next))
                     if next.is_like(&group[0]) && bytes + next.bytes() <= bytes_max =>
@@ -44,13 +47,18 @@ impl Shard {
                 Err(_empty) => break,
             }
         }
-        if group.len() > 1 {
+        (group, behind)
+    }
+
+    pub(super) fn produce_group(&mut self, mut group: Vec<AppendRequest>) {
+        if group.len() > 1
+            && let Some(partition) = self.partitions.get_mut(&group[0].partition)
+        {
             partition.append_group(&mut group, &mut self.context);
         }
         for request in group {
             self.produce(request);
         }
-        behind
     }
 }
 
