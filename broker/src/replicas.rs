@@ -12,6 +12,7 @@ pub(crate) mod copying;
 mod isr;
 mod outbox;
 mod pace;
+pub(crate) mod push;
 mod sessions;
 mod streams;
 mod throttle;

@@ -55,6 +55,7 @@ pub use crate::{
     },
     partitions::shard::Verification,
     replicas::answers::ReplicaAnswer,
+    replicas::push::{Push, PushedAnswer},
     service::transactions::join::is_worth_another_try as is_join_worth_another_try,
 };
 use crate::{

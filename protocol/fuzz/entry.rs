@@ -12,20 +12,20 @@ use tidemark_protocol::{
     messagepack,
     messages::{
         AbortTransactionRequest, AddPartitionsRequest, AlterTopicRequest, AuthenticateRequest,
-        ChangeAccessRequest, ChangeBrokerRequest, ChangeQuorumRequest, CommitOffsetsRequest,
-        CommitTransactionalOffsetsRequest, ControllerCommandRequest, CreateTopicRequest,
-        CreditHeader, DeleteGroupRequest, DeleteOffsetsRequest, DeleteRecordsRequest,
-        DeleteTopicRequest, DescribeAccessRequest, DescribeBrokerRequest, DescribeGroupRequest,
-        DescribeLagRequest, DescribeLogDirsRequest, DescribeQuorumRequest, DescribeReplicasRequest,
-        DescribeTopicRequest, DescribeTransactionRequest, ElectLeadersRequest,
-        EndTransactionRequest, FetchMetadataRequest, FetchOffsetsRequest, FetchRequest,
-        FindCoordinatorRequest, GroupHeartbeatRequest, HeartbeatRequest, InitProducerIdRequest,
-        IntroduceRequest, JoinTransactionRequest, ListGroupsRequest, ListOffsetsRequest,
-        ListOpenTransactionsRequest, ListTransactionsRequest, MeasureLagRequest, MetadataRequest,
-        PlanMovesRequest, ProduceRequest, PushHeader, QuorumHelloRequest, QuorumMessageRequest,
-        ReassignPartitionsRequest, RemoveMemberRequest, ReplicaPositionsRequest, ReplicaPushHeader,
-        ReplicateRequest, SeekGroupRequest, SeekHistoryRequest, SubscribeRequest, UndoSeekRequest,
-        WriteMarkersRequest,
+        ChangeAccessRequest, ChangeBrokerRequest, ChangeQuorumRequest, CheckedPushHeader,
+        CommitOffsetsRequest, CommitTransactionalOffsetsRequest, ControllerCommandRequest,
+        CreateTopicRequest, CreditHeader, DeleteGroupRequest, DeleteOffsetsRequest,
+        DeleteRecordsRequest, DeleteTopicRequest, DescribeAccessRequest, DescribeBrokerRequest,
+        DescribeGroupRequest, DescribeLagRequest, DescribeLogDirsRequest, DescribeQuorumRequest,
+        DescribeReplicasRequest, DescribeTopicRequest, DescribeTransactionRequest,
+        ElectLeadersRequest, EndTransactionRequest, FetchMetadataRequest, FetchOffsetsRequest,
+        FetchRequest, FindCoordinatorRequest, GroupHeartbeatRequest, HeartbeatRequest,
+        InitProducerIdRequest, IntroduceRequest, JoinTransactionRequest, ListGroupsRequest,
+        ListOffsetsRequest, ListOpenTransactionsRequest, ListTransactionsRequest,
+        MeasureLagRequest, MetadataRequest, PlanMovesRequest, ProduceRequest, PushHeader,
+        QuorumHelloRequest, QuorumMessageRequest, ReassignPartitionsRequest, RemoveMemberRequest,
+        ReplicaPositionsRequest, ReplicateRequest, SeekGroupRequest, SeekHistoryRequest,
+        SubscribeRequest, UndoSeekRequest, WriteMarkersRequest,
     },
 };
 
@@ -102,7 +102,7 @@ pub fn message(data: &[u8]) {
 fn read_message(api: Option<Api>, kind: FrameKind, header: &[u8]) {
     let Some(api) = api else { return };
     match kind {
-        FrameKind::Push if api == Api::Replicate => survives::<ReplicaPushHeader>(header),
+        FrameKind::Push if api == Api::Replicate => survives::<CheckedPushHeader>(header),
         FrameKind::Push => survives::<PushHeader>(header),
         FrameKind::Credit => survives::<CreditHeader>(header),
         FrameKind::Cancel => {}

@@ -6,10 +6,9 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
     message::Api,
-    messages::{ReplicaPositionsRequest, ReplicaPushHeader, ReplicateRequest, ReplicateResponse},
+    messages::{ReplicaPositionsRequest, ReplicateRequest, ReplicateResponse},
 };
 use tidemark_replication::ReplicaId;
-use tidemark_storage::disk::FileSlice;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
@@ -18,7 +17,7 @@ use super::{
 };
 use crate::{
     connection::{Begun, Pending, Reply},
-    replicas::{ReplicaPushes, Session},
+    replicas::{ReplicaPushes, Session, push::Push},
 };
 
 /// A follower's stream. It ends with its connection.
@@ -47,7 +46,8 @@ pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) 
     let broker = &door.broker;
     let ended = broker.tasks.shutdown().child();
     let follower = ReplicaId { broker_id: request.broker_id, broker_epoch: request.broker_epoch };
-    let session = broker.sessions.begin(follower, ended);
+    // Only nodes of the first release do not introduce themselves.
+    let session = broker.sessions.begin(follower, door.is_introduced, ended);
     door.stream = Some(Stream { correlation, session: Arc::clone(&session) });
     let pushes = NativePushes { correlation, pushes: door.pushes.clone() };
     let (answered, has_answered) = oneshot::channel();
@@ -101,8 +101,8 @@ struct NativePushes {
 }
 
 impl ReplicaPushes for NativePushes {
-    async fn push(&self, header: ReplicaPushHeader, payload: Vec<FileSlice>) -> bool {
-        let push = encode_push(Api::Replicate, self.correlation, &header, payload);
+    async fn push(&self, push: Push) -> bool {
+        let push = encode_push(Api::Replicate, self.correlation, &push.header, push.payload);
         self.pushes.send(push).await.is_ok()
     }
 }

@@ -135,6 +135,14 @@ impl Read {
     ) -> Self {
         Self { bytes, next_offset, high_watermark, log_start_offset, leader_epoch, stable }
     }
+
+    /// With a copy of the bytes, unless they are committed.
+    pub(crate) fn lasting(mut self) -> Self {
+        if self.next_offset > self.high_watermark {
+            self.bytes = Bytes::copy_from_slice(&self.bytes).into();
+        }
+        self
+    }
 }
 
 /// Aborted transactions with records in the read, from the start of its first batch on.
@@ -158,8 +166,27 @@ fn aborted(
 /// or not: about `max_bytes`, at least one batch if there is any.
 ///
 /// Uncommitted records may be truncated and overwritten as soon as this broker stops leading. So
-/// they are copied, and returned only if the leadership was still the same afterwards. What a socket
-/// takes from a file can change until the peer has acknowledged it.
+/// `secure` copies them or takes their checksum, and its result is returned only if the leadership
+/// was still the same afterwards.
+pub(crate) async fn read_to_log_end<T>(
+    pool: &ColdReads,
+    view: &Arc<PartitionView>,
+    leader_epoch: LeaderEpoch,
+    (offset, max_bytes): (Offset, usize),
+    metrics: &Metrics,
+    secure: impl FnOnce(Read) -> T,
+) -> Result<T, Failure> {
+    view.leader_epoch(Some(leader_epoch))?;
+    let ends = (view.high_watermark(), view.reader.log_start_offset());
+    let log_end = view.reader.log_end_offset();
+    let found =
+        read_batches(pool, view, Reader::slice, offset..log_end, max_bytes, metrics).await?;
+    let secured = secure(Read::new(found, ends, leader_epoch, None));
+    view.leader_epoch(Some(leader_epoch))?;
+    Ok(secured)
+}
+
+/// Like [`read_to_log_end`], with bytes that never change.
 pub(crate) async fn read_for_replica(
     pool: &ColdReads,
     view: &Arc<PartitionView>,
@@ -168,18 +195,7 @@ pub(crate) async fn read_for_replica(
     max_bytes: usize,
     metrics: &Metrics,
 ) -> Result<Read, Failure> {
-    view.leader_epoch(Some(leader_epoch))?;
-    let high_watermark = view.high_watermark();
-    let log_start_offset = view.reader.log_start_offset();
-    let log_end = view.reader.log_end_offset();
-    let (mut bytes, next_offset) =
-        read_batches(pool, view, Reader::slice, offset..log_end, max_bytes, metrics).await?;
-    if next_offset > high_watermark {
-        bytes = Bytes::copy_from_slice(&bytes).into();
-    }
-    view.leader_epoch(Some(leader_epoch))?;
-    let ends = (high_watermark, log_start_offset);
-    Ok(Read::new((bytes, next_offset), ends, leader_epoch, None))
+    read_to_log_end(pool, view, leader_epoch, (offset, max_bytes), metrics, Read::lasting).await
 }
 
 /// [`Reader::slice`] or [`Reader::slice_records`].
@@ -255,14 +271,11 @@ fn out_of_range(view: &PartitionView, offset: Offset, high_watermark: Offset) ->
 }
 
 /// Counts batches that are sent to a consumer.
-pub(crate) fn count(view: &PartitionView, mut bytes: &[u8], protocol: Protocol) {
+pub(crate) fn count(view: &PartitionView, bytes: &FileSlice, protocol: Protocol) {
     let mut flow = Flow { batches: 0, records: 0, bytes: bytes.len() as u64 };
-    while let Ok(header) = BatchHeader::parse(bytes)
-        && let Some(rest) = bytes.get(header.batch_bytes..)
-    {
+    for header in bytes.batch_headers() {
         flow.batches += 1;
         flow.records += u64::from(header.record_count);
-        bytes = rest;
     }
     view.metrics.consumed(protocol, flow);
 }

@@ -8,10 +8,11 @@ use tidemark_protocol::{
 use tidemark_replication::{FetchId, ReplicaId};
 use tidemark_storage::disk::FileSlice;
 
+use super::push::PushedAnswer;
 use crate::{
     metrics::Metrics,
     partitions::{
-        reads::{self, ColdReads},
+        reads::{self, ColdReads, Read},
         registry::PartitionRegistry,
         shard::Moved,
         view::PartitionView,
@@ -41,6 +42,8 @@ pub(crate) struct Source<'a> {
     pub(crate) partitions: &'a PartitionRegistry,
     pub(crate) cold_reads: &'a ColdReads,
     pub(crate) metrics: &'a Metrics,
+    /// Whether the follower checks the headers of batches. One of the first release does not.
+    pub(crate) follower_checks: bool,
 }
 
 impl ReplicaAnswer {
@@ -77,8 +80,9 @@ impl ReplicaAnswer {
         partition: TopicPartition,
         source: Source<'_>,
         bytes_max: usize,
-    ) -> (ReplicaPush, FileSlice) {
-        let mut push = ReplicaPush {
+    ) -> PushedAnswer {
+        let Source { partitions, cold_reads, metrics, follower_checks } = source;
+        let push = ReplicaPush {
             partition,
             leader_epoch: self.to.leader_epoch,
             round: self.to.round,
@@ -88,39 +92,43 @@ impl ReplicaAnswer {
             batch_bytes: 0,
             refusal: None,
         };
+        let with = |push, batches: FileSlice| {
+            let headers_crc = follower_checks.then(|| batches.headers_crc());
+            PushedAnswer { push, batches, headers_crc }
+        };
+        let refused = |why| with(ReplicaPush { refusal: Some(why), ..push }, FileSlice::default());
         let offset = match self.due {
             Due::Batches { offset } => offset,
-            Due::Moved(moved) => {
-                push.high_watermark = moved.high_watermark;
-                push.log_start_offset = moved.log_start_offset;
-                return (push, FileSlice::default());
+            Due::Moved(Moved { high_watermark, log_start_offset }) => {
+                let moved = ReplicaPush { high_watermark, log_start_offset, ..push };
+                return with(moved, FileSlice::default());
             }
-            Due::Refusal(refusal) => {
-                push.refusal = Some(refusal);
-                return (push, FileSlice::default());
-            }
+            Due::Refusal(refusal) => return refused(refusal),
         };
-        let Source { partitions, cold_reads, metrics } = source;
         let Some(view) = partitions.get(partition) else {
-            let code = ErrorCode::UnknownTopicOrPartition;
-            push.refusal = Some(ReplicaRefusal::Error { code });
-            return (push, FileSlice::default());
+            return refused(ReplicaRefusal::Error { code: ErrorCode::UnknownTopicOrPartition });
         };
-        let epoch = self.to.leader_epoch;
-        match reads::read_for_replica(cold_reads, &view, epoch, offset, bytes_max, metrics).await {
-            Ok(read) => {
-                push.high_watermark = read.high_watermark;
-                push.log_start_offset = read.log_start_offset;
-                push.removals_end = view.reader.removals_end();
-                push.batch_bytes =
-                    u32::try_from(read.bytes.len()).expect("a segment is shorter than 4 GiB");
-                metrics.cluster().sent(read.bytes.len() as u64);
-                (push, read.bytes)
+        let served = |read: Read| {
+            // Batches go from the page cache to the socket only if the follower would notice that
+            // they were overwritten on their way.
+            let read = if follower_checks { read } else { read.lasting() };
+            let push = ReplicaPush {
+                high_watermark: read.high_watermark,
+                log_start_offset: read.log_start_offset,
+                removals_end: view.reader.removals_end(),
+                batch_bytes: u32::try_from(read.bytes.len())
+                    .expect("a segment is shorter than 4 GiB"),
+                ..push
+            };
+            with(push, read.bytes)
+        };
+        let (epoch, wanted) = (self.to.leader_epoch, (offset, bytes_max));
+        match reads::read_to_log_end(cold_reads, &view, epoch, wanted, metrics, served).await {
+            Ok(answer) => {
+                metrics.cluster().sent(answer.batches.len() as u64);
+                answer
             }
-            Err(failure) => {
-                push.refusal = Some(refusal(&view, &failure));
-                (push, FileSlice::default())
-            }
+            Err(failure) => refused(refusal(&view, &failure)),
         }
     }
 }

@@ -4,21 +4,19 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
+    mem::take,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use tidemark_protocol::{
-    BrokerId, Offset, TopicPartition,
-    messages::{ReplicaPosition, ReplicaPush, ReplicaPushHeader},
-};
+use tidemark_protocol::{BrokerId, Offset, TopicPartition, messages::ReplicaPosition};
 use tidemark_replication::{FetchId, FollowerStatus, ReplicaId};
-use tidemark_storage::disk::FileSlice;
 use tokio::sync::Notify;
 
 use super::{
     answers::{Due, ReplicaAnswer, Source},
     copying::Copying,
     outbox::Outbox,
+    push::{Push, PushedAnswer},
 };
 use crate::{
     node::Node,
@@ -44,6 +42,8 @@ pub(crate) struct Sessions {
 #[derive(Debug)]
 pub(crate) struct Session {
     follower: ReplicaId,
+    /// See [`Source::follower_checks`].
+    follower_checks: bool,
     due: Outbox<ReplicaAnswer>,
     /// The same for partitions in which it catches up: sent one by one, as there is room for them.
     copies: Outbox<ReplicaAnswer>,
@@ -57,11 +57,7 @@ pub(crate) struct Session {
 /// Where a session's pushes go.
 pub(crate) trait ReplicaPushes: Send + Sync + 'static {
     /// Waits for room on the connection; `false`: the connection is gone.
-    fn push(
-        &self,
-        header: ReplicaPushHeader,
-        payload: Vec<FileSlice>,
-    ) -> impl Future<Output = bool> + Send;
+    fn push(&self, push: Push) -> impl Future<Output = bool> + Send;
 }
 
 impl Sessions {
@@ -76,9 +72,15 @@ impl Sessions {
     }
 
     /// Begins a session, in place of an older one of the same broker.
-    pub(crate) fn begin(&self, follower: ReplicaId, ended: Shutdown) -> Arc<Session> {
+    pub(crate) fn begin(
+        &self,
+        follower: ReplicaId,
+        follower_checks: bool,
+        ended: Shutdown,
+    ) -> Arc<Session> {
         let session = Arc::new(Session {
             follower,
+            follower_checks,
             due: Outbox::default(),
             copies: Outbox::default(),
             partitions: Mutex::default(),
@@ -173,13 +175,12 @@ impl Session {
                     self.copies.put(partition, answer, ReplicaAnswer::stays);
                     continue;
                 }
-                let (answer, bytes) = read(node, partition, answer).await;
-                push.add(answer, bytes);
-                if push.bytes >= PUSH_BYTES_MAX && !push.send(pushes).await {
+                push.add(self.read(node, partition, answer).await);
+                if push.payload_bytes() >= PUSH_BYTES_MAX && !pushes.push(take(&mut push)).await {
                     return;
                 }
             }
-            if (is_ping || !push.header.partitions.is_empty()) && !push.send(pushes).await {
+            if (is_ping || !push.header.partitions.is_empty()) && !pushes.push(push).await {
                 return;
             }
         }
@@ -191,11 +192,10 @@ impl Session {
             self.copies.filled().await;
             copying.room().await;
             for (partition, answer) in self.copies.take(1).await {
-                let (answer, bytes) = read(node, partition, answer).await;
-                copying.sent(bytes.len());
                 let mut push = Push::default();
-                push.add(answer, bytes);
-                if !push.send(pushes).await {
+                push.add(self.read(node, partition, answer).await);
+                copying.sent(push.payload_bytes());
+                if !pushes.push(push).await {
                     return;
                 }
             }
@@ -214,37 +214,19 @@ impl Session {
                 .any(|known| known.id == self.follower.broker_id && is_waited_for(known))
     }
 
+    async fn read(
+        &self,
+        node: &Node,
+        partition: TopicPartition,
+        answer: ReplicaAnswer,
+    ) -> PushedAnswer {
+        let Node { partitions, cold_reads, metrics, .. } = node;
+        let source =
+            Source { partitions, cold_reads, metrics, follower_checks: self.follower_checks };
+        answer.read(partition, source, PARTITION_BYTES_MAX).await
+    }
+
     fn lock_partitions(&self) -> MutexGuard<'_, BTreeSet<TopicPartition>> {
         self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-async fn read(
-    node: &Node,
-    partition: TopicPartition,
-    answer: ReplicaAnswer,
-) -> (ReplicaPush, FileSlice) {
-    let Node { partitions, cold_reads, metrics, .. } = node;
-    answer.read(partition, Source { partitions, cold_reads, metrics }, PARTITION_BYTES_MAX).await
-}
-
-/// A push in the making.
-#[derive(Default)]
-struct Push {
-    header: ReplicaPushHeader,
-    payload: Vec<FileSlice>,
-    bytes: usize,
-}
-
-impl Push {
-    fn add(&mut self, answer: ReplicaPush, bytes: FileSlice) {
-        self.header.partitions.push(answer);
-        self.bytes += bytes.len();
-        self.payload.push(bytes);
-    }
-
-    async fn send(&mut self, pushes: &impl ReplicaPushes) -> bool {
-        let Self { header, payload, .. } = std::mem::take(self);
-        pushes.push(header, payload).await
     }
 }

@@ -14,8 +14,7 @@ use tidemark_protocol::{
     BrokerEpoch, BrokerId, Failure, TopicPartition,
     frame::Frame,
     messages::{
-        Position, ReplicaPosition, ReplicaPositionsRequest, ReplicaPushHeader, ReplicateRequest,
-        ReplicateResponse,
+        Position, ReplicaPosition, ReplicaPositionsRequest, ReplicateRequest, ReplicateResponse,
     },
 };
 use tokio::{
@@ -23,7 +22,11 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep},
 };
 
-use super::{outbox::Outbox, throttle::Throttle};
+use super::{
+    outbox::Outbox,
+    push::{Push, PushedAnswer},
+    throttle::Throttle,
+};
 use crate::{
     cluster::{peer::Peer, peers::pause},
     node::Node,
@@ -240,13 +243,9 @@ impl Stream {
 
     /// Cuts a push into the partitions' answers and sends each to its shard.
     async fn deal_out(&self, node: &Node, frame: &Frame) -> Result<(), String> {
-        let header: ReplicaPushHeader = frame.message().map_err(|error| error.to_string())?;
-        let mut payload = frame.payload.clone();
-        for push in header.partitions {
-            if push.batch_bytes as usize > payload.len() {
-                return Err("it is shorter than it says".to_owned());
-            }
-            let bytes = payload.split_to(push.batch_bytes as usize);
+        let header = frame.message().map_err(|error| error.to_string())?;
+        for answer in Push::answers(header, frame.payload.clone())? {
+            let PushedAnswer { push, batches: bytes, headers_crc } = answer;
             node.metrics.cluster().received(bytes.len() as u64);
             // Only replicas that catch up count against the bound on copying.
             if !bytes.is_empty() && !is_in_sync(node, push.partition) {
@@ -256,7 +255,7 @@ impl Stream {
             // and asks: an answer that was faster would be lost, and there is only one to each
             // question.
             let shard = node.shard_of(push.partition);
-            let answer = LeaderAnswer::new(self.leader, push, bytes);
+            let answer = LeaderAnswer::new(self.leader, push, bytes.into(), headers_crc);
             if shard.send(Command::LeaderAnswer(Box::new(answer))).await.is_err() {
                 return Err("the broker is stopping".to_owned());
             }

@@ -3,11 +3,10 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use tidemark_protocol::{
     BrokerEpoch, BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, PartitionEpoch, TopicPartition,
-    messages::{Position, ReplicaPush, ReplicaRefusal},
+    messages::{Position, ReplicaRefusal},
 };
 use tidemark_replication::{FetchId, FollowerStatus, IsrChange, ReplicaId};
 
@@ -17,7 +16,10 @@ use crate::{
         shard::{Command, FollowerPosition, LeaderAnswer, Moved, ReplicaPort, Verification},
         view::unknown_partition,
     },
-    replicas::answers::{Due, ReplicaAnswer, Source},
+    replicas::{
+        answers::{Due, ReplicaAnswer, Source},
+        push::PushedAnswer,
+    },
 };
 
 /// What a replica has for another node.
@@ -158,8 +160,9 @@ impl SimBroker {
         }
     }
 
-    pub fn leader_answer(&mut self, leader: BrokerId, push: ReplicaPush, batches: Bytes) {
-        let answer = Box::new(LeaderAnswer::new(leader, push, batches));
+    pub fn leader_answer(&mut self, leader: BrokerId, answer: PushedAnswer) {
+        let PushedAnswer { push, batches, headers_crc } = answer;
+        let answer = Box::new(LeaderAnswer::new(leader, push, batches.into(), headers_crc));
         self.tell_owner(push.partition, Command::LeaderAnswer(answer));
     }
 
@@ -178,12 +181,11 @@ impl SimBroker {
         partition: TopicPartition,
         answer: ReplicaAnswer,
         bytes_max: usize,
-    ) -> (ReplicaPush, Bytes) {
+    ) -> PushedAnswer {
         let Self { partitions, cold_reads, metrics, .. } = self;
-        let source = Source { partitions, cold_reads, metrics };
+        let source = Source { partitions, cold_reads, metrics, follower_checks: true };
         let read = answer.read(partition, source, bytes_max);
-        let (push, bytes) = read.now_or_never().expect("an inline read never waits");
-        (push, bytes.into())
+        read.now_or_never().expect("an inline read never waits")
     }
 
     /// The latest offset as consumers get it, if it is known.

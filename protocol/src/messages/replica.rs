@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Opens a follower's stream to a leader. After the response the leader sends `Push` frames with
-/// the request's correlation, each a [`ReplicaPushHeader`]; the follower sends
+/// the request's correlation, each a [`CheckedPushHeader`]; the follower sends
 /// [`ReplicaPositionsRequest`]s on the same connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicateRequest {
@@ -69,6 +69,16 @@ impl Request for ReplicaPositionsRequest {
 
 /// Header of a `Push` frame on a follower's stream. Payload: the batches of each partition, in
 /// order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckedPushHeader {
+    pub partitions: Vec<ReplicaPush>,
+    /// For each of `partitions` the CRC-32 of the headers of its batches, as they were while the
+    /// leader led. Empty if leader or follower is of the first release.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub headers_crcs: Vec<u32>,
+}
+
+/// A [`CheckedPushHeader`] as nodes of the first release send and read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaPushHeader {
     pub partitions: Vec<ReplicaPush>,

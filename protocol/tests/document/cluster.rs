@@ -198,7 +198,8 @@ fn replication(all: &mut Vec<Sample>) {
     let refused =
         refusals().map(|refusal| ReplicaPush { batch_bytes: 0, refusal: Some(refusal), ..push });
     let partitions = [&[push][..], &refused].concat();
-    header(all, Api::Replicate, FrameKind::Push, &ReplicaPushHeader { partitions });
+    let headers_crcs = vec![0x1234_5678, 0, 0, 0];
+    header(all, Api::Replicate, FrameKind::Push, &CheckedPushHeader { partitions, headers_crcs });
 }
 
 #[test]

@@ -1,16 +1,22 @@
 //! Bytes of a file that can be used in two ways: read in memory, or sent from the file without a
 //! copy.
 
-use std::{fs::File, ops::Deref, sync::Arc};
+use std::{fs::File, ops::Deref, os::unix::fs::FileExt, sync::Arc};
 
 use bytes::{Buf, Bytes};
+use tidemark_protocol::batch::BatchHeader;
+
+/// Behind a batch of this length, the next header is read from the file. Linux maps 64 KiB at a page
+/// fault, which costs as much as several reads, and is wasted on bytes that only a socket takes.
+const UNMAPPED_BYTES_MIN: usize = 24 << 10;
 
 /// Bytes in memory, which may also be a part of an open file. They stay readable as long as the
 /// slice lives, also when the file is deleted or replaced.
 ///
 /// The same condition holds for both ways: the bytes are not written again while the slice lives. A
 /// socket that took them from the file reads the page cache until the peer has acknowledged them,
-/// which may be later. So bytes that may be overwritten must be copied before they are sent.
+/// which may be later. So bytes that may be overwritten must be copied before they are sent, or be
+/// sent with a checksum that shows it.
 #[derive(Clone, Debug, Default)]
 pub struct FileSlice {
     bytes: Bytes,
@@ -33,6 +39,40 @@ impl FileSlice {
     /// The file that has the bytes, and where they begin in it.
     pub fn file(&self) -> Option<(&File, u64)> {
         self.file.as_deref().map(|file| (file, self.offset))
+    }
+
+    /// The headers of the whole batches with which the bytes begin.
+    pub fn batch_headers(&self) -> impl Iterator<Item = BatchHeader> {
+        self.stored_headers().map(|(header, _)| header)
+    }
+
+    /// CRC-32 of these headers. Each has its batch's CRC, so this tells the batches from any others,
+    /// also from the same ones at other offsets or of another leader epoch.
+    pub fn headers_crc(&self) -> u32 {
+        let mut hasher = crc32fast::Hasher::new();
+        self.stored_headers().for_each(|(_, stored)| hasher.update(&stored));
+        hasher.finalize()
+    }
+
+    fn stored_headers(&self) -> impl Iterator<Item = (BatchHeader, [u8; BatchHeader::BYTES])> {
+        let (mut at, mut skipped_bytes) = (0, 0);
+        std::iter::from_fn(move || {
+            if self.len() - at < BatchHeader::BYTES {
+                return None;
+            }
+            let read = (skipped_bytes >= UNMAPPED_BYTES_MIN).then(|| self.read_header(at));
+            let stored = read.flatten().or_else(|| self.bytes[at..].first_chunk().copied())?;
+            let header = BatchHeader::parse(&stored).ok()?;
+            skipped_bytes = Some(header.batch_bytes).filter(|bytes| *bytes <= self.len() - at)?;
+            at += skipped_bytes;
+            Some((header, stored))
+        })
+    }
+
+    /// `None`: only the memory has it.
+    fn read_header(&self, at: usize) -> Option<[u8; BatchHeader::BYTES]> {
+        let ((file, offset), mut stored) = (self.file()?, [0; BatchHeader::BYTES]);
+        file.read_exact_at(&mut stored, offset + at as u64).ok().map(|()| stored)
     }
 
     /// Removes bytes from the front. Panics if there are fewer.
@@ -59,5 +99,39 @@ impl From<Bytes> for FileSlice {
 impl From<FileSlice> for Bytes {
     fn from(slice: FileSlice) -> Self {
         slice.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::batch::{BatchBuilder, Compression};
+
+    use super::*;
+    use crate::{Disk as _, DiskFile as _, RealDisk};
+
+    #[test]
+    fn headers_are_the_same_from_file_and_from_memory() {
+        let batches = [10, 100_000, 30_000, 10, 10, 50_000].map(|value_bytes| {
+            let mut builder = BatchBuilder::new(Compression::None);
+            builder.push(1, None, Some(&vec![7; value_bytes]), &[]);
+            builder.build().unwrap()
+        });
+        let content = [&b"front"[..], &batches.concat()].concat();
+        let (dir, len) = (tempfile::tempdir().unwrap(), content.len() as u64);
+        let file = RealDisk::new().create(&dir.path().join("log"), len, len).unwrap();
+        file.write_at(0, &content).unwrap();
+
+        // The second lacks the last byte of its last batch.
+        for (end, whole) in [(len, &batches[..]), (len - 1, &batches[..5])] {
+            let mut of_file = file.file_slice(2..end);
+            of_file.advance(3);
+            let in_memory = FileSlice::from(of_file.bytes().clone());
+            let headers: Vec<_> = whole.iter().map(|it| &it[..BatchHeader::BYTES]).collect();
+            for slice in [of_file, in_memory] {
+                let lengths = slice.batch_headers().map(|header| header.batch_bytes);
+                assert!(lengths.eq(whole.iter().map(Bytes::len)));
+                assert_eq!(slice.headers_crc(), crc32fast::hash(&headers.concat()));
+            }
+        }
     }
 }

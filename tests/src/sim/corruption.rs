@@ -10,9 +10,8 @@ use super::{
     message::{Message, Request},
 };
 
-/// Where a batch says which leader appended it. No checksum covers that, and not every wrong one contradicts the rest.
-const LEADER_EPOCH_AT: usize = 12;
-const LEADER_EPOCH_BYTES: usize = 4;
+/// The byte of a batch that has the lowest bits of its leader epoch.
+const LEADER_EPOCH_LOW_AT: usize = 15;
 
 /// Flips a bit of the batches in a message. Says whether there are any.
 pub(super) fn corrupt(message: &mut Message, core: &mut Core) -> bool {
@@ -40,12 +39,14 @@ fn flip(piece: &mut Bytes, core: &mut Core) {
         .collect();
     let which = pick(lengths.len(), core);
     let begins: usize = lengths[..which].iter().sum();
-    let mut at = pick(lengths[which] - LEADER_EPOCH_BYTES, core);
-    if at >= LEADER_EPOCH_AT {
-        at += LEADER_EPOCH_BYTES;
-    }
     let mut bytes = BytesMut::from(&piece[..]);
-    bytes[begins + at] ^= 1 << pick(8, core);
+    let batch = &mut bytes[begins..][..lengths[which]];
+    if core.chance(250) && batch[LEADER_EPOCH_LOW_AT] > 0 {
+        // Still a valid batch, as when a leader that was replaced overwrites what its socket reads.
+        batch[LEADER_EPOCH_LOW_AT] -= 1;
+    } else {
+        batch[pick(batch.len(), core)] ^= 1 << pick(8, core);
+    }
     *piece = bytes.freeze();
 }
 

@@ -11,8 +11,8 @@ use tidemark_protocol::{
     BrokerEpoch, BrokerId, Failure, LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId,
     TopicPartition,
     messages::{
-        Acks, FetchMetadataRequest, FetchMetadataResponse, HeartbeatRequest, HeartbeatResponse,
-        Isolation, ProduceReceipt, ProducerIdentity, ReplicaPosition, ReplicaPushHeader,
+        Acks, CheckedPushHeader, FetchMetadataRequest, FetchMetadataResponse, HeartbeatRequest,
+        HeartbeatResponse, Isolation, ProduceReceipt, ProducerIdentity, ReplicaPosition,
         StablePart, VoterId,
     },
 };
@@ -35,7 +35,7 @@ pub enum Message {
     Positions(Vec<ReplicaPosition>),
     /// A leader's answers, on the stream.
     Push {
-        header: ReplicaPushHeader,
+        header: CheckedPushHeader,
         payload: Vec<Bytes>,
     },
 }

@@ -39,6 +39,8 @@ pub(super) struct Partition {
     flush_later: bool,
     /// Number of in-sync replicas in the last assignment; 0 before the first.
     pub(super) isr_size: usize,
+    /// Answers of a leader with damaged batches, since the last with sound ones.
+    pub(super) damaged_answers: u64,
 }
 
 impl Partition {
@@ -61,6 +63,7 @@ impl Partition {
             flush_wanted: 0,
             flush_later: false,
             isr_size: 0,
+            damaged_answers: 0,
         }
     }
 

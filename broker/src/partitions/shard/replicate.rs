@@ -12,7 +12,7 @@ use tidemark_replication::{
     Answer, Assignment, EpochEnd, Event, FetchId, Fetched, FollowerFetch, LogState, Replica,
     ReplicaId, Settings,
 };
-use tidemark_storage::{AppendError, StorageError};
+use tidemark_storage::{AppendError, StorageError, disk::FileSlice};
 
 use super::{
     Shard, ShardContext,
@@ -46,8 +46,17 @@ pub(crate) struct LeaderAnswer {
 
 impl LeaderAnswer {
     /// Splits the payload into batches and checks them. That takes time, so it is no work of
-    /// the shard's.
-    pub(crate) fn new(leader: BrokerId, push: ReplicaPush, payload: Bytes) -> Self {
+    /// the shard's. `headers_crc`: what the leader says of them; `None` from one of the first release.
+    pub(crate) fn new(
+        leader: BrokerId,
+        push: ReplicaPush,
+        payload: Bytes,
+        headers_crc: Option<u32>,
+    ) -> Self {
+        if headers_crc.is_some_and(|crc| crc != FileSlice::from(payload.clone()).headers_crc()) {
+            let problem = "the batches are not those that the leader read: they were damaged on their way, or it has truncated its log since";
+            return Self { leader, push, batches: Err(problem.to_owned()) };
+        }
         let checked = batches(payload).map(|batch| {
             let batch = batch?;
             batch.verify_crc()?;
@@ -230,10 +239,15 @@ impl Partition {
         let batches = match incoming.and_then(|batches| check_epochs(batches, leader_epoch)) {
             Ok(batches) => batches,
             Err(problem) => {
-                context.metrics.disk().checksum_failed();
+                // Once may be the network, or a leader that was replaced. The metric is about what is stored.
+                self.damaged_answers += 1;
+                if self.damaged_answers > 1 {
+                    context.metrics.disk().checksum_failed();
+                }
                 return self.refuse_batches(&problem);
             }
         };
+        self.damaged_answers = 0;
         if let Err(error) = self.log.note_removals(removals_end) {
             let attempt = "taking note of what compaction has dropped";
             return self.cannot(attempt, &error, context).unwrap_or(Event::EffectRefused);

@@ -8,17 +8,18 @@ mod removals;
 use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode,
-    batch::batches,
+    batch::{batches, with_producer},
     messages::{Acks, ReplicaPush, ReplicaRefusal},
 };
 use tidemark_storage::testing::Faults;
 
 use self::pair::{ID, Node, Pair, batch};
-use super::{Command, LeaderAnswer};
+use super::{COMMANDS_PER_WAKE_MAX, Command, LeaderAnswer};
 use crate::simulation::PortEffect;
 
 /// Time in which every follower has asked again.
 const PAUSE_MS: u64 = 150;
+const CHECKSUM_FAILURES: &str = "tidemark_checksum_failures_total";
 
 #[test]
 fn records_are_committed_when_both_have_them_on_disk() {
@@ -146,12 +147,15 @@ fn what_recovery_could_not_flush_is_flushed_without_another_append() {
 
 #[test]
 fn what_is_damaged_on_its_way_is_asked_for_again() {
-    let damages: [fn(&mut Vec<u8>); 4] = [
+    let damages: [fn(&mut Vec<u8>); 6] = [
         |bytes| *bytes.last_mut().unwrap() ^= 1,
         |bytes| bytes.truncate(bytes.len() - 1),
         // Another base offset, and an epoch that the leader cannot have sent: neither is under the batch's checksum.
         |bytes| bytes[7] ^= 1,
         |bytes| bytes[15] = 9,
+        // What a leader that was replaced may write there while the socket still reads its file: valid batches of another.
+        |bytes| bytes[15] = 0,
+        |bytes| *bytes = with_producer(bytes, 5, 0, 0).into(),
     ];
     for (index, damage) in damages.into_iter().enumerate() {
         let mut pair = Pair::new();
@@ -160,12 +164,29 @@ fn what_is_damaged_on_its_way_is_asked_for_again() {
         pair.damage = Some(damage);
         pair.pump();
         assert_eq!(pair.ends(2).log_end_offset, 0, "damage {index} is not appended");
+        assert_eq!(pair[2].counted(CHECKSUM_FAILURES), 0, "once is no sign of a bad disk");
+        pair.wait_ms(PAUSE_MS);
+        pair.pump();
+        assert_eq!(pair[2].counted(CHECKSUM_FAILURES), 1);
         pair.damage = None;
         pair.wait_ms(PAUSE_MS);
         pair.pump();
         assert!(produced.try_recv().expect("it is answered").is_ok());
         assert_eq!(pair.bytes(1), pair.bytes(2));
     }
+}
+
+#[test]
+fn flushes_begin_after_a_bounded_number_of_requests_also_when_they_come_in_groups() {
+    let mut pair = Pair::new();
+    pair.lead(1, 1, &[1]);
+    pair.pump();
+    let requests = 3 * COMMANDS_PER_WAKE_MAX;
+    let mut outcomes: Vec<_> = (0..requests).map(|_| pair.produce(1, 1, Acks::All)).collect();
+    pair[1].wake();
+    assert_eq!(pair.ends(1).log_end_offset, COMMANDS_PER_WAKE_MAX as u64);
+    pair.pump();
+    assert!(outcomes.iter_mut().all(|outcome| outcome.try_recv().unwrap().is_ok()));
 }
 
 #[test]
@@ -188,7 +209,7 @@ fn an_answer_to_an_older_question_changes_nothing() {
                 batch_bytes: u32::try_from(payload.len()).unwrap(),
                 refusal,
             };
-            let answer = LeaderAnswer::new(1, push, payload);
+            let answer = LeaderAnswer::new(1, push, payload, None);
             pair[2].tell(Command::LeaderAnswer(Box::new(answer)));
         }
     }

@@ -267,7 +267,7 @@ impl Process {
                 self.sessions.positions(connection, positions, &mut self.broker, io);
             }
             Message::Push { header, payload } => {
-                self.streams.pushed(connection, &header, payload, &mut self.broker, io);
+                self.streams.pushed(connection, header, &payload, &mut self.broker, io);
             }
         }
     }

@@ -3,11 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemark_broker::simulation::{ReplicaAnswer, SimBroker};
-use tidemark_protocol::{
-    BrokerId, TopicPartition,
-    messages::{ReplicaPosition, ReplicaPushHeader},
-};
+use tidemark_broker::simulation::{Push, ReplicaAnswer, SimBroker};
+use tidemark_protocol::{BrokerId, TopicPartition, messages::ReplicaPosition};
 use tidemark_replication::{FetchId, ReplicaId};
 
 use super::{Io, NodeTimer};
@@ -112,16 +109,14 @@ impl Sessions {
     pub(super) fn push(&mut self, follower: BrokerId, broker: &SimBroker, io: &mut Io<'_>) {
         let Some(session) = self.by_follower.get_mut(&follower) else { return };
         session.is_pushing = false;
-        let mut header = ReplicaPushHeader::default();
-        let mut payload = Vec::new();
-        while header.partitions.len() < PARTITIONS_PER_PUSH_MAX {
+        let mut push = Push::default();
+        while push.payload.len() < PARTITIONS_PER_PUSH_MAX {
             let Some((partition, answer)) = session.due.pop_first() else { break };
-            let (push, bytes) = broker.read_answer(partition, answer, io.shape.push_bytes);
-            header.partitions.push(push);
-            payload.push(bytes);
+            push.add(broker.read_answer(partition, answer, io.shape.push_bytes));
         }
-        if std::mem::take(&mut session.is_pinged) || !header.partitions.is_empty() {
-            io.send(session.connection, Message::Push { header, payload });
+        if std::mem::take(&mut session.is_pinged) || !push.payload.is_empty() {
+            let payload = push.payload.into_iter().map(Into::into).collect();
+            io.send(session.connection, Message::Push { header: push.header, payload });
         }
         if !session.due.is_empty() {
             session.push_soon(io);

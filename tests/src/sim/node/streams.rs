@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_broker::simulation::SimBroker;
+use tidemark_broker::simulation::{Push, SimBroker};
 use tidemark_protocol::{
     BrokerEpoch, BrokerId, Failure, TopicPartition,
-    messages::{Position, ReplicaPosition, ReplicaPushHeader},
+    messages::{CheckedPushHeader, Position, ReplicaPosition},
 };
 
 use super::{
@@ -181,8 +181,8 @@ impl Streams {
     pub(super) fn pushed(
         &mut self,
         connection: ConnectionId,
-        header: &ReplicaPushHeader,
-        payload: Vec<bytes::Bytes>,
+        header: CheckedPushHeader,
+        payload: &[bytes::Bytes],
         broker: &mut SimBroker,
         io: &mut Io<'_>,
     ) {
@@ -190,11 +190,12 @@ impl Streams {
         let mut streams = self.by_leader.iter_mut().map(|(leader, stream)| (*leader, stream));
         let Some((leader, stream)) = streams.find(|(_, stream)| following(stream)) else { return };
         stream.heard_us = io.core.now_us();
-        for (push, bytes) in header.partitions.iter().zip(payload) {
+        for answer in Push::answers(header, payload.concat().into()).expect("no length is damaged")
+        {
             if io.is_dead() {
                 return;
             }
-            broker.leader_answer(leader, *push, bytes);
+            broker.leader_answer(leader, answer);
             // One answer per wake, so that the oracles see each change of a log by itself.
             broker.wake();
         }

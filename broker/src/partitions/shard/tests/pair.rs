@@ -20,7 +20,7 @@ use tidemark_replication::{
 };
 use tidemark_storage::{
     Checkpoint, Disk as _, LogIdentity, ReadOutcome, Residency,
-    disk::{Faults, SimDisk},
+    disk::{Faults, FileSlice, SimDisk},
 };
 use tokio::sync::oneshot;
 
@@ -162,6 +162,11 @@ impl Node {
         self.tell(command(reply));
         self.shard.wake();
         answer.try_recv().expect("it answers at once")
+    }
+
+    /// Takes one turn. Flushes are begun and not carried out.
+    pub(super) fn wake(&mut self) {
+        self.shard.wake();
     }
 
     /// Does everything there is to do, flushes included.
@@ -484,7 +489,7 @@ impl Pair {
         bytes: &Bytes,
         refusal: Option<ReplicaRefusal>,
     ) {
-        let mut bytes = bytes.to_vec();
+        let (crc, mut bytes) = (FileSlice::from(bytes.clone()).headers_crc(), bytes.to_vec());
         if let Some(damage) = self.damage
             && !bytes.is_empty()
         {
@@ -502,7 +507,7 @@ impl Pair {
             refusal,
         };
         if self[to.follower.broker_id].me == to.follower {
-            let answer = LeaderAnswer::new(leader, push, bytes.into());
+            let answer = LeaderAnswer::new(leader, push, bytes.into(), Some(crc));
             self[to.follower.broker_id].tell(Command::LeaderAnswer(Box::new(answer)));
         }
     }
