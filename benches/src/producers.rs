@@ -7,7 +7,7 @@
 use std::{
     env, fs,
     hash::{DefaultHasher, Hash, Hasher},
-    io::Read,
+    io::{BufRead, BufReader, Read},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::mpsc,
@@ -108,7 +108,6 @@ fn java(source: &Path) -> Result<Command> {
     })?;
     let jars = fs::read_to_string(built.join("classpath"))?;
     let mut command = Command::new("java");
-    command.arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=off");
     command.arg("-cp").arg(format!("{}:{}", built.join("classes").display(), jars.trim()));
     command.arg("tidemark.Producer");
     Ok(command)
@@ -146,6 +145,13 @@ pub struct Producer {
     child: Child,
     /// When each acknowledgement was heard of.
     pub acknowledged: mpsc::Receiver<Instant>,
+    /// The lines of its client's log, if it was told to write one.
+    pub logged: mpsc::Receiver<(Instant, String)>,
+}
+
+/// Has the producer of this command log all that its client can tell, into [`Producer::logged`].
+pub fn ask_for_log(command: &mut Command) {
+    command.env("CLIENT_LOG", "1").stderr(Stdio::piped());
 }
 
 impl Producer {
@@ -165,7 +171,12 @@ impl Producer {
                 }
             }
         });
-        Ok(Self { child, acknowledged })
+        let (sender, logged) = mpsc::channel();
+        if let Some(log) = child.stderr.take() {
+            let mut lines = BufReader::new(log).lines().map_while(Result::ok);
+            thread::spawn(move || lines.try_for_each(|line| sender.send((Instant::now(), line))));
+        }
+        Ok(Self { child, acknowledged, logged })
     }
 }
 

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log"
 	"os"
 	"strings"
 	"time"
@@ -15,6 +16,8 @@ import (
 )
 
 const pace = 5 * time.Millisecond
+
+var logs = os.Getenv("CLIENT_LOG") != ""
 
 func main() {
 	client, bootstrap, topic := os.Args[1], strings.Split(os.Args[2], ","), os.Args[3]
@@ -33,7 +36,11 @@ func main() {
 }
 
 func withFranz(bootstrap []string, topic string) error {
-	client, err := kgo.NewClient(kgo.SeedBrokers(bootstrap...), kgo.DefaultProduceTopic(topic))
+	options := []kgo.Opt{kgo.SeedBrokers(bootstrap...), kgo.DefaultProduceTopic(topic)}
+	if logs {
+		options = append(options, kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelDebug, nil)))
+	}
+	client, err := kgo.NewClient(options...)
 	if err != nil {
 		return err
 	}
@@ -44,6 +51,9 @@ func withFranz(bootstrap []string, topic string) error {
 }
 
 func withSarama(bootstrap []string, topic string) error {
+	if logs {
+		sarama.Logger = log.New(os.Stderr, "", 0)
+	}
 	config := sarama.NewConfig()
 	config.Producer.RequiredAcks = sarama.WaitForAll
 	config.Producer.Return.Successes = true

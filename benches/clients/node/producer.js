@@ -8,7 +8,10 @@ const [bootstrap, topic] = process.argv.slice(2);
 process.stdin.on("end", () => process.exit(0)).resume();
 
 async function main() {
-  const producer = new Kafka({ brokers: bootstrap.split(","), logLevel: logLevel.NOTHING }).producer();
+  const level = process.env.CLIENT_LOG ? logLevel.DEBUG : logLevel.NOTHING;
+  // Standard output is for acknowledgements.
+  const logCreator = () => (entry) => console.error(entry.log.message);
+  const producer = new Kafka({ brokers: bootstrap.split(","), logLevel: level, logCreator }).producer();
   await producer.connect();
   const send = () =>
     producer.send({ topic, messages: [{ value: "x" }] }).then(

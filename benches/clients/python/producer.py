@@ -4,6 +4,7 @@ Ends with its standard input. All settings but `acks` are the client's own, unle
 """
 
 import asyncio
+import logging
 import os
 import sys
 import threading
@@ -11,6 +12,7 @@ import time
 
 PACE_SECONDS = 0.005
 CLIENT, BOOTSTRAP, TOPIC = sys.argv[1:]
+LOGS = "CLIENT_LOG" in os.environ
 
 
 def acknowledged(*_: object) -> None:
@@ -24,6 +26,8 @@ def refused(error: object) -> None:
 def with_librdkafka(settings: dict) -> None:
     from confluent_kafka import Producer
 
+    if LOGS:
+        settings |= {"debug": "broker,topic,metadata", "log_level": 7}
     settings |= dict(word.split("=", 1) for word in os.environ.get("SETTINGS", "").split())
     producer = Producer({"bootstrap.servers": BOOTSTRAP, "acks": "all", "log_level": 2, **settings})
     while True:
@@ -66,6 +70,8 @@ def end_with_input() -> None:
     os._exit(0)
 
 
+if LOGS:
+    logging.basicConfig(level=logging.DEBUG)
 threading.Thread(target=end_with_input, daemon=True).start()
 if CLIENT == "librdkafka":
     with_librdkafka({})

@@ -9,7 +9,7 @@ use std::{
     fs,
     net::SocketAddr,
     path::PathBuf,
-    sync::mpsc::{Receiver, RecvTimeoutError},
+    sync::mpsc::RecvTimeoutError,
     time::{Duration, Instant},
 };
 
@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use serde::Serialize;
 use tidemark_benches::{
     cluster::Cluster,
-    producers::{KafkaClient, Producer},
+    producers::{KafkaClient, Producer, ask_for_log},
     report::Spread,
     running::RunningCluster,
 };
@@ -32,6 +32,8 @@ const WARM: usize = 100;
 const STEADY: Duration = Duration::from_secs(6);
 /// How long a producer is watched after its longest pause: a second one may follow.
 const WATCHED: Duration = Duration::from_secs(3);
+/// How much of a client's log before a pause is shown with it.
+const LOG_BEFORE: Duration = Duration::from_millis(20);
 /// Longest pause before this program gives up.
 const PATIENCE: Duration = Duration::from_mins(2);
 
@@ -47,6 +49,10 @@ struct Arguments {
     /// Leave out the restarts.
     #[arg(long)]
     only_kills: bool,
+    /// Print what a client has logged during a longest pause of more than so many milliseconds.
+    /// Logging slows the clients down.
+    #[arg(long, value_name = "MS")]
+    explain: Option<u64>,
     /// Also measure a Kafka cluster of three brokers that runs on this machine, given by the address
     /// of one. Its brokers are killed and restarted, too.
     #[arg(long)]
@@ -127,24 +133,29 @@ fn measure(brokers: &mut Brokers, client: KafkaClient, arguments: &Arguments) ->
     let mut pauses = Pauses { brokers: brokers.name(), client, undisturbed, killed, restarted };
     let milliseconds = |pause: Duration| pause.as_secs_f64() * 1e3;
     for _ in 0..arguments.rounds {
-        let producer = Producer::start(client.command()?, &brokers.bootstrap().join(","), TOPIC)?;
-        let acknowledged = &producer.acknowledged;
-        for _ in 0..WARM {
-            acknowledged.recv_timeout(PATIENCE).context("nothing is acknowledged")?;
+        let mut command = client.command()?;
+        if arguments.explain.is_some() {
+            ask_for_log(&mut command);
         }
-        let pause = Watch::begin(acknowledged).settle(STEADY)?;
+        let producer = Producer::start(command, &brokers.bootstrap().join(","), TOPIC)?;
+        let explain = arguments.explain.map(Duration::from_millis);
+        let begin = |what| Watch::begin(&producer, what, explain);
+        for _ in 0..WARM {
+            producer.acknowledged.recv_timeout(PATIENCE).context("nothing is acknowledged")?;
+        }
+        let pause = begin("nothing happens").settle(STEADY)?;
         pauses.undisturbed.push(milliseconds(pause));
 
         let leader = brokers.await_in_sync()?;
-        let watch = Watch::begin(acknowledged);
+        let watch = begin("kill -9");
         brokers.kill(leader)?;
         pauses.killed.push(milliseconds(watch.settle(WATCHED)?));
         brokers.start_node(leader)?;
         brokers.await_in_sync()?;
 
         if !arguments.only_kills {
-            Watch::begin(acknowledged).settle(STEADY)?;
-            let watch = Watch::begin(acknowledged);
+            begin("the killed node is back").settle(STEADY)?;
+            let watch = begin("rolling restart");
             for node in brokers.nodes() {
                 brokers.stop(node)?;
                 brokers.start_node(node)?;
@@ -216,29 +227,47 @@ impl Brokers {
 
 /// Looks for the longest pause from its beginning on.
 struct Watch<'p> {
-    acknowledged: &'p Receiver<Instant>,
+    producer: &'p Producer,
+    what: &'static str,
+    /// A longer pause than this is shown with the client's log.
+    explain: Option<Duration>,
     last: Instant,
 }
 
 impl<'p> Watch<'p> {
-    fn begin(acknowledged: &'p Receiver<Instant>) -> Self {
-        let last = acknowledged.try_iter().last().unwrap_or_else(Instant::now);
-        Self { acknowledged, last }
+    fn begin(producer: &'p Producer, what: &'static str, explain: Option<Duration>) -> Self {
+        let last = producer.acknowledged.try_iter().last().unwrap_or_else(Instant::now);
+        Self { producer, what, explain, last }
+    }
+
+    /// Prints the log of a long pause, with milliseconds since its beginning.
+    fn show(&self, began: Instant, pause: Duration) {
+        if self.explain.is_none_or(|bound| pause <= bound) {
+            return;
+        }
+        println!("{}: a pause of {pause:.0?}", self.what);
+        for (at, line) in self.producer.logged.try_iter() {
+            if at + LOG_BEFORE >= began && at <= began + pause {
+                let since = (at + LOG_BEFORE - began).as_secs_f64() - LOG_BEFORE.as_secs_f64();
+                println!("{:8.1} {line}", since * 1e3);
+            }
+        }
     }
 
     /// The longest pause, once it and this call are `after` ago.
     fn settle(mut self, after: Duration) -> Result<Duration> {
         let called = Instant::now();
-        let (mut longest, mut ended) = (Duration::ZERO, called);
+        let (mut longest, mut began, mut ended) = (Duration::ZERO, called, called);
         loop {
-            match self.acknowledged.recv_timeout(PATIENCE) {
+            match self.producer.acknowledged.recv_timeout(PATIENCE) {
                 Ok(at) => {
                     let pause = at.saturating_duration_since(self.last);
                     if pause > longest {
-                        (longest, ended) = (pause, at.max(called));
+                        (longest, began, ended) = (pause, self.last, at.max(called));
                     }
                     self.last = at;
                     if at.saturating_duration_since(ended) > after {
+                        self.show(began, longest);
                         return Ok(longest);
                     }
                 }

@@ -16,6 +16,7 @@ public final class Producer {
     private Producer() {}
 
     public static void main(String[] arguments) throws InterruptedException {
+        System.setProperty("org.slf4j.simpleLogger.defaultLogLevel", System.getenv("CLIENT_LOG") == null ? "off" : "debug");
         var watch = new Thread(Producer::endWithInput);
         watch.setDaemon(true);
         watch.start();
