@@ -26,7 +26,10 @@ use tidemark_tests::{
 };
 use tokio::task::block_in_place;
 
-use crate::kafka_clients::{FORMER, PRESENT};
+use crate::{
+    kafka_clients::{FORMER, PRESENT},
+    security::await_log,
+};
 
 /// It repeats its nonce, and checks nothing that newer ones check.
 const DOUBLES_ITS_NONCE: &[&str] = &["confluent-kafka==2.6.0"];
@@ -102,6 +105,7 @@ async fn log_in(packages: &[&str], client: &str) -> Result<()> {
         let mut script = python("kafka/login.py", packages)?;
         let output = script.args([&broker.address(), &authority(&dir), client]).output()?;
         check_script(&output).with_context(|| format!("broker log:\n{}", broker.log()))?;
+        await_log(&broker, "(`tidemark user password` makes a new one)")?;
         keeps_secrets(&broker, &administrator(&broker, &dir))
     })
 }
@@ -214,6 +218,14 @@ async fn greedy_clients_get_their_quota_and_stay_in_their_groups() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn librdkafka_loses_nothing_while_its_password_and_rights_change() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = with_user(&dir).await?;
+    let mut script = python("kafka/changes.py", PRESENT)?;
+    check_script(&script.args([broker.address(), authority(&dir)]).output()?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn users_made_by_java_log_in() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = with_user(&dir).await?;
@@ -253,6 +265,9 @@ async fn our_client_says_what_it_may_not_do_and_goes_on() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = with_user(&dir).await?;
     let config = ClientConfig::new(broker.address());
+    let unknown = Client::connect_as(config.clone(), Security::default(), "nobody", PASSWORD).await;
+    ensure!(matches!(unknown, Err(ConnectError::LoginRefused { .. })), "an unknown user logs in");
+    await_log(&broker, "(`tidemark user list` shows those that there are)")?;
     let client = Client::connect_as(config, Security::default(), "shop", PASSWORD).await?;
     let producer = client.producer(ProducerConfig::default());
     let mut consumer = client.consumer(ConsumerConfig::default());

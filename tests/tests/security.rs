@@ -203,15 +203,21 @@ fn a_node_refuses_a_secret_that_is_missing_or_open() -> Result<()> {
 }
 
 /// Nodes get their certificates one after the other, while clients write and read. Then the cluster refuses nodes without
-/// any, and goes on when each of its own has to connect anew.
+/// any, and goes on when each of its own has to connect anew. One of Kafka's clients writes without TLS through all of it.
 #[test]
 fn a_running_cluster_is_secured_node_by_node() -> Result<()> {
+    let mut script = python("kafka/failover.py", PRESENT)?;
     let dir = tempfile::tempdir()?;
     let secure = dir.path().join("secure");
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         let shown = secure.display().to_string();
         cluster.cli().done(&["cluster", "secure", &shown]);
         let administrator = Security::administrator(&secure)?;
+        let topic = NewTopic::new("failover").partitions(PARTITIONS).replication_factor(3);
+        cluster.create_topic(topic.setting("min_insync_replicas", "2"))?;
+        script.args([cluster.bootstrap().join(","), PATIENCE.as_secs().to_string()]);
+        let pipes = script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let producer = pipes.spawn()?;
         let open = begin(cluster, "open", Security::default())?;
         for id in cluster.ids() {
             cluster.await_in_sync("open")?;
@@ -224,7 +230,13 @@ fn a_running_cluster_is_secured_node_by_node() -> Result<()> {
 
         cluster.connect_as(administrator.clone());
         let enforced = begin(cluster, "enforced", administrator)?;
-        let enforce = AccessChanges { enforced: Some(true), ..AccessChanges::default() };
+        let grant = |operation, name| allow("ANONYMOUS", operation, name);
+        let add_rules = vec![
+            grant(Operation::Write, (ResourceKind::Topic, "failover")),
+            grant(Operation::Read, (ResourceKind::Topic, "failover")),
+            grant(Operation::Read, (ResourceKind::Group, "nobody")),
+        ];
+        let enforce = AccessChanges { enforced: Some(true), add_rules, ..AccessChanges::default() };
         cluster.ask(async |admin| Ok(admin.change_access(enforce).await?))?;
         for id in cluster.ids() {
             // What it remembers counts from its start on, before it has any metadata.
@@ -236,6 +248,7 @@ fn a_running_cluster_is_secured_node_by_node() -> Result<()> {
             cluster.await_in_sync("enforced")?;
             enforced.await_progress(PATIENCE).with_context(|| format!("node {id} is back"))?;
         }
+        check_script(&producer.wait_with_output()?)?;
         judge(cluster, enforced, "enforced").map(drop)
     })
 }
