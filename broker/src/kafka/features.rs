@@ -47,7 +47,7 @@ pub(super) fn finalized() -> Vec<FinalizedFeatureKey> {
     FEATURES.into_iter().map(row).collect()
 }
 
-/// An update to the level in force succeeds, any other is refused.
+/// An update to the level in force succeeds, any other is refused. A feature that is not here is at level 0.
 pub(super) async fn update(
     context: Context,
     request: UpdateFeaturesRequest,
@@ -74,6 +74,7 @@ fn refusal(update: &FeatureUpdateKey) -> Option<String> {
         Some((_, level)) => {
             Some(format!("{name} is at level {level} here and cannot be changed to {wanted}"))
         }
+        None if wanted == 0 => None,
         None => Some(format!("there is no feature {name:?} here")),
     }
 }
@@ -91,5 +92,6 @@ mod tests {
         assert_eq!(refusal("metadata.version", 25), None);
         assert!(refusal("metadata.version", 24).unwrap().contains("level 25"));
         assert!(refusal("share.version", 1).unwrap().contains("no feature"));
+        assert_eq!(refusal("share.version", 0), None);
     }
 }
