@@ -209,6 +209,11 @@ impl<D: Door> Connection<D> {
                 } else {
                     self.stream.end();
                 }
+                if matches!(closed, Closed::Stopping) && self.door.resets_at_stop() {
+                    // A peer that reads sees an orderly end first. It may be gone already.
+                    drop(SockRef::from(self.stream.socket()).shutdown(std::net::Shutdown::Write));
+                    self.discard_unsent();
+                }
                 return closed;
             }
         }

@@ -43,7 +43,10 @@ mod transactions;
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::{Future, ready},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{self, AtomicU64},
+    },
     time::Duration,
 };
 
@@ -57,7 +60,7 @@ use tidemark_protocol::{
         Decodable, Encodable, HeaderVersion, Message, Request, RequestError, ResponseError,
         StrBytes, decode_next_request, decode_request, messages::ApiKey,
     },
-    messages::{Isolation, MetadataRequest, MetadataResponse, Operation},
+    messages::{Isolation, MetadataRequest, MetadataResponse, Operation, WantedState},
 };
 
 use self::{login::Incoming, reply::Replier};
@@ -87,6 +90,8 @@ pub(crate) struct KafkaDoor {
     request_bytes_max: usize,
     /// Length of the last request.
     last_request_bytes: usize,
+    /// How many requests have begun.
+    begun: Arc<AtomicU64>,
 }
 
 /// What a handler receives besides its request.
@@ -106,6 +111,7 @@ impl KafkaDoor {
         let (remembered, logins) = (Remembered::default(), login::Logins::default());
         let may_be_known = false;
         Self {
+            begun: Arc::default(),
             broker,
             caller,
             remembered,
@@ -130,12 +136,13 @@ impl KafkaDoor {
     }
 
     async fn begin_request(&self, request: Request) -> Begun {
+        self.begun.fetch_add(1, atomic::Ordering::Relaxed);
         match request.api.key {
             ApiKey::Produce => produce::begin(self, request).await,
             ApiKey::Fetch => fetch::begin(self, request),
             ApiKey::ListOffsets => self.answer(request, list_offsets::list_offsets),
             ApiKey::Metadata => self.answer(request, metadata::metadata),
-            ApiKey::OffsetCommit => self.answer_in_line(request, offsets::commit_offsets).await,
+            ApiKey::OffsetCommit => self.commit_offsets(request).await,
             ApiKey::OffsetFetch => self.answer(request, offsets::fetch_offsets),
             ApiKey::FindCoordinator => self.answer(request, coordinator::find_coordinators),
             ApiKey::JoinGroup => self.answer_in_line(request, groups::join_group).await,
@@ -265,6 +272,12 @@ impl KafkaDoor {
         }
     }
 
+    async fn commit_offsets(&self, request: Request) -> Begun {
+        let begun = Arc::clone(&self.begun);
+        let commit = move |context, message| offsets::commit_offsets(context, message, begun);
+        self.answer_in_line(request, commit).await
+    }
+
     fn open(&self, request: &Request) -> (Replier, Context, usize) {
         (Replier::new(&self.broker, request), self.context(request), request.wire_bytes)
     }
@@ -347,6 +360,13 @@ impl Door for KafkaDoor {
 
     fn has_subscriptions(&self) -> bool {
         false
+    }
+
+    /// franz-go does not watch idle connections. If its next write fails, it connects again at once; if only the answer stays
+    /// out, it waits for a quarter of a second. A reset discards what is unsent, so it is for a broker that leaves its
+    /// partitions to others, and has acknowledged nothing for a while.
+    fn resets_at_stop(&self) -> bool {
+        *self.broker.wanted.borrow() == WantedState::ShutDown
     }
 
     fn owes_last_pushes(&self) -> bool {

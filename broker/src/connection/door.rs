@@ -44,6 +44,11 @@ pub(crate) trait Door: Send {
 
     /// Whether a push must still tell the peer that the broker stops.
     fn owes_last_pushes(&self) -> bool;
+
+    /// Whether a reset should follow the end of the connection when the broker stops. The peer's next write fails then.
+    fn resets_at_stop(&self) -> bool {
+        false
+    }
 }
 
 /// Which earlier requests of its connection a request waits for before it begins. All others run

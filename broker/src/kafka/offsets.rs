@@ -1,6 +1,13 @@
 //! `OffsetCommit` and `OffsetFetch`: the committed offsets of groups.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use tidemark_coordinator::groups::NO_OFFSET;
@@ -33,10 +40,46 @@ const FETCH_WITH_GROUPS: i16 = 8;
 const WITH_TOPIC_IDS: i16 = 10;
 /// No offset is committed, or no epoch is known.
 const NONE: i32 = -1;
+/// How often and after what pause a commit is repeated that has come before its coordinator was ready for it.
+const REPETITIONS_MAX: usize = 50;
+const REPETITION_PAUSE: Duration = Duration::from_millis(20);
 
+/// A new coordinator is ready within moments, and learns of a new topic as soon. The commit waits for that here, since Sarama
+/// repeats it only with its next one, and a program that ends has none.
+///
+/// `begun` counts the requests of the connection. A commit is not repeated behind a later request, which it would undo.
 pub(super) async fn commit_offsets(
     context: Context,
     request: OffsetCommitRequest,
+    begun: Arc<AtomicU64>,
+) -> BoxFuture<'static, OffsetCommitResponse> {
+    let (request, place) = (Arc::new(request), begun.load(Ordering::Relaxed));
+    let first = begin_commit(context.clone(), Arc::clone(&request)).await;
+    let answer = async move {
+        let mut response = first.await;
+        for _ in 0..REPETITIONS_MAX {
+            if !is_too_early(&response) {
+                break;
+            }
+            tokio::time::sleep(REPETITION_PAUSE).await;
+            if begun.load(Ordering::Relaxed) != place {
+                break;
+            }
+            response = begin_commit(context.clone(), Arc::clone(&request)).await.await;
+        }
+        response
+    };
+    answer.boxed()
+}
+
+fn is_too_early(response: &OffsetCommitResponse) -> bool {
+    let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    partitions.any(|one| one.error_code == ResponseError::CoordinatorLoadInProgress.code())
+}
+
+async fn begin_commit(
+    context: Context,
+    request: Arc<OffsetCommitRequest>,
 ) -> BoxFuture<'static, OffsetCommitResponse> {
     let epoch = request.generation_id_or_member_epoch;
     let member = member(&request.member_id, epoch, request.group_instance_id.as_deref());
@@ -67,7 +110,7 @@ pub(super) async fn commit_offsets(
             outcome.map_err(refusal).err().unwrap_or_default()
         };
         let mut codes = outcomes.into_iter().map(code);
-        let topics = request.topics.into_iter().map(|topic| {
+        let topics = request.topics.iter().map(|topic| {
             let partitions = topic.partitions.iter().zip(codes.by_ref()).map(|(one, code)| {
                 let code = told(&context, &topic.name, one.partition_index, code);
                 OffsetCommitResponsePartition::default()
@@ -77,7 +120,7 @@ pub(super) async fn commit_offsets(
             let partitions = partitions.collect();
             OffsetCommitResponseTopic::default()
                 .with_topic_id(id_in(context.version, &topic.name))
-                .with_name(topic.name)
+                .with_name(topic.name.clone())
                 .with_partitions(partitions)
         });
         OffsetCommitResponse::default().with_topics(topics.collect())

@@ -158,7 +158,8 @@ fn respond(
         if version >= WITH_TOPIC_IDS {
             code = code_by_id(&broker.image(), partition.topic_id, code);
         }
-        let has_moved = version >= WITH_LEADERS && failure.code == ErrorCode::NotLeader;
+        let has_moved =
+            version >= WITH_LEADERS && code == ResponseError::NotLeaderOrFollower.code();
         let leader = has_moved.then(|| leaders.of(partition)).flatten();
         let start = log_start(broker, partition, &outcome).filter(|_| version >= WITH_LOG_START);
         let answer = answer(version, index, code, outcome);

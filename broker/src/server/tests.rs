@@ -5,6 +5,7 @@ mod connections;
 mod disk_faults;
 mod harness;
 mod kafka;
+mod kafka_leaving;
 mod kafka_logins;
 mod kafka_offsets;
 mod kafka_oldest;

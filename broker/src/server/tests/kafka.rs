@@ -149,6 +149,11 @@ impl Kafka {
         let end = end.expect("the connection stays open").expect_err("an answer, not the end");
         assert_eq!(end.kind(), std::io::ErrorKind::UnexpectedEof, "{end}");
     }
+
+    /// Whether the kernel still takes a byte.
+    pub(super) async fn can_write(&mut self) -> bool {
+        self.stream.write_all(&[0]).await.is_ok()
+    }
 }
 
 /// The version that is served and next to this one.

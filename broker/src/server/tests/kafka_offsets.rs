@@ -22,18 +22,22 @@ const GROUP: &str = "billing";
 const COMMIT: i16 = 7;
 const FETCH: i16 = 7;
 
+fn commit_request(topic: &'static str, offset: i64) -> OffsetCommitRequest {
+    let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(text(topic).into())
+        .with_partitions(vec![partition]);
+    OffsetCommitRequest::default()
+        .with_group_id(text(GROUP).into())
+        .with_generation_id_or_member_epoch(-1)
+        .with_topics(vec![topic])
+}
+
 /// Commits until the coordinator is ready, and returns the code.
 async fn commit(client: &mut Kafka, offset: i64) -> i16 {
     let find = FindCoordinatorRequest::default().with_key(text(GROUP));
     let _: FindCoordinatorResponse = client.call(ApiKey::FindCoordinator, 3, &find).await;
-    let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
-    let topic = OffsetCommitRequestTopic::default()
-        .with_name(text(TOPIC).into())
-        .with_partitions(vec![partition]);
-    let commit = OffsetCommitRequest::default()
-        .with_group_id(text(GROUP).into())
-        .with_generation_id_or_member_epoch(-1)
-        .with_topics(vec![topic]);
+    let commit = commit_request(TOPIC, offset);
     let deadline = Instant::now() + PATIENCE;
     loop {
         let committed: OffsetCommitResponse =
@@ -69,6 +73,22 @@ async fn a_negative_offset_removes_the_one_there_is() {
     for none in [-1, -2] {
         assert_eq!((commit(&mut client, 7).await, committed(&mut client).await), (0, 7));
         assert_eq!((commit(&mut client, none).await, committed(&mut client).await), (0, -1));
+    }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_commit_for_a_new_topic_is_taken() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = TestBroker::start(dir.path()).await;
+    let (mut native, mut client) = (broker.connect().await, Kafka::connect(broker.address).await);
+    native.create_topic(TOPIC, 1).await;
+    assert_eq!(commit(&mut client, 1).await, 0);
+    for topic in ["first", "second", "third"] {
+        native.create_topic(topic, 1).await;
+        let committed: OffsetCommitResponse =
+            client.call(ApiKey::OffsetCommit, COMMIT, &commit_request(topic, 1)).await;
+        assert_eq!(committed.topics[0].partitions[0].error_code, 0, "{topic}");
     }
     broker.stop().await;
 }

@@ -1,0 +1,132 @@
+//! What Kafka's clients see of a broker that leaves its cluster.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidemark_protocol::{
+    kafka::messages::{
+        ApiKey, MetadataRequest, MetadataResponse, ProduceRequest, ProduceResponse,
+        metadata_request::MetadataRequestTopic,
+        produce_request::{PartitionProduceData, TopicProduceData},
+    },
+    messages::{self, ElectLeadersRequest, Election},
+};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    harness::{Client, PATIENCE, TestBroker, recent},
+    kafka::{Kafka, text},
+};
+use crate::disk::{Fault, FaultyDisk};
+
+const TOPIC: &str = "orders";
+const NOT_LEADER: i16 = 6;
+
+/// Returns when this holds of a broker's metadata.
+async fn await_that(client: &mut Client, holds: impl Fn(&messages::MetadataResponse) -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let (known, _) = client.call(&messages::MetadataRequest::default(), Bytes::new()).await;
+        let known = known.unwrap();
+        if holds(&known) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{known:?}");
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// The brokers that a client hears of when it asks for these topics; `None`: for all.
+async fn brokers(client: &mut Kafka, topics: Option<&[&'static str]>) -> usize {
+    let named =
+        |name: &&'static str| MetadataRequestTopic::default().with_name(Some(text(name).into()));
+    let topics = topics.map(|names| names.iter().map(named).collect());
+    let request = MetadataRequest::default().with_topics(topics);
+    let found: MetadataResponse = client.call(ApiKey::Metadata, 12, &request).await;
+    found.brokers.len()
+}
+
+/// A client that reads sees an orderly end, and one that writes without looking hears of it at once.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_that_has_left_takes_no_write_on_its_old_connections() {
+    let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
+    let mut nodes = TestBroker::start_cluster(&disks, 9_430, &[]).await;
+    let mut client = Kafka::connect(nodes[2].address).await;
+    // A broker that knows of no other one hands nothing over.
+    let all_serve = |known: &messages::MetadataResponse| {
+        known.brokers.iter().filter(|it| !it.fenced).count() == 3
+    };
+    await_that(&mut nodes[2].connect().await, all_serve).await;
+    assert_eq!(brokers(&mut client, None).await, 3);
+    nodes.remove(2).stop().await;
+    client.closed().await;
+    assert!(!client.can_write().await, "franz-go would wait for an answer, and then by itself");
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+/// Without the new leader in the answer franz-go has to ask for it, which it does once in five seconds.
+#[tokio::test(flavor = "multi_thread")]
+async fn records_that_wait_for_followers_when_the_leader_changes_are_sent_on() {
+    let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
+    let nodes = TestBroker::start_cluster(&disks, 9_450, &[]).await;
+    let mut native = nodes[0].connect().await;
+    let partition = native.create_topic(TOPIC, 1).await;
+    let (found, _) = native.call(&messages::MetadataRequest::default(), Bytes::new()).await;
+    let leader = found.unwrap().topics[0].partitions[0].leader.unwrap();
+    let (next, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let followers = [next, last].map(|id| &disks[id as usize - 1].1);
+    for disk in followers {
+        disk.set(Fault::SyncsWait(TOPIC));
+    }
+
+    let data = PartitionProduceData::default().with_records(Some(recent(&["a"])));
+    let id = uuid::Uuid::from_bytes(partition.topic_id.0);
+    let data = TopicProduceData::default().with_topic_id(id).with_partition_data(vec![data]);
+    let produce =
+        ProduceRequest::default().with_acks(-1).with_timeout_ms(20_000).with_topic_data(vec![data]);
+    let mut client = Kafka::connect(nodes[leader as usize - 1].address).await;
+    let mut at_leader = nodes[leader as usize - 1].connect().await;
+    await_that(&mut at_leader, |known| !known.topics.is_empty()).await;
+    client.ask(ApiKey::Produce, 13, &produce).await;
+    followers[0].holds_up(1).await;
+    let transfer = ElectLeadersRequest {
+        election: Election::Transfer,
+        partitions: vec![partition],
+        to: Some(next),
+        timeout_ms: 20_000,
+    };
+    native.send(&transfer, Bytes::new()).await;
+    let produced: ProduceResponse = client.answer(ApiKey::Produce, 13).await;
+    for disk in followers {
+        disk.set(Fault::None);
+    }
+    let refused = &produced.responses[0].partition_responses[0];
+    let told = (refused.error_code, u32::try_from(refused.current_leader.leader_id.0));
+    assert_eq!(told, (NOT_LEADER, Ok(next)), "{produced:?}");
+    assert_eq!(produced.node_endpoints.len(), 1);
+    drop(client);
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+/// Tools ask each broker of the list for its groups and transactions, and wait for one that is down until they give up.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_that_is_down_is_named_only_to_those_who_ask_for_a_topic() {
+    let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
+    let mut nodes = TestBroker::start_cluster(&disks, 9_440, &[]).await;
+    let mut native = nodes[0].connect().await;
+    native.create_topic(TOPIC, 3).await;
+    nodes.remove(2).stop().await;
+    await_that(&mut native, |known| known.brokers.iter().any(|it| it.id == 3 && it.fenced)).await;
+    let mut client = Kafka::connect(nodes[0].address).await;
+    assert_eq!(brokers(&mut client, Some(&[TOPIC])).await, 3);
+    assert_eq!(brokers(&mut client, Some(&[])).await, 2);
+    assert_eq!(brokers(&mut client, None).await, 2);
+    drop(client);
+    for node in nodes {
+        node.stop().await;
+    }
+}
