@@ -47,7 +47,12 @@ fn kafkas_tools_say_the_same_of_three_nodes() -> Result<()> {
 fn compare_tools(nodes: usize) -> Result<()> {
     let up = Up::start(&["--nodes", &nodes.to_string()])?;
     let kept = std::fs::read_to_string(commands::file(nodes))?;
-    let said = commands::run(up.node(0, "address").parse()?, nodes)?;
+    if nodes > 1 {
+        // Rules and passwords are refused without a user, as Kafka refuses rules without an authorizer.
+        up.cli().done(&["user", "create", "first"]);
+    }
+    let pids: Vec<_> = (0..nodes).map(|at| up.node(at, "pid")).collect();
+    let said = commands::run(up.node(0, "address").parse()?, &pids)?;
     let answers = kept.split("\n$ ").zip(said.split("\n$ "));
     let other = answers.filter(|(kafka, tidemark)| kafka != tidemark);
     let other: Vec<_> =

@@ -79,7 +79,8 @@ fn main() -> Result<()> {
         }
         Verb::Tools => [1, 3].into_iter().try_for_each(|nodes| {
             let kafka = Kafka::cluster(nodes)?;
-            Ok(std::fs::write(commands::file(nodes), commands::run(kafka[0].address, nodes)?)?)
+            let pids: Vec<_> = kafka.iter().map(|node| node.pid().to_string()).collect();
+            Ok(std::fs::write(commands::file(nodes), commands::run(kafka[0].address, &pids)?)?)
         }),
         Verb::Messages => schema::condense(&tools::kafka_messages()?),
     }

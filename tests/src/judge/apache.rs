@@ -20,6 +20,10 @@ const PATIENCE: Duration = Duration::from_mins(2);
 const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
 /// Of a cluster in tests; any 16 bytes in Kafka's writing.
 const CLUSTER_ID: &str = "dGlkZW1hcmstanVkZ2UtMQ";
+const AUTHORIZER: &str =
+    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+super.users=User:ANONYMOUS
+";
 
 #[derive(Debug)]
 pub struct Kafka {
@@ -33,21 +37,22 @@ impl Kafka {
         Ok(Self::cluster(1)?.remove(0))
     }
 
-    /// Nodes with ids from 1. The first is the only controller.
+    /// Nodes with ids from 1. The first is the only controller. Several nodes have an authorizer, which lets clients without
+    /// a login do everything.
     pub fn cluster(nodes: usize) -> Result<Vec<Self>> {
         // Held together, so that all differ.
         let held = (0..=nodes).map(|_| TcpListener::bind("127.0.0.1:0"));
         let held = held.collect::<Result<Vec<_>, _>>()?;
         let addresses =
             held.into_iter().map(|one| one.local_addr()).collect::<Result<Vec<_>, _>>()?;
-        (1..=nodes).map(|id| Self::node(id, addresses[id], addresses[0])).collect()
+        (1..=nodes).map(|id| Self::node((id, nodes), addresses[id], addresses[0])).collect()
     }
 
-    fn node(id: usize, address: SocketAddr, control: SocketAddr) -> Result<Self> {
+    fn node(place: (usize, usize), address: SocketAddr, control: SocketAddr) -> Result<Self> {
         let jars = tools::jars("kafka")?;
         let dir = tempfile::tempdir()?;
         let properties = dir.path().join("server.properties");
-        fs::write(&properties, settings(id, address, control, dir.path()))?;
+        fs::write(&properties, settings(place, address, control, dir.path()))?;
         let java = |main: &str| {
             let mut command = Command::new("java");
             command.args(["-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]);
@@ -80,6 +85,10 @@ impl Kafka {
         Ok(())
     }
 
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// What it has printed.
     pub fn log(&self) -> Result<String> {
         fs::read_to_string(self.dir.path().join("log")).context("Kafka's log")
@@ -95,12 +104,18 @@ impl Drop for Kafka {
 }
 
 /// Kafka's defaults, except for what one small node needs and what would only take time.
-fn settings(id: usize, address: SocketAddr, control: SocketAddr, dir: &Path) -> String {
+fn settings(
+    (id, nodes): (usize, usize),
+    address: SocketAddr,
+    control: SocketAddr,
+    dir: &Path,
+) -> String {
     let (role, listener) = if id == 1 {
         (",controller", format!(",CONTROLLER://{control}"))
     } else {
         ("", String::new())
     };
+    let authorizer = if nodes > 1 { AUTHORIZER } else { "" };
     format!(
         "process.roles=broker{role}
 node.id={id}
@@ -110,16 +125,16 @@ listeners=PLAINTEXT://{address}{listener}
 advertised.listeners=PLAINTEXT://{address}
 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
 log.dirs={}
-offsets.topic.replication.factor=1
+offsets.topic.replication.factor={nodes}
 offsets.topic.num.partitions=4
-transaction.state.log.replication.factor=1
+transaction.state.log.replication.factor={nodes}
 transaction.state.log.min.isr=1
 transaction.state.log.num.partitions=4
 transaction.abort.timed.out.transaction.cleanup.interval.ms=100
 share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
 group.initial.rebalance.delay.ms=0
-",
+{authorizer}",
         dir.join("data").display()
     )
 }

@@ -20,13 +20,19 @@ import org.apache.kafka.common.utils.internals.Exit;
 
 /**
  * Runs the commands of a file, those of Kafka's {@code bin} folder, and prints the file as it is with their answers: what differs
- * from run to run, and the words of errors, are left out.
+ * from run to run, and the words of errors, are left out. Its words are the file and the process ids of the nodes.
  */
 final class Tools implements Scenario {
     /** Stands for the brokers in the file. */
     private static final String BROKERS = "localhost:9092";
 
     private static final Duration PATIENCE = Duration.ofSeconds(20);
+    /** For a tool in a Java machine of its own, which takes its time to start beside a busy processor. */
+    private static final Duration START_PATIENCE = Duration.ofMinutes(1);
+
+    /** Where a tool says which error has ended it: in its log, or in a stack trace. */
+    private static final Pattern LOGGED = Pattern.compile(
+            "(?:\\[.*\\] ERROR org\\.apache\\.kafka\\.tools\\S* - |java\\.util\\.).*?(org\\.apache\\.kafka\\.common\\.errors\\.\\w+).*");
 
     private static final Map<String, String> CLASSES = Map.ofEntries(
             Map.entry("kafka-acls", "AclCommand"),
@@ -82,11 +88,13 @@ final class Tools implements Scenario {
         });
         System.setOut(captured);
         System.setErr(captured);
-        try {
-            for (String line : Files.readAllLines(file)) {
-                if (line.startsWith("$ ")) {
-                    real.println(line);
-                    real.print(answer(line.substring(2), cluster.bootstrap(), file.resolveSibling("tools")));
+        try (var stage = new Stage(cluster, words.subList(1, words.size()))) {
+            for (String entry : Files.readString(file).split("(?m)^(?=\\$ )")) {
+                var parts = entry.split("\n", 2);
+                var line = parts[0].substring("$ ".length());
+                real.println(parts[0]);
+                if (!stage.sets(line.split(" "))) {
+                    real.print(answer(line, parts[1], cluster.bootstrap(), file.resolveSibling("tools")));
                 }
             }
         } finally {
@@ -94,26 +102,43 @@ final class Tools implements Scenario {
         }
     }
 
-    /** {@code until COMMAND | grep -o PATTERN}: only what matches, and once something does. Both are optional. */
-    private String answer(String line, String bootstrap, Path folder) throws Exception {
-        var parts = line.replaceFirst("^until ", "").split(" \\| grep -o ", 2);
-        var words = List.of(parts[0].replace(BROKERS, bootstrap).split(" "));
+    /**
+     * {@code until COMMAND | FILTER | FILTER…}, of which only the command is needed. Brokers learn of a change one after the other, so
+     * {@code until} repeats the command until it says what is kept, or anything if nothing is.
+     */
+    private String answer(String line, String kept, String bootstrap, Path folder) throws Exception {
+        var parts = List.of(line.replaceFirst("^until ", "").split(" \\| (?=grep -o |hide |sort$)"));
+        var words = List.of(parts.get(0).replace(BROKERS, bootstrap).split(" "));
         if (ENDLESS.containsKey(words.get(0))) {
-            return firstMatch(words, Pattern.compile(parts[1]));
+            return firstMatch(words, Pattern.compile(parts.get(1).substring("grep -o ".length())));
         }
         var deadline = Instant.now().plus(PATIENCE);
-        String text;
-        do {
+        while (true) {
             said.reset();
             code = null;
-            execute(parts[0], bootstrap, folder);
-            text = normal(bootstrap);
-            if (parts.length == 2) {
-                var found = Pattern.compile(parts[1], Pattern.MULTILINE).matcher(text).results();
-                text = found.map(match -> match.group() + "\n").collect(Collectors.joining());
+            execute(parts.get(0), bootstrap, folder);
+            var text = normal(bootstrap);
+            for (String filter : parts.subList(1, parts.size())) {
+                text = filtered(text, filter);
             }
-        } while (line.startsWith("until ") && text.isEmpty() && Instant.now().isBefore(deadline));
-        return code == null || code == 0 ? text : text + "exit code " + code + "\n";
+            var hasFailed = code != null && code != 0;
+            text += hasFailed ? "exit code " + code + "\n" : "";
+            var isAwaited = kept.isEmpty() ? !text.isEmpty() && !hasFailed : text.equals(kept);
+            if (isAwaited || !line.startsWith("until ") || Instant.now().isAfter(deadline)) {
+                return text;
+            }
+        }
+    }
+
+    private static String filtered(String text, String filter) {
+        if (filter.equals("sort")) {
+            return text.lines().map(line -> line.strip() + "\n").sorted().collect(Collectors.joining());
+        }
+        var found = Pattern.compile(filter.replaceFirst("^(grep -o|hide) ", ""), Pattern.MULTILINE).matcher(text);
+        if (filter.startsWith("hide ")) {
+            return found.replaceAll("...");
+        }
+        return found.results().map(match -> match.group() + "\n").collect(Collectors.joining());
     }
 
     /** Runs a tool in a Java machine of its own, until it has said this. */
@@ -122,7 +147,7 @@ final class Tools implements Scenario {
         var builder = new ProcessBuilder("java", "-XX:TieredStopAtLevel=1", "-cp", System.getProperty("java.class.path"), main);
         builder.command().addAll(words.subList(1, words.size()));
         var tool = builder.redirectErrorStream(true).start();
-        CompletableFuture.delayedExecutor(PATIENCE.toSeconds(), TimeUnit.SECONDS).execute(tool.toHandle()::destroyForcibly);
+        CompletableFuture.delayedExecutor(START_PATIENCE.toSeconds(), TimeUnit.SECONDS).execute(tool.toHandle()::destroyForcibly);
         try (var lines = tool.inputReader().lines()) {
             return lines.flatMap(line -> pattern.matcher(line).results()).findFirst().map(it -> it.group() + "\n").orElse("");
         } finally {
@@ -138,7 +163,7 @@ final class Tools implements Scenario {
         var words = parts[parts.length - 1].split(" ");
         var main = Class.forName("org.apache.kafka.tools." + CLASSES.get(words[0])).getMethod("main", String[].class);
         var arguments = Arrays.stream(words).skip(1).map(word -> word.replace(BROKERS, bootstrap));
-        var placed = arguments.map(word -> word.endsWith(".json") ? folder.resolve(word).toString() : word);
+        var placed = arguments.map(word -> word.matches(".*\\.(json|csv)") ? folder.resolve(word).toString() : word);
         try {
             main.invoke(null, (Object) placed.toArray(String[]::new));
         } catch (InvocationTargetException error) {
@@ -158,13 +183,18 @@ final class Tools implements Scenario {
         }
         var normal = new StringBuilder();
         for (String line : text.replace(bootstrap, BROKERS).split("\n")) {
+            var logged = LOGGED.matcher(line);
+            if (logged.matches()) {
+                normal.append(logged.group(1)).append('\n');
+                continue;
+            }
             var words = line.replaceAll("TopicId: \\S+", "TopicId: ID")
                     .replaceAll("127\\.0\\.0\\.1:\\d+", "ADDRESS")
                     .replaceAll(": .*(org\\.apache\\.kafka\\.common\\.errors\\.\\w+).*", ": $1")
                     .replaceAll("(errors\\.\\w+|^Error[^:]*): (?!org).*", "$1")
                     .stripTrailing();
             // Neither where an error was thrown nor what the client logs.
-            if (!words.isEmpty() && !words.matches("\\s+at .*|Caused by: .*|\\[.*\\] (WARN|ERROR) .*|java\\.util\\..*")) {
+            if (!words.isEmpty() && !words.matches("\\s+(at |\\.\\.\\. ).*|Caused by: .*|\\[.*\\] (WARN|ERROR) .*|java\\.util\\..*")) {
                 normal.append(words).append('\n');
             }
         }
