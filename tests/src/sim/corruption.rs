@@ -13,7 +13,7 @@ use super::{
 /// The byte of a batch that has the lowest bits of its leader epoch.
 const LEADER_EPOCH_LOW_AT: usize = 15;
 
-/// Flips a bit of the batches in a message. Says whether there are any.
+/// Changes one of the batches in a message. Says whether there are any.
 pub(super) fn corrupt(message: &mut Message, core: &mut Core) -> bool {
     let push = push(message);
     let (bytes, batch_bytes) = match (message, push) {
@@ -33,7 +33,7 @@ pub(super) fn corrupt(message: &mut Message, core: &mut Core) -> bool {
     true
 }
 
-/// Flips a bit in one of the batches that begin at `first`.
+/// Changes one of the batches that begin at `first`.
 fn flip(piece: &mut Bytes, first: usize, core: &mut Core) {
     let lengths: Vec<_> = batches(piece.slice(first..))
         .map_while(Result::ok)
