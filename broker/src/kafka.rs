@@ -364,7 +364,7 @@ impl Door for KafkaDoor {
 
     /// franz-go does not watch idle connections. If its next write fails, it connects again at once; if only the answer stays
     /// out, it waits for a quarter of a second. A reset discards what is unsent, so it is for a broker that leaves its
-    /// partitions to others, and has acknowledged nothing for a while.
+    /// partitions to others: a client repeats there what was not answered.
     fn resets_at_stop(&self) -> bool {
         *self.broker.wanted.borrow() == WantedState::ShutDown
     }
