@@ -7,7 +7,7 @@ import time
 from typing import Callable
 
 from common import equal
-from confluent_kafka import Consumer, KafkaError, Message, Producer
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
 from confluent_kafka.admin import (
     AclBinding,
     AclOperation,
@@ -98,7 +98,11 @@ admin.create_acls([denial])[denial].result()
 deadline = time.monotonic() + SOON
 while not hears("producer", "TOPIC_AUTHORIZATION_FAILED"):
     assert time.monotonic() < deadline, told
-    producer.produce(TOPIC, b"%d" % sent, on_delivery=deliver)
+    try:
+        producer.produce(TOPIC, b"%d" % sent, on_delivery=deliver)
+    except KafkaException as error:
+        # Once the broker has refused a record, librdkafka refuses the next itself, even before it reports the first.
+        equal(error.args[0].code(), KafkaError.TOPIC_AUTHORIZATION_FAILED)
     sent += 1
     producer.flush(SOON)
 work(lambda: len(read) >= len(acknowledged), PATIENCE, writes=False)
