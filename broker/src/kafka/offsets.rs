@@ -65,7 +65,11 @@ pub(super) async fn commit_offsets(
             if begun.load(Ordering::Relaxed) != place {
                 break;
             }
-            response = begin_commit(context.clone(), Arc::clone(&request)).await.await;
+            // Only if the mailbox has room at once: a later commit could pass one that waits for room.
+            if let Some(again) = begin_commit(context.clone(), Arc::clone(&request)).now_or_never()
+            {
+                response = again.await;
+            }
         }
         response
     };
