@@ -1,6 +1,6 @@
 //! Bytes to be sent, in order, without a copy by the broker: slices of memory go several per system
-//! call, long parts of a file go from the page cache to the socket. Encrypted connections take all of
-//! it from memory.
+//! call, long parts of a file go from the page cache to the socket. Encrypted connections read
+//! files piece by piece.
 //!
 //! `sendfile` takes half the processor time of `writev` for batches of 64 KiB, and as much for 4
 //! KiB. The head before it travels in the same packet.
@@ -13,7 +13,7 @@ use tokio::{io::Interest, net::TcpStream};
 
 use super::{
     door::Reply,
-    stream::{Stream, TlsSession},
+    stream::{ENCRYPTED_BYTES_MAX, Stream, TlsSession},
 };
 
 /// Slices per system call.
@@ -62,19 +62,30 @@ impl SendQueue {
 
     /// What the session takes is not what the socket takes: only the latter is progress.
     fn send_encrypted(&mut self, session: &mut TlsSession) -> io::Result<()> {
+        let mut plain = Vec::new();
         loop {
             self.progress |= session.flush()? > 0;
             if self.is_empty() || session.owes_bytes() {
                 return Ok(());
             }
-            let mut slices = [IoSlice::new(&[]); SLICES_PER_WRITE];
-            let count = self.slices.len().min(SLICES_PER_WRITE);
-            for (slot, slice) in slices.iter_mut().zip(&self.slices) {
-                *slot = IoSlice::new(slice);
-            }
-            let taken = session.encrypt(&slices[..count])?;
+            plain.resize(self.len_bytes.min(ENCRYPTED_BYTES_MAX), 0);
+            self.copy_front(&mut plain)?;
+            let taken = session.encrypt(&plain)?;
             self.advance(taken);
         }
+    }
+
+    /// The cipher gets a copy and not the mapping: a truncation may overwrite batches that wait here.
+    fn copy_front(&self, mut copy: &mut [u8]) -> io::Result<()> {
+        for slice in &self.slices {
+            if copy.is_empty() {
+                break;
+            }
+            let part;
+            (part, copy) = copy.split_at_mut(slice.len().min(copy.len()));
+            slice.copy_front(part)?;
+        }
+        Ok(())
     }
 
     fn send_plain(&mut self, stream: &TcpStream) -> io::Result<()> {
@@ -169,6 +180,10 @@ mod tests {
         // The connection keeps what it sends.
         drop(file);
         std::fs::remove_file(dir.path().join("log")).unwrap();
+
+        let mut front = vec![0; 150_000];
+        queue.copy_front(&mut front).unwrap();
+        assert!(front == expected[..front.len()], "the cipher gets other bytes");
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

@@ -11,6 +11,7 @@ use tokio::{
     },
 };
 
+pub(super) use self::tls::ENCRYPTED_BYTES_MAX;
 pub(crate) use self::tls::TlsSession;
 use super::read_size::READ_BYTES_MAX;
 

@@ -137,11 +137,15 @@ impl Read {
     }
 
     /// With a copy of the bytes, unless they are committed.
-    pub(crate) fn lasting(mut self) -> Self {
+    pub(crate) fn lasting(mut self) -> Result<Self, Failure> {
         if self.next_offset > self.high_watermark {
-            self.bytes = Bytes::copy_from_slice(&self.bytes).into();
+            let mut copy = vec![0; self.bytes.len()];
+            self.bytes.copy_front(&mut copy).map_err(|error| {
+                Failure::new(ErrorCode::StorageFailed, format!("the log cannot be read: {error}"))
+            })?;
+            self.bytes = Bytes::from(copy).into();
         }
-        self
+        Ok(self)
     }
 }
 
@@ -174,7 +178,7 @@ pub(crate) async fn read_to_log_end<T>(
     leader_epoch: LeaderEpoch,
     (offset, max_bytes): (Offset, usize),
     metrics: &Metrics,
-    secure: impl FnOnce(Read) -> T,
+    secure: impl FnOnce(Read) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     view.leader_epoch(Some(leader_epoch))?;
     let ends = (view.high_watermark(), view.reader.log_start_offset());
@@ -183,7 +187,7 @@ pub(crate) async fn read_to_log_end<T>(
         read_batches(pool, view, Reader::slice, offset..log_end, max_bytes, metrics).await?;
     let secured = secure(Read::new(found, ends, leader_epoch, None));
     view.leader_epoch(Some(leader_epoch))?;
-    Ok(secured)
+    secured
 }
 
 /// Like [`read_to_log_end`], with bytes that never change.

@@ -111,7 +111,7 @@ impl ReplicaAnswer {
         let served = |read: Read| {
             // Batches go from the page cache to the socket only if the follower would notice that
             // they were overwritten on their way.
-            let read = if follower_checks { read } else { read.lasting() };
+            let read = if follower_checks { read } else { read.lasting()? };
             let push = ReplicaPush {
                 high_watermark: read.high_watermark,
                 log_start_offset: read.log_start_offset,
@@ -120,7 +120,7 @@ impl ReplicaAnswer {
                     .expect("a segment is shorter than 4 GiB"),
                 ..push
             };
-            with(push, read.bytes)
+            Ok(with(push, read.bytes))
         };
         let (epoch, wanted) = (self.to.leader_epoch, (offset, bytes_max));
         match reads::read_to_log_end(cold_reads, &view, epoch, wanted, metrics, served).await {

@@ -1,7 +1,7 @@
 //! Bytes of a file that can be used in two ways: read in memory, or sent from the file without a
 //! copy.
 
-use std::{fs::File, ops::Deref, os::unix::fs::FileExt, sync::Arc};
+use std::{fs::File, io, ops::Deref, os::unix::fs::FileExt, sync::Arc};
 
 use bytes::{Buf, Bytes};
 use tidemark_protocol::batch::BatchHeader;
@@ -75,6 +75,20 @@ impl FileSlice {
         file.read_exact_at(&mut stored, offset + at as u64).ok().map(|()| stored)
     }
 
+    /// Fills `copy` with the first bytes. The kernel copies those of a file, so this is no data race
+    /// while they are overwritten. Panics if there are fewer.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn copy_front(&self, copy: &mut [u8]) -> io::Result<()> {
+        assert!(copy.len() <= self.len(), "a copy is no longer than its slice");
+        let Some((file, offset)) = self.file() else {
+            copy.copy_from_slice(&self.bytes[..copy.len()]);
+            return Ok(());
+        };
+        file.read_exact_at(copy, offset)
+    }
+
     /// Removes bytes from the front. Panics if there are fewer.
     pub fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
@@ -131,6 +145,9 @@ mod tests {
                 let lengths = slice.batch_headers().map(|header| header.batch_bytes);
                 assert!(lengths.eq(whole.iter().map(Bytes::len)));
                 assert_eq!(slice.headers_crc(), crc32fast::hash(&headers.concat()));
+                let mut front = vec![0; 70_000];
+                slice.copy_front(&mut front).unwrap();
+                assert!(front == batches.concat()[..front.len()]);
             }
         }
     }

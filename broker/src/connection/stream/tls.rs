@@ -17,7 +17,7 @@ use super::READ_BYTES_MAX;
 /// Longest record. None of it can be decrypted before all of it is there.
 const RECORD_BYTES_MAX: usize = 18 << 10;
 /// Encrypted bytes that may wait for the socket. What is encrypted cannot be taken back.
-const ENCRYPTED_BYTES_MAX: usize = 128 << 10;
+pub(in crate::connection) const ENCRYPTED_BYTES_MAX: usize = 128 << 10;
 
 /// A session after its handshake, and its socket.
 pub(crate) struct TlsSession {
@@ -54,8 +54,8 @@ impl TlsSession {
     }
 
     /// Encrypts as much as may wait for the socket. Returns how many bytes were taken.
-    pub(in crate::connection) fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.session.writer().write_vectored(slices)
+    pub(in crate::connection) fn encrypt(&mut self, plain: &[u8]) -> io::Result<usize> {
+        self.session.writer().write(plain)
     }
 
     /// Writes as much as the socket takes at once. Returns how much that was.

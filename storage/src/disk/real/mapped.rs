@@ -6,8 +6,8 @@
 //!   ensures this, between processes the lock of the data directory.
 //! - The bytes of a slice are not written again while the slice lives. A log only writes after the
 //!   bytes that it has published. The exception is a truncation, which overwrites batches that a
-//!   reply may still hold. The broker only passes such bytes on, and their receiver checks them:
-//!   see `docs/design/page-cache-to-socket.md`.
+//!   reply may still hold. Only the kernel reads such a reply, and its receiver checks it: see
+//!   `docs/design/page-cache-to-socket.md`.
 #![expect(unsafe_code, reason = "a mapping is memory that the compiler knows nothing about")]
 
 use std::{
