@@ -91,7 +91,7 @@ impl ControllerClient {
             tokio::select! {
                 biased;
                 () = sleep(Duration::from_millis(pause_ms)) => {}
-                _ = leader_changes.changed() => {}
+                Ok(()) = leader_changes.changed() => {}
             }
         }
     }

@@ -82,9 +82,9 @@ impl RegistrationTask {
             let due_ms = self.registration.wake_at_ms(now_ms).unwrap_or(now_ms);
             tokio::select! {
                 biased;
-                _ = leader.changed() => self.registration.hurry(),
-                _ = self.wanted.changed() => self.registration.hurry(),
-                _ = assigned.changed() => self.registration.followed(),
+                Ok(()) = leader.changed() => self.registration.hurry(),
+                Ok(()) = self.wanted.changed() => self.registration.hurry(),
+                Ok(()) = assigned.changed() => self.registration.followed(),
                 () = sleep(Duration::from_millis(due_ms.saturating_sub(now_ms))) => {}
             }
         }
