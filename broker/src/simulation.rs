@@ -14,13 +14,11 @@ mod observe;
 pub(crate) mod replicas;
 mod sandbox;
 mod shadows;
-mod upkeep;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tidemark_controller::{Image, VoterChange};
-use tidemark_protocol::{TimestampMs, TopicPartition, messages::WantedState};
-use tidemark_storage::DataDir;
+use tidemark_protocol::{TimestampMs, TopicPartition};
 use tokio::sync::{mpsc, watch};
 
 #[cfg(test)]
@@ -29,7 +27,7 @@ pub use self::{
     connections::{ConnectionId, Dial},
     lifecycle::SimBrokerConfig,
     message::{Correlation, Fetched, Message, Request, Response, TopicView},
-    sandbox::{Applied, Compacted, Output, Reports, ToldEnded},
+    sandbox::{Applied, Output, Reports, ToldEnded},
 };
 use self::{
     executor::Executor,
@@ -38,14 +36,16 @@ use self::{
 use crate::{
     broker::Broker,
     cluster::controller::Runner,
-    disk::Disk,
     partitions::{
         flusher::{Flush, Flusher},
         shard::{ReplicaFingerprint, Shard},
     },
-    process::clock::ManualClock,
+    process::{clock::ManualClock, tasks::Shutdown},
 };
-pub use crate::{partitions::shard::ReplicaSnapshot, process::sandbox::Limits};
+pub use crate::{
+    partitions::shard::ReplicaSnapshot,
+    process::sandbox::{Compacted, Limits},
+};
 
 /// Rounds at one moment. In a real broker, a task that always asks for another keeps a processor
 /// busy.
@@ -60,20 +60,20 @@ pub struct SimBroker {
     sandbox: Arc<SimSandbox>,
     executor: Executor,
     hands: Arc<ManualClock>,
+    /// What SIGTERM is to a real process.
+    signal: Shutdown,
+    /// Those that have not ended.
     shards: Vec<Shard>,
     controller: Option<Runner>,
     is_controller_blocked: bool,
-    /// The metadata that the node has, and what the simulator has let through to its broker.
+    /// The metadata that the node has. Its broker gets it later.
     committed: watch::Receiver<Arc<Image>>,
-    images: watch::Sender<Arc<Image>>,
     connections: BTreeMap<ConnectionId, mpsc::UnboundedSender<Message>>,
     flusher: Flusher,
     flushes: BTreeMap<FlushId, Flush>,
     next_flush: FlushId,
     /// What the oracles have seen last of every replica.
     fingerprints: BTreeMap<TopicPartition, ReplicaFingerprint>,
-    /// `None` once it is closed.
-    data_dir: Option<Arc<DataDir<Disk>>>,
 }
 
 impl std::fmt::Debug for SimBroker {
@@ -103,9 +103,7 @@ impl SimBroker {
     pub fn run(&mut self) -> Vec<Output> {
         for _ in 0..ROUNDS_MAX {
             self.executor.round();
-            for shard in &mut self.shards {
-                shard.wake();
-            }
+            self.shards.retain_mut(Shard::wake);
             self.run_controller();
             let spawned = std::mem::take(&mut lock(&self.sandbox.state).spawned);
             for task in spawned {
@@ -120,10 +118,10 @@ impl SimBroker {
     }
 
     /// How long shards and controller can sleep if nothing arrives. Tasks have tokio's timers.
-    pub fn wake_in(&self) -> Duration {
+    pub fn wake_in(&self) -> Option<Duration> {
         let controller = self.controller.iter().filter(|_| !self.is_controller_blocked);
         let all = self.shards.iter().map(Shard::wake_in).chain(controller.map(Runner::tick_in));
-        all.min().expect("a broker has a shard")
+        all.min()
     }
 
     pub fn flush(&mut self, id: FlushId) {
@@ -146,12 +144,12 @@ impl SimBroker {
 
     /// Gives the broker the newest metadata of its node.
     pub fn deliver_metadata(&mut self) {
-        self.images.send_replace(self.committed.borrow().clone());
+        self.sandbox.images.send_replace(self.committed.borrow().clone());
     }
 
-    /// Has the broker ask the controller to let it go.
-    pub fn leave(&mut self) {
-        self.broker.wanted.send_replace(WantedState::ShutDown);
+    /// Tells the broker to stop in order. [`SimBroker::has_ended`] says when it has.
+    pub fn terminate(&mut self) {
+        self.signal.start();
     }
 
     pub fn transfer_leadership(&mut self) {

@@ -8,7 +8,13 @@ use tidemark_protocol::TopicPartition;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::{
-    disk::watch::DiskState, node::Node, partitions::shard::Command, process::tasks::Shutdown,
+    disk::watch::DiskState,
+    node::Node,
+    partitions::shard::Command,
+    process::{
+        sandbox::{Compacted, Report},
+        tasks::Shutdown,
+    },
 };
 
 /// Compacts every `retention_interval`, until shutdown.
@@ -42,14 +48,21 @@ async fn compact(node: &Node, partition: TopicPartition) {
     let Some(view) = node.partitions.get(partition) else { return };
     let begun = view.shard.ask(|reply| Command::BeginCompaction { partition, reply }).await;
     let Ok(Some(job)) = begun else { return };
-    match tokio::task::spawn_blocking(move || job.run()).await {
-        Ok(Ok(done)) => {
-            // An error means that the broker is stopping. The log is unchanged.
-            drop(view.shard.send(Command::InstallCompaction { partition, done }).await);
-        }
-        Ok(Err(error)) => {
+    let tasks = node.tasks.clone();
+    let rewrite = move || {
+        let rewritten = |end| tasks.report(Report::Compacted(Compacted::Rewritten(partition, end)));
+        job.run().inspect(|done| rewritten(done.cleaned_end()))
+    };
+    let Some(outcome) = node.tasks.blocking().run_long("compaction", rewrite).await else { return };
+    let done = match outcome {
+        Ok(done) => done,
+        Err(error) => {
             tracing::warn!(topic = %view.topic, %partition, %error, "compaction failed; the log is unchanged");
+            return;
         }
-        Err(_runtime_is_stopping) => {}
+    };
+    // An error means that the broker is stopping. The log is unchanged.
+    if view.shard.send(Command::InstallCompaction { partition, done }).await.is_ok() {
+        node.tasks.report(Report::Compacted(Compacted::Installed(partition)));
     }
 }

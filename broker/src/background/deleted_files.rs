@@ -22,7 +22,9 @@ pub(crate) async fn run(disk: Disk, shutdown: Shutdown) {
         }
     }
     // The process need not wait for them: its end closes what is still open.
-    drop(close(last));
+    if !last.is_empty() {
+        drop(close(last));
+    }
 }
 
 fn close(files: Vec<File>) -> impl Future<Output = Result<(), tokio::task::JoinError>> {

@@ -4,20 +4,17 @@
 //! are damaged, too. What happens with damage is decided where any read finds it: a leader hands over,
 //! and a follower copies the records again.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use tidemark_protocol::Offset;
 use tidemark_storage::{ReadError, Scrubbed};
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
     metrics::Metrics,
     node::Node,
     partitions::{reads::read_failure, view::PartitionView},
-    process::tasks::Shutdown,
+    process::{sandbox::Report, tasks::Shutdown},
 };
 
 /// Bytes read at once.
@@ -38,7 +35,7 @@ pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
     let rounds = async {
         let mut next = Instant::now() + interval.min(START_WAIT_MAX);
         loop {
-            sleep_until(next.into()).await;
+            sleep_until(next).await;
             next += interval;
             scrub_all(&node, interval).await;
         }
@@ -47,18 +44,26 @@ pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
 }
 
 async fn scrub_all(node: &Node, interval: Duration) {
-    // In another order in each process, so that all have their turn where no process lives for a
-    // whole round.
-    let logs = node.partitions.all();
+    // Each process begins with another log, so that all have their turn where no process lives for
+    // a whole round.
+    let mut logs = node.partitions.all();
+    logs.sort_unstable_by_key(|view| view.id);
+    let [.., high, low] = node.incarnation.0;
+    let first = usize::from(u16::from_be_bytes([high, low])) % logs.len().max(1);
+    logs.rotate_left(first);
     let bytes: u64 = logs.iter().map(|view| view.reader.size_bytes()).sum();
     let steps = u32::try_from(bytes / STEP_BYTES as u64).unwrap_or(u32::MAX);
     let pause = (interval / steps.max(1)).clamp(PAUSE_MIN, PAUSE_MAX);
     for view in logs {
         let mut next = Some(view.reader.log_start_offset());
         while let Some(offset) = next {
+            let was_whole = view.reader.damaged_from().is_none();
             let (step_view, metrics) = (Arc::clone(&view), node.metrics.clone());
             let step = node.cold_reads.run(move || scrub(&step_view, offset, &metrics)).await;
             let Ok((following, read_bytes)) = step else { return };
+            if was_whole && view.reader.damaged_from().is_some() {
+                node.tasks.report(Report::Happened("damage found by scrubs"));
+            }
             next = following;
             if read_bytes > 0 {
                 sleep(pause).await;
@@ -69,11 +74,7 @@ async fn scrub_all(node: &Node, interval: Duration) {
 
 /// Verifies a part of a log, from `offset` on. Returns where to go on, unless that was the end, and how
 /// many bytes were read. May block.
-pub(crate) fn scrub(
-    view: &PartitionView,
-    offset: Offset,
-    metrics: &Metrics,
-) -> (Option<Offset>, u64) {
+fn scrub(view: &PartitionView, offset: Offset, metrics: &Metrics) -> (Option<Offset>, u64) {
     match view.reader.scrub(offset, STEP_BYTES) {
         Ok(Scrubbed { next_offset, read_bytes, only_in_memory }) => {
             metrics.disk().scrubbed(read_bytes);

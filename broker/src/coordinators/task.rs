@@ -80,6 +80,11 @@ impl<C: CarryOut> HostTask<C> {
     /// Serves until shutdown.
     pub(crate) async fn run(mut self, shutdown: Shutdown) {
         while self.step(&shutdown).await {}
+        self.end().await;
+    }
+
+    /// Refuses the requests that still wait.
+    pub(crate) async fn end(mut self) {
         self.host.end_all(&stopping());
         self.act().await;
     }
@@ -174,9 +179,8 @@ impl<C: CarryOut> HostTask<C> {
         self.node.tasks.spawn("coordinator-load", async move {
             let loading = read::<C>(&node, load.clone());
             let Some(outcome) = shutdown.or_stop(loading).await else { return };
-            if let (Some(sandbox), Err(Unloadable::Invalid(why))) = (&node.tasks.sandbox, &outcome)
-            {
-                sandbox.report(Report::InvalidLog {
+            if let Err(Unloadable::Invalid(why)) = &outcome {
+                node.tasks.report(Report::InvalidLog {
                     topic: C::TOPIC,
                     partition: load.view.id,
                     why,

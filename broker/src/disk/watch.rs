@@ -20,7 +20,7 @@ use tidemark_protocol::messages::WantedState;
 
 use crate::process::{
     health::{Health, Reason},
-    tasks::Shutdown,
+    tasks::{BlockingWork, Shutdown},
 };
 
 /// A full disk accepts writes again when this fraction of the reserve is free on top of the
@@ -203,16 +203,26 @@ impl DiskWatch {
     where
         F: Fn() -> io::Result<DiskSpace> + Clone + Send + 'static,
     {
+        self.run_on(BlockingWork::OnThreads, space, interval, shutdown).await;
+    }
+
+    pub(crate) async fn run_on(
+        self,
+        blocking: BlockingWork,
+        space: impl Fn() -> io::Result<DiskSpace> + Clone + Send + 'static,
+        interval: Duration,
+        shutdown: Shutdown,
+    ) {
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while shutdown.or_stop(ticks.tick()).await.is_some() {
-            match tokio::task::spawn_blocking(space.clone()).await {
-                Ok(Ok(space)) => self.observe(space),
-                Ok(Err(error)) => {
+            match blocking.run("disk-watch", space.clone()).await {
+                Some(Ok(space)) => self.observe(space),
+                Some(Err(error)) => {
                     let dir = self.inner.dir.display();
                     tracing::warn!(%dir, %error, "cannot see how much space is left");
                 }
-                Err(_runtime_is_stopping) => return,
+                None => return,
             }
         }
     }

@@ -86,7 +86,7 @@ pub(crate) struct Flush {
 
 /// The queue of the flush threads. It holds at most one flush per partition, because a shard
 /// submits the next one after the last is done.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Flusher {
     queue: Arc<Queue>,
 }
@@ -124,19 +124,18 @@ struct State {
 }
 
 impl Flusher {
-    /// Starts the flush threads.
-    pub(crate) fn start(tasks: &Tasks, clock: &Clock, metrics: &Metrics) -> io::Result<Self> {
-        let queue = Arc::new(Queue::default());
+    /// Starts the flush threads. The simulator has none: it takes the flushes out and runs them.
+    pub(crate) fn start_threads(
+        &self,
+        tasks: &Tasks,
+        clock: &Clock,
+        metrics: &Metrics,
+    ) -> io::Result<()> {
         for index in 0..FLUSH_THREADS {
-            let (queue, clock, metrics) = (Arc::clone(&queue), clock.clone(), metrics.clone());
+            let (queue, clock, metrics) = (Arc::clone(&self.queue), clock.clone(), metrics.clone());
             tasks.spawn_thread(&format!("flush-{index}"), move || queue.serve(&clock, &metrics))?;
         }
-        Ok(Self { queue })
-    }
-
-    /// A queue without threads: the simulator takes the flushes out and runs them.
-    pub(crate) fn by_hand() -> Self {
-        Self { queue: Arc::default() }
+        Ok(())
     }
 
     /// Takes all waiting flushes, in the order in which the threads would begin them.

@@ -186,6 +186,7 @@ impl ShardHandle {
 
     /// Like [`Self::send`], but returns the command at once if there is no room or the shard has
     /// ended.
+    #[cfg(test)]
     pub(crate) fn try_send(&self, command: Command) -> Result<(), Command> {
         self.mailbox.try_send(command).map_err(mpsc::error::TrySendError::into_inner)?;
         self.workplace.call_thread();

@@ -2,17 +2,20 @@
 //!
 //! A real broker has no sandbox. Its tasks run on tokio's threads and connect over TCP.
 
-use std::{fmt::Debug, io};
+use std::{fmt::Debug, io, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use tidemark_controller::ControllerEffect;
+use tidemark_controller::{ControllerEffect, Image};
 use tidemark_coordinator::{GroupConfig, TransactionConfig};
-use tidemark_protocol::{NodeId, TopicPartition, messages::WriteMarkersRequest};
+use tidemark_protocol::{NodeId, Offset, TopicPartition, messages::WriteMarkersRequest};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    sync::oneshot,
+    sync::{oneshot, watch},
     task::JoinHandle,
 };
+
+/// Simulated time before and after work that takes seconds.
+pub(super) const LONG_WORK_PAUSE: Duration = Duration::from_millis(700);
 
 /// The two halves of a connection.
 pub(crate) type Halves = (Box<dyn AsyncRead + Unpin + Send>, Box<dyn AsyncWrite + Unpin + Send>);
@@ -24,6 +27,9 @@ pub(crate) trait Sandbox: Debug + Send + Sync {
 
     /// Connects to a node over the simulated network.
     fn connect(&self, node: NodeId) -> BoxFuture<'static, io::Result<Halves>>;
+
+    /// Takes the node's metadata, and returns it as the broker sees it: later, and not every image.
+    fn hold_back(&self, images: watch::Receiver<Arc<Image>>) -> watch::Receiver<Arc<Image>>;
 
     fn limits(&self) -> &Limits;
 
@@ -66,6 +72,17 @@ pub(crate) enum Report<'a> {
         partition: TopicPartition,
         why: &'a str,
     },
+    Compacted(Compacted),
+    /// A rare event, to be counted.
+    Happened(&'static str),
+}
+
+/// A step of compaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compacted {
+    /// What is below this offset is about to be replaced.
+    Rewritten(TopicPartition, Offset),
+    Installed(TopicPartition),
 }
 
 /// Starts a task in a sandbox.

@@ -12,10 +12,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::{runtime::Handle, task::JoinHandle};
+use tokio::{runtime::Handle, task::JoinHandle, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::sandbox::{self, Sandbox};
+use super::sandbox::{self, Report, Sandbox};
 
 /// The signal to stop. Clones share it. Once given it stays.
 #[derive(Clone, Debug, Default)]
@@ -89,6 +89,22 @@ impl BlockingWork {
         let done = tokio::task::spawn_blocking(work).await;
         done.inspect_err(|error| tracing::error!(%error, work = name, "work did not end")).ok()
     }
+
+    /// Like [`Self::run`], for work that takes seconds. In the simulator time passes before and
+    /// after it, so that much can happen meanwhile.
+    pub(crate) async fn run_long<T, F>(self, name: &str, work: F) -> Option<T>
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
+        if self == Self::OnThreads {
+            return self.run(name, work).await;
+        }
+        sleep(sandbox::LONG_WORK_PAUSE).await;
+        let done = work();
+        sleep(sandbox::LONG_WORK_PAUSE).await;
+        Some(done)
+    }
 }
 
 /// Some tasks did not stop in time: their names, and how many of each.
@@ -133,6 +149,13 @@ impl Tasks {
     /// Where work runs that waits for the disk.
     pub(crate) fn blocking(&self) -> BlockingWork {
         if self.sandbox.is_some() { BlockingWork::Inline } else { BlockingWork::OnThreads }
+    }
+
+    /// Tells the simulator's oracles, if this is a simulated broker.
+    pub(crate) fn report(&self, report: Report<'_>) {
+        if let Some(sandbox) = &self.sandbox {
+            sandbox.report(report);
+        }
     }
 
     /// The signal that these tasks watch.

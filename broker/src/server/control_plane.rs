@@ -8,7 +8,7 @@ use tidemark_protocol::{DirectoryId, NodeId, messages::VoterId};
 use tidemark_storage::DataDir;
 use tokio::sync::watch;
 
-use super::ServerError;
+use super::assembly::Environment;
 use crate::{
     cluster::{
         controller::{ControllerHandle, Runner, RunnerConfig},
@@ -18,59 +18,36 @@ use crate::{
     },
     config::Config,
     disk::{Disk, watch::DiskWatch},
-    metrics::Metrics,
-    process::{
-        clock::Clock,
-        tasks::{Shutdown, Tasks},
-    },
-    tls::Tls,
+    process::tasks::Shutdown,
 };
 
-pub(crate) struct ControlPlane {
-    pub(crate) control: ControllerClient,
-    pub(crate) images: watch::Receiver<Arc<Image>>,
+pub(super) struct ControlPlane {
+    pub(super) control: ControllerClient,
+    pub(super) images: watch::Receiver<Arc<Image>>,
+    /// `None`: the node has no controller role.
+    pub(super) controller: Option<Runner>,
 }
 
 impl ControlPlane {
-    /// Starts the threads and tasks that the node's roles need.
-    pub(super) fn start(
+    /// Starts the tasks that the node's roles need. The caller runs the controller.
+    pub(super) fn open(
         data_dir: &DataDir<Disk>,
         config: &Config,
-        clock: &Clock,
-        (metrics, disk_watch): (&Metrics, &DiskWatch),
-        tls: Option<Arc<Tls>>,
-        (threads, tasks): (&Tasks, &Tasks),
-    ) -> Result<Self, ServerError> {
-        let (plane, runner) =
-            Self::open(data_dir, config, clock, (metrics, disk_watch), tls, tasks)?;
-        if let Some(runner) = runner {
-            // The thread cannot report an error, but then every request through its handle fails.
-            drop(threads.spawn_thread("controller", move || runner.run())?);
-        }
-        Ok(plane)
-    }
-
-    /// Starts the tasks only. The caller runs the controller, if the node has one.
-    pub(crate) fn open(
-        data_dir: &DataDir<Disk>,
-        config: &Config,
-        clock: &Clock,
-        (metrics, disk_watch): (&Metrics, &DiskWatch),
-        tls: Option<Arc<Tls>>,
-        tasks: &Tasks,
-    ) -> Result<(Self, Option<Runner>), QuorumError> {
+        Environment { clock, metrics, tasks, tls, .. }: &Environment,
+        disk_watch: &DiskWatch,
+    ) -> Result<Self, QuorumError> {
         let identity = data_dir.identity();
         let me = VoterId { node: identity.node_id, directory: DirectoryId(identity.directory_id) };
         let (images_in, images) = watch::channel(Arc::<Image>::default());
         let (leader_in, leader) = watch::channel(None);
         let addresses = Addresses::new(config.controllers.clone(), images.clone());
-        let addresses = addresses.protected(tls).introducing(me.node, &identity.cluster_id);
+        let addresses = addresses.protected(tls.clone()).introducing(me.node, &identity.cluster_id);
         let (peers, losses) = Peers::new(tasks.clone(), addresses.clone());
         let (following, shutdown) = (peers.clone().follow_fenced(), tasks.shutdown().clone());
         tasks.spawn("fenced", async move {
             shutdown.or_stop(following).await;
         });
-        let (runner, local) = if config.roles.is_controller() {
+        let (controller, local) = if config.roles.is_controller() {
             let runner = RunnerConfig {
                 me,
                 cluster_id: identity.cluster_id.clone(),
@@ -102,7 +79,11 @@ impl ControlPlane {
         );
         tasks.spawn("metadata", feed.run(tasks.shutdown().clone()));
         let control = ControllerClient::new(me.node, local, peers, leader);
-        Ok((Self { control, images }, runner))
+        let images = match &tasks.sandbox {
+            Some(sandbox) => sandbox.hold_back(images),
+            None => images,
+        };
+        Ok(Self { control, images, controller })
     }
 }
 

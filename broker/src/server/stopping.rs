@@ -8,7 +8,7 @@ use tidemark_storage::DataDir;
 use tokio::time::timeout;
 
 use super::{Server, ServerError};
-use crate::{cluster::controller::ControllerHandle, disk::Disk, partitions::shard};
+use crate::{disk::Disk, partitions::shard};
 
 /// How long threads may take to end once they have nothing left to do.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,7 +49,7 @@ impl Server {
     }
 
     /// Stops everything else, once the connections were told to stop.
-    pub(super) async fn stop(self) -> Result<(), ServerError> {
+    pub(crate) async fn stop(self) -> Result<(), ServerError> {
         let broker = Arc::clone(&self.broker);
         let broker_epoch = broker.standing.borrow().epoch;
         let (closed, data_dir) = self.take_apart().await;
@@ -104,8 +104,9 @@ impl Server {
             closed.unclean += one.unclean;
         }
         flusher.close();
-        if let Some(controller) = broker.control.local() {
-            close_controller(controller).await;
+        if let Some(controller) = broker.control.local().cloned() {
+            // It may wait for a commit in progress, which is a flush.
+            broker.tasks.blocking().run("controller-close", move || controller.close()).await;
         }
         drop((shards, broker));
         if let Err(error) = threads.finished(THREADS_TIMEOUT).await {
@@ -113,11 +114,4 @@ impl Server {
         }
         (closed, data_dir)
     }
-}
-
-/// Waits for a commit in progress, which is a flush.
-fn close_controller(controller: &ControllerHandle) -> impl Future<Output = ()> + use<> {
-    let controller = controller.clone();
-    let closing = tokio::task::spawn_blocking(move || controller.close());
-    async move { drop(closing.await) }
 }

@@ -45,7 +45,10 @@ type Outcome = Result<Response, Failure>;
 pub(super) async fn serve(broker: Arc<Broker>, caller: Caller, halves: (Incoming, Outgoing)) {
     let (mut incoming, out) = (halves.0, Arc::new(halves.1));
     let broker = Guarded::new(&broker, &caller, &Remembered::default());
-    while let Some(Message::Request(correlation, request)) = incoming.recv().await {
+    let shutdown = broker.tasks.shutdown();
+    while let Some(Some(Message::Request(correlation, request))) =
+        shutdown.or_stop(incoming.recv()).await
+    {
         let (outcome, out) = (begin(broker.clone(), *request).await, Arc::clone(&out));
         broker.tasks.spawn("request", async move {
             out.send(Message::Answer(correlation, Box::new(outcome.await)));

@@ -31,7 +31,7 @@ use crate::{
     broker::Broker,
     connection::{Begun, Door, PUSHES_QUEUED_MAX, Pending, Reply},
     native::NativeDoor,
-    process::sandbox::{Halves, Sandbox},
+    process::sandbox::Halves,
 };
 
 /// Names a connection of the simulated network.
@@ -67,14 +67,14 @@ impl SimBroker {
     pub fn accept_node(&mut self, connection: ConnectionId, node: NodeId) {
         let (broker, halves) = (Arc::clone(&self.broker), self.add_connection(connection));
         let serving = serve_node(broker, caller(Identity::Node(node)), halves);
-        self.sandbox.spawn("connection", Box::pin(serving));
+        self.broker.tasks.spawn("connection", serving);
     }
 
     /// Serves a client that has logged in as `user`.
     pub fn accept_client(&mut self, connection: ConnectionId, user: &str) {
         let (broker, halves) = (Arc::clone(&self.broker), self.add_connection(connection));
         let serving = clients::serve(broker, caller(Identity::External(user.into())), halves);
-        self.sandbox.spawn("connection", Box::pin(serving));
+        self.broker.tasks.spawn("connection", serving);
     }
 
     pub fn received(&mut self, connection: ConnectionId, message: Message) {
@@ -108,6 +108,7 @@ async fn serve_node(
     (mut incoming, out): (Incoming, Outgoing),
 ) {
     let (pushes_in, mut pushes) = mpsc::channel(PUSHES_QUEUED_MAX);
+    let shutdown = broker.tasks.shutdown().clone();
     let mut door = NativeDoor::new(broker, caller, pushes_in);
     let (mut received, mut in_flight) = (BytesMut::new(), InFlight::new());
     let mut is_open = true;
@@ -119,7 +120,7 @@ async fn serve_node(
                 out.reply(reply);
             }
             Some(push) = pushes.recv() => out.reply(push),
-            message = incoming.recv(), if is_open => match message {
+            message = shutdown.or_stop(incoming.recv()), if is_open => match message.flatten() {
                 Some(Message::Frames(bytes)) => received.extend_from_slice(&bytes),
                 _ => is_open = false,
             },

@@ -5,7 +5,7 @@ use std::sync::{Arc, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
 use tidemark_controller::{Image, IncarnationId, Quorum, QuorumStatus};
-use tidemark_protocol::{BrokerEpoch, Offset, TopicPartition, messages::WantedState};
+use tidemark_protocol::{BrokerEpoch, Offset, TopicPartition};
 use tidemark_replication::FollowerStatus;
 use tidemark_storage::{ReadError, ReadOutcome, Residency};
 
@@ -47,12 +47,12 @@ impl SimBroker {
         self.broker.standing.borrow().active
     }
 
-    pub fn is_leaving(&self) -> bool {
-        *self.broker.wanted.borrow() == WantedState::ShutDown
+    pub fn is_terminated(&self) -> bool {
+        self.signal.has_started()
     }
 
-    pub fn may_shut_down(&self) -> bool {
-        self.broker.standing.borrow().may_shut_down
+    pub fn has_ended(&self) -> bool {
+        lock(&self.sandbox.state).has_ended
     }
 
     /// Whether a failed flush keeps the directory from taking writes, those of metadata included.

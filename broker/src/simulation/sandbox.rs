@@ -9,12 +9,15 @@ use std::{
 
 use futures_util::{future::BoxFuture, poll};
 use tidemark_controller::{Committed, ControllerEffect, Image};
-use tidemark_protocol::{NodeId, Offset, TopicPartition};
+use tidemark_protocol::{NodeId, TopicPartition};
 use tidemark_storage::disk::SimDisk;
-use tokio::{sync::oneshot, time::sleep};
+use tokio::{
+    sync::{oneshot, watch},
+    time::sleep,
+};
 
 use super::{ConnectionId, Dial, FlushId, Message};
-use crate::process::sandbox::{Halves, Limits, Report, Sandbox};
+use crate::process::sandbox::{Compacted, Halves, Limits, Report, Sandbox};
 
 /// What a broker wants the simulator to do.
 #[derive(Debug)]
@@ -59,19 +62,13 @@ pub struct ToldEnded {
     pub arrived_us: u64,
 }
 
-/// A step of compaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Compacted {
-    /// What is below this offset is about to be replaced.
-    Rewritten(TopicPartition, Offset),
-    Installed(TopicPartition),
-}
-
 pub(super) struct SimSandbox {
     pub(super) limits: Limits,
     pub(super) disk: SimDisk,
     pub(super) state: Mutex<State>,
     pub(super) reports: Mutex<Reports>,
+    /// The metadata that the simulator has let through to the broker.
+    pub(super) images: watch::Sender<Arc<Image>>,
 }
 
 #[derive(Default)]
@@ -82,6 +79,10 @@ pub(super) struct State {
     pub(super) outputs: Vec<Output>,
     /// Requests of other nodes that are not answered yet.
     pub(super) unanswered: usize,
+    /// The metadata that the node has.
+    pub(super) committed: Option<watch::Receiver<Arc<Image>>>,
+    /// Whether the broker has stopped.
+    pub(super) has_ended: bool,
 }
 
 impl fmt::Debug for SimSandbox {
@@ -109,6 +110,12 @@ impl Sandbox for SimSandbox {
         let (dial, halves) = oneshot::channel();
         self.output(Output::Dial(node, Dial(dial)));
         Box::pin(async { halves.await.map_err(|_dropped| io::ErrorKind::ConnectionRefused.into()) })
+    }
+
+    fn hold_back(&self, images: watch::Receiver<Arc<Image>>) -> watch::Receiver<Arc<Image>> {
+        self.images.send_replace(images.borrow().clone());
+        lock(&self.state).committed = Some(images);
+        self.images.subscribe()
     }
 
     fn limits(&self) -> &Limits {
@@ -147,6 +154,8 @@ impl Sandbox for SimSandbox {
             Report::InvalidLog { topic, partition, why } => {
                 reports.differences.push(format!("{topic}/{}: {why}", partition.partition));
             }
+            Report::Compacted(step) => reports.compacted.push(step),
+            Report::Happened(what) => reports.happened.push(what),
         }
     }
 }

@@ -10,7 +10,7 @@ use super::sandbox::{SimSandbox, lock};
 use crate::{
     broker::Broker,
     coordinators::{
-        CarryOut, HostTask, Mailbox,
+        CarryOut, HostTask,
         host::Load,
         load::{Replay, Unloadable},
     },
@@ -48,10 +48,9 @@ fn difference<S: PartialEq + Debug>(live: &S, said: Result<S, LoadError>) -> Opt
 /// Runs the shipped task of the coordinators of one kind, and compares after each of its steps.
 pub(super) async fn host<C: Compare>(
     broker: Arc<Broker>,
-    mailbox: Mailbox<C>,
+    mut task: HostTask<C>,
     sandbox: Arc<SimSandbox>,
 ) {
-    let mut task = HostTask::new(Arc::clone(&broker.coordinators), mailbox);
     let mut shadows = BTreeMap::new();
     while task.step(broker.tasks.shutdown()).await {
         // The shards append what was decided before this task runs again.
@@ -83,6 +82,7 @@ pub(super) async fn host<C: Compare>(
             lock(&sandbox.reports).differences.extend(difference.map(named));
         }
     }
+    task.end().await;
 }
 
 async fn read_on<C: Compare>(shadow: &mut Replay<C>, node: &Node) -> Result<(), Unloadable> {

@@ -15,11 +15,12 @@ use tidemark_protocol::{
 use tidemark_storage::{DataDirIdentity, Disk as _, disk::SimDisk};
 use tokio::sync::oneshot;
 
-use super::{lifecycle::Start, *};
+use super::*;
 use crate::{
     config::Config,
     metrics::Protocol,
     partitions::shard::{AppendRequest, Command},
+    server::{Server, starting::Start},
 };
 
 const ID: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 0 };
@@ -81,6 +82,7 @@ pub(crate) fn identity() -> DataDirIdentity {
 /// A broker whose tasks do not run: the test takes the steps of its start.
 pub(crate) struct Process {
     sim: SimBroker,
+    server: Server,
     start: Start,
 }
 
@@ -95,8 +97,8 @@ fn start(disk: &SimDisk, incarnation: u8) -> Process {
         limits: Limits::default(),
         alarm: Waker::noop().clone(),
     };
-    let (sim, start) = SimBroker::assemble(disk, config).unwrap();
-    Process { sim, start }
+    let (sim, server, start, _hosts) = SimBroker::assemble(disk, config).unwrap();
+    Process { sim, server, start }
 }
 
 /// Runs `work` to its end. It waits for nothing but shards and flushes.
@@ -106,7 +108,7 @@ fn finish<T>(sim: &mut SimBroker, work: impl Future<Output = T>) -> T {
         if let Poll::Ready(done) = work.as_mut().poll(&mut context) {
             return done;
         }
-        sim.shards[0].wake();
+        sim.shards.retain_mut(Shard::wake);
         for flush in sim.flusher.take_waiting() {
             sim.flusher.run(flush, &sim.broker.clock, &sim.broker.metrics);
         }
@@ -124,7 +126,7 @@ impl Process {
     }
 
     fn follow(&mut self, image: &Image) {
-        self.sim.images.send_replace(Arc::new(image.clone()));
+        self.sim.sandbox.images.send_replace(Arc::new(image.clone()));
         finish(&mut self.sim, self.start.assignments.follow(image));
     }
 
@@ -151,7 +153,7 @@ impl Process {
     }
 
     pub(crate) fn write_checkpoints(&mut self) {
-        finish(&mut self.sim, self.start.janitor.write_checkpoint());
+        finish(&mut self.sim, self.server.janitor().write_checkpoint());
     }
 
     fn previous_broker_epoch(&self) -> Option<BrokerEpoch> {
@@ -163,9 +165,11 @@ impl Process {
     }
 
     /// Says whether that was a clean shutdown.
-    fn close(self) -> bool {
+    fn close(mut self) -> bool {
         drop(self.start);
-        self.sim.close().unwrap()
+        self.sim.kill_tasks();
+        finish(&mut self.sim, self.server.stop()).unwrap();
+        self.sim.sandbox.disk.exists(&Path::new(ROOT).join("clean")).unwrap()
     }
 }
 

@@ -135,7 +135,6 @@ impl World {
         }
         let in_memory = self.in_memory_on(id);
         self.injected(class, id);
-        self.leaving.remove(&id);
         let node = self.nodes.get_mut(&id).expect("it is there");
         // A node that has stopped in order has nothing to lose.
         let had_stopped = node.has_stopped;
@@ -150,12 +149,11 @@ impl World {
     }
 
     fn clean_restart(&mut self, id: NodeId) -> Verdict {
-        if !self.nodes[&id].is_up() || self.leaving.contains_key(&id) {
+        if self.nodes[&id].process().is_none_or(|process| process.broker.is_terminated()) {
             return Ok(());
         }
         self.injected(FaultClass::CleanRestart, id);
-        self.leaving.insert(id, self.core.now_us() + 5 * SECOND);
-        self.with_process(id, |process, _| process.broker.leave());
+        self.with_process(id, |process, _| process.broker.terminate());
         Ok(())
     }
 

@@ -70,11 +70,10 @@ impl World {
         for id in self.shape.nodes.clone() {
             self.mend_disk(id);
             self.resume(id)?;
-            self.leaving.remove(&id);
             let node = &self.nodes[&id];
             if node.is_up() {
                 let process = node.process().expect("it is up");
-                if process.broker.has_disk_failed() || process.broker.is_leaving() {
+                if process.broker.has_disk_failed() || process.broker.is_terminated() {
                     self.crash(id);
                 }
             }

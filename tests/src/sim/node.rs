@@ -221,19 +221,14 @@ impl Node {
         self.has_stopped = false;
     }
 
-    /// Stops the process in order, when it has nothing left to do for others.
-    pub fn stop(&mut self, core: &mut Core, net: &mut Network) {
-        let Some(process) = self.process.take() else { return };
-        self.paused = false;
-        self.backlog.clear();
-        let epoch = process.broker.broker_epoch();
-        let is_clean = process.broker.close().unwrap_or(false);
-        net.process_ended(core, self.id, self.life, Ending::Process);
-        self.disk.crash();
+    /// Takes away a process that has ended by itself.
+    pub fn reap(&mut self, core: &mut Core, net: &mut Network) {
+        let epoch = self.process().and_then(|process| process.broker.broker_epoch());
+        self.crash(core, net);
         // The mark of a clean shutdown is written when every log is closed, and counts as soon as
         // it is there: that its own flush fails takes nothing back.
-        let is_marked = || self.disk.exists(&root().join("clean")).unwrap_or(false);
-        self.has_stopped = epoch.is_some() && (is_clean || is_marked());
+        let is_marked = self.disk.exists(&root().join("clean")).unwrap_or(false);
+        self.has_stopped = epoch.is_some() && is_marked;
     }
 
     fn end(&mut self, core: &mut Core, net: &mut Network, ending: Ending) {

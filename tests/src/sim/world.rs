@@ -64,8 +64,6 @@ pub struct World {
     /// The voters that the cluster began with.
     pub founders: Vec<VoterId>,
     pub disk_faults: BTreeMap<NodeId, Faults>,
-    /// Nodes that have asked to be let go, and until when they wait.
-    pub leaving: BTreeMap<NodeId, Micros>,
     /// Nodes whose metadata log may be damaged or gone.
     pub wiped: BTreeSet<NodeId>,
     pub are_faults_on: bool,
@@ -124,7 +122,6 @@ impl World {
             ghost: Ghost::default(),
             founders,
             disk_faults: BTreeMap::new(),
-            leaving: BTreeMap::new(),
             wiped: BTreeSet::new(),
             are_faults_on: true,
             ambush: None,
@@ -349,6 +346,10 @@ impl World {
                 Applied::Snapshot(image) => self.ghost.restored(id, life, &image)?,
             }
         }
+        if process.broker.has_ended() {
+            self.reap(id);
+            return Ok(());
+        }
         if is_dead {
             return self.crashed_midway(id);
         }
@@ -385,8 +386,7 @@ impl World {
             }
         }
         self.scan(id)?;
-        self.check_answers(id)?;
-        self.react(id)
+        self.check_answers(id)
     }
 
     /// Checks what a node has answered its clients.
@@ -405,27 +405,18 @@ impl World {
         Ok(())
     }
 
-    /// What an operator, or a supervisor, does about a process that says that it is done for.
-    fn react(&mut self, id: NodeId) -> Verdict {
-        let Some(process) = self.nodes.get(&id).and_then(Node::process) else { return Ok(()) };
-        if self.leaving.contains_key(&id) && process.broker.may_shut_down() {
-            return self.stop(id);
-        }
-        Ok(())
-    }
-
-    /// Stops a process in order.
-    pub fn stop(&mut self, id: NodeId) -> Verdict {
-        self.leaving.remove(&id);
-        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
+    /// Takes away a process that has stopped in order, and starts the next.
+    fn reap(&mut self, id: NodeId) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
         self.core.note(Who::Node(id), "stop", [node.life, 0], String::new);
-        node.stop(&mut self.core, &mut self.net);
+        node.reap(&mut self.core, &mut self.net);
+        let outcome = if node.has_stopped { "clean shutdowns" } else { "unclean shutdowns" };
+        self.core.figures.happened(outcome);
         self.ghost.ended(id);
         if !node.has_stopped {
             self.ghost.loss.crashed(id);
         }
         self.start_later(id, 3_000 * MS);
-        Ok(())
     }
 
     fn crashed_midway(&mut self, id: NodeId) -> Verdict {
@@ -442,7 +433,6 @@ impl World {
 
     /// Kills a process.
     pub fn crash(&mut self, id: NodeId) {
-        self.leaving.remove(&id);
         let Some(node) = self.nodes.get_mut(&id) else { return };
         self.core.note(Who::Node(id), "crash", [node.life, 0], String::new);
         node.crash(&mut self.core, &mut self.net);
@@ -461,19 +451,7 @@ impl World {
         self.ghost.check_no_loss()?;
         self.tend_voters();
         self.tend_rules();
-        self.tend_leaving()?;
         self.tend_failed()
-    }
-
-    /// A node that has waited long enough to be let go stops all the same.
-    fn tend_leaving(&mut self) -> Verdict {
-        let now_us = self.core.now_us();
-        let late: Vec<_> =
-            self.leaving.iter().filter(|(_, until)| **until <= now_us).map(|(id, _)| *id).collect();
-        for id in late {
-            self.stop(id)?;
-        }
-        Ok(())
     }
 
     /// A node whose disk has failed is restarted.

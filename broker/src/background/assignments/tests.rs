@@ -56,7 +56,8 @@ async fn damage_in_a_log_that_the_first_metadata_does_not_know_is_not_a_torn_end
     let (clock, health, tasks) = (Clock::start(), Health::starting(), Tasks::new(Shutdown::new()));
     let metrics = Metrics::new(clock.clone(), health.clone());
     let disk_watch = DiskWatch::new(ROOT.into(), 0, health.clone());
-    let flusher = Flusher::start(&tasks, &clock, &metrics).unwrap();
+    let flusher = Flusher::default();
+    flusher.start_threads(&tasks, &clock, &metrics).unwrap();
     let config = ShardConfig { index: 0, queue_max: 100, flush_interval: Duration::from_secs(1) };
     let around = (clock, metrics, health, disk_watch);
     let (clock, metrics, _, disk_watch) = around.clone();

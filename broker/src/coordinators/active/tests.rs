@@ -37,7 +37,7 @@ fn view() -> Arc<PartitionView> {
     let disk_watch = DiskWatch::new("/data".into(), 0, health);
     let config = ShardConfig { index: 0, queue_max: 10, flush_interval: Duration::from_secs(1) };
     let port = Arc::<Kept>::default();
-    let flusher = Flusher::by_hand();
+    let flusher = Flusher::default();
     let (_shard, handle) =
         Shard::new(config, clock, metrics.clone(), disk_watch, flusher, port as Arc<_>);
     let files = SegmentFiles::new(Disk::from(SimDisk::new(1)), 16);

@@ -216,7 +216,7 @@ mod tests {
             ShardConfig { index: 0, queue_max: 10, flush_interval: Duration::from_hours(24) };
         let metrics = Metrics::new(clock.clone(), health.clone());
         let disk_watch = DiskWatch::new("/data".into(), 0, health);
-        Shard::new(config, clock, metrics, disk_watch, Flusher::by_hand(), Arc::<Kept>::default())
+        Shard::new(config, clock, metrics, disk_watch, Flusher::default(), Arc::<Kept>::default())
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -231,7 +231,8 @@ impl Process {
 
     fn wake_in_time(&mut self, io: &mut Io<'_>) {
         let now_us = io.core.now_us();
-        let in_ms = u64::try_from(self.broker.wake_in().as_millis()).expect("shards wake often");
+        let Some(wake_in) = self.broker.wake_in() else { return };
+        let in_ms = u64::try_from(wake_in.as_millis()).expect("shards wake often");
         // The broker's clock counts in milliseconds: a wake that comes earlier finds nothing due.
         let at_us = (io.core.now_ms() + in_ms.max(1)) * MS;
         if at_us < self.wake_at_us || self.wake_at_us <= now_us {
@@ -258,6 +259,9 @@ fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         ("flush_interval", "200ms"),
         ("checkpoint_interval", "2s"),
         ("retention_interval", "700ms"),
+        ("scrub_interval", "700ms"),
+        ("disk_reserve_bytes", "0"),
+        ("advertised_address", &format!("node-{}:9092", node.id)),
     ];
     Config::with(&settings).expect("a shape keeps within the bounds of the settings")
 }

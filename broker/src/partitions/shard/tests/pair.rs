@@ -118,7 +118,7 @@ impl Node {
         let health = Health::starting();
         let metrics = Metrics::new(clock.clone(), health.clone());
         let disk_watch = DiskWatch::new("/data".into(), 0, health);
-        let (flusher, port) = (Flusher::by_hand(), Arc::<Kept>::default());
+        let (flusher, port) = (Flusher::default(), Arc::<Kept>::default());
         let config =
             ShardConfig { index: 0, queue_max: 1000, flush_interval: Duration::from_secs(1) };
         let (shard, handle) = Shard::new(

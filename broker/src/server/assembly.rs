@@ -1,0 +1,142 @@
+//! Connects the parts of a broker. Each does its own work.
+
+use std::sync::{Arc, atomic::AtomicU64};
+
+use tidemark_controller::IncarnationId;
+use tidemark_coordinator::{GroupCoordinator, TransactionCoordinator};
+use tidemark_protocol::{DirectoryId, messages::WantedState};
+use tidemark_storage::DataDir;
+use tokio::sync::watch;
+
+use super::{Server, ServerError, control_plane::ControlPlane, starting::Start};
+use crate::{
+    access::{Places, Refusals},
+    background::assignments::AssignmentsTask,
+    broker::Broker,
+    cluster::controller::{LOCAL_CONNECTION, Runner},
+    config::Config,
+    coordinators::{Coordinators, HostTask},
+    disk::{Disk, SegmentFiles, watch::DiskWatch},
+    login::Logins,
+    metrics::Metrics,
+    node::{Node, RegistrationState},
+    partitions::{
+        flusher::Flusher,
+        log_dirs::LogDirs,
+        orphans::OrphanedLogs,
+        reads::ColdReads,
+        registry::PartitionRegistry,
+        shard::{ReplicaPort, Shard, ShardConfig},
+    },
+    process::{clock::Clock, health::Health, tasks::Tasks},
+    quotas::Quotas,
+    replicas::{ReplicaNetwork, Sessions, Streams},
+    tls::Tls,
+};
+
+/// What a broker gets from its process, or from the simulator.
+pub(crate) struct Environment {
+    pub(crate) clock: Clock,
+    pub(crate) incarnation: IncarnationId,
+    pub(crate) metrics: Metrics,
+    pub(crate) health: Health,
+    pub(crate) tasks: Tasks,
+    /// The register of the threads that run the [`Workers`].
+    pub(crate) threads: Tasks,
+    pub(crate) cold_reads: ColdReads,
+    pub(crate) open_segments_max: usize,
+    pub(crate) shard_queue_max: usize,
+    pub(crate) tls: Option<Arc<Tls>>,
+}
+
+/// The parts that the caller runs: on threads and tasks, or turn by turn in the simulator.
+pub(crate) struct Workers {
+    /// `None`: the node has no controller role.
+    pub(crate) controller: Option<Runner>,
+    pub(crate) shards: Vec<Shard>,
+    pub(crate) groups: HostTask<GroupCoordinator>,
+    pub(crate) transactions: HostTask<TransactionCoordinator>,
+}
+
+impl Server {
+    /// Builds a broker on an open directory, and recovers its metadata. It serves nothing yet.
+    pub(crate) fn assemble(
+        data_dir: Arc<DataDir<Disk>>,
+        config: Config,
+        environment: Environment,
+    ) -> Result<(Self, Start, Workers), ServerError> {
+        let mut checkpoints = data_dir.load_checkpoints()?;
+        let (root, health) = (data_dir.root().to_owned(), environment.health.clone());
+        let disk_watch = DiskWatch::new(root, config.disk_reserve_bytes, health);
+        let plane = ControlPlane::open(&data_dir, &config, &environment, &disk_watch)?;
+
+        let Environment { clock, metrics, tasks, shard_queue_max: queue_max, .. } = environment;
+        let flusher = Flusher::default();
+        let (sessions, streams) = (Arc::<Sessions>::default(), Arc::<Streams>::default());
+        let (port, isr_changes, verifications) =
+            ReplicaNetwork::new(Arc::clone(&sessions), Arc::clone(&streams));
+        let port: Arc<dyn ReplicaPort> = Arc::new(port);
+        let shard = |index| {
+            let config = ShardConfig { index, queue_max, flush_interval: config.flush_interval };
+            let (clock, metrics, disk_watch) = (clock.clone(), metrics.clone(), disk_watch.clone());
+            Shard::new(config, clock, metrics, disk_watch, flusher.clone(), Arc::clone(&port))
+        };
+        let (shards, shard_handles) = (0..config.shard_threads as usize).map(shard).unzip();
+
+        let (assigned_in, assigned) = watch::channel(0);
+        let (standing_in, standing) = watch::channel(RegistrationState::default());
+        let node = Arc::new(Node {
+            id: config.node_id,
+            cluster_id: data_dir.identity().cluster_id.clone(),
+            directory: DirectoryId(data_dir.identity().directory_id),
+            incarnation: environment.incarnation,
+            clock,
+            metrics,
+            health: environment.health,
+            tasks,
+            control: plane.control,
+            images: plane.images,
+            shards: shard_handles,
+            partitions: PartitionRegistry::expecting(checkpoints.take_logs()),
+            cold_reads: environment.cold_reads,
+            disk_watch,
+            assigned,
+            behind_since: watch::Sender::new(None),
+            standing,
+            wanted: watch::Sender::new(WantedState::Active),
+            connections: AtomicU64::new(LOCAL_CONNECTION),
+            tls: environment.tls,
+            config,
+        });
+        streams.start(&node);
+        let (broker, groups, transactions) = broker_on(&node, sessions);
+        node.metrics.add_source(&broker);
+
+        let (disk, topics_dir) = (data_dir.disk(), data_dir.topics_dir());
+        let orphans = OrphanedLogs::new(disk.clone(), data_dir.root(), topics_dir.clone());
+        let files = SegmentFiles::new(disk.clone(), environment.open_segments_max);
+        let dirs = LogDirs { files, topics_dir, orphans: orphans.clone() };
+        let assignments = AssignmentsTask::new(node, Arc::clone(&data_dir), dirs, assigned_in);
+        Ok((
+            Self { broker, threads: environment.threads, flusher, data_dir, orphans },
+            Start { assignments, checkpoints, standing: standing_in, isr_changes, verifications },
+            Workers { controller: plane.controller, shards, groups, transactions },
+        ))
+    }
+}
+
+/// The broker on top of a node, and the tasks of its coordinators.
+fn broker_on(
+    node: &Arc<Node>,
+    sessions: Arc<Sessions>,
+) -> (Arc<Broker>, HostTask<GroupCoordinator>, HostTask<TransactionCoordinator>) {
+    let (coordinators, groups, transactions) = Coordinators::new(Arc::clone(node));
+    let (node, coordinators) = (Arc::clone(node), Arc::new(coordinators));
+    let groups = HostTask::new(Arc::clone(&coordinators), groups);
+    let transactions = HostTask::new(Arc::clone(&coordinators), transactions);
+    let logins = Logins::new(&node.clock, &node.metrics, &node.tasks);
+    let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
+    let places = Places::default();
+    let broker = Broker { node, coordinators, lag, sessions, quotas, refusals, logins, places };
+    (Arc::new(broker), groups, transactions)
+}

@@ -1,0 +1,215 @@
+//! Starts a broker: opens its logs, starts its tasks, and waits until the cluster has admitted it.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use futures_util::future::BoxFuture;
+use tidemark_controller::RegisterBroker;
+use tidemark_protocol::BrokerEpoch;
+use tidemark_storage::Checkpoints;
+use tokio::sync::{mpsc, watch};
+
+use super::Server;
+use crate::{
+    background::{
+        assignments::AssignmentsTask,
+        compactor, deleted_files,
+        janitor::{self, Janitor},
+        leader_handoff, readiness,
+        registration::RegistrationTask,
+        scrubber,
+    },
+    coordinators, lag,
+    node::{Node, RegistrationState},
+    partitions::shard::Verification,
+    process::health::Reason,
+    replicas::{IsrChanges, copying},
+    service::transactions::join,
+};
+
+/// How often the free disk space is checked.
+const DISK_WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The parts that a server needs only to start.
+pub(crate) struct Start {
+    pub(crate) assignments: AssignmentsTask,
+    pub(super) checkpoints: Checkpoints,
+    pub(crate) standing: watch::Sender<RegistrationState>,
+    pub(super) isr_changes: IsrChanges,
+    pub(super) verifications: mpsc::UnboundedReceiver<Verification>,
+}
+
+/// The tasks that host the coordinators. They start when the logs are open.
+pub(crate) struct Hosts {
+    pub(crate) groups: BoxFuture<'static, ()>,
+    pub(crate) transactions: BoxFuture<'static, ()>,
+}
+
+impl Start {
+    /// The least metadata index of an image to open logs by.
+    ///
+    /// A node without a controller must first learn which topics exist. The mark of a clean
+    /// shutdown covers every log that was here, and older metadata may not name all of them.
+    /// Without that mark the metadata at hand suffices.
+    pub(crate) fn opens_from(&self) -> u64 {
+        self.checkpoints.metadata_index().max(1)
+    }
+
+    /// The broker epoch of the last process, if it shut down cleanly. A damaged log may lack
+    /// records, however cleanly it was closed, so then the broker does not claim that.
+    pub(crate) fn previous_broker_epoch(&self, node: &Node) -> Option<BrokerEpoch> {
+        self.checkpoints.clean_epoch().filter(|_| !node.partitions.are_damaged())
+    }
+}
+
+impl Server {
+    /// Recovers the logs, registers the broker, and starts to serve.
+    pub(super) async fn start(&self, mut start: Start, hosts: Hosts, address: SocketAddr) {
+        let broker = &self.broker;
+        let is_broker = broker.config.roles.is_broker();
+        if is_broker {
+            self.open_logs(&mut start).await;
+            self.start_broker_tasks(start, hosts, address);
+        }
+        self.start_upkeep();
+        broker.health.set_data_address(address);
+        if is_broker {
+            broker.health.raise(Reason::Joining, "registering with the active controller");
+            self.joined().await;
+        } else {
+            broker.health.raise(Reason::Joining, "waiting for an active controller");
+            // An error means that the broker was told to stop while it starts.
+            drop(broker.control.leader_changes().wait_for(Option::is_some).await);
+        }
+        self.tell_standing_by().await;
+        let shutdown = broker.tasks.shutdown().clone();
+        broker.tasks.spawn("currency", readiness::run(Arc::clone(&broker.node), shutdown));
+        readiness::look_at_replicas(broker);
+        broker.health.clear(Reason::Joining);
+        broker.health.clear(Reason::Starting);
+        tracing::info!(%address, "serving");
+    }
+
+    /// Opens the logs that were here before.
+    async fn open_logs(&self, start: &mut Start) {
+        let broker = &self.broker;
+        let (clean, began) = (start.checkpoints.is_clean(), broker.clock.now());
+        let (mut images, wanted) = (broker.images.clone(), start.opens_from());
+        if wanted > 1 && images.borrow().metadata_index() < wanted {
+            let progress = format!("waiting for the metadata, up to entry {}", wanted - 1);
+            broker.health.raise(Reason::Starting, progress);
+        }
+        let known = images.wait_for(|image| image.metadata_index() >= wanted).await;
+        let Ok(image) = known.map(|image| Arc::clone(&image)) else { return };
+        start.assignments.open_existing(&image).await;
+        broker.metrics.disk().recovered(broker.clock.since(began));
+        let (logs, took) = (broker.partitions.count(), broker.clock.since(began));
+        tracing::info!(logs, clean, ?took, "logs open");
+    }
+
+    /// Starts the tasks of the broker role.
+    fn start_broker_tasks(&self, start: Start, hosts: Hosts, address: SocketAddr) {
+        let (broker, tasks) = (&self.broker, &self.broker.tasks);
+        let (node, shutdown) = (|| Arc::clone(&broker.node), || tasks.shutdown().clone());
+        let registration = self.registration(address, start.previous_broker_epoch(broker));
+        let Start { assignments, standing, isr_changes, verifications, .. } = start;
+        let member =
+            RegistrationTask::new(node(), registration, standing, broker.wanted.subscribe());
+        tasks.spawn("assignments", assignments.run(broker.images.clone(), shutdown()));
+        tasks.spawn("groups", hosts.groups);
+        tasks.spawn("transactions", hosts.transactions);
+        tasks.spawn("verifications", join::verify_all(Arc::clone(broker), verifications));
+        tasks.spawn("isr", isr_changes.run(node(), shutdown()));
+        tasks.spawn("relinquish", leader_handoff::run(node(), shutdown()));
+        tasks.spawn("member", member.run(shutdown()));
+    }
+
+    /// Starts the tasks that maintain disk and logs, and those that measure.
+    fn start_upkeep(&self) {
+        let (broker, tasks) = (&self.broker, &self.broker.tasks);
+        let (node, shutdown) = (|| Arc::clone(&broker.node), || tasks.shutdown().clone());
+        let coordinators = || Arc::clone(&broker.coordinators);
+        let (data_dir, disk) = (Arc::clone(&self.data_dir), self.data_dir.disk().clone());
+        let (disk_watch, space) = (broker.disk_watch.clone(), move || janitor::space(&data_dir));
+        let watching = disk_watch.run_on(tasks.blocking(), space, DISK_WATCH_INTERVAL, shutdown());
+        tasks.spawn("disk-watch", watching);
+        tasks.spawn("janitor", self.janitor().run(shutdown()));
+        tasks.spawn("deleted-files", deleted_files::run(disk, shutdown()));
+        tasks.spawn("lag", lag::watch::run(Arc::clone(&broker.lag), coordinators(), shutdown()));
+        tasks.spawn("coordinator-watch", coordinators::watch::run(coordinators(), shutdown()));
+        tasks.spawn("copying", copying::run(Arc::clone(&broker.sessions), node(), shutdown()));
+        tasks.spawn("compactor", compactor::run(node(), shutdown()));
+        tasks.spawn("scrubber", scrubber::run(node(), shutdown()));
+    }
+
+    pub(crate) fn janitor(&self) -> Janitor {
+        Janitor {
+            node: Arc::clone(&self.broker.node),
+            flusher: self.flusher.clone(),
+            data_dir: Arc::clone(&self.data_dir),
+            orphans: self.orphans.clone(),
+        }
+    }
+
+    /// What this broker registers with the controller.
+    fn registration(
+        &self,
+        address: SocketAddr,
+        previous_broker_epoch: Option<BrokerEpoch>,
+    ) -> RegisterBroker {
+        let (broker, config) = (&self.broker, &self.broker.config);
+        let configured = config.controllers.get(&config.node_id);
+        let advertised = config.advertised_address.as_ref().or(configured);
+        let advertised = advertised.and_then(|address| split_address(address));
+        let (host, port) = advertised.unwrap_or_else(|| (address.ip().to_string(), address.port()));
+        RegisterBroker {
+            broker_id: broker.id,
+            incarnation: broker.incarnation,
+            directory: broker.directory,
+            host,
+            port,
+            rack: config.rack.clone(),
+            previous_broker_epoch,
+            supports_access: true,
+        }
+    }
+
+    /// Waits until the controller has admitted this broker and its partitions match the metadata.
+    async fn joined(&self) {
+        let broker = &self.broker;
+        let mut standing = broker.standing.clone();
+        // Errors mean that the broker was told to stop while it starts.
+        drop(standing.wait_for(|standing| standing.active).await);
+        let index = broker.image().metadata_index();
+        drop(broker.assigned.clone().wait_for(|assigned| *assigned >= index).await);
+        // The metadata is now at least as new as what this broker knew before it stopped.
+        let (orphans, known) = (self.orphans.clone(), broker.image());
+        let now_ms = u64::try_from(broker.clock.wall_ms()).unwrap_or(0);
+        let clear = move || orphans.clear_topics(&known, now_ms);
+        if let Some(Err(error)) = broker.tasks.blocking().run("orphans", clear).await {
+            // For example because the disk is full. Orphaned directories do no harm.
+            tracing::warn!(%error, "cannot clear orphaned partition directories; the next start tries again");
+        }
+    }
+
+    /// Logs that this node has the controller role but is no controller: its operator may expect it
+    /// to be one.
+    async fn tell_standing_by(&self) {
+        let broker = &self.broker;
+        let Some(local) = broker.control.local() else { return };
+        let Ok(status) = local.status().await else { return };
+        if status.voters.iter().all(|voter| voter.id != status.me) {
+            tracing::info!(
+                "this node is none of the controllers; `tidemark cluster add-controller {} ADDRESS` makes it one",
+                broker.id
+            );
+        }
+    }
+}
+
+/// Splits `host:port`, with or without brackets around the host. The configuration has been
+/// checked.
+fn split_address(address: &str) -> Option<(String, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    Some((host.to_owned(), port.parse().ok()?))
+}
