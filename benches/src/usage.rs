@@ -1,6 +1,6 @@
 //! What a process uses of the machine.
 
-use std::{fs, io};
+use std::{fs, io, io::Write, path::Path};
 
 use nix::{time::clock_getcpuclockid, unistd::Pid};
 
@@ -40,10 +40,13 @@ pub fn holds_deleted_segment(pid: u32) -> io::Result<bool> {
     Ok(paths.any(|path| path.to_string_lossy().ends_with(".log (deleted)")))
 }
 
-/// Uses so much memory and frees it. A virtual machine gives free memory back to its host, and whichever program needs it next
-/// would pay for getting it again.
-pub fn warm_memory(bytes: u64) {
-    std::hint::black_box(vec![1_u8; usize::try_from(bytes).expect("64-bit")]);
+/// Writes a file of so many bytes in `dir`, and deletes it before it reaches the disk.
+///
+/// A virtual machine gives free memory back to its host, and a write to such pages takes four times the processor time. Only a
+/// file warms the pages that the next file gets: a process's own memory comes from others.
+pub fn warm_page_cache(dir: &Path, bytes: u64) -> io::Result<()> {
+    let (mut file, piece) = (tempfile::tempfile_in(dir)?, vec![1_u8; 64 << 10]);
+    (0..bytes.div_ceil(piece.len() as u64)).try_for_each(|_| file.write_all(&piece))
 }
 
 fn status_bytes(pid: u32, name: &str) -> io::Result<u64> {

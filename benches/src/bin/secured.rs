@@ -18,7 +18,7 @@ use clap::Parser;
 use tidemark_benches::{
     broker::Server,
     report::{Comparison, Spread, table_of},
-    usage::{cpu_seconds, warm_memory},
+    usage::{cpu_seconds, warm_page_cache},
 };
 use tidemark_client::{Client, ClientConfig, Producer, ProducerConfig, ProducerRecord, Security};
 use tokio::task::JoinSet;
@@ -138,7 +138,7 @@ fn costs(programs: &Path, sides: &[Side; 2], arguments: &Arguments) -> Result<Ve
                 &["topic", "create", TOPIC, "--set", "durability=memory"],
                 &[],
             )?;
-            warm_memory(arguments.records * arguments.record_bytes);
+            warm_page_cache(&arguments.dir, arguments.records * arguments.record_bytes)?;
             for (load, costs) in [&produce[..], &consume].into_iter().zip(&mut costs) {
                 let before = cpu_seconds(side.server.pid())?;
                 tidemark(programs, side, load, &[])?;

@@ -25,7 +25,7 @@ use tidemark_benches::{
     load::{self, Load},
     nats,
     report::{Comparison, Spread},
-    usage::{holds_deleted_segment, own_memory_bytes, warm_memory},
+    usage::{holds_deleted_segment, own_memory_bytes, warm_page_cache},
 };
 
 const BUILD_FIRST: &str = "build the programs with `cargo build --release --workspace`";
@@ -241,7 +241,8 @@ impl<'a> Contest<'a> {
                 let topic = format!("versus-{}-{round}", self.rows.len());
                 let topic = contender.create(topic, partitions, flush, load)?;
                 self.await_quiet()?;
-                warm_memory(load.bytes() * u64::from(partitions) * contender.replicas());
+                let bytes = load.bytes() * u64::from(partitions) * contender.replicas();
+                warm_page_cache(self.dir, bytes)?;
                 let measured = turn(contender, &topic);
                 let measured = measured.with_context(|| format!("{name}: {}", rows[0].load))?;
                 for (row, figure) in rows.iter_mut().zip(measured) {
