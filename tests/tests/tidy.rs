@@ -321,6 +321,13 @@ fn every_shared_dependency_is_pinned_used_and_has_a_reason() {
     }
 }
 
+#[test]
+fn cargo_install_builds_as_the_workspace_does() {
+    let installer = read("deploy/cargo/Cargo.toml");
+    let profile = &installer[installer.find("[profile.release]").expect("present")..];
+    assert!(read("Cargo.toml").contains(&format!("{profile}\n#")), "the release profiles differ");
+}
+
 /// `raft` brings `protobuf` 2.28 along, which can be made to recurse without end by what it parses (RUSTSEC-2024-0437).
 /// So nothing is parsed with it: messages and entries have our own encodings.
 #[test]
