@@ -120,13 +120,15 @@ async fn serve(config: &Config, stop_with_stdin: bool) -> anyhow::Result<()> {
     let console = console::console(config, &health);
     let (gate, address) = (Gate::new(config.security_dir.is_some()), &config.http_listen);
     let (state, counters) = (health.clone(), metrics.clone());
-    let http = HttpServer::bind(address, state, counters, console.clone(), gate.clone()).await?;
+    let http =
+        HttpServer::bind_with(address, state, counters, console.clone(), gate.clone()).await?;
     outside.spawn("http", http.run(outside.shutdown().clone()));
     outside.spawn("metrics", keep_metrics(metrics.clone(), outside.shutdown().clone()));
     let history = console::keep_history(console, metrics.clone(), outside.shutdown().clone());
     outside.spawn("console", history);
 
-    let broker = server::run(config.clone(), metrics, health.clone(), gate, shutdown.clone());
+    let broker =
+        server::run_with_gate(config.clone(), metrics, health.clone(), gate, shutdown.clone());
     let announce = async {
         let state = health.ready().await;
         say(&banner(config, &state, is_new).to_string());

@@ -81,8 +81,18 @@ pub enum ServerError {
     Close(DiskError),
 }
 
-/// Runs a broker until `shutdown`, and returns when it has stopped. `gate`: of its HTTP port.
+/// Runs a broker until `shutdown`, and returns when it has stopped.
 pub async fn run(
+    config: Config,
+    metrics: Metrics,
+    health: Health,
+    shutdown: Shutdown,
+) -> Result<(), ServerError> {
+    run_with_gate(config, metrics, health, Gate::default(), shutdown).await
+}
+
+/// As [`run`], and decides who may pass the `gate` of its HTTP port.
+pub async fn run_with_gate(
     config: Config,
     metrics: Metrics,
     health: Health,

@@ -75,6 +75,9 @@ pub(crate) struct Cluster {
     spread: AtomicU64,
 }
 
+// Programs use a `Client` inside of `catch_unwind`. Only the configuration of TLS lacks this, and it never changes.
+impl std::panic::RefUnwindSafe for Cluster {}
+
 impl Cluster {
     /// Fetches the metadata from the first bootstrap broker that answers.
     pub(crate) async fn connect(config: Settings) -> Result<Self, ConnectError> {

@@ -170,23 +170,35 @@ fn open(mut frame: Bytes, wire_bytes: usize) -> Result<Request, RequestError> {
     Ok(Request { api, version, is_served, correlation, client_id, body, wire_bytes })
 }
 
-/// An encoded response, its prefix included.
-pub fn encode_response<M: Encodable + HeaderVersion + Message>(
-    api: &Api,
+/// An encoded response, its prefix included. Fails for a version that `M` does not have.
+pub fn encode_response<M: Encodable + HeaderVersion>(
     response: &M,
     version: i16,
     correlation: i32,
 ) -> Result<Bytes, String> {
     let mut out = begin_response(M::header_version(version), correlation);
+    response.encode(&mut out, version).map_err(|error| error.to_string())?;
+    let length = out.len();
+    end_response(&mut out, length)?;
+    Ok(out.freeze())
+}
+
+/// As [`encode_response`], in every version that `api` serves.
+pub fn encode_served_response<M: Encodable + HeaderVersion + Message>(
+    api: &Api,
+    response: &M,
+    version: i16,
+    correlation: i32,
+) -> Result<Bytes, String> {
     let known = nearest::<M>(version);
     if known == version {
-        response.encode(&mut out, version).map_err(|error| error.to_string())?;
-    } else {
-        let mut body = BytesMut::new();
-        response.encode(&mut body, known).map_err(|error| error.to_string())?;
-        let body = api.response_in(known, version, &body).map_err(|error| error.to_string())?;
-        out.put_slice(&body);
+        return encode_response(response, version, correlation);
     }
+    let mut body = BytesMut::new();
+    response.encode(&mut body, known).map_err(|error| error.to_string())?;
+    let body = api.response_in(known, version, &body).map_err(|error| error.to_string())?;
+    let mut out = begin_response(M::header_version(version), correlation);
+    out.put_slice(&body);
     let length = out.len();
     end_response(&mut out, length)?;
     Ok(out.freeze())

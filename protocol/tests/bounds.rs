@@ -105,7 +105,7 @@ fn headers() {
 }
 
 fn batches() {
-    // More than the bound, so that it is passed by whoever does not stop at the limit.
+    // More than the bound, so that a decoder that does not stop at the limit passes it.
     const LIMIT: usize = 4 * MIB;
     let zeros = vec![0; 64 * MIB];
     for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {

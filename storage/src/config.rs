@@ -90,3 +90,7 @@ pub struct AppendOutcome {
     /// Newest timestamp of the batches.
     pub max_timestamp_ms: TimestampMs,
 }
+
+// Its name in the first release.
+#[doc(hidden)]
+pub use AppendOutcome as Appended;

@@ -29,6 +29,10 @@ pub use real::{MappedFile, RealDisk, RealLock};
 pub use sim::{FaultCounts, Faults, SimDisk, SimFile, SimLock};
 pub use slice::FileSlice;
 
+// Its name in the first release.
+#[doc(hidden)]
+pub use FaultCounts as Mishaps;
+
 /// Bytes of a page: the unit of the page cache, and the unit in which a power loss keeps or loses
 /// data.
 pub const PAGE_BYTES: u64 = 4096;
@@ -61,8 +65,11 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
     /// Whether a file or directory has this name.
     fn exists(&self, path: &Path) -> Result<bool>;
 
-    /// When the content of a file last changed, in milliseconds since the Unix epoch.
-    fn modified_ms(&self, path: &Path) -> Result<u64>;
+    /// When the content of a file last changed, in milliseconds since the Unix epoch. Without
+    /// it, retention keeps segments whose records have no usable timestamp.
+    fn modified_ms(&self, path: &Path) -> Result<u64> {
+        Err(DiskError::from_io(Operation::Stat, path, io::ErrorKind::Unsupported.into()))
+    }
 
     /// The entries of a directory, sorted by name. Names that are not UTF-8 are left out: this
     /// program writes none.

@@ -19,6 +19,7 @@ pub mod disk;
 pub mod epochs;
 pub mod error;
 mod file_names;
+mod first_release;
 mod index;
 mod log;
 mod meta;
@@ -45,3 +46,14 @@ pub use log::{
 pub use meta::{is_unowned_log_dir, log_dir_owner};
 pub use segment_files::SegmentFiles;
 pub use summary::{SUMMARY_BYTES_MAX, Summary};
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::{
+    config::Appended,
+    log::{
+        CompactionOutcome as CompactionDone, CompactionStats as Compacted,
+        FlushOutcome as FlushDone, RetentionStats as Deleted,
+    },
+    meta::is_unowned_log_dir as is_nobodys_log_dir,
+};

@@ -10,6 +10,7 @@ mod data_directory;
 mod deploy;
 mod disk_full;
 mod durability;
+mod embedded;
 mod foreign_client;
 mod groups;
 mod harness;

@@ -25,9 +25,9 @@ use tidemark_protocol::{
 };
 
 use self::change::{Change, ChangedPartition};
+pub use crate::definitions::CLUSTER_PARTITIONS_MAX;
 use crate::{
     command::{Answer, Command},
-    definitions::CLUSTER_PARTITIONS_MAX,
     image::{Broker, Image, Partition, Topic},
     names::quote,
     record::{MetadataRecord, PartitionChange},

@@ -14,9 +14,10 @@ use tidemark_protocol::{
     messages::{BrokerMetadata, PartitionMetadata, TopicMetadata, TopicSettings},
 };
 
+pub use crate::definitions::REPLICAS_MAX;
 use crate::{
     access::Access,
-    definitions::{IncarnationId, REPLICAS_MAX},
+    definitions::IncarnationId,
     names::{SUGGESTION_CANDIDATES_MAX, did_you_mean, quote},
     settings::TopicConfig,
     shared_map::SharedMap,

@@ -17,6 +17,7 @@ mod assignment;
 pub mod command;
 pub mod decide;
 mod definitions;
+mod first_release;
 pub mod image;
 pub mod machine;
 pub mod names;
@@ -52,3 +53,7 @@ pub use quorum::{
 pub use record::{MetadataRecord, PartitionChange, RecordError, decode_entry, encode_entry};
 pub use settings::{CleanupPolicy, TopicConfig, TopicDurability};
 pub use snapshot::SnapshotError;
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::machine::event::Answered;

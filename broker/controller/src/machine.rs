@@ -302,8 +302,8 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let mut unpublished = Unpublished { entries, answers, last_image };
         for action in actions.drain(..) {
             match action {
-                QuorumAction::Send { to, message, is_keepalive } => {
-                    effects.push(ControllerEffect::Send { to, message, is_keepalive });
+                QuorumAction::Send { to, message, is_sign_of_life } => {
+                    effects.push(ControllerEffect::Send { to, message, is_sign_of_life });
                 }
                 QuorumAction::Committed(entry) => {
                     self.commit(now_ms, entry, &mut unpublished, effects);

@@ -8,3 +8,9 @@ mod place;
 pub use difference::{Difference, LocalPartition, ReplicaBroker, difference, replica_brokers};
 pub use moves::{Moves, balance, drain};
 pub use place::{evacuate, place};
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::difference::{
+    LocalPartition as Placed, ReplicaBroker as Member, replica_brokers as members,
+};

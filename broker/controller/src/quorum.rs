@@ -100,7 +100,7 @@ pub enum QuorumAction {
         message: Bytes,
         /// Whether the message only shows that this node is alive. Repeating it while this thread
         /// waits for its disk prevents needless elections.
-        is_keepalive: bool,
+        is_sign_of_life: bool,
     },
     /// An entry is committed. After a start, delivery continues after the recovered image.
     Committed(Committed),

@@ -12,11 +12,8 @@ use tidemark_protocol::{
     messages::TopicSettings,
 };
 
-use crate::{
-    access::AccessChange,
-    definitions::{CLUSTER_PARTITIONS_MAX, IncarnationId},
-    image::Partition,
-};
+pub use crate::definitions::IncarnationId;
+use crate::{access::AccessChange, definitions::CLUSTER_PARTITIONS_MAX, image::Partition};
 
 /// Version byte at the start of every entry.
 const ENTRY_VERSION: u8 = 1;

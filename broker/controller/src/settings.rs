@@ -87,7 +87,7 @@ impl TopicConfig {
     pub fn new(settings: &TopicSettings, given: &TopicSettings) -> Result<Self, Failure> {
         for (name, value) in settings {
             let setting = SETTINGS[..ORIGINAL].iter().find(|setting| setting.name == name);
-            setting.ok_or_else(|| unknown(name))?.canonical(name, value)?;
+            setting.ok_or_else(|| unknown(name))?.canonical_as(name, value)?;
         }
         let values = Values { settings, given };
         let cleanup_policy = values.text(CLEANUP_POLICY)?;
@@ -216,7 +216,7 @@ pub(crate) fn check_together(given: &TopicSettings) -> Result<(), Failure> {
 pub fn canonical(written: &TopicSettings) -> Result<TopicSettings, Failure> {
     let one = |(name, value): (&String, &String)| {
         let setting = find(name)?;
-        Ok((setting.name.to_owned(), setting.canonical(name, value)?))
+        Ok((setting.name.to_owned(), setting.canonical_as(name, value)?))
     };
     written.iter().map(one).collect()
 }
@@ -300,9 +300,18 @@ impl Setting {
         self.kind.value_type()
     }
 
-    /// Checks a value and converts it to the stored form. An error says `name`, the one that the
-    /// writer of the value knows.
-    fn canonical(&self, name: &str, value: &str) -> Result<String, Failure> {
+    /// The values that it takes, in words.
+    pub fn bounds(&self) -> String {
+        self.kind.to_string()
+    }
+
+    /// Checks a value and converts it to the stored form. Refuses with `InvalidConfig`.
+    pub fn canonical(&self, value: &str) -> Result<String, Failure> {
+        self.canonical_as(self.name, value)
+    }
+
+    /// The same with `name` in an error: the one that the writer of the value knows.
+    fn canonical_as(&self, name: &str, value: &str) -> Result<String, Failure> {
         self.kind.canonical(value.trim()).ok_or_else(|| {
             refusal(format!("{name} cannot be {}; it takes {}", quote(value), self.kind))
         })
@@ -323,7 +332,7 @@ impl Values<'_> {
         let own = if is_original(name) { self.settings.get(name) } else { self.given.get(name) };
         let Some(value) = own else { return Ok(Cow::Borrowed(default_of(name))) };
         let setting = find(name)?;
-        Ok(Cow::Owned(setting.kind.in_force(&setting.canonical(name, value)?)))
+        Ok(Cow::Owned(setting.kind.in_force(&setting.canonical_as(name, value)?)))
     }
 
     fn number<N: TryFrom<u64>>(&self, name: &'static str) -> Result<N, Failure> {

@@ -418,8 +418,7 @@ impl GroupCoordinator {
             member.is_some_and(|member| member.classic.is_none())
         };
         let released = out.released_heartbeats.into_iter().filter(is_member);
-        let released =
-            released.map(|(group, member)| GroupEffect::ReleaseHeartbeat { group, member });
+        let released = released.map(|(group, member)| GroupEffect::Nudge { group, member });
         out.effects.extend(released);
         Decision {
             base_offset: out.base_offset,

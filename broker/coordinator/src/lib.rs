@@ -24,6 +24,7 @@
 
 pub mod deadlines;
 pub mod decision;
+mod first_release;
 pub mod groups;
 pub mod limits;
 pub mod pattern;

@@ -26,9 +26,7 @@ pub mod request;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemark_protocol::{
-    ErrorCode, Failure, Offset, TimestampMs, TopicPartition, messages::ProducerIdentity,
-};
+use tidemark_protocol::{ErrorCode, Failure, Offset, TimestampMs, TopicPartition};
 
 use self::record::Change;
 pub use self::{

@@ -1,7 +1,7 @@
 //! The inputs, outputs and configuration of a replica. Plain values, no decisions.
 //!
 //! The caller carries out [`Effect`]s in order. An effect that has an outcome ([`Effect::Append`],
-//! [`Effect::Truncate`], [`Effect::RestartAt`]) is the last of its step, and its outcome is the
+//! [`Effect::Truncate`], [`Effect::StartAt`]) is the last of its step, and its outcome is the
 //! next event.
 
 use tidemark_protocol::{
@@ -142,7 +142,7 @@ pub enum Event {
     Fetched(Fetched),
     /// Follower: the outcome of [`Effect::Append`].
     Appended { end_offset: Offset, last_epoch: LeaderEpoch },
-    /// Follower: the outcome of [`Effect::Truncate`] and [`Effect::RestartAt`].
+    /// Follower: the outcome of [`Effect::Truncate`] and [`Effect::StartAt`].
     Truncated { log: LogState },
     /// Follower: an append or a truncation was not carried out (a bad batch, a full disk), and the
     /// log is unchanged. If the log itself failed, [`Event::StorageFailed`] is sent instead.
@@ -281,7 +281,7 @@ pub enum Effect {
     /// later.
     Truncate { offset: Offset },
     /// Follower: delete everything and continue with an empty log at `offset`.
-    RestartAt { offset: Offset },
+    StartAt { offset: Offset },
     /// Follower: the leader has deleted everything below `offset`; do the same and report it with
     /// [`Event::LogStartMoved`].
     SetLogStart { offset: Offset },
@@ -322,3 +322,11 @@ pub struct FollowerStatus {
     /// even if this is older.
     pub caught_up_ms: Option<u64>,
 }
+
+// Its name in the first release.
+#[doc(hidden)]
+pub use FetchId as AnswerTo;
+
+// Its name in the first release.
+#[doc(hidden)]
+pub use ReplicaBroker as Member;

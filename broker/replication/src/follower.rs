@@ -289,7 +289,7 @@ impl Follower {
     fn restart_at(&mut self, core: &mut Core, offset: Offset, effects: &mut Vec<Effect>) {
         lower_watermark(core, offset, effects);
         self.state = FollowerState::Truncating { before: core.log };
-        effects.push(Effect::RestartAt { offset });
+        effects.push(Effect::StartAt { offset });
     }
 
     fn truncated(&mut self, core: &mut Core, log: LogState, effects: &mut Vec<Effect>) {

@@ -11,6 +11,7 @@
 
 mod core;
 pub mod event;
+mod first_release;
 mod follower;
 mod isr;
 mod leader;
@@ -25,3 +26,7 @@ pub use event::{
 };
 pub use parked::PARKED_PRODUCES_MAX;
 pub use replica::Replica;
+
+// Names of the first release.
+#[doc(hidden)]
+pub use self::event::{AnswerTo, Member};

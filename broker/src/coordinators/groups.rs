@@ -82,7 +82,7 @@ impl CarryOut for GroupCoordinator {
 
     fn carry_out(coordinators: &Arc<Coordinators>, partition: PartitionIndex, effect: GroupEffect) {
         match effect {
-            GroupEffect::ReleaseHeartbeat { group, member } => {
+            GroupEffect::Nudge { group, member } => {
                 coordinators.held_heartbeats.release(partition, group, member);
             }
             GroupEffect::Removed { group, removal } => {

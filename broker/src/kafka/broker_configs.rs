@@ -159,7 +159,7 @@ pub(super) fn of_groups(broker: &Broker) -> Vec<Entry> {
     all.collect()
 }
 
-/// What a subscription to client metrics has that nobody has made. Nobody can make one here.
+/// The defaults of a subscription to client metrics. Tidemark has no such subscriptions.
 pub(super) fn of_client_metrics() -> Vec<Entry> {
     let doc = "There are no subscriptions to client metrics.";
     let row = |(name, value, value_type): (&str, &str, ValueType)| Entry {

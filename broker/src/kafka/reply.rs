@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure,
     kafka::{
-        Encodable, HeaderVersion, Message, Request, ResponseError, apis, encode_response,
+        Encodable, HeaderVersion, Message, Request, ResponseError, apis, encode_served_response,
         error::to_kafka,
         messages::{ApiKey, SaslAuthenticateResponse},
     },
@@ -48,7 +48,7 @@ impl Replier {
         self,
         response: &M,
     ) -> Reply {
-        let encoded = encode_response(self.api, response, self.version, self.correlation);
+        let encoded = encode_served_response(self.api, response, self.version, self.correlation);
         let reply = self.finish(encoded.map(|whole| vec![whole.into()]));
         if refuses_login(response) { reply.refusing_login() } else { reply }
     }

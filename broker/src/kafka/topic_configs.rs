@@ -51,7 +51,7 @@ impl<'a> Owned<'a> {
         if setting.name == MIN_INSYNC_REPLICAS {
             let minimum = settings::min_insync_replicas_for(self.replication_factor.into());
             default = minimum.to_string();
-            // Nobody may have given what the first release wrote for a new topic.
+            // The first release wrote it for a new topic, also where the request did not give it.
             let in_force = self.min_insync_replicas.to_string();
             own = own.or((in_force != default).then_some(in_force));
         }

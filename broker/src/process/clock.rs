@@ -95,6 +95,10 @@ fn wall_ms() -> TimestampMs {
     TimestampMs::try_from(since_epoch.as_millis()).unwrap_or(TimestampMs::MAX)
 }
 
+// Its name in the first release.
+#[doc(hidden)]
+pub use ManualClock as ClockHands;
+
 #[cfg(test)]
 mod tests {
     use super::*;

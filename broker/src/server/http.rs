@@ -60,8 +60,19 @@ struct Shared {
 }
 
 impl HttpServer {
-    /// Listens on `address` (`host:port`) and reports the actual address to `health`.
+    /// Listens on `address` (`host:port`) and reports the actual address to `health`. This port has
+    /// no console, and shows metrics and health to every caller.
     pub async fn bind(
+        address: &str,
+        health: Health,
+        metrics: Metrics,
+    ) -> Result<Self, ListenError> {
+        let console = Console::new(tidemark_console::Access::Off, 0, || None);
+        Self::bind_with(address, health, metrics, console, Gate::default()).await
+    }
+
+    /// As [`Self::bind`], with a console, and with a `gate` that decides who may see what.
+    pub async fn bind_with(
         address: &str,
         health: Health,
         metrics: Metrics,
@@ -190,7 +201,7 @@ mod tests {
         let metrics = Metrics::new(Clock::start(), health.clone());
         let console = Console::new(Access::Read, 1, || None);
         let bound =
-            HttpServer::bind("127.0.0.1:0", health.clone(), metrics, console, Gate::default())
+            HttpServer::bind_with("127.0.0.1:0", health.clone(), metrics, console, Gate::default())
                 .await;
         let server = bound.unwrap();
         let address = server.address;
@@ -264,10 +275,7 @@ mod tests {
         let served = serve().await;
         let metrics = Metrics::new(Clock::start(), served.health.clone());
         let address = served.address.to_string();
-        let console = Console::new(Access::Off, 1, || None);
-        let error = HttpServer::bind(&address, served.health, metrics, console, Gate::default())
-            .await
-            .unwrap_err();
+        let error = HttpServer::bind(&address, served.health, metrics).await.unwrap_err();
         assert!(error.to_string().contains(&address), "{error}");
         assert!(error.to_string().contains("--http-listen"), "{error}");
     }

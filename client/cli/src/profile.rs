@@ -133,7 +133,7 @@ impl Choice {
         }
     }
 
-    /// Names a cluster that has a colour, so that nobody takes production for a test.
+    /// Names a cluster that has a colour, so that the operator does not take production for a test.
     pub(crate) fn announce(&self, output: Output) {
         let Some((name, mark)) = &self.named else { return };
         let code = match mark {

@@ -85,7 +85,7 @@ fn who_has_another_authority_is_no_member() {
     let [client_says, _] =
         shake(client, node_name(3), ours.member_server(3, now()).unwrap()).unwrap_err();
     assert!(client_says.unwrap().contains("another authority"));
-    // One that trusts both, as if somebody had added ours to its own file.
+    // One that trusts both, as if an operator had added ours to its own file.
     let (text, _) = authority();
     let both = format!("{text}{}", ours.trusted_pem());
     let stranger = Authority::parse(both.as_bytes()).unwrap();

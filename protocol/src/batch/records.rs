@@ -67,7 +67,7 @@ impl Records {
     }
 
     /// The headers of the record that came last, as they are in the batch, without their number.
-    /// Whoever writes the record again takes these.
+    /// They can be copied into another batch as they are.
     pub fn raw_headers(&self) -> Bytes {
         self.bytes.slice(self.headers.start..self.headers.end)
     }

@@ -82,12 +82,11 @@ pub fn encode_fetch(
     version: i16,
     correlation: i32,
     topics: &[FetchedTopic],
-    endpoints: &[Endpoint],
 ) -> Result<Vec<Bytes>, String> {
-    encode_throttled_fetch((version, correlation), 0, topics, endpoints)
+    encode_throttled_fetch((version, correlation), 0, topics, &[])
 }
 
-/// As [`encode_fetch`], for a client that is over its quota and has to wait for so long.
+/// As [`encode_fetch`], with the time that a client over its quota has to wait, and where new leaders are.
 pub fn encode_throttled_fetch(
     (version, correlation): (i16, i32),
     throttle_time_ms: i32,

@@ -37,7 +37,7 @@ pub enum LayoutError {
     Text(usize),
     #[error("a topic's id is expected")]
     TopicId,
-    #[error("nobody has described the response of version {0}")]
+    #[error("the response of version {0} has no layout")]
     Response(i16),
 }
 

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 
 use super::{
     apis::APIS,
-    fetch::{Endpoint, FetchedPartition, FetchedTopic, encode_fetch},
+    fetch::{Endpoint, FetchedPartition, FetchedTopic, encode_throttled_fetch},
     *,
 };
 use crate::TopicId;
@@ -183,7 +183,8 @@ fn fetch_responses_are_what_kafkas_decoder_reads() {
     let leader = Endpoint { id: 2, host: "h".repeat(200), port: 9092, rack: Some("r".to_owned()) };
     let api = apis::find(1).unwrap();
     for version in api.known(0)..=api.max {
-        let slices = encode_fetch(version, 42, &topics, slice::from_ref(&leader)).unwrap();
+        let slices =
+            encode_throttled_fetch((version, 42), 0, &topics, slice::from_ref(&leader)).unwrap();
         assert!(slices.iter().any(|slice| slice.as_ptr() == long.as_ptr()), "it was copied");
         let mut whole = Bytes::from(slices.concat());
         assert_eq!(whole.get_u32() as usize, whole.len());

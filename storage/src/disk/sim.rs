@@ -42,7 +42,7 @@ pub struct Faults {
     /// each has its old or its new content, as on real file systems.
     pub failing_syncs: u32,
     /// The number of syncs that succeed before those that fail.
-    pub syncs_before_failure: u32,
+    pub sound_syncs: u32,
     /// Allocations beyond this total fail. `None`: no limit.
     pub capacity_bytes: Option<u64>,
     /// Reading any byte of these files fails with `EIO`.

@@ -105,7 +105,7 @@ pub struct CompactionOutcome<D: Disk> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionBounds {
     /// Everything below is committed, and before the start of every open transaction.
-    pub last_stable_offset: Offset,
+    pub decided: Offset,
     /// Tombstones from here on are kept, because a follower that is copying the log has yet to read
     /// them. [`Offset::MAX`] if there is none.
     pub removals_max: Offset,
@@ -151,7 +151,7 @@ impl<D: Disk> CompactionJob<D> {
     }
 
     /// Removes the records of aborted transactions. The caller must know all of them below
-    /// [`CompactionBounds::last_stable_offset`].
+    /// [`CompactionBounds::decided`].
     #[must_use]
     pub fn without(mut self, aborted: Vec<AbortedRange>) -> Self {
         self.aborted = aborted;
@@ -267,7 +267,7 @@ impl<D: Disk> Log<D> {
         bounds: CompactionBounds,
         now_ms: u64,
     ) -> Option<CompactionJob<D>> {
-        let CompactionBounds { last_stable_offset, removals_max } = bounds;
+        let CompactionBounds { decided: last_stable_offset, removals_max } = bounds;
         let progress = &mut self.compaction;
         if !self.config.cleanup.compact
             || self.shared.is_fenced()

@@ -59,7 +59,7 @@ fn young_unflushed_and_uncommitted_records_are_left_alone() {
     let end = all(&log);
     assert!(log.compaction_job(end, 5999).is_none(), "the records are from 1000");
     assert!(
-        log.compaction_job(CompactionBounds { last_stable_offset: 2, ..end }, 6000).is_none(),
+        log.compaction_job(CompactionBounds { decided: 2, ..end }, 6000).is_none(),
         "nothing but two records is committed"
     );
     assert!(log.compaction_job(end, 6000).is_some());

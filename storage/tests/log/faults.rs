@@ -157,7 +157,7 @@ fn partition_meta_survives_a_power_loss_after_a_failed_first_flush() {
         let batch = batch(Compression::None, 0, &[b"one".to_vec()]);
         log.append(std::slice::from_ref(&batch), 0, 1000).unwrap();
         // The first sync, of the records, succeeds. The second, of `partition.meta`, fails.
-        disk.set_faults(Faults { failing_syncs: 1, syncs_before_failure: 1, ..Faults::default() });
+        disk.set_faults(Faults { failing_syncs: 1, sound_syncs: 1, ..Faults::default() });
         flush(&mut log).unwrap_err();
         drop(log);
         disk.crash();
@@ -204,7 +204,7 @@ fn truncated_batches_do_not_come_back_after_a_failed_flush() {
         }
         flush(&mut log).unwrap();
         // The first sync is that of the truncation's mark.
-        disk.set_faults(Faults { failing_syncs: 1, syncs_before_failure: 1, ..Faults::default() });
+        disk.set_faults(Faults { failing_syncs: 1, sound_syncs: 1, ..Faults::default() });
         failed += u32::from(log.truncate(1).is_err());
         drop(log);
         disk.crash();
@@ -221,8 +221,8 @@ fn truncated_batches_do_not_come_back_after_a_failed_flush() {
 
 #[test]
 fn a_checkpoint_taken_during_a_truncation_does_not_claim_truncated_batches() {
-    for syncs_before_failure in 0.. {
-        let disk = SimDisk::new(syncs_before_failure.into());
+    for sound_syncs in 0.. {
+        let disk = SimDisk::new(sound_syncs.into());
         let place = Place::prepare(disk.clone(), Path::new("/"));
         let mut log = place.create(&small_config());
         for index in 0..80_u8 {
@@ -231,14 +231,14 @@ fn a_checkpoint_taken_during_a_truncation_does_not_claim_truncated_batches() {
         }
         flush(&mut log).unwrap();
         assert!(log.segment_count() > 3);
-        disk.set_faults(Faults { failing_syncs: 1, syncs_before_failure, ..Faults::default() });
+        disk.set_faults(Faults { failing_syncs: 1, sound_syncs, ..Faults::default() });
         let truncated = log.truncate(30);
         let checkpoint = log.checkpoint();
         drop(log);
         disk.set_faults(Faults::default());
         disk.crash();
         let (mut log, recovery) = place.open(&small_config(), Some(checkpoint.clone())).unwrap();
-        assert_eq!(recovery.corrupt, [], "after {syncs_before_failure} syncs");
+        assert_eq!(recovery.corrupt, [], "after {sound_syncs} syncs");
         let next = batch(Compression::None, 0, &[vec![99; 50]]);
         log.append(std::slice::from_ref(&next), 1, 1000).unwrap();
         flush(&mut log).unwrap();
@@ -248,10 +248,10 @@ fn a_checkpoint_taken_during_a_truncation_does_not_claim_truncated_batches() {
         // Open again with the same checkpoint, as if no later one had been written.
         disk.power_loss();
         let (log, recovery) = place.open(&small_config(), Some(checkpoint)).unwrap();
-        assert_eq!(recovery.corrupt, [], "after {syncs_before_failure} syncs, and again");
-        assert_eq!(log.log_end_offset(), end, "after {syncs_before_failure} syncs");
+        assert_eq!(recovery.corrupt, [], "after {sound_syncs} syncs, and again");
+        assert_eq!(log.log_end_offset(), end, "after {sound_syncs} syncs");
         if truncated.is_ok() {
-            assert!(syncs_before_failure > 2, "{syncs_before_failure} flushes make a truncation");
+            assert!(sound_syncs > 2, "{sound_syncs} flushes make a truncation");
             return;
         }
     }
@@ -292,7 +292,7 @@ fn damage_after_the_end_of_a_recovered_log_is_forgotten() {
 /// if the disk refuses to save the new list.
 #[test]
 fn batches_written_at_formerly_damaged_offsets_are_served() {
-    for syncs_before_failure in 0..8 {
+    for sound_syncs in 0..8 {
         let filled = filled(5);
         let path = segments(&filled).last().unwrap().clone();
         let last = filled.model.batches.last().unwrap();
@@ -306,11 +306,7 @@ fn batches_written_at_formerly_damaged_offsets_are_served() {
         drop(log);
 
         filled.disk.crash();
-        filled.disk.set_faults(Faults {
-            failing_syncs: 1,
-            syncs_before_failure,
-            ..Faults::default()
-        });
+        filled.disk.set_faults(Faults { failing_syncs: 1, sound_syncs, ..Faults::default() });
         let opened = filled.place.open(&small_config(), None);
         filled.disk.set_faults(Faults::default());
         let mut log = opened.map_or_else(
@@ -328,7 +324,7 @@ fn batches_written_at_formerly_damaged_offsets_are_served() {
         let read = log.reader().read(base, base + 2, 1000, Residency::Any);
         assert!(
             matches!(read, Ok(ReadOutcome::Batches { next_offset, .. }) if next_offset == base + 2),
-            "after {syncs_before_failure} syncs: {read:?}"
+            "after {sound_syncs} syncs: {read:?}"
         );
     }
 }

@@ -266,7 +266,7 @@ impl<D: Disk> Place<D> {
 
 /// The bounds of a compaction of the whole log.
 pub(crate) fn all<D: Disk>(log: &Log<D>) -> CompactionBounds {
-    CompactionBounds { last_stable_offset: log.log_end_offset(), removals_max: Offset::MAX }
+    CompactionBounds { decided: log.log_end_offset(), removals_max: Offset::MAX }
 }
 
 /// Flushes everything, on this thread.

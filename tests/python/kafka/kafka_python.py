@@ -81,7 +81,7 @@ class Member(threading.Thread):
         )
         while not self.leaves.is_set():
             found = consumer.poll(100)
-            # Before anybody hears of it: what comes next makes the members join anew, which a commit does not survive.
+            # Before a member hears of it: what comes next makes the members join anew, which a commit does not survive.
             if found:
                 consumer.commit()
             with changed:

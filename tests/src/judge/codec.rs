@@ -49,7 +49,7 @@ fn check_names(fields: &[Field], value: &Value) -> Result<()> {
     }
 }
 
-/// What a field has that nobody set.
+/// The value of a field that was not set.
 fn default(field: &Field, version: i16) -> Value {
     let default = match &field.default {
         Some(Value::String(text)) => text.as_str(),

@@ -64,11 +64,11 @@ impl World {
                     return Ok(());
                 }
                 self.injected(class, id);
-                let syncs_before_failure = u32::try_from(self.core.draw(0, 3)).expect("a few");
+                let sound_syncs = u32::try_from(self.core.draw(0, 3)).expect("a few");
                 let faults = self.disk_faults.entry(id).or_default();
-                (faults.failing_syncs, faults.syncs_before_failure) = (1, syncs_before_failure);
+                (faults.failing_syncs, faults.sound_syncs) = (1, sound_syncs);
                 self.nodes[&id].disk.set_faults(faults.clone());
-                (faults.failing_syncs, faults.syncs_before_failure) = (0, 0);
+                (faults.failing_syncs, faults.sound_syncs) = (0, 0);
                 Ok(())
             }
             FaultClass::BitRot => self.rot(id),

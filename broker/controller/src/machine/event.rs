@@ -57,7 +57,7 @@ pub enum ControllerEffect {
         to: VoterId,
         message: Bytes,
         /// See [`QuorumAction::Send`](crate::quorum::QuorumAction::Send).
-        is_keepalive: bool,
+        is_sign_of_life: bool,
     },
     /// The metadata has advanced to `image`. `entries` lead to it from the last published image;
     /// they are empty after a snapshot. Comes before the answers that depend on it.
@@ -123,3 +123,7 @@ pub struct UncleanElection {
     /// available.
     pub passed_over: Vec<BrokerId>,
 }
+
+// Its name in the first release.
+#[doc(hidden)]
+pub use CommittedAnswer as Answered;

@@ -11,7 +11,7 @@ fn settings(pairs: &[(&str, &str)]) -> TopicSettings {
 #[test]
 fn every_default_is_valid_and_canonical() {
     for setting in SETTINGS.iter().chain(WITHOUT_EFFECT).chain(FORMER) {
-        assert_eq!(setting.canonical("", setting.default).unwrap(), setting.default, "{setting:?}");
+        assert_eq!(setting.canonical(setting.default).unwrap(), setting.default, "{setting:?}");
         assert_eq!(setting.kind.in_force(setting.default), setting.default, "{setting:?}");
         assert!(!setting.doc.contains("  "), "{}", setting.name);
     }

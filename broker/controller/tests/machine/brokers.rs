@@ -52,7 +52,7 @@ fn heartbeats_of_earlier_runs_and_unknown_brokers_are_refused() {
     assert_eq!(rig.heartbeat(1, WantedState::Active).unwrap_err().code, ErrorCode::NotController);
 }
 
-/// Whatever makes its heartbeats late, nobody else could lead.
+/// Whatever makes its heartbeats late, no other broker could lead.
 #[test]
 fn the_only_broker_is_not_fenced_by_its_own_controller() {
     let mut rig = Rig::with_brokers(1);

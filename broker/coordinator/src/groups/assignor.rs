@@ -74,7 +74,7 @@ impl fmt::Display for Assignor {
 pub struct Candidate<'a> {
     /// Members are ordered by this: the instance of a static member, so that a restart changes
     /// nothing.
-    pub sort_key: &'a str,
+    pub order: &'a str,
     pub rack: Option<&'a str>,
     /// The existing topics that it is subscribed to.
     pub topics: BTreeSet<TopicId>,
@@ -82,10 +82,10 @@ pub struct Candidate<'a> {
     pub before: &'a BTreeSet<TopicPartition>,
 }
 
-/// The subscribers of each topic, as indexes into `members`, in the order of `sort_key`.
+/// The subscribers of each topic, as indexes into `members`, in the order of `order`.
 fn subscribers(members: &[Candidate<'_>]) -> BTreeMap<TopicId, Vec<usize>> {
     let mut ordered: Vec<usize> = (0..members.len()).collect();
-    ordered.sort_by_key(|index| members[*index].sort_key);
+    ordered.sort_by_key(|index| members[*index].order);
     let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
     for index in ordered {
         for topic in &members[index].topics {

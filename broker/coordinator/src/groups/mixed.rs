@@ -79,6 +79,7 @@ impl GroupCoordinator {
             leader: String::new(),
             member: id,
             members: Vec::new(),
+            skip_assignment: false,
             previous_leader: None,
         })))
     }

@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemark_protocol::{
-    ErrorCode, LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition,
-    messages::{GroupState, OffsetToCommit, RemovalReason},
-};
+pub use tidemark_protocol::messages::{GroupState, OffsetToCommit, RemovalReason};
+use tidemark_protocol::{ErrorCode, LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
 
 use super::{
     assignor::Assignor,
@@ -161,8 +159,10 @@ pub struct JoinedGroup {
     pub member: String,
     /// All members for the leader, empty for others.
     pub members: Vec<JoinedMember>,
-    /// The id that the leader had before it restarted as `member`. The assignment stays valid, so it
-    /// must not assign again. A client that cannot be told so hears that this id leads.
+    /// The leader has restarted as `member`. The assignment stays valid, so it must not assign again.
+    pub skip_assignment: bool,
+    /// With `skip_assignment`, the id that the leader had before. A client that cannot be told to skip
+    /// hears that this id leads.
     pub previous_leader: Option<String>,
 }
 
@@ -417,7 +417,7 @@ pub enum MemberName {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupEffect {
     /// A heartbeat of the member now has news. If the broker holds one back, it must answer it.
-    ReleaseHeartbeat { group: String, member: String },
+    Nudge { group: String, member: String },
     /// A member was removed: for the log and the metrics.
     Removed { group: String, removal: Removal },
     /// The topic was deleted, and with it the group's offsets in it.

@@ -128,7 +128,7 @@ fn compute_targets(
         .members
         .iter()
         .map(|(id, member)| Candidate {
-            sort_key: member.instance.as_deref().unwrap_or(id),
+            order: member.instance.as_deref().unwrap_or(id),
             rack: member.rack.as_deref(),
             topics: resolved[id.as_str()].clone(),
             before: group.targets.get(id).map_or(&nothing, |target| &target.partitions),

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_protocol::{TimestampMs, TopicPartition, messages::ProducerIdentity};
+pub use tidemark_protocol::messages::ProducerIdentity;
+use tidemark_protocol::{TimestampMs, TopicPartition};
 
 use super::record::{Transaction, TransactionState};
 

@@ -40,7 +40,7 @@ enum Step {
     Drop(usize),
     Leave(usize),
     Crash(usize),
-    /// A copy of an earlier request arrives, and nobody hears the response.
+    /// A copy of an earlier request arrives, and its response is lost.
     Repeat(prop::sample::Index),
     Modern(usize),
     /// Another process takes the place of a member of the new protocol.

@@ -242,7 +242,7 @@ fn describe_heartbeat(answer: &HeartbeatResponse) -> String {
 
 fn describe_effect(effect: &GroupEffect) -> String {
     match effect {
-        GroupEffect::ReleaseHeartbeat { member, .. } => {
+        GroupEffect::Nudge { member, .. } => {
             format!("releases the heartbeat of {member}")
         }
         GroupEffect::Removed { removal, .. } => describe_removal(removal),

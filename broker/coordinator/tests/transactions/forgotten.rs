@@ -1,4 +1,4 @@
-//! A coordinator that has too many ids forgets the idle ones, and fences nobody less for it.
+//! A coordinator that has too many ids forgets the idle ones, and still fences their old producers.
 
 use tidemark_coordinator::{TransactionConfig, transactions::TransactionState};
 use tidemark_protocol::ErrorCode;

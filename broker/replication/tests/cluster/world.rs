@@ -420,7 +420,7 @@ impl World {
     ) -> Option<Event> {
         let may_fail = matches!(
             effect,
-            Effect::Append { .. } | Effect::Truncate { .. } | Effect::RestartAt { .. }
+            Effect::Append { .. } | Effect::Truncate { .. } | Effect::StartAt { .. }
         );
         self.attempts += u64::from(may_fail);
         if may_fail && self.attempts.is_multiple_of(self.refuses_every) {
@@ -475,7 +475,7 @@ impl World {
                 broker.log.truncate(offset.min(broker.log.end()));
                 return Some(Event::Truncated { log: broker.log.state() });
             }
-            Effect::RestartAt { offset } => {
+            Effect::StartAt { offset } => {
                 self.truncations.push((id, offset));
                 broker.log.restart_at(offset);
                 return Some(Event::Truncated { log: broker.log.state() });

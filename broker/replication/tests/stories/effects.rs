@@ -41,7 +41,7 @@ pub(crate) fn describe(effect: &Effect) -> String {
             "append, epochs up to {leader_epoch}, tombstones below {removals_end} may be missing"
         ),
         Effect::Truncate { offset } => format!("truncate to {offset}"),
-        Effect::RestartAt { offset } => format!("start over at {offset}"),
+        Effect::StartAt { offset } => format!("start over at {offset}"),
         Effect::SetLogStart { offset } => format!("trim to {offset}"),
     }
 }

@@ -299,8 +299,8 @@ impl Runner {
             sandbox.report(Report::Controller(&effect));
         }
         match effect {
-            ControllerEffect::Send { to, message, is_keepalive } => {
-                if is_keepalive {
+            ControllerEffect::Send { to, message, is_sign_of_life } => {
+                if is_sign_of_life {
                     self.pulse.note(to, message.clone());
                 }
                 post(&self.peers, &self.config, to, message);

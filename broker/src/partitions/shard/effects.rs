@@ -41,7 +41,7 @@ pub(super) fn run(partition: &mut Partition, context: &mut ShardContext) -> Opti
                 outcome = Some(partition.append_incoming(leader_epoch, removals_end, context));
             }
             Effect::Truncate { offset } => outcome = Some(partition.truncate(offset, context)),
-            Effect::RestartAt { offset } => outcome = Some(partition.restart_at(offset, context)),
+            Effect::StartAt { offset } => outcome = Some(partition.restart_at(offset, context)),
             Effect::SetLogStart { offset } => outcome = partition.follow_log_start(offset, context),
         }
     }

@@ -314,7 +314,7 @@ fn damage_is_cut_off_and_fetched_again_as_soon_as_nobody_counts_on_it() {
     assert_eq!(pair.read_for_replica(2, 2, 3).unwrap_err().code, ErrorCode::CorruptData);
     assert_eq!(pair[2].view.reader.damaged_from(), Some(3));
 
-    // It follows, and is in sync as far as anybody knows: it says nothing, and cuts nothing.
+    // It follows, and is in sync as far as the controller knows: it says nothing, and cuts nothing.
     pair.drop_effects();
     pair.lead(1, 3, &[1, 2]);
     pair.pump();

@@ -27,7 +27,7 @@ impl Shard {
     pub(super) fn begin_compaction(&mut self, id: TopicPartition) -> Option<CompactionJob> {
         let partition = self.partitions.get_mut(&id)?;
         let bounds = CompactionBounds {
-            last_stable_offset: partition.view.last_stable_offset(),
+            decided: partition.view.last_stable_offset(),
             removals_max: partition.replica.removals_max(),
         };
         let job = partition.log.compaction_job(bounds, self.context.wall_ms)?;

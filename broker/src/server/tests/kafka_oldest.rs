@@ -112,7 +112,7 @@ async fn an_old_consumer_gets_past_the_marks_of_transactions() {
     let partition = native.create_topic(TOPIC, 1).await;
     let mut client = Kafka::connect(broker.address).await;
 
-    // Whoever looks for a coordinator first makes the topic that it needs.
+    // The first request for a coordinator creates the topic that it needs.
     let find = FindCoordinatorRequest::default().with_key(text("tx")).with_key_type(1);
     let _: FindCoordinatorResponse = client.call(ApiKey::FindCoordinator, 1, &find).await;
     let init = InitProducerIdRequest::default()

@@ -188,7 +188,7 @@ async fn topics_come_page_by_page() {
     broker.stop().await;
 }
 
-/// Whichever node a tool finds first answers for the active controller, and whoever does not lead a partition says who does.
+/// Whichever node a tool finds first answers for the active controller, and a broker that does not lead a partition names its leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_knows_who_leads() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));

@@ -136,8 +136,8 @@ impl DiskFile for SimFile {
         self.change(Operation::Sync, |state| {
             let State { image, faults, rng, fault_counts, .. } = state;
             check_range(&range, image.len(self.handle.inode));
-            let fails = faults.failing_syncs > 0 && faults.syncs_before_failure == 0;
-            faults.syncs_before_failure = faults.syncs_before_failure.saturating_sub(1);
+            let fails = faults.failing_syncs > 0 && faults.sound_syncs == 0;
+            faults.sound_syncs = faults.sound_syncs.saturating_sub(1);
             if fails {
                 faults.failing_syncs -= 1;
                 fault_counts.failed_syncs += 1;

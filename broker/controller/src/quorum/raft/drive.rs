@@ -181,9 +181,9 @@ impl<D: Disk> RaftQuorum<D> {
             let kind = message.get_msg_type();
             if kind != MessageType::MsgSnapshot {
                 let encoded = wire::encode(&message).into_iter();
-                let is_keepalive =
+                let is_sign_of_life =
                     matches!(kind, MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse);
-                let send = |message| QuorumAction::Send { to, message, is_keepalive };
+                let send = |message| QuorumAction::Send { to, message, is_sign_of_life };
                 actions.extend(encoded.map(send));
                 continue;
             }
@@ -192,7 +192,7 @@ impl<D: Disk> RaftQuorum<D> {
                 Some(latest) if latest.position.raft_index == index => {
                     let part = self.outgoing.begin(message.to, index, latest.file.clone());
                     let message = wire::encode_part(message.to, message.term, part);
-                    actions.push(QuorumAction::Send { to, message, is_keepalive: false });
+                    actions.push(QuorumAction::Send { to, message, is_sign_of_life: false });
                 }
                 _ => self.node.report_snapshot(message.to, SnapshotStatus::Failure),
             }

@@ -173,7 +173,7 @@ impl<D: Disk> RaftQuorum<D> {
             Progress::Send(part) => {
                 let Some(voter) = self.voter_id(to) else { return };
                 let message = wire::encode_part(to, self.node.raft.term, part);
-                actions.push(QuorumAction::Send { to: voter, message, is_keepalive: false });
+                actions.push(QuorumAction::Send { to: voter, message, is_sign_of_life: false });
             }
         }
     }

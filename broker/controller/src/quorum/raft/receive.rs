@@ -201,7 +201,7 @@ impl<D: Disk> RaftQuorum<D> {
         }
         if let Some(to) = self.voter_id(from) {
             let message = wire::encode_ack(from, term, ack);
-            actions.push(QuorumAction::Send { to, message, is_keepalive: false });
+            actions.push(QuorumAction::Send { to, message, is_sign_of_life: false });
         }
     }
 

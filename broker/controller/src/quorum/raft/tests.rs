@@ -234,7 +234,7 @@ fn a_new_leader_sends_heartbeats_before_it_flushes() {
     let mut node = Node::new();
     node.win();
     let greeted = node.actions.iter().filter_map(|action| match action {
-        QuorumAction::Send { to, is_keepalive: true, .. } => Some(to.node),
+        QuorumAction::Send { to, is_sign_of_life: true, .. } => Some(to.node),
         QuorumAction::Role { is_leader: true, .. } => None,
         other => panic!("{other:?} is sent too early"),
     });
@@ -256,7 +256,8 @@ fn a_new_leader_is_reported_before_its_heartbeat_is_answered() {
     });
     let place = |is: fn(&QuorumAction) -> bool| node.actions.iter().position(is).unwrap();
     let known = place(|action| matches!(action, QuorumAction::Role { leader: Some(2), .. }));
-    let answered = place(|action| matches!(action, QuorumAction::Send { is_keepalive: true, .. }));
+    let answered =
+        place(|action| matches!(action, QuorumAction::Send { is_sign_of_life: true, .. }));
     assert!(known < answered, "{:?}", node.actions);
 }
 

@@ -46,7 +46,7 @@ pub(super) fn assign(
 struct Balance<'a> {
     members: &'a [Candidate<'a>],
     topics: Vec<&'a Topic>,
-    /// Position of each member in the order of `sort_key`. It breaks ties.
+    /// Position of each member in the order of `order`. It breaks ties.
     rank: Vec<usize>,
     class_of: Vec<usize>,
     /// For each class its members, as load and rank.
@@ -62,7 +62,7 @@ struct Balance<'a> {
 impl<'a> Balance<'a> {
     fn new(members: &'a [Candidate<'a>], topics: &'a Topics) -> Self {
         let mut by_rank: Vec<usize> = (0..members.len()).collect();
-        by_rank.sort_by_key(|member| members[*member].sort_key);
+        by_rank.sort_by_key(|member| members[*member].order);
         let mut rank = vec![0; members.len()];
         for (place, member) in by_rank.iter().enumerate() {
             rank[*member] = place;

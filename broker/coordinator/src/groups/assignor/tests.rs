@@ -29,7 +29,7 @@ impl Group {
             .zip(&self.before)
             .zip(&names)
             .map(|((topics, before), name)| Candidate {
-                sort_key: name,
+                order: name,
                 rack: None,
                 topics: topics
                     .iter()
@@ -192,8 +192,8 @@ fn partitions_go_to_members_in_a_replica_rack_within_their_share() {
     .into_iter()
     .collect();
     let before = BTreeSet::new();
-    let member = |sort_key, rack| Candidate {
-        sort_key,
+    let member = |order, rack| Candidate {
+        order,
         rack: Some(rack),
         topics: [TopicId([1; 16])].into(),
         before: &before,

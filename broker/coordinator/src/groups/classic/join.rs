@@ -231,7 +231,8 @@ impl GroupCoordinator {
         if is_stable && keeps_protocol {
             self.write_generation(&name);
             let mut joined = self.classic_mut(&name).join_response(&id);
-            joined.previous_leader = (joined.leader == joined.member).then(|| old.to_owned());
+            joined.skip_assignment = joined.leader == joined.member;
+            joined.previous_leader = joined.skip_assignment.then(|| old.to_owned());
             return Some(GroupResponse::JoinGroup(joined));
         }
         let active = self.classic_mut(&name).members.get_mut(&id).expect("inserted above");
@@ -270,6 +271,7 @@ impl ClassicGroup {
             leader,
             member: id.to_owned(),
             members,
+            skip_assignment: false,
             previous_leader: None,
         }
     }

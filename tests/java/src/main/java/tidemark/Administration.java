@@ -75,7 +75,7 @@ final class Administration implements Scenario {
             Scenario.check(listed == 0, "no transaction is so old");
 
             short epoch = (short) open.producerEpoch();
-            // Kafka's tool sends 0 for a coordinator that nobody knows. One that is too high must not fence it.
+            // Kafka's tool sends 0 for an unknown coordinator. One that is too high must not fence it.
             fails(InvalidProducerEpochException.class, abort(admin, open, (short) (epoch + 1), 0));
             abort(admin, open, epoch, Integer.MAX_VALUE).get();
             Scenario.check(producer(admin).currentTransactionStartOffset().isEmpty(), "it is still open");

@@ -92,7 +92,7 @@ final class Handover implements Scenario {
         }
     }
 
-    /** All is committed, and nobody is left. */
+    /** All is committed, and no member is left. */
     private static void describe(Cluster cluster, String topic, String group) throws Exception {
         try (var admin = Admin.create(cluster.client())) {
             var offsets = admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata().get();

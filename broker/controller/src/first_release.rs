@@ -1,0 +1,49 @@
+//! Functions under the names that the first release gave them. Programs of that time call them.
+
+use tidemark_protocol::{Failure, messages::TopicSettings};
+
+use crate::{Broker, Command, DeleteTopic, Image, Partition, TopicConfig};
+
+impl Command {
+    /// [`Self::mark_repeated`].
+    #[doc(hidden)]
+    pub fn repeat(&mut self) {
+        self.mark_repeated();
+    }
+}
+
+impl DeleteTopic {
+    /// [`Self::by_name`].
+    #[doc(hidden)]
+    pub fn named(name: &str) -> Self {
+        Self::by_name(name)
+    }
+}
+
+impl Image {
+    /// [`Self::eligible_brokers`].
+    #[doc(hidden)]
+    pub fn live_brokers(&self) -> impl Iterator<Item = &Broker> {
+        self.eligible_brokers()
+    }
+
+    /// [`Self::assignable_brokers`].
+    #[doc(hidden)]
+    pub fn open_brokers(&self) -> impl Iterator<Item = &Broker> {
+        self.assignable_brokers()
+    }
+
+    /// [`Self::has_writable_leader`].
+    #[doc(hidden)]
+    pub fn takes_records(&self, partition: &Partition) -> bool {
+        self.has_writable_leader(partition)
+    }
+}
+
+impl TopicConfig {
+    /// [`Self::new`], without the settings of later releases.
+    #[doc(hidden)]
+    pub fn from_settings(settings: &TopicSettings) -> Result<Self, Failure> {
+        Self::new(settings, &TopicSettings::new())
+    }
+}

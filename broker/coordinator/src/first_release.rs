@@ -1,0 +1,37 @@
+//! Names and traits of the first release, which programs of that time rely on.
+
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
+use crate::{
+    Topics, TransactionCoordinator,
+    groups::{Committer, state::Group},
+    transactions::TransactionDecision,
+};
+
+impl TransactionCoordinator {
+    /// [`Self::on_start`].
+    #[doc(hidden)]
+    pub fn settle(&mut self) -> TransactionDecision {
+        self.on_start()
+    }
+}
+
+impl Group {
+    /// [`Self::member_of_instance`].
+    #[doc(hidden)]
+    pub fn instance(&self, instance: &str) -> Option<&str> {
+        self.member_of_instance(instance)
+    }
+}
+
+#[expect(non_upper_case_globals, reason = "they were variants")]
+impl Committer {
+    #[doc(hidden)]
+    pub const Outside: Self = Self::NonMember;
+    #[doc(hidden)]
+    pub const Unnamed: Self = Self::LegacyProducer;
+}
+
+// The rules that it asks do not change.
+impl UnwindSafe for Topics {}
+impl RefUnwindSafe for Topics {}

@@ -1,0 +1,161 @@
+"""Compares the crates' public API with that of the first release: `python3 tests/python/api.py`, in the repository.
+
+Prints each difference that can keep a program from compiling and that `tests/data/api-differences.txt` does not list, and then
+exits with 1. It reads rustdoc's JSON, and compares types by their last names. It does not look at the bounds of generics."""
+
+import io
+import json
+import os
+import re
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+FIRST_RELEASE = "87e1a3f"
+ROOT = Path(__file__).resolve().parents[2]
+WORK = ROOT / "target/api"
+KNOWN = ROOT / "tests/data/api-differences.txt"
+# Traits that no program on stable Rust can name.
+UNSTABLE_TRAITS = ("Freeze", "UnsafeUnpin", "StructuralPartialEq")
+# The key under which a type lists what a program must name to build, match or implement it.
+PARTS = " parts"
+
+
+def documented(source: Path) -> dict[str, dict]:
+    """Rustdoc's description of each crate that users get."""
+    flags = "-Zunstable-options --output-format json --document-hidden-items"
+    settings = {"CARGO_TARGET_DIR": str(WORK / "build"), "RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": flags}
+    command = "cargo doc --no-deps --lib --workspace --exclude tidemark-tests --exclude tidemark-benches"
+    subprocess.run(command.split(), cwd=source, env={**os.environ, **settings}, check=True)
+    crates = {}
+    for file in (WORK / "build/doc").glob("*.json"):
+        crates[file.stem] = json.loads(file.read_text())
+        file.unlink()
+    return crates
+
+
+def text(of) -> str:
+    """A type as text that does not depend on where it was defined."""
+    if isinstance(of, list):
+        return ",".join(map(text, of))
+    if not isinstance(of, dict):
+        return str(of)
+    if "path" in of and "id" in of:
+        return of["path"].split("::")[-1] + (text(of["args"]) if of["args"] else "")
+    return "(" + " ".join(f"{key}:{text(value)}" for key, value in of.items() if value) + ")"
+
+
+class Api:
+    """Each public path, and what is there."""
+
+    def __init__(self, crates: dict[str, dict]) -> None:
+        self.crates = crates
+        self.items: dict[str, str] = {}
+        # The other name under which a type is exported.
+        self.aliases: dict[str, set[str]] = {}
+        for name, crate in crates.items():
+            self.add(crate, crate["index"][str(crate["root"])], name)
+
+    def find(self, crate: dict, number: int) -> tuple[dict, dict] | None:
+        if item := crate["index"].get(str(number)):
+            return crate, item
+        wanted = crate["paths"].get(str(number))
+        other = wanted and self.crates.get(wanted["path"][0])
+        for key, known in other["paths"].items() if other else []:
+            if (known["path"], known["kind"]) == (wanted["path"], wanted["kind"]) and key in other["index"]:
+                return other, other["index"][key]
+        return None
+
+    def add(self, crate: dict, item: dict, path: str) -> None:
+        [(kind, inner)] = item["inner"].items()
+
+        def children(numbers: list) -> list[dict]:
+            return [crate["index"][str(number)] for number in numbers if str(number) in crate["index"]]
+
+        def add_all(items: list[dict], separator: str = "::") -> None:
+            for one in items:
+                self.add(crate, one, path + separator + one["name"])
+
+        self.items[path] = kind
+        if kind == "module":
+            add_all([one for one in children(inner["items"]) if one["name"]])
+            for one in children(inner["items"]):
+                if "use" in one["inner"]:
+                    self.add_export(crate, one["inner"]["use"], path)
+        elif kind in ("struct", "enum", "variant"):
+            numbers, is_whole = (inner["variants"], True) if kind == "enum" else fields(inner["kind"])
+            add_all(children(numbers), "::" if kind == "enum" else ".")
+            if is_whole and "non_exhaustive" not in str(item["attrs"]):
+                self.items[path + PARTS] = " ".join(one["name"] for one in children(numbers))
+            for block in (one["inner"]["impl"] for one in children(inner.get("impls", []))):
+                if not block["trait"]:
+                    add_all(children(block["items"]))
+                elif not (block["blanket_impl"] or block["is_negative"] or text(block["trait"]) in UNSTABLE_TRAITS):
+                    self.items[f"{path} implements {text(block['trait'])}"] = "impl"
+        elif kind == "trait":
+            add_all(children(inner["items"]))
+            required = (one for one in children(inner["items"]) if not one["inner"].get("function", {}).get("has_body"))
+            self.items[path + PARTS] = " ".join(one["name"] for one in required)
+        elif kind == "function":
+            arguments = [argument for _name, argument in inner["sig"]["inputs"]]
+            self.items[path] = text([inner["header"]["is_async"], *arguments, inner["sig"]["output"]])
+        elif kind == "struct_field":
+            self.items[path] = text(inner)
+        elif kind in ("constant", "assoc_const", "type_alias"):
+            self.items[path] = text(inner["type"])
+
+    def add_export(self, crate: dict, export: dict, module: str) -> None:
+        path = module if export["is_glob"] else f"{module}::{export['name']}"
+        if found := self.find(crate, export["id"]):
+            self.aliases.setdefault(export["name"], set()).add(found[1]["name"])
+            self.add(*found, path)
+        else:
+            self.items.setdefault(path, "of another project")
+
+    def is_same(self, then: str, now: str) -> bool:
+        """Whether two types differ only by names that this API has aliases for."""
+        words = [re.split(r"\b", one) for one in (then, now)]
+        return len(words[0]) == len(words[1]) and all(a == b or b in self.aliases.get(a, ()) for a, b in zip(*words))
+
+
+def fields(kind: str | dict) -> tuple[list, bool]:
+    """The public fields of a struct or variant, and whether they are all."""
+    if isinstance(kind, str):
+        return [], True
+    [content] = kind.values()
+    return (content, None not in content) if isinstance(content, list) else (content["fields"], not content["has_stripped_fields"])
+
+
+def differences(then: Api, now: Api):
+    gone: list[str] = []
+    for path, was in sorted(then.items.items()):
+        if any(re.match(re.escape(outer) + r"\W", path) for outer in gone):
+            continue
+        if path not in now.items and not path.endswith(PARTS):
+            gone.append(path)
+            yield f"gone: {path}"
+        elif path.endswith(PARTS):
+            if path not in now.items and was:
+                yield f"closed: {path.removesuffix(PARTS)}"
+            elif added := [part for part in now.items.get(path, "").split() if part not in was.split()]:
+                yield f"added: {path.removesuffix(PARTS)}: {' '.join(added)}"
+        elif not now.is_same(was, now.items[path]):
+            yield f"changed: {path}"
+
+
+def main() -> int:
+    archive = subprocess.run(["git", "archive", FIRST_RELEASE], cwd=ROOT, check=True, capture_output=True).stdout
+    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        files.extractall(WORK / FIRST_RELEASE, filter="data")
+    then, now = Api(documented(WORK / FIRST_RELEASE)), Api(documented(ROOT))
+    known = KNOWN.read_text().splitlines()
+    # A type that several modules export counts once.
+    found = {re.sub(r"(?<=::)([a-z_]+::)+(?=[A-Z])", "", line) for line in differences(then, now)}
+    unknown = sorted(found.difference(known))
+    print("\n".join(unknown) or f"{len(then.items)} items of {FIRST_RELEASE} compared; no new difference")
+    return 1 if unknown else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
