@@ -32,6 +32,6 @@ impl Committer {
     pub const Unnamed: Self = Self::LegacyProducer;
 }
 
-// The rules that it asks do not change.
+// A panic cannot leave its `Readers` half changed: a new set of rules replaces the old one.
 impl UnwindSafe for Topics {}
 impl RefUnwindSafe for Topics {}

@@ -21,7 +21,8 @@ pub(crate) async fn run(disk: Disk, shutdown: Shutdown) {
             shutdown.or_stop(close(before)).await;
         }
     }
-    // The process need not wait for them: its end closes what is still open.
+    // The process need not wait for them: its end closes what is still open. A simulated
+    // disk has no such files, and a simulated broker must not start a thread.
     if !last.is_empty() {
         drop(close(last));
     }

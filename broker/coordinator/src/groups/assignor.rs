@@ -82,7 +82,7 @@ pub struct Candidate<'a> {
     pub before: &'a BTreeSet<TopicPartition>,
 }
 
-/// The subscribers of each topic, as indexes into `members`, in the order of `order`.
+/// The subscribers of each topic, as indexes into `members`, sorted by [`Candidate::order`].
 fn subscribers(members: &[Candidate<'_>]) -> BTreeMap<TopicId, Vec<usize>> {
     let mut ordered: Vec<usize> = (0..members.len()).collect();
     ordered.sort_by_key(|index| members[*index].order);

@@ -160,6 +160,7 @@ pub struct JoinedGroup {
     /// All members for the leader, empty for others.
     pub members: Vec<JoinedMember>,
     /// The leader has restarted as `member`. The assignment stays valid, so it must not assign again.
+    /// The same as `previous_leader.is_some()`; programs of the first release read this field.
     pub skip_assignment: bool,
     /// With `skip_assignment`, the id that the leader had before. A client that cannot be told to skip
     /// hears that this id leads.

@@ -46,7 +46,7 @@ pub(super) fn assign(
 struct Balance<'a> {
     members: &'a [Candidate<'a>],
     topics: Vec<&'a Topic>,
-    /// Position of each member in the order of `order`. It breaks ties.
+    /// Position of each member when sorted by [`Candidate::order`]. It breaks ties.
     rank: Vec<usize>,
     class_of: Vec<usize>,
     /// For each class its members, as load and rank.
