@@ -7,6 +7,7 @@
 //! peer that does not read its replies is closed.
 
 mod door;
+mod in_flight;
 mod read_size;
 mod send_queue;
 mod stream;
@@ -14,15 +15,14 @@ mod stream;
 use std::{future::Future, io, pin::Pin, time::Duration};
 
 use bytes::BytesMut;
-use futures_util::{FutureExt, StreamExt, stream::FuturesOrdered};
-use socket2::SockRef;
 use tokio::{
     sync::mpsc,
     time::{Instant, Interval, MissedTickBehavior, sleep_until, timeout},
 };
 
 use self::{
-    door::{Answered, InFlight, Unanswered},
+    door::Unanswered,
+    in_flight::{Answered, InFlight},
     read_size::ReadSize,
     send_queue::SendQueue,
 };
@@ -142,7 +142,7 @@ pub(crate) struct Connection<D: Door> {
     undecoded: bool,
     /// A request that waits for earlier ones.
     waiting: Option<D::Request>,
-    in_flight: FuturesOrdered<InFlight>,
+    in_flight: InFlight,
     unanswered: Unanswered,
     in_flight_bytes: usize,
     pushes: mpsc::Receiver<Reply>,
@@ -174,7 +174,7 @@ impl<D: Door> Connection<D> {
             read_size: ReadSize::default(),
             undecoded: true,
             waiting: None,
-            in_flight: FuturesOrdered::new(),
+            in_flight: InFlight::default(),
             unanswered: Unanswered::default(),
             in_flight_bytes: 0,
             pushes,
@@ -205,14 +205,12 @@ impl<D: Door> Connection<D> {
                     let _in_time = timeout(REFUSAL_READ_TIMEOUT, self.peer_closes()).await;
                 }
                 if let Closed::NeverReads = closed {
-                    self.discard_unsent();
+                    self.stream.discard_unsent();
                 } else {
                     self.stream.end();
                 }
                 if matches!(closed, Closed::Stopping) && self.door.resets_at_stop() {
-                    // A peer that reads sees an orderly end first. It may be gone already.
-                    drop(SockRef::from(self.stream.socket()).shutdown(std::net::Shutdown::Write));
-                    self.discard_unsent();
+                    self.stream.reset();
                 }
                 return closed;
             }
@@ -224,13 +222,6 @@ impl<D: Door> Connection<D> {
         let (mut reader, _) = self.stream.split();
         while matches!(reader.read_buf(&mut self.received).await, Ok(1..)) {
             self.received.clear();
-        }
-    }
-
-    /// Makes the kernel discard unsent bytes instead of retrying.
-    fn discard_unsent(&self) {
-        if let Err(error) = SockRef::from(self.stream.socket()).set_linger(Some(Duration::ZERO)) {
-            tracing::debug!(%error, "cannot reset the connection; the kernel keeps sending what is queued");
         }
     }
 
@@ -357,7 +348,7 @@ impl<D: Door> Connection<D> {
                 Begun::Reply { held_bytes, pending } => {
                     self.in_flight_bytes += held_bytes;
                     self.unanswered.begun(order);
-                    self.in_flight.push_back(InFlight { order, held_bytes, pending });
+                    self.in_flight.push(order, held_bytes, pending);
                 }
             }
         }
@@ -367,10 +358,8 @@ impl<D: Door> Connection<D> {
     /// Moves finished replies, in order, and pushes to the send queue, as far as it has room.
     fn collect_replies(&mut self) {
         while self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX {
-            match self.in_flight.next().now_or_never() {
-                Some(Some(outcome)) => self.accept(outcome),
-                Some(None) | None => break,
-            }
+            let Some(outcome) = self.in_flight.try_next() else { break };
+            self.accept(outcome);
         }
         while self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX {
             match self.pushes.try_recv() {
@@ -384,8 +373,7 @@ impl<D: Door> Connection<D> {
         self.in_flight_bytes -= held_bytes;
         self.unanswered.answered(order);
         if let Some(reason) = reply.closes.take() {
-            self.in_flight.clear();
-            (self.in_flight_bytes, self.unanswered) = (0, Unanswered::default());
+            (self.in_flight, self.in_flight_bytes, self.unanswered) = Default::default();
             self.draining = Some(reason);
         }
         if !reply.pause.is_zero() {
@@ -420,7 +408,7 @@ impl<D: Door> Connection<D> {
             _ = self.ticks.interval.tick() => self.tick()?,
             () = pause_ends, if paused_until.is_some() => self.paused_until = None,
             read = reader.read_buf(&mut self.received), if reads => self.has_read(read?),
-            Some(outcome) = self.in_flight.next(), if has_room => self.accept(outcome),
+            outcome = self.in_flight.next(), if has_room => self.accept(outcome),
             Some(push) = self.pushes.recv(), if has_room => self.send_queue.push(push),
             writable = writer.writable(), if owes_bytes => writable?,
         }

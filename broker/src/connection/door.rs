@@ -1,12 +1,7 @@
 //! The protocol behind a connection: decodes requests and begins them. A connection sees bytes,
 //! never an API.
 
-use std::{
-    future::Future,
-    pin::Pin,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{future::Future, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
@@ -178,32 +173,5 @@ impl Reply {
             }),
         });
         self
-    }
-}
-
-/// A finished reply, with the bytes and the order that its request held.
-pub(super) struct Answered {
-    pub(super) order: Order,
-    pub(super) held_bytes: usize,
-    pub(super) reply: Reply,
-}
-
-/// A request in flight.
-pub(super) struct InFlight {
-    pub(super) order: Order,
-    pub(super) held_bytes: usize,
-    pub(super) pending: Pending,
-}
-
-impl Future for InFlight {
-    type Output = Answered;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let (order, held_bytes) = (self.order, self.held_bytes);
-        let reply = match &mut self.pending {
-            Pending::Waiting(future) => std::task::ready!(future.as_mut().poll(context)),
-            Pending::Ready(reply) => std::mem::replace(reply, Reply::nothing()),
-        };
-        Poll::Ready(Answered { order, held_bytes, reply })
     }
 }

@@ -7,9 +7,13 @@
 
 use std::{collections::VecDeque, io, io::IoSlice};
 
+use futures_util::FutureExt;
 use rustix::net::{SendAncillaryBuffer, SendFlags};
 use tidemark_storage::disk::FileSlice;
-use tokio::{io::Interest, net::TcpStream};
+use tokio::{
+    io::{AsyncWrite, AsyncWriteExt, Interest},
+    net::TcpStream,
+};
 
 use super::{
     door::Reply,
@@ -57,7 +61,14 @@ impl SendQueue {
         match stream {
             Stream::Plain(socket) => self.send_plain(socket),
             Stream::Tls(session) => self.send_encrypted(session),
+            Stream::Simulated((_, writer)) => self.send_simulated(writer),
         }
+    }
+
+    fn send_simulated(&mut self, writer: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        let bytes = self.slices.iter().map(|slice| &**slice).collect::<Vec<_>>().concat();
+        self.advance(bytes.len());
+        writer.write_all(&bytes).now_or_never().expect("the simulator takes all bytes at once")
     }
 
     /// What the session takes is not what the socket takes: only the latter is progress.

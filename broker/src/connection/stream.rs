@@ -2,9 +2,12 @@
 
 mod tls;
 
+use std::{io, net::Shutdown, time::Duration};
+
 use bytes::{BufMut as _, BytesMut};
+use socket2::SockRef;
 use tokio::{
-    io::AsyncReadExt,
+    io::{AsyncRead, AsyncReadExt},
     net::{
         TcpStream,
         tcp::{ReadHalf, WriteHalf},
@@ -14,11 +17,14 @@ use tokio::{
 pub(super) use self::tls::ENCRYPTED_BYTES_MAX;
 pub(crate) use self::tls::TlsSession;
 use super::read_size::READ_BYTES_MAX;
+use crate::process::sandbox::Halves;
 
 /// A connected socket, plain or with TLS after its handshake.
 pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsSession>),
+    /// A connection of the simulator, which takes all bytes at once.
+    Simulated(Halves),
 }
 
 impl From<TcpStream> for Stream {
@@ -28,18 +34,33 @@ impl From<TcpStream> for Stream {
 }
 
 impl Stream {
-    pub(super) fn socket(&self) -> &TcpStream {
+    fn socket(&self) -> Option<SockRef<'_>> {
         match self {
-            Self::Plain(socket) => socket,
-            Self::Tls(session) => session.socket(),
+            Self::Plain(socket) => Some(socket.into()),
+            Self::Tls(session) => Some(session.socket().into()),
+            Self::Simulated(_) => None,
         }
+    }
+
+    /// Makes the kernel discard unsent bytes instead of retrying.
+    pub(super) fn discard_unsent(&self) {
+        if let Some(Err(error)) = self.socket().map(|it| it.set_linger(Some(Duration::ZERO))) {
+            tracing::debug!(%error, "cannot reset the connection; the kernel keeps sending what is queued");
+        }
+    }
+
+    /// Makes the peer's next write fail. A peer that reads sees an orderly end first.
+    pub(super) fn reset(&self) {
+        // The peer may be gone already.
+        drop(self.socket().map(|socket| socket.shutdown(Shutdown::Write)));
+        self.discard_unsent();
     }
 
     /// Whether encrypted bytes wait for the socket. They may have no reply behind them, as when a
     /// peer renews its keys.
     pub(super) fn owes_bytes(&self) -> bool {
         match self {
-            Self::Plain(_) => false,
+            Self::Plain(_) | Self::Simulated(_) => false,
             Self::Tls(session) => session.owes_bytes(),
         }
     }
@@ -53,16 +74,17 @@ impl Stream {
     }
 
     /// One side to read, one to wait until the socket takes bytes.
-    pub(super) fn split(&mut self) -> (Reader<'_>, WriteHalf<'_>) {
+    pub(super) fn split(&mut self) -> (Reader<'_>, Writer<'_>) {
         match self {
             Self::Plain(socket) => {
                 let (reader, writer) = socket.split();
-                (Reader::Plain(reader), writer)
+                (Reader::Plain(reader), Writer(Some(writer)))
             }
             Self::Tls(session) => {
                 let (reader, writer) = session.split();
-                (Reader::Tls(reader), writer)
+                (Reader::Tls(reader), Writer(Some(writer)))
             }
+            Self::Simulated((reader, _)) => (Reader::Simulated(reader), Writer(None)),
         }
     }
 }
@@ -70,14 +92,27 @@ impl Stream {
 pub(super) enum Reader<'a> {
     Plain(ReadHalf<'a>),
     Tls(tls::Reader<'a>),
+    Simulated(&'a mut (dyn AsyncRead + Unpin + Send)),
 }
 
 impl Reader<'_> {
     /// Appends what the peer has sent. 0: it has closed its side. Dropping the future loses nothing.
-    pub(super) async fn read_buf(&mut self, buffer: &mut BytesMut) -> std::io::Result<usize> {
+    pub(super) async fn read_buf(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
         match self {
             Self::Plain(reader) => reader.read_buf(&mut buffer.limit(READ_BYTES_MAX)).await,
             Self::Tls(reader) => reader.read_buf(buffer).await,
+            Self::Simulated(reader) => reader.read_buf(buffer).await,
         }
+    }
+}
+
+/// `None`: there is no socket to wait for.
+pub(super) struct Writer<'a>(Option<WriteHalf<'a>>);
+
+impl Writer<'_> {
+    /// Waits until the socket takes bytes.
+    pub(super) async fn writable(&self) -> io::Result<()> {
+        let Some(socket) = &self.0 else { return Ok(()) };
+        socket.writable().await
     }
 }

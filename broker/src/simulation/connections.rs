@@ -1,9 +1,7 @@
 //! Connections of a simulated broker. Between nodes they carry the frames of the native protocol,
-//! from the shipped `Peer` to the shipped [`NativeDoor`].
+//! from the shipped `Peer` to the shipped [`Connection`].
 
 use std::{
-    collections::VecDeque,
-    future::poll_fn,
     io,
     net::{Ipv4Addr, SocketAddr},
     pin::Pin,
@@ -12,24 +10,17 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{
-    FutureExt,
-    future::{BoxFuture, MaybeDone, maybe_done},
-};
+use futures_util::FutureExt;
 use tidemark_protocol::NodeId;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::{mpsc, oneshot},
 };
 
-use super::{
-    Message, Output, SimBroker, clients,
-    sandbox::{SimSandbox, lock},
-};
+use super::{Message, Output, SimBroker, clients, sandbox::SimSandbox};
 use crate::{
     access::{Caller, Identity},
-    broker::Broker,
-    connection::{Begun, Door, PUSHES_QUEUED_MAX, Pending, Reply},
+    connection::{Closed, Connection, Limits, PUSHES_QUEUED_MAX, Stream},
     native::NativeDoor,
     process::sandbox::Halves,
 };
@@ -57,17 +48,19 @@ pub(super) struct Outgoing {
 impl SimBroker {
     /// A connection that this broker has dialled was accepted.
     pub fn connected(&mut self, connection: ConnectionId, dial: Dial) {
-        let (incoming, outgoing) = self.add_connection(connection);
-        let reader = Reader { incoming, unread: Bytes::new() };
         // An error means that the task has given up.
-        drop(dial.0.send((Box::new(reader), Box::new(outgoing))));
+        drop(dial.0.send(self.add_stream(connection)));
     }
 
     /// Serves another node, as if its certificate had named it.
     pub fn accept_node(&mut self, connection: ConnectionId, node: NodeId) {
-        let (broker, halves) = (Arc::clone(&self.broker), self.add_connection(connection));
-        let serving = serve_node(broker, caller(Identity::Node(node)), halves);
-        self.broker.tasks.spawn("connection", serving);
+        let (stream, broker) = (Stream::Simulated(self.add_stream(connection)), &self.broker);
+        let (pushes_in, pushes) = mpsc::channel(PUSHES_QUEUED_MAX);
+        let door = NativeDoor::new(Arc::clone(broker), caller(Identity::Node(node)), pushes_in);
+        let (limits, shutdown) = (Limits::of(&broker.config), broker.tasks.shutdown().clone());
+        let connection = Connection::new(stream, BytesMut::new(), door, pushes, limits);
+        let stop = async move { shutdown.started().await };
+        broker.tasks.spawn("connection", connection.run(stop.map(|()| Closed::Stopping)));
     }
 
     /// Serves a client that has logged in as `user`.
@@ -89,6 +82,11 @@ impl SimBroker {
         self.connections.remove(&connection);
     }
 
+    fn add_stream(&mut self, connection: ConnectionId) -> Halves {
+        let (incoming, outgoing) = self.add_connection(connection);
+        (Box::new(Reader { incoming, unread: Bytes::new() }), Box::new(outgoing))
+    }
+
     fn add_connection(&mut self, connection: ConnectionId) -> (Incoming, Outgoing) {
         let (sender, incoming) = mpsc::unbounded_channel();
         self.connections.insert(connection, sender);
@@ -101,70 +99,9 @@ fn caller(identity: Identity) -> Caller {
     Caller { local_address: SocketAddr::new(peer_ip, 0), peer_ip, identity }
 }
 
-/// Does what `Connection` does on a socket: begins requests and sends replies, both in order.
-async fn serve_node(
-    broker: Arc<Broker>,
-    caller: Caller,
-    (mut incoming, out): (Incoming, Outgoing),
-) {
-    let (pushes_in, mut pushes) = mpsc::channel(PUSHES_QUEUED_MAX);
-    let shutdown = broker.tasks.shutdown().clone();
-    let mut door = NativeDoor::new(broker, caller, pushes_in);
-    let (mut received, mut in_flight) = (BytesMut::new(), InFlight::new());
-    let mut is_open = true;
-    while is_open || !in_flight.is_empty() {
-        tokio::select! {
-            biased;
-            reply = poll_fn(|context| poll_first(&mut in_flight, context)) => {
-                lock(&out.sandbox.state).unanswered -= 1;
-                out.reply(reply);
-            }
-            Some(push) = pushes.recv() => out.reply(push),
-            message = shutdown.or_stop(incoming.recv()), if is_open => match message.flatten() {
-                Some(Message::Frames(bytes)) => received.extend_from_slice(&bytes),
-                _ => is_open = false,
-            },
-        }
-        while !received.is_empty()
-            && let Some(frame) = door.decode(&mut received).expect("nodes send valid frames")
-        {
-            let Begun::Reply { pending, .. } = door.begin(frame).await else { continue };
-            lock(&out.sandbox.state).unanswered += 1;
-            in_flight.push_back(match pending {
-                Pending::Ready(reply) => MaybeDone::Done(reply),
-                Pending::Waiting(reply) => maybe_done(reply),
-            });
-        }
-    }
-}
-
-/// Not a `FuturesOrdered`: that polls in the order of the wakes, which is random.
-type InFlight = VecDeque<MaybeDone<BoxFuture<'static, Reply>>>;
-
-fn poll_first(in_flight: &mut InFlight, context: &mut Context<'_>) -> Poll<Reply> {
-    for reply in &mut *in_flight {
-        let _kept_inside = reply.poll_unpin(context);
-    }
-    let first = in_flight.front_mut().and_then(|first| Pin::new(first).take_output());
-    let Some(reply) = first else { return Poll::Pending };
-    in_flight.pop_front();
-    Poll::Ready(reply)
-}
-
 impl Outgoing {
     pub(super) fn send(&self, message: Message) {
         self.sandbox.output(Output::Send(self.connection, message));
-    }
-
-    fn reply(&self, reply: Reply) {
-        let mut frame = BytesMut::from(reply.head);
-        for slice in reply.payload {
-            frame.extend_from_slice(&Bytes::from(slice));
-        }
-        self.send(Message::Frames(frame.freeze()));
-        if let Some(placed) = reply.placed {
-            placed();
-        }
     }
 }
 

@@ -60,10 +60,10 @@ impl SimBroker {
         self.broker.disk_watch.failure().is_some()
     }
 
-    /// Tasks and requests that wait in this process.
+    /// Tasks of this process, and requests that wait for its controller.
     pub fn waiting(&self) -> usize {
         let controller = self.controller.as_ref().map_or(0, Runner::unanswered);
-        controller + self.executor.task_count() + lock(&self.sandbox.state).unanswered
+        controller + self.executor.task_count()
     }
 
     /// Replicas of which something has changed since the last call, with what their leaders know of

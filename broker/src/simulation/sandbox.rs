@@ -77,8 +77,6 @@ pub(super) struct State {
     pub(super) push_bytes_max: usize,
     pub(super) spawned: Vec<BoxFuture<'static, ()>>,
     pub(super) outputs: Vec<Output>,
-    /// Requests of other nodes that are not answered yet.
-    pub(super) unanswered: usize,
     /// The metadata that the node has.
     pub(super) committed: Option<watch::Receiver<Arc<Image>>>,
     /// Whether the broker has stopped.

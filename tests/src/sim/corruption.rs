@@ -24,7 +24,9 @@ pub(super) fn corrupt(message: &mut Message, core: &mut Core) -> bool {
             }
             _ => return false,
         },
-        (Message::Frames(bytes), Some(push)) if !push.payload.is_empty() => {
+        (Message::Frames(bytes), Some(push))
+            if !push.payload.is_empty() && bytes.ends_with(&push.payload) =>
+        {
             (bytes, push.payload.len())
         }
         _ => return false,
