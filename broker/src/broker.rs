@@ -48,7 +48,8 @@ impl Broker {
         bytes: usize,
     ) -> Duration {
         let client = (caller, client_id);
-        let pause = self.quotas.charge(&self.image(), client, (traffic, bytes), self.clock.now());
+        let pause =
+            self.quotas.charge(&self.image(), client, (traffic, bytes), || self.clock.now());
         self.paused(traffic, pause)
     }
 

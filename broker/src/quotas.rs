@@ -41,12 +41,12 @@ impl Quotas {
         image: &Image,
         (caller, client_id): (&Caller, &str),
         (traffic, bytes): (Traffic, usize),
-        now: Instant,
+        now: impl FnOnce() -> Instant,
     ) -> Duration {
         let Some((share, rate)) = rate(image, caller, client_id, traffic) else {
             return Duration::ZERO;
         };
-        self.spend((traffic, share), u64::try_from(bytes).unwrap_or(u64::MAX), rate, now)
+        self.spend((traffic, share), u64::try_from(bytes).unwrap_or(u64::MAX), rate, now())
     }
 
     /// Counts a connection. Returns how long it has to wait before it is served.

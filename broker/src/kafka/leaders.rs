@@ -12,14 +12,14 @@ use super::metadata::number;
 use crate::service::{self, Guarded};
 
 /// Collects the leaders that one response names.
-pub(super) struct Leaders {
-    broker: Guarded,
+pub(super) struct Leaders<'a> {
+    broker: &'a Guarded,
     named: BTreeSet<BrokerId>,
 }
 
-impl Leaders {
-    pub(super) fn new(broker: &Guarded) -> Self {
-        Self { broker: broker.clone(), named: BTreeSet::new() }
+impl<'a> Leaders<'a> {
+    pub(super) fn new(broker: &'a Guarded) -> Self {
+        Self { broker, named: BTreeSet::new() }
     }
 
     /// The leader of a partition and its epoch, as far as this broker knows.
@@ -37,7 +37,7 @@ impl Leaders {
             return Vec::new();
         }
         let no_topics = MetadataRequest { topics: Some(Vec::new()), topic_ids: Vec::new() };
-        let mut brokers = service::metadata::metadata(&self.broker, &no_topics).brokers;
+        let mut brokers = service::metadata::metadata(self.broker, &no_topics).brokers;
         brokers.retain(|broker| self.named.contains(&broker.id));
         brokers
     }

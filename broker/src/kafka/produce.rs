@@ -148,7 +148,7 @@ fn respond(
     version: i16,
     asked: Asked,
     outcomes: Vec<Outcome>,
-    leaders: &mut Leaders,
+    leaders: &mut Leaders<'_>,
 ) -> ProduceResponse {
     let broker = &context.broker;
     let answers = asked.partitions.into_iter().zip(outcomes);

@@ -40,6 +40,12 @@ impl PartitionRegistry {
         self.views.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
     }
 
+    /// Whether this broker leads the partition.
+    pub(crate) fn is_led(&self, id: TopicPartition) -> bool {
+        let views = self.views.read().unwrap_or_else(PoisonError::into_inner);
+        views.get(&id).is_some_and(|view| view.leader_epoch(None).is_ok())
+    }
+
     pub(crate) fn insert(&self, view: Arc<PartitionView>) {
         self.views.write().unwrap_or_else(PoisonError::into_inner).insert(view.id, view);
     }

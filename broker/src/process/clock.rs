@@ -72,7 +72,13 @@ impl Clock {
 
     /// Milliseconds since the clock was started. Never goes back. State machines receive this time.
     pub fn monotonic_ms(&self) -> u64 {
-        u64::try_from(self.uptime().as_millis()).expect("584 million years of uptime")
+        self.monotonic_ms_at(self.now())
+    }
+
+    /// What [`Self::monotonic_ms`] was at `instant`, which came from [`Self::now`].
+    pub fn monotonic_ms_at(&self, instant: Instant) -> u64 {
+        let uptime = instant.duration_since(self.started);
+        u64::try_from(uptime.as_millis()).expect("584 million years of uptime")
     }
 
     /// Time since the clock was started.

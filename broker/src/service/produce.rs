@@ -4,7 +4,6 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tidemark_controller::{Image, TopicConfig};
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TimestampMs, TopicPartition,
@@ -97,7 +96,7 @@ pub(crate) struct Share {
 enum Begun {
     Refused(Refusal),
     Queued {
-        work: PendingWork,
+        work: Option<PendingWork>,
         outcome: oneshot::Receiver<ProduceOutcome>,
         append_time_ms: Option<TimestampMs>,
     },
@@ -113,13 +112,13 @@ pub(crate) async fn begin(
     broker: &Guarded,
     produce: Produce,
 ) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
-    if !produce.shares.iter().all(|share| is_led(broker, share.partition)) {
+    if !produce.shares.iter().all(|share| broker.partitions.is_led(share.partition)) {
         await_leadership(broker, &produce.shares).await;
     }
     let image = broker.image();
     let queued_at = broker.clock.now();
     let wait_ms = produce.timeout_ms.min(TIMEOUT_MS_MAX);
-    let deadline_ms = broker.clock.monotonic_ms() + u64::from(wait_ms);
+    let deadline_ms = broker.clock.monotonic_ms_at(queued_at) + u64::from(wait_ms);
     let transactional_id = produce.transactional_id;
     let mut begun = Vec::with_capacity(produce.shares.len());
     for share in produce.shares {
@@ -155,15 +154,11 @@ pub(crate) async fn begin(
             reply,
         };
         begun.push(match view.shard.enqueue(request).await {
-            Ok(work) => Begun::Queued { work, outcome, append_time_ms },
+            Ok(work) => Begun::Queued { work: Some(work), outcome, append_time_ms },
             Err(failure) => Begun::Refused(failure.into()),
         });
     }
-    join_all(begun.into_iter().map(outcome))
-}
-
-fn is_led(broker: &Broker, partition: TopicPartition) -> bool {
-    broker.partitions.get(partition).is_some_and(|view| view.leader_epoch(None).is_ok())
+    outcomes(begun)
 }
 
 /// Waits until this broker leads what it is about to lead. A client may have heard of it from
@@ -183,13 +178,26 @@ async fn await_leadership(broker: &Broker, shares: &[Share]) {
     timeout(LEADERSHIP_TIMEOUT, applied).await.ok();
 }
 
+/// Lets all shards begin before it waits for any.
+async fn outcomes(mut begun: Vec<Begun>) -> Vec<Outcome> {
+    for one in &mut begun {
+        if let Begun::Queued { work, .. } = one {
+            drop(work.take());
+        }
+    }
+    let mut outcomes = Vec::with_capacity(begun.len());
+    for one in begun {
+        outcomes.push(outcome(one).await);
+    }
+    outcomes
+}
+
 async fn outcome(begun: Begun) -> Outcome {
     match begun {
         Begun::Refused(Refusal { failure, records }) => {
             Outcome { result: Err(failure), refused_records: records, append_time_ms: None }
         }
-        Begun::Queued { work, outcome, append_time_ms } => {
-            drop(work);
+        Begun::Queued { outcome, append_time_ms, .. } => {
             let result = outcome.await.unwrap_or_else(|_dropped| Err(unknown()));
             Outcome { result, refused_records: Vec::new(), append_time_ms }
         }

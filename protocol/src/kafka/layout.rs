@@ -19,6 +19,8 @@
 //! In flexible versions (KIP-482) lengths are variable integers, and structures end with tagged
 //! fields.
 
+use std::ops::RangeInclusive;
+
 use super::rewrite::ID_BYTES;
 
 /// Most elements that a request may have in all its arrays together: a few hundred MB once decoded.
@@ -115,7 +117,7 @@ impl<'a> Cursor<'a> {
         let mut rest = layout;
         while let Some((field, versions, behind)) = next_field(rest) {
             rest = behind;
-            if is_in(versions, self.version) {
+            if versions.contains(&self.version) {
                 self.field(field)?;
             } else if matches!(field, Field::Topic) {
                 self.skip(ID_BYTES)?;
@@ -238,57 +240,59 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// The first field of a layout, the versions that have it, and what is behind it.
+/// The first field of a layout, the versions that have it, and what is behind it. It runs for each
+/// field of each request, so it looks at bytes: `str`'s searches take longer to set up than these do.
 ///
 /// # Panics
 /// When the layout is malformed. Layouts are constants, and a test parses all of them.
-pub(super) fn next_field(layout: &'static str) -> Option<(Field, &'static str, &'static str)> {
-    let layout = layout.trim_start();
-    let first = layout.chars().next()?;
-    let end = match first {
-        '[' | '{' | '(' => closing(layout),
-        _ => layout.find([' ', '@', ']', '}', ')']).unwrap_or(layout.len()),
+pub(super) fn next_field(
+    layout: &'static str,
+) -> Option<(Field, RangeInclusive<i16>, &'static str)> {
+    let layout = layout.trim_ascii_start();
+    let inside = |field: fn(&'static str) -> Field| {
+        let end = closing(layout);
+        (field(&layout[1..end]), &layout[end + 1..])
     };
-    let (token, behind) = layout.split_at(end);
-    let field = match first {
-        '[' => Field::Values(&token[1..token.len() - 1]),
-        '{' => Field::Structures(&token[1..token.len() - 1]),
-        '(' => Field::Structure(&token[1..token.len() - 1]),
-        'S' => Field::String,
-        'N' => Field::Nullable,
-        'T' => Field::Topic,
-        'B' => Field::Bytes,
-        _ => Field::Fixed(token.parse().expect("a layout has numbers where there is nothing else")),
+    let (field, behind) = match layout.as_bytes().first()? {
+        b'[' => inside(Field::Values),
+        b'{' => inside(Field::Structures),
+        b'(' => inside(Field::Structure),
+        b'S' => (Field::String, &layout[1..]),
+        b'N' => (Field::Nullable, &layout[1..]),
+        b'T' => (Field::Topic, &layout[1..]),
+        b'B' => (Field::Bytes, &layout[1..]),
+        _ => {
+            let (bytes, behind) = number(layout);
+            let bytes = bytes.expect("a layout has numbers where there is nothing else");
+            (Field::Fixed(bytes.into()), behind)
+        }
     };
-    let Some(behind) = behind.strip_prefix('@') else { return Some((field, "", behind)) };
-    let (versions, behind) = behind.split_at(behind.find(' ').unwrap_or(behind.len()));
-    Some((field, versions, behind))
+    let Some(versions) = behind.strip_prefix('@') else {
+        return Some((field, i16::MIN..=i16::MAX, behind));
+    };
+    let (first, behind) = number(versions);
+    let (last, behind) = number(behind.strip_prefix("..").expect("versions are a range"));
+    Some((field, first.map_or(i16::MIN, i16::from)..=last.map_or(i16::MAX, i16::from), behind))
 }
 
-/// Where the bracket ends that `layout` begins with.
+/// The number that `text` begins with, if any, and what is behind it.
+fn number(text: &str) -> (Option<u8>, &str) {
+    let (digits, behind) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    (digits.bytes().map(|digit| digit - b'0').reduce(|tens, ones| tens * 10 + ones), behind)
+}
+
+/// The place of the bracket that closes the one that `layout` begins with.
 fn closing(layout: &str) -> usize {
     let mut depth = 0;
-    for (index, char) in layout.char_indices() {
-        match char {
-            '[' | '{' | '(' => depth += 1,
-            ']' | '}' | ')' => depth -= 1,
+    let is_last = |byte| {
+        match byte {
+            b'[' | b'{' | b'(' => depth += 1,
+            b']' | b'}' | b')' => depth -= 1,
             _ => {}
         }
-        if depth == 0 {
-            return index + 1;
-        }
-    }
-    panic!("a bracket stays open: {layout}")
-}
-
-/// Whether `version` is one of a field's.
-pub(super) fn is_in(versions: &str, version: i16) -> bool {
-    // Runs for each field of each request, where a search for two characters takes long to set up.
-    let Some((first, last)) = versions.split_once('.') else { return true };
-    let last = last.trim_start_matches('.');
-    let bound = |text: &str| text.parse::<i16>().ok();
-    bound(first).is_none_or(|first| first <= version)
-        && bound(last).is_none_or(|last| version <= last)
+        depth == 0
+    };
+    layout.bytes().position(is_last).expect("a layout closes its brackets")
 }
 
 /// Encodes a request by its layout, with two elements in every array.
@@ -313,7 +317,7 @@ impl Example {
         let mut rest = layout;
         while let Some((field, versions, behind)) = next_field(rest) {
             rest = behind;
-            if is_in(versions, self.version) {
+            if versions.contains(&self.version) {
                 self.field(field);
             } else if matches!(field, Field::Topic) {
                 self.field(Field::Fixed(ID_BYTES));

@@ -14,7 +14,7 @@ use bytes::{BufMut, BytesMut};
 use kafka_protocol::messages::ApiKey;
 use uuid::Uuid;
 
-use super::layout::{Cursor, Field, LayoutError, is_in, next_field};
+use super::layout::{Cursor, Field, LayoutError, next_field};
 
 /// Length of a topic's id.
 pub(super) const ID_BYTES: usize = 16;
@@ -77,8 +77,8 @@ impl<'a> Rewriter<'a> {
         let mut rest = layout;
         while let Some((field, versions, behind)) = next_field(rest) {
             rest = behind;
-            let is_read = is_in(versions, self.cursor.version());
-            let is_written = is_in(versions, self.to);
+            let is_read = versions.contains(&self.cursor.version());
+            let is_written = versions.contains(&self.to);
             match field {
                 Field::Topic => self.topic(is_read, is_written)?,
                 _ if is_read && is_written => self.copy(field)?,

@@ -143,7 +143,7 @@ impl Partition {
         let began = context.clock.now();
         match self.append(&produce, guard, context) {
             Ok(Taken::Appended(base_offset)) => {
-                self.appended(produce, base_offset, began, context);
+                self.appended(produce, base_offset, (began, context.clock.now()), context);
             }
             Ok(Taken::Repeated(offsets)) => {
                 context.metrics.transactions().repeated(produce.batches.len() as u64);
@@ -160,10 +160,9 @@ impl Partition {
         &mut self,
         produce: AppendRequest,
         base_offset: Offset,
-        began: Instant,
+        (began, appended_at): (Instant, Instant),
         context: &mut ShardContext,
     ) -> Offset {
-        let appended_at = context.clock.now();
         let api = context.metrics.requests().api(Api::Produce);
         api.took(Stage::Queue, began.duration_since(produce.queued_at));
         api.took(Stage::Append, appended_at.duration_since(began));
