@@ -1,11 +1,11 @@
 //! S24, compaction: a compacted log has the last record of every key, only unchanged records, and
-//! every tombstone for as long as the topic says. With S22: replaying it gives the same state.
+//! every tombstone for as long as the topic says. No record outlives its tombstone. With S22: replaying it gives the same state.
 //!
 //! The oracle keeps all committed records. It compares a log after each installed compaction, and
 //! all logs in the final phase.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     hash::{DefaultHasher, Hash as _, Hasher as _},
 };
 
@@ -79,7 +79,8 @@ impl Whole {
         keeps_removals_us: Micros,
         now_us: Micros,
     ) -> Verdict {
-        let mut held = BTreeSet::new();
+        // The newest offset of each key.
+        let mut held = BTreeMap::new();
         let (mut groups, mut transactions) = (GroupLoader::new(), TransactionLoader::new());
         for batch in batches(bytes.clone()) {
             let broken = |error: &dyn std::fmt::Display| {
@@ -97,7 +98,7 @@ impl Whole {
                 require(self.records.get(&at) == Some(&hash(&record)), "S24", || {
                     format!("{partition} has another record at {at} than was committed there")
                 })?;
-                held.insert(at);
+                held.insert(record.key.clone(), at);
                 match kind {
                     Kind::Groups => drop(groups.replay(at, &record)),
                     Kind::Transactions => drop(transactions.replay(at, &record)),
@@ -109,8 +110,9 @@ impl Whole {
             let may_be_gone = last
                 .removed_us
                 .is_some_and(|since_us| since_us + keeps_removals_us <= now_us + SKEW_US);
-            require(may_be_gone || held.contains(&last.at), "S24", || {
-                format!("{partition} has lost the last record of a key, {last:?}: {key:?}")
+            let newest = held.get(key);
+            require(newest.map_or(may_be_gone, |at| *at == last.at), "S24", || {
+                format!("{partition} has key {key:?} at {newest:?}; its last record is {last:?}")
             })?;
         }
         let is_same = match kind {

@@ -196,6 +196,8 @@ pub struct Ghost {
     pub raft: Raft,
     pub loss: Loss,
     pub acknowledged: Acknowledged,
+    /// The leader epochs in which each replica has followed.
+    pub(super) followed: BTreeSet<(ReplicaKey, LeaderEpoch)>,
     pub(super) leaders: single_leader::Leaders,
     pub(super) observers: epochs::Observers,
     /// Partitions that may lose data, because their topics are durable in memory only and lost more
@@ -239,6 +241,7 @@ impl Ghost {
         let key = (node, partition);
         figures.check("states of replicas");
         bounds::check(node, seen)?;
+        self.followed.extend(seen.followed.map(|(_, epoch)| (key, epoch)));
         self.agree(key);
         let shadow = self.replicas.entry(key).or_default();
         if seen.log_start_offset > shadow.start {
@@ -408,6 +411,7 @@ impl Ghost {
                 leader_completeness::check(self, key)?;
             }
             quorum_superset::check(self, key, led)?;
+            quorum_superset::check_newcomers(self, key, led)?;
         }
         if self.true_end(partition) > truth_before {
             figures.check("commits");
@@ -420,6 +424,7 @@ impl Ghost {
     /// because other nodes may know it. What it appended in that step is unknown to all.
     pub fn died(&mut self, node: NodeId, seen: &Observed) -> Verdict {
         let key = (node, seen.partition);
+        self.followed.extend(seen.followed.map(|(_, epoch)| (key, epoch)));
         let Some(shadow) = self.replicas.get(&key) else { return Ok(()) };
         let epoch = |led: &Option<Led>| led.as_ref().map(|led| led.epoch);
         if seen.led.is_none() || epoch(&shadow.led) != epoch(&seen.led) {

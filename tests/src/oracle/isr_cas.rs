@@ -1,7 +1,7 @@
 //! S13, changes by compare-and-swap: every committed change of a partition was made on its previous
 //! state. And the change itself is valid: a leader is in sync, is elected among complete replicas,
 //! and gets a new epoch. A read-only broker leads only alone, and only what no other broker could
-//! lead.
+//! lead. A reassignment is complete only when all of its target replicas are in sync.
 
 use tidemark_controller::{Image, MetadataRecord, Partition, TopicConfig};
 use tidemark_protocol::TopicPartition;
@@ -82,6 +82,12 @@ fn check_change(
     )?;
     require(now.leader.is_none_or(|leader| now.isr.contains(&leader)), "S13", || {
         format!("{id} is led by a broker that is not in sync: {now:?}")
+    })?;
+    let is_moved = !was.removing.is_empty()
+        && !now.is_reassigning()
+        && now.replicas.iter().copied().eq(was.target_replicas());
+    require(!is_moved || now.isr.len() == now.replicas.len(), "S13", || {
+        format!("{id} ends its move before its replicas are in sync: {now:?}")
     })?;
     let could_lead = || now.elr.iter().any(|node| image.is_eligible(*node));
     let is_read_only = |node| image.broker(node).is_some_and(|it| it.read_only && !it.fenced);

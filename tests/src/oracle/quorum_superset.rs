@@ -1,6 +1,6 @@
 //! S4, quorum superset: a leader waits for every replica that the controller may elect. The maximal
 //! in-sync set of a current leader contains the controller's in-sync and eligible replicas, as long
-//! as it is large enough to commit.
+//! as it is large enough to commit. It admits only replicas that follow it.
 
 use super::{Ghost, ReplicaKey, Verdict, ghost::Led, require};
 
@@ -16,5 +16,15 @@ pub(super) fn check(ghost: &Ghost, key: ReplicaKey, led: &Led) -> Verdict {
             "node {node} leads {partition} and waits for {:?}; the controller may elect {:?} and {:?}",
             led.maximal_isr, assigned.isr, assigned.elr
         )
+    })
+}
+
+/// A leader proposes only replicas that have followed it in its present epoch. They may have
+/// truncated what they reported before.
+pub(super) fn check_newcomers(ghost: &Ghost, (node, partition): ReplicaKey, led: &Led) -> Verdict {
+    let mut newcomers = led.maximal_isr.iter().filter(|id| !led.isr.contains(id));
+    let unheard = newcomers.find(|id| !ghost.followed.contains(&((**id, partition), led.epoch)));
+    require(unheard.is_none(), "S4", || {
+        format!("node {node} proposes {unheard:?} for {partition}, which has not followed: {led:?}")
     })
 }

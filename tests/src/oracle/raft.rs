@@ -1,12 +1,12 @@
-//! S15, the quorum: one leader per term, whose log holds everything committed; terms and commits of
-//! a process never decrease; committed entries are on a majority of the voters.
+//! S15, the quorum: one leader per term, whose log holds everything committed; the term of a disk
+//! never decreases, and its commit index only when unsynced pages are lost.
 //!
 //! (S14 checks that all nodes deliver the same entries.)
 
 use std::collections::BTreeMap;
 
 use tidemark_controller::QuorumStatus;
-use tidemark_protocol::NodeId;
+use tidemark_protocol::{NodeId, messages::VoterId};
 
 use super::{Ghost, Verdict, require};
 
@@ -14,8 +14,22 @@ use super::{Ghost, Verdict, require};
 #[derive(Debug, Default)]
 pub struct Raft {
     leaders: BTreeMap<u64, NodeId>,
-    /// Life, term and commit of each node's process.
-    seen: BTreeMap<NodeId, (u64, u64, u64)>,
+    /// Term and commit index of each disk.
+    seen: BTreeMap<VoterId, (u64, u64)>,
+}
+
+impl Raft {
+    /// Whether a controller that was seen before has entered a higher term since.
+    pub fn is_new_term(&self, status: &QuorumStatus) -> bool {
+        self.seen.get(&status.me).is_some_and(|(term, _)| *term < status.term)
+    }
+
+    /// A node may lose its commit index, which it does not sync.
+    pub fn loses_unsynced(&mut self, node: NodeId) {
+        for (_, (_, commit)) in self.seen.iter_mut().filter(|(voter, _)| voter.node == node) {
+            *commit = 0;
+        }
+    }
 }
 
 impl Ghost {
@@ -28,13 +42,15 @@ impl Ghost {
     }
 
     /// Checks the status of a node's quorum after a step.
-    pub fn quorum_seen(&mut self, node: NodeId, life: u64, status: &QuorumStatus) -> Verdict {
-        let now = (life, status.term, status.committed_index);
-        if let Some(before) = self.raft.seen.insert(node, now)
-            && before.0 == life
-        {
-            require(before.1 <= now.1 && before.2 <= now.2, "S15", || {
-                format!("the quorum of node {node} goes from {before:?} to {now:?}")
+    pub fn quorum_seen(&mut self, node: NodeId, status: &QuorumStatus) -> Verdict {
+        if status.has_failed {
+            // It could not store its last step, and has told no other node of it.
+            return Ok(());
+        }
+        let now = (status.term, status.committed_index);
+        if let Some(before) = self.raft.seen.insert(status.me, now) {
+            require(before.0 <= now.0 && before.1 <= now.1, "S15", || {
+                format!("term and commit index of node {node} go from {before:?} to {now:?}")
             })?;
         }
         if status.is_leader {

@@ -182,6 +182,13 @@ impl Caller {
         }
     }
 
+    /// The connection that a question went over breaks, and the question arrives `late_us` from now.
+    pub fn abandon(&mut self, correlation: Correlation, late_us: Micros, reach: &mut Reach<'_>) {
+        if let Some((_, connection)) = self.asked.get(&correlation) {
+            reach.net.abandon(reach.core, *connection, late_us);
+        }
+    }
+
     /// Takes in what a connection brings, and gives the answers that are in it.
     pub fn take_in(
         &mut self,

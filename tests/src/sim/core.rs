@@ -11,6 +11,7 @@ use super::{
     figures::Figures,
     network::ConnectionId,
     node::NodeTimer,
+    shape::FaultClass,
     timers::Timers,
     trace::{Trace, Who},
 };
@@ -76,6 +77,15 @@ pub enum Mend {
     },
     Crash {
         node: NodeId,
+    },
+    PowerLoss {
+        node: NodeId,
+        class: FaultClass,
+    },
+    /// A broker gets no metadata for so long.
+    HoldMetadata {
+        node: NodeId,
+        held_us: Micros,
     },
     /// A leader is about to let a replica in.
     Ambush {

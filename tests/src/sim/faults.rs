@@ -4,6 +4,7 @@
 
 mod ambushes;
 mod promises;
+mod quorum;
 mod rules;
 
 use tidemark_controller::{
@@ -13,6 +14,7 @@ use tidemark_controller::{
 use tidemark_protocol::{NodeId, TopicPartition, messages::VoterId};
 use tidemark_storage::disk::{Disk as _, Faults};
 
+pub(super) use self::quorum::QuorumStep;
 use super::{
     core::{Ambush, Event, MS, Mend, Micros, SECOND},
     network::Address,
@@ -99,6 +101,11 @@ impl World {
             FaultClass::LateChange => self.change_late(),
             FaultClass::LateAnswer => self.answer_late(),
             FaultClass::Rules => self.change_rules(),
+            FaultClass::PowerLossAtVote => self.lose_power_at_vote(),
+            FaultClass::PowerLossAtCommit => self.lose_power_at_commit(),
+            FaultClass::Seesaw => self.lead_in_turns(),
+            FaultClass::UnseenAbsence => self.hide_absence(),
+            FaultClass::LateMarker => self.delay_marker(),
         }
     }
 
@@ -139,6 +146,7 @@ impl World {
         // A node that has stopped in order has nothing to lose.
         let had_stopped = node.has_stopped;
         node.lose_power(&mut self.core, &mut self.net);
+        self.ghost.raft.loses_unsynced(id);
         if !had_stopped {
             self.ghost.ended(id);
             self.ghost.loss.lost(id, in_memory);
@@ -458,6 +466,8 @@ impl World {
             Mend::Transfer { .. }
             | Mend::Lead { .. }
             | Mend::Crash { .. }
+            | Mend::PowerLoss { .. }
+            | Mend::HoldMetadata { .. }
             | Mend::Ambush { .. }
             | Mend::Overtake { .. }
                 if !self.are_faults_on =>
@@ -474,8 +484,8 @@ impl World {
                 self.overtake_change((leader, controller), late_us)
             }
             Mend::Transfer { partition, from, to } => {
-                let until_us = self.core.now_us() + self.core.draw(SECOND, 4 * SECOND);
-                self.with_process(from, |process, _| process.held_until_us = until_us);
+                let held_us = self.core.draw(SECOND, 4 * SECOND);
+                self.hold_metadata(from, held_us);
                 self.elect(partition, to);
                 Ok(())
             }
@@ -490,11 +500,21 @@ impl World {
                 }
                 Ok(())
             }
+            Mend::PowerLoss { node, class } => self.power_loss(node, class),
+            Mend::HoldMetadata { node, held_us } => {
+                self.hold_metadata(node, held_us);
+                Ok(())
+            }
             Mend::FastDisk { node } => {
                 self.nodes.get_mut(&node).expect("it is there").flush_us = self.shape.flush_us;
                 Ok(())
             }
         }
+    }
+
+    fn hold_metadata(&mut self, id: NodeId, held_us: Micros) {
+        let until_us = self.core.now_us() + held_us;
+        self.with_process(id, |process, _| process.held_until_us = until_us);
     }
 
     fn elect(&mut self, partition: TopicPartition, to: NodeId) {

@@ -9,11 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tidemark_protocol::NodeId;
+use tidemark_protocol::{NodeId, frame::FrameKind, message::Api};
 
 use super::{
     client::ClientId,
-    core::{Core, Event, MS, Micros, SECOND},
+    core::{Core, Event, MS, Mend, Micros, SECOND},
     corruption::corrupt,
     message::{self, Message},
 };
@@ -133,6 +133,8 @@ pub struct Network {
     to_corrupt: u64,
     /// Directed links over which leaders' streams bring nothing before a time.
     stalled: BTreeMap<(u32, u32), Micros>,
+    /// The next request of this API takes so much longer, and its sender is killed.
+    to_delay: Option<(Api, Micros)>,
 }
 
 impl Network {
@@ -146,6 +148,7 @@ impl Network {
             listening: BTreeMap::new(),
             to_corrupt: 0,
             stalled: BTreeMap::new(),
+            to_delay: None,
         }
     }
 
@@ -206,6 +209,14 @@ impl Network {
         for lane in 0..2 {
             let late_us = lateness(core);
             self.break_lane(core, id, lane, late_us);
+        }
+    }
+
+    /// Breaks a connection for its dialler at once. All that it has sent arrives `late_us` from now.
+    pub fn abandon(&mut self, core: &mut Core, id: ConnectionId, late_us: Micros) {
+        if self.connections.get(&id).is_some_and(|it| !it.lanes[0].ended) {
+            self.break_lane(core, id, 1, 0);
+            self.end_lane(core, id, 0, late_us);
         }
     }
 
@@ -323,6 +334,11 @@ impl Network {
         self.stalled.insert(link, until_us);
     }
 
+    /// Holds up the next request of this API between two nodes, and kills its sender.
+    pub fn delay_next(&mut self, api: Api, late_us: Micros) {
+        self.to_delay = Some((api, late_us));
+    }
+
     /// Cuts directed links.
     pub fn block(&mut self, pairs: &[(u32, u32)]) {
         for pair in pairs {
@@ -397,7 +413,13 @@ impl Network {
         let is_push = || matches!(&parcel, Parcel::Message(it) if message::push(it).is_some());
         let stalled_us = self.stalled.get(&pair).copied();
         let stalled_us = stalled_us.filter(|it| *it > core.now_us() && is_push()).unwrap_or(0);
-        let at_us = state.last_us.max(core.now_us() + delay_us).max(stalled_us);
+        let mut at_us = state.last_us.max(core.now_us() + delay_us).max(stalled_us);
+        if let (Some((api, late_us)), Parcel::Message(sent)) = (self.to_delay, &parcel)
+            && !message::frames(sent, FrameKind::Request, api).is_empty()
+        {
+            (self.to_delay, at_us) = (None, at_us + late_us);
+            core.after(0, Event::Mend { mend: Mend::Crash { node: pair.0 } });
+        }
         state.last_us = at_us;
         state.in_flight.push_back((at_us, parcel));
         state.ended = ends;

@@ -24,7 +24,7 @@ const LINES_MAX: usize = 400;
 /// What a run is to be like.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Simulated seconds with faults, before everything is healed.
+    /// Simulated seconds with faults, before everything is healed. Below 60 the faults come faster.
     pub seconds: u64,
     pub verbosity: Verbosity,
 }
@@ -93,7 +93,8 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let _entered = runtime.enter();
     let mut world = None;
     let lived = catch_unwind(AssertUnwindSafe(|| {
-        let world = world.insert(World::new(seed, Trace::new(options.verbosity), timers));
+        let world =
+            world.insert(World::new(seed, options.seconds, Trace::new(options.verbosity), timers));
         world.run(options.seconds * SECOND).map_err(Wrong::Safety)?;
         world.heal()
     }));

@@ -64,6 +64,16 @@ pub enum FaultClass {
     LateAnswer,
     /// Rules of access change, often together with a leader.
     Rules,
+    /// A controller loses power just after it has voted.
+    PowerLossAtVote,
+    /// All controllers lose power just after a commit.
+    PowerLossAtCommit,
+    /// Two replicas lead in turns, and neither hears from the other.
+    Seesaw,
+    /// A follower is fenced and comes back while its leader gets no metadata.
+    UnseenAbsence,
+    /// A coordinator is killed, and its markers arrive after those of its successor.
+    LateMarker,
 }
 
 impl FaultClass {
@@ -116,6 +126,11 @@ impl FaultClass {
             Self::LateChange => "late change of an in-sync set",
             Self::LateAnswer => "late answer of a leader",
             Self::Rules => "rules changed",
+            Self::PowerLossAtVote => "power loss at a vote",
+            Self::PowerLossAtCommit => "power loss at a commit",
+            Self::Seesaw => "leaders in turns",
+            Self::UnseenAbsence => "absence that the leader does not see",
+            Self::LateMarker => "late marker",
         }
     }
 }
@@ -283,6 +298,19 @@ impl Shape {
             self.faults.push(FaultClass::Rules);
         }
         self.stalls_per_mille = *apart.pick(&[0, 10, 30]);
+        for class in [
+            FaultClass::PowerLossAtVote,
+            FaultClass::PowerLossAtCommit,
+            FaultClass::Seesaw,
+            FaultClass::UnseenAbsence,
+        ] {
+            if apart.one_in(3) {
+                self.faults.push(class);
+            }
+        }
+        if self.transactors > 0 && apart.one_in(2) {
+            self.faults.push(FaultClass::LateMarker);
+        }
     }
 
     /// Draws topics that lose what is old, and who writes there.
@@ -356,6 +384,11 @@ impl Shape {
         let most = *random.pick(&[1, 50, 5_000]);
         let mut skew = |_: &NodeId| i64::try_from(random.between(0, most)).expect("seconds");
         self.skews_ms = self.nodes.iter().map(&mut skew).collect();
+    }
+
+    /// Gives a run of less than a minute as many faults as that of a minute.
+    pub fn condense(&mut self, seconds: u64) {
+        self.fault_pause_us = (self.fault_pause_us * seconds.min(60) / 60).max(100 * MS);
     }
 
     /// Whether tombstones go while a replica may be away.

@@ -18,6 +18,7 @@ use super::{
         producer::Producer, reader::Reader, transactor::Transactor,
     },
     core::{Ambush, Core, Event, MS, Mend, Micros},
+    faults::QuorumStep,
     network::{Address, Delivery, Network},
     node::{Input, Node, NodeTimer, root},
     shape::Shape,
@@ -69,15 +70,18 @@ pub struct World {
     pub are_faults_on: bool,
     /// What waits for the next replica that some leader lets in.
     pub ambush: Option<Ambush>,
+    /// The next step of a controller after which the power goes.
+    pub(super) fatal_step: Option<QuorumStep>,
     /// Partitions of which more may be committed since they were read.
     pub unscanned: Vec<TopicPartition>,
 }
 
 impl World {
-    /// A cluster that is about to start.
-    pub fn new(seed: u64, trace: Trace, timers: Timers) -> Self {
+    /// A cluster that is about to start, and will have faults for so many `seconds`.
+    pub fn new(seed: u64, seconds: u64, trace: Trace, timers: Timers) -> Self {
         let mut random = Random::new(seed);
-        let shape = Shape::draw(&mut random);
+        let mut shape = Shape::draw(&mut random);
+        shape.condense(seconds);
         let mut core = Core::new(random.fork(), trace, timers);
         let net = Network::new(shape.delays);
         let mut nodes = BTreeMap::new();
@@ -125,6 +129,7 @@ impl World {
             wiped: BTreeSet::new(),
             are_faults_on: true,
             ambush: None,
+            fatal_step: None,
             unscanned: Vec::new(),
             shape,
         };
@@ -329,6 +334,7 @@ impl World {
         for what in process.broker.reports().happened.drain(..) {
             self.core.figures.happened(what);
         }
+        let committed_before = self.ghost.metadata.end();
         for applied in process.broker.reports().metadata.drain(..) {
             match applied {
                 Applied::Entry(entry) => {
@@ -354,8 +360,24 @@ impl World {
             return self.crashed_midway(id);
         }
         if let Some(status) = process.broker.quorum() {
-            self.ghost.quorum_seen(id, life, &status)?;
+            if self.ghost.raft.is_new_term(&status) {
+                self.quorum_stepped(id, QuorumStep::Vote);
+            }
+            if self.ghost.metadata.end() > committed_before {
+                self.quorum_stepped(id, QuorumStep::Commit);
+            }
+            self.ghost.quorum_seen(id, &status)?;
         }
+        self.check_replicas(id, life)?;
+        self.scan(id)?;
+        self.check_answers(id)
+    }
+
+    /// Checks what a step has changed of a node's replicas.
+    fn check_replicas(&mut self, id: NodeId, life: u64) -> Verdict {
+        let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) else {
+            return Ok(());
+        };
         let followed = process.newly_followed();
         if let Some(image) = &followed {
             self.ghost.followed(id, life, image)?;
@@ -385,8 +407,7 @@ impl World {
                 }
             }
         }
-        self.scan(id)?;
-        self.check_answers(id)
+        Ok(())
     }
 
     /// Checks what a node has answered its clients.

@@ -283,7 +283,11 @@ impl Member {
         let request = GroupRequest::Heartbeat(heartbeat);
         let Some(correlation) = self.share.ask(request, ANSWER_US, reach) else { return };
         self.beat = Some(Beat { correlation, is_leave, sent_us: now_us });
-        if self.is_restless && reach.core.chance(100) {
+        if is_joining && reach.core.chance(200) {
+            // A join says that the member owns nothing, which is not true any more when it arrives.
+            reach.core.figures.fault("joins of members overtaken");
+            self.share.caller.abandon(correlation, reach.core.draw(300 * MS, 4_000 * MS), reach);
+        } else if self.is_restless && reach.core.chance(100) {
             // It may arrive all the same, behind what goes over the next connection.
             reach.core.figures.fault("connections of members broken");
             self.share.caller.break_off(correlation, reach);

@@ -30,7 +30,7 @@ use crate::{
 const DELIVERY_US: Micros = 6 * SECOND;
 /// Padding of a value, at most: some batches are larger than everything else together.
 const PADDING_MAX: u64 = 600;
-/// Keys that records may have.
+/// Keys that are in use at one time.
 const KEYS: u64 = 12;
 /// Timers: the next operation, and another try of what waits.
 const NEXT: u64 = 1;
@@ -350,7 +350,8 @@ fn build_keyed(values: &[Value], number: Option<Number>, core: &mut Core) -> Byt
         builder.set_producer(producer.producer_id, producer.epoch, sequence);
     }
     for value in values {
-        let key = [u8::try_from(core.draw(0, KEYS - 1)).expect("a few")];
+        // Keys go out of use, so that a removal that a replica has missed is not overwritten.
+        let key = (core.now_us() / SECOND + core.draw(0, KEYS - 1)).to_be_bytes();
         let bytes = value.to_be_bytes().repeat(usize::try_from(core.draw(1, 40)).expect("a few"));
         let is_removal = core.chance(200);
         builder.push(timestamp_ms(core), Some(&key), (!is_removal).then_some(&bytes), &[]);

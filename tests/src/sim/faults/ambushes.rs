@@ -94,6 +94,73 @@ impl World {
         Ok(())
     }
 
+    /// Two replicas lead in turns while no push of theirs arrives, so that each has an epoch that
+    /// the other lacks. The first is killed, and the second commits without it. When the first is
+    /// back, one truncation is not enough (KIP-279).
+    pub(super) fn lead_in_turns(&mut self) -> Verdict {
+        let Some((partition, first, others)) = self.any_in_sync() else { return Ok(()) };
+        let second = *self.core.random.pick(&others);
+        self.injected(FaultClass::Seesaw, first);
+        // So short that no follower falls out of sync.
+        let turn_us = (self.shape.replica_lag_ms * MS * 2 / 3).min(400 * MS);
+        let over_us = 3 * turn_us + 100 * MS;
+        for to in self.shape.nodes.clone() {
+            for from in [first, second] {
+                self.net.stall_streams((from, to), self.core.now_us() + over_us);
+            }
+        }
+        for (at_us, mend) in [
+            (turn_us, Mend::Lead { partition, to: second }),
+            (2 * turn_us, Mend::Lead { partition, to: first }),
+            (3 * turn_us, Mend::Lead { partition, to: second }),
+            (over_us - MS, Mend::Crash { node: first }),
+        ] {
+            self.core.after(at_us, Event::Mend { mend });
+        }
+        Ok(())
+    }
+
+    /// A leader gets no metadata and no records while a follower is away, and another one leads for
+    /// a moment. In its next epoch it must not believe what the follower had reported.
+    pub(super) fn hide_absence(&mut self) -> Verdict {
+        let Some((partition, leader, others)) = self.any_in_sync() else { return Ok(()) };
+        let [mut away, mut to, ..] = others[..] else { return Ok(()) };
+        if self.leading_controller().is_some_and(|(controller, _)| controller == away) {
+            (away, to) = (to, away);
+        }
+        self.injected(FaultClass::UnseenAbsence, leader);
+        let pairs: Vec<_> = self.client_links().map(|client| (client, leader)).collect();
+        self.net.block(&pairs);
+        self.fence(away, 100 * MS);
+        let held_us = self.core.draw(1_200 * MS, 2 * SECOND);
+        for (at_us, mend) in [
+            (0, Mend::HoldMetadata { node: leader, held_us }),
+            (600 * MS, Mend::HoldMetadata { node: away, held_us }),
+            (600 * MS, Mend::Lead { partition, to }),
+            (800 * MS, Mend::Lead { partition, to: leader }),
+            (held_us + 50 * MS, Mend::Unblock { pairs }),
+        ] {
+            self.core.after(at_us, Event::Mend { mend });
+        }
+        Ok(())
+    }
+
+    /// Has the controller fence a broker, which cannot reach it for so long.
+    fn fence(&mut self, id: NodeId, silent_us: Micros) {
+        let others = self.shape.controllers.iter().filter(|other| **other != id);
+        let pairs: Vec<_> = others.map(|other| (id, *other)).collect();
+        self.net.block(&pairs);
+        self.with_process(id, Process::lose_session);
+        self.core.after(silent_us, Event::Mend { mend: Mend::Unblock { pairs } });
+    }
+
+    /// The next markers that go to another node are held up, and their coordinator is killed.
+    pub(super) fn delay_marker(&mut self) -> Verdict {
+        self.injected(FaultClass::LateMarker, 0);
+        self.net.delay_next(Api::WriteMarkers, self.core.draw(500 * MS, 3 * SECOND));
+        Ok(())
+    }
+
     /// A replica that is about to be let in loses its disk, and is back before the controller hears
     /// that it is to be let in.
     pub(super) fn wipe_on_joining(&mut self, leader: NodeId, newcomer: NodeId) -> Verdict {
@@ -139,12 +206,8 @@ impl World {
         let held_us = self.core.draw(20 * MS, 200 * MS);
         let mut late_us = self.core.draw(200 * MS, 1_500 * MS);
         if is_to_be_fenced {
-            let others = self.shape.controllers.iter().filter(|id| **id != newcomer);
-            let pairs: Vec<_> = others.map(|id| (newcomer, *id)).collect();
-            self.net.block(&pairs);
-            self.with_process(newcomer, Process::lose_session);
             let silent_us = held_us + self.core.draw(50 * MS, 200 * MS);
-            self.core.after(silent_us, Event::Mend { mend: Mend::Unblock { pairs } });
+            self.fence(newcomer, silent_us);
         } else {
             late_us += self.shape.replica_lag_ms * MS + self.core.draw(0, SECOND);
         }

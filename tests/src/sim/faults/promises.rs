@@ -50,6 +50,7 @@ impl World {
     /// not.
     pub(in crate::sim) fn flush_failed(&mut self, id: NodeId) {
         self.ghost.unsynced.insert(id);
+        self.ghost.raft.loses_unsynced(id);
         for partition in self.in_memory_on(id) {
             self.ghost.loss.lost_replica(id, partition);
         }
