@@ -83,6 +83,11 @@ fn check_change(
     require(now.leader.is_none_or(|leader| now.isr.contains(&leader)), "S13", || {
         format!("{id} is led by a broker that is not in sync: {now:?}")
     })?;
+    // The new epoch ends the streams from and to a replica that is gone.
+    let keeps_replicas = was.replicas.iter().all(|node| now.replicas.contains(node));
+    require(keeps_replicas || is_new_epoch, "S13", || {
+        format!("{id} loses a replica within leader epoch {}", now.leader_epoch)
+    })?;
     let is_moved = !was.removing.is_empty()
         && !now.is_reassigning()
         && now.replicas.iter().copied().eq(was.target_replicas());

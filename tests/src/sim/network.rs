@@ -346,6 +346,24 @@ impl Network {
         }
     }
 
+    /// Cuts directed links, and holds back what is on its way over them, too.
+    pub fn intercept(&mut self, core: &mut Core, pairs: &[(u32, u32)]) {
+        self.block(pairs);
+        let mut caught = Vec::new();
+        for (id, Connection { ends, lanes, .. }) in &mut self.connections {
+            for (lane, state) in lanes.iter_mut().enumerate() {
+                if !state.ended && pairs.contains(&(ends[lane].link(), ends[1 - lane].link())) {
+                    let in_flight = state.in_flight.drain(..).map(|(_, parcel)| parcel);
+                    let parcels = in_flight.chain(state.held.drain(..));
+                    caught.extend(parcels.map(|parcel| (*id, lane, parcel)));
+                }
+            }
+        }
+        for (id, lane, parcel) in caught {
+            self.push(core, id, lane, parcel);
+        }
+    }
+
     /// Ends one cut of these links; what was held back goes on its way.
     pub fn unblock(&mut self, core: &mut Core, pairs: &[(u32, u32)]) {
         for pair in pairs {

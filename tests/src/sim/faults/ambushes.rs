@@ -165,13 +165,16 @@ impl World {
     /// that it is to be let in.
     pub(super) fn wipe_on_joining(&mut self, leader: NodeId, newcomer: NodeId) -> Verdict {
         let held = self.replicas_on(newcomer);
-        if !held.iter().all(|partition| self.may_lose(newcomer, *partition)) {
+        let mut assigned = held.iter().filter_map(|id| self.ghost.metadata.partition(*id));
+        if assigned.any(|it| it.isr == [newcomer]) || !self.may_lose_voter(newcomer) {
+            // The next one, then.
+            self.ambush = Some(Ambush::Wipe);
             return Ok(());
         }
         self.core.figures.fault("wiped on joining");
         let controllers = self.shape.controllers.iter().filter(|id| **id != leader);
         let pairs: Vec<_> = controllers.map(|id| (leader, *id)).collect();
-        self.net.block(&pairs);
+        self.net.intercept(&mut self.core, &pairs);
         let until_us = self.core.draw(200 * MS, 1_800 * MS);
         self.core.after(until_us, Event::Mend { mend: Mend::Unblock { pairs } });
         self.wipe_and_start(newcomer, held, 200 * MS);
@@ -211,7 +214,7 @@ impl World {
         } else {
             late_us += self.shape.replica_lag_ms * MS + self.core.draw(0, SECOND);
         }
-        self.net.block(&[(leader, controller)]);
+        self.net.intercept(&mut self.core, &[(leader, controller)]);
         let overtake = Mend::Overtake { leader, controller, late_us };
         self.core.after(held_us, Event::Mend { mend: overtake });
         let pairs = vec![(newcomer, leader)];
