@@ -4,17 +4,14 @@
 
 use std::{
     env,
+    fs::File,
     path::{Path, PathBuf},
     process::{Command, Output},
-    sync::{Mutex, PoisonError},
 };
 
 use anyhow::{Context, Result, ensure};
 
 use crate::process::programs_dir;
-
-/// Several tests may want the same at the same time: the first brings it, and the others find it.
-static BRINGING: Mutex<()> = Mutex::new(());
 
 /// A program of Debian's.
 #[derive(Debug)]
@@ -42,7 +39,7 @@ pub fn debian_program(packages: &[&str], program: &str) -> Result<Program> {
     if let Some(path) = places.find(|path| path.is_file()) {
         return Ok(Program { path, libraries: None });
     }
-    let unpacked = bring(&packages.join("+"), |into| unpack(packages, into));
+    let unpacked = bring("apt", &packages.join("+"), |into| unpack(packages, into));
     let unpacked = unpacked.with_context(|| {
         format!("{program} is not installed; try `apt-get install {}`", packages.join(" "))
     })?;
@@ -57,7 +54,7 @@ pub fn python(script: &str, packages: &[&str]) -> Result<Command> {
     // -B: no compiled files next to the source.
     command.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script));
     if !packages.is_empty() {
-        let installed = bring(&packages.join("+"), |into| {
+        let installed = bring("pip", &packages.join("+"), |into| {
             let install = ["-m", "pip", "install", "--quiet", "--only-binary=:all:", "--target"];
             run(Command::new("python3").args(install).arg(into).args(packages))
         });
@@ -98,7 +95,7 @@ pub fn kafka_messages() -> Result<PathBuf> {
     let clients = jars.split(':').find(|jar| jar.contains("/kafka-clients-"));
     let clients = clients.context("kafka has its clients")?;
     let name = Path::new(clients).file_stem().unwrap_or_default().to_string_lossy();
-    let unpacked = bring(&format!("messages-{name}"), |into| {
+    let unpacked = bring("jar", &format!("messages-{name}"), |into| {
         run(Command::new("jar").args(["xf", clients, "common/message"]).current_dir(into))
     })?;
     Ok(unpacked.join("common/message"))
@@ -113,7 +110,7 @@ fn maven(pom: &Path, mut sources: Vec<PathBuf>, goals: &[&str]) -> Result<PathBu
         version.update(&std::fs::read(path)?);
     }
     let repository = programs_dir().join("tools").join("maven");
-    let built = bring(&format!("java-{:08x}", version.finalize()), |into| {
+    let built = bring("maven", &format!("java-{:08x}", version.finalize()), |into| {
         let define = |name: &str, path: &Path| format!("-D{name}={}", path.display());
         let mut maven = Command::new("mvn");
         maven.args(["--quiet", "--batch-mode"]).args(goals);
@@ -135,22 +132,23 @@ pub fn check_script(output: &Output) -> Result<()> {
     Ok(())
 }
 
-/// A folder that `fill` has filled, now or once before: whole, or not there.
-fn bring(name: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
-    let _one_at_a_time = BRINGING.lock().unwrap_or_else(PoisonError::into_inner);
+/// A folder that `fill` has filled, now or once before: whole, or not there. Each `installer` runs
+/// for one test at a time, and holds up no test that needs another.
+fn bring(installer: &str, name: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
     let parent = programs_dir().join("tools");
     let brought = parent.join(name);
     if brought.is_dir() {
         return Ok(brought);
     }
     std::fs::create_dir_all(&parent)?;
-    let filled = tempfile::tempdir_in(&parent)?;
-    fill(filled.path())?;
-    match std::fs::rename(filled.path(), &brought) {
-        Err(error) if !brought.is_dir() => Err(error.into()),
-        // Done, or another suite was quicker.
-        Ok(()) | Err(_) => Ok(brought),
+    let turn = File::create(parent.join(format!("{installer}.lock")))?;
+    turn.lock()?;
+    if !brought.is_dir() {
+        let filled = tempfile::tempdir_in(&parent)?;
+        fill(filled.path())?;
+        std::fs::rename(filled.path(), &brought)?;
     }
+    Ok(brought)
 }
 
 fn unpack(packages: &[&str], into: &Path) -> Result<()> {

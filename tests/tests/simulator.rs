@@ -1,16 +1,20 @@
-//! A hundred short runs of the simulator, and that a seed is a run. The long ones are not for every test run: see
-//! `docs/simulator.md`.
+//! Short runs of the simulator, each with the faults of a long one, and that a seed is a run. The
+//! long ones are not for every test run: see `docs/simulator.md`.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use tidemark_tests::sim::run::{Options, explain, keep_panics, run};
 
-const SEEDS: u64 = 100;
+/// Without optimisation a seed takes twenty times as long as in `cargo sim`.
+const SEEDS: u64 = 24;
 const OPTIONS: Options =
-    Options { seconds: 6, verbosity: tidemark_tests::sim::trace::Verbosity::Hash };
+    Options { seconds: 12, verbosity: tidemark_tests::sim::trace::Verbosity::Hash };
 
 #[test]
-fn a_hundred_seeds_are_clean() {
+fn short_runs_are_clean() {
     keep_panics();
     let next = AtomicU64::new(0);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -43,11 +47,12 @@ fn a_hundred_seeds_are_clean() {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in [3, 7, 1_000_003] {
-        let (first, second) = (run(seed, &OPTIONS), run(seed, &OPTIONS));
+    let options = Options { seconds: 6, ..OPTIONS };
+    let hashes = [3, 7, 1_000_003].map(|seed| {
+        let (first, second) = (run(seed, &options), run(seed, &options));
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed} ran differently");
         assert_eq!(first.figures, second.figures);
-        let other = run(seed + 1, &OPTIONS);
-        assert_ne!(first.trace_hash, other.trace_hash, "two seeds are one run");
-    }
+        first.trace_hash
+    });
+    assert_eq!(BTreeSet::from(hashes).len(), hashes.len(), "two seeds are one run");
 }
