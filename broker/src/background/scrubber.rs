@@ -64,7 +64,8 @@ async fn scrub_all(node: &Node, interval: Duration) {
             if was_whole && view.reader.damaged_from().is_some() {
                 node.tasks.report(Report::Happened("damage found by scrubs"));
             }
-            next = following;
+            // A step that does not advance would be repeated for ever, and no other log verified.
+            next = following.filter(|following| *following > offset);
             if read_bytes > 0 {
                 sleep(pause).await;
             }
