@@ -64,8 +64,7 @@ async fn scrub_all(node: &Node, interval: Duration) {
             if was_whole && view.reader.damaged_from().is_some() {
                 node.tasks.report(Report::Happened("damage found by scrubs"));
             }
-            // A step that does not advance would be repeated for ever, and no other log verified.
-            next = following.filter(|following| *following > offset);
+            next = following;
             if read_bytes > 0 {
                 sleep(pause).await;
             }

@@ -13,7 +13,10 @@ use tidemark_storage::{
     testing::SimDisk,
 };
 
-use crate::model::{Model, Place, batch, cases, flush, small_config};
+use crate::{
+    model::{Model, Place, batch, cases, flush, small_config},
+    scrub::check_sound,
+};
 
 /// Offsets and times in an operation are in per mille of the current range.
 #[derive(Clone, Debug)]
@@ -83,7 +86,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         1 => Just(Operation::ReadOutside),
         3 => (at.clone(), at.clone()).prop_map(|(at, below)| Operation::Timestamp { at, below }),
         2 => (600_u64..=1000).prop_map(|at| Operation::Truncate { at }),
-        2 => (0_u64..=400).prop_map(|at| Operation::Trim { at }),
+        2 => prop_oneof![4 => 0_u64..=400, 1 => Just(1000)].prop_map(|at| Operation::Trim { at }),
         1 => any::<bool>().prop_map(|by_size| Operation::Retention { by_size }),
         2 => Just(Operation::Checkpoint),
         1 => Just(Operation::ReopenClean),
@@ -354,6 +357,7 @@ fn run<D: Crashable>(disk: D, root: &Path, operations: &[Operation]) {
         let (start, end) = (run.model.log_start, run.model.log_end);
         assert_eq!(run.log().log_start_offset(), start, "after {operation:?}");
         assert_eq!(run.log().log_end_offset(), end, "after {operation:?}");
+        check_sound(&run.log().reader());
     }
     run.model.check(run.log.as_ref().unwrap());
     run.reopen_clean();

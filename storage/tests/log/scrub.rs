@@ -20,7 +20,13 @@ struct Found {
     only_in_memory: Vec<Range<Offset>>,
 }
 
-fn scrub(reader: &LogReader<SimDisk>, step_bytes: usize) -> Found {
+/// Scrubs a log that has no damage, whatever else has happened to it.
+pub(crate) fn check_sound<D: Disk>(reader: &LogReader<D>) {
+    let found = scrub(reader, 2000);
+    assert_eq!((found.refused, found.only_in_memory), (vec![], vec![]));
+}
+
+fn scrub<D: Disk>(reader: &LogReader<D>, step_bytes: usize) -> Found {
     let mut found = Found::default();
     let mut next = Some(reader.log_start_offset());
     while let Some(offset) = next {
@@ -78,12 +84,31 @@ fn a_sound_log_is_read_once_from_its_start_to_what_is_durable() {
     }
     let later = batch(Compression::None, 99, &[vec![9; 50]]);
     log.append(std::slice::from_ref(&later), 0, 1000).unwrap();
-    let found = scrub(&reader, 1 << 20);
-    assert_eq!(
-        (found.refused, found.only_in_memory),
-        (vec![], vec![]),
-        "the rest is not durable yet"
-    );
+    // That batch is not durable yet.
+    check_sound(&reader);
+}
+
+/// The log start is durable at once, while the records below it and the deletion of their segment
+/// may be lost.
+#[test]
+fn a_scrub_ends_in_a_log_that_starts_behind_its_last_segment() {
+    let mut with_segment = 0;
+    for seed in 0..20 {
+        let (disk, config) = (SimDisk::new(seed), small_config());
+        let place = Place::prepare(disk.clone(), Path::new("/"));
+        let mut log = place.create(&config);
+        let batches = [batch(Compression::None, 0, &[vec![1; 50]])];
+        log.append(&batches, 0, 1000).unwrap();
+        flush(&mut log).unwrap();
+        log.append(&batches, 0, 1000).unwrap();
+        log.trim(2).unwrap();
+        drop(log);
+        disk.power_loss();
+        let (log, _) = place.open(&config, None).unwrap();
+        with_segment += usize::from(log.reader().size_bytes() == batches[0].bytes().len() as u64);
+        check_sound(&log.reader());
+    }
+    assert!(with_segment > 0, "no seed has brought back a part of the segment");
 }
 
 #[test]

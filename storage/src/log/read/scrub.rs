@@ -20,7 +20,7 @@ use crate::{
 /// The result of one step of a scrub.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scrubbed {
-    /// Where the next step begins. `None`: all durable batches have been verified.
+    /// Where the next step begins, which is above where this one began. `None`: all durable batches have been verified.
     pub next_offset: Option<Offset>,
     /// Bytes that were read from the disk.
     pub read_bytes: u64,
@@ -82,9 +82,10 @@ impl<D: Disk> LogReader<D> {
                 }
                 Stored::Sound(at) | Stored::Cut(at, _) => {
                     quarantine::is_stored(&self.shared, &(offset..at.offset));
-                    let is_whole = at.position == end;
-                    let next = segments.get(following).filter(|_| is_whole);
-                    return Ok(step(next.map_or(at.offset, |next| next.base), read_bytes));
+                    // After a loss of power a segment may end below the log start.
+                    let behind = || segments.get(following).map_or(flushed, |next| next.base);
+                    let next = if at.position == end { behind() } else { at.offset };
+                    return Ok(step(next, read_bytes));
                 }
                 Stored::Damaged(at) => (at, None),
                 Stored::BrokenChain(from, to) => (from, Some(from.offset..to.offset)),
