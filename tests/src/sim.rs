@@ -9,10 +9,10 @@
     clippy::struct_excessive_bools,
     clippy::case_sensitive_file_extension_comparisons,
     missing_debug_implementations,
-    dead_code,
-    reason = "faults of every kind have one signature; worlds are printed by their trace; some observations have no oracle yet"
+    reason = "faults of every kind have one signature; worlds are printed by their trace"
 )]
 
+pub mod batch;
 pub mod bugs;
 pub mod client;
 mod coordinated;

@@ -1,44 +1,28 @@
 //! Short runs of the simulator, each with the faults of a long one, and that a seed is a run. The
 //! long ones are not for every test run: see `docs/simulator.md`.
 
-use std::{
-    collections::BTreeSet,
-    sync::atomic::{AtomicU64, Ordering},
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use tidemark_tests::sim::run::{Options, explain, keep_panics, run};
+use tidemark_tests::sim::{
+    batch::Batch,
+    run::{Options, explain, keep_panics, run},
+};
 
 /// Without optimisation a seed takes twenty times as long as in `cargo sim`.
 const SEEDS: u64 = 24;
+/// Only makes a hang a failure.
+const TIMEOUT: Duration = Duration::from_mins(5);
 const OPTIONS: Options =
     Options { seconds: 12, verbosity: tidemark_tests::sim::trace::Verbosity::Hash };
 
 #[test]
 fn short_runs_are_clean() {
     keep_panics();
-    let next = AtomicU64::new(0);
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let failed: Vec<u64> = std::thread::scope(|scope| {
-        let worker = || {
-            let mut failed = Vec::new();
-            loop {
-                let seed = next.fetch_add(1, Ordering::Relaxed);
-                if seed >= SEEDS {
-                    return failed;
-                }
-                if run(seed, &OPTIONS).failed.is_some() {
-                    failed.push(seed);
-                }
-            }
-        };
-        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
-        workers
-            .into_iter()
-            .flat_map(|worker| worker.join().expect("a run catches panics"))
-            .collect()
-    });
-    if let Some(seed) = failed.first() {
-        let explained = explain(*seed, &OPTIONS);
+    let outcomes = Batch::new(0..SEEDS, None, TIMEOUT, |seed| run(seed, &OPTIONS));
+    let failed: Vec<_> = outcomes.filter_map(|it| Some((it.seed, it.failed?))).collect();
+    if let Some((seed, first)) = failed.first() {
+        let explained = explain(*seed, first, &OPTIONS);
+        let failed: Vec<_> = failed.iter().map(|(seed, _)| seed).collect();
         // The hook of `keep_panics` would swallow the message.
         drop(std::panic::take_hook());
         panic!("{explained}\nseeds that fail: {failed:?}");

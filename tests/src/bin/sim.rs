@@ -2,24 +2,19 @@
 
 use std::{
     io::Write,
+    num::NonZero,
     process::ExitCode,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
     time::{Duration, Instant},
 };
 
 use clap::Parser;
 use tidemark_tests::sim::{
+    batch::Batch,
     bugs::{self, BuggyBuild},
     figures::Figures,
-    run::{Options, Outcome, explain, keep_panics, replay, run},
+    run::{Failed, Options, Outcome, explain, keep_panics, replay, run},
     trace::Verbosity,
 };
-
-/// How often the progress line is renewed.
-const PROGRESS: Duration = Duration::from_secs(1);
 
 /// Runs whole clusters in one thread each, from seeds, while everything that can go wrong does.
 #[derive(Debug, Parser)]
@@ -52,7 +47,10 @@ struct Args {
     keep_going: bool,
     /// Seeds run at the same time; by default, one per processor.
     #[arg(long)]
-    threads: Option<usize>,
+    threads: Option<NonZero<usize>>,
+    /// Real seconds after which a seed that has not ended fails. Most take two.
+    #[arg(long, default_value_t = 120)]
+    timeout_seconds: u32,
 }
 
 fn parse_range(text: &str) -> Result<(u64, u64), String> {
@@ -72,7 +70,7 @@ struct Total {
     simulated_us: u64,
     figures: Figures,
     steps: Vec<u64>,
-    failed: Vec<(u64, String)>,
+    failed: Vec<(u64, Failed)>,
 }
 
 impl Total {
@@ -82,27 +80,8 @@ impl Total {
         self.figures.add(&outcome.figures);
         self.steps.push(outcome.figures.events);
         if let Some(failed) = &outcome.failed {
-            self.failed.push((outcome.seed, failed.to_string()));
+            self.failed.push((outcome.seed, failed.clone()));
         }
-    }
-}
-
-/// Which seed is next, and whether there is one.
-struct Seeds {
-    next: AtomicU64,
-    end: u64,
-    until: Option<Instant>,
-    is_over: AtomicBool,
-}
-
-impl Seeds {
-    fn take(&self) -> Option<u64> {
-        let is_late = self.until.is_some_and(|until| Instant::now() >= until);
-        if is_late || self.is_over.load(Ordering::Relaxed) {
-            return None;
-        }
-        let seed = self.next.fetch_add(1, Ordering::Relaxed);
-        (seed < self.end).then_some(seed)
     }
 }
 
@@ -127,53 +106,23 @@ fn main() -> ExitCode {
     };
     let is_endless = end == u64::MAX && args.minutes.is_none() && !args.hunt;
     let minutes = if is_endless { Some(1.0) } else { args.minutes };
-    let seeds = Seeds {
-        next: AtomicU64::new(from),
-        end,
-        until: minutes.map(|minutes| Instant::now() + Duration::from_secs_f64(minutes * 60.0)),
-        is_over: AtomicBool::new(false),
-    };
-    let total = Mutex::new(Total::default());
     let began = Instant::now();
-    let threads =
-        args.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, Into::into));
-    std::thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| work(&seeds, &options, &total, args.keep_going && !args.hunt));
-        }
-        scope.spawn(|| progress(&seeds, &total, began));
-    });
-    let total = total.into_inner().expect("no panic while it is held");
-    conclude(&args, &options, &total, began.elapsed())
-}
-
-fn work(seeds: &Seeds, options: &Options, total: &Mutex<Total>, keep_going: bool) {
-    while let Some(seed) = seeds.take() {
-        let outcome = run(seed, options);
-        total.lock().expect("no panic while it is held").add(&outcome);
-        if outcome.failed.is_some() && !keep_going {
+    let is_in_time = |_: &u64| minutes.is_none_or(|it| began.elapsed().as_secs_f64() < it * 60.0);
+    let seeds = (from..end).take_while(is_in_time);
+    let timeout = Duration::from_secs(args.timeout_seconds.into());
+    let mut total = Total::default();
+    for outcome in Batch::new(seeds, args.threads, timeout, move |seed| run(seed, &options)) {
+        total.add(&outcome);
+        let (count, hours, failed) = (total.seeds, hours(total.simulated_us), total.failed.len());
+        let elapsed = began.elapsed().as_secs();
+        say_over(&format!(
+            "{count} seeds, {hours:.2} simulated hours in {elapsed} s, {failed} failed"
+        ));
+        if outcome.failed.is_some() && (args.hunt || !args.keep_going) {
             break;
         }
     }
-    seeds.is_over.store(true, Ordering::Relaxed);
-}
-
-fn progress(seeds: &Seeds, total: &Mutex<Total>, began: Instant) {
-    let mut shown = Instant::now();
-    while !seeds.is_over.load(Ordering::Relaxed) {
-        std::thread::sleep(Duration::from_millis(50));
-        if shown.elapsed() >= PROGRESS {
-            shown = Instant::now();
-            let total = total.lock().expect("no panic while it is held");
-            let hours = hours(total.simulated_us);
-            let (count, failed) = (total.seeds, total.failed.len());
-            drop(total);
-            let elapsed = began.elapsed().as_secs();
-            say_over(&format!(
-                "{count} seeds, {hours:.2} simulated hours in {elapsed} s, {failed} failed"
-            ));
-        }
-    }
+    conclude(&args, &options, &total, began.elapsed())
 }
 
 #[expect(clippy::print_stderr, reason = "a progress line is for people")]
@@ -199,10 +148,10 @@ fn conclude(args: &Args, options: &Options, total: &Total, took: Duration) -> Ex
         println!("{}", replay(*seed, options));
         return ExitCode::SUCCESS;
     }
-    if let Some((seed, _)) = total.failed.first()
+    if let Some((seed, failed)) = total.failed.first()
         && !args.trace
     {
-        println!("{}\n", explain(*seed, options));
+        println!("{}\n", explain(*seed, failed, options));
     }
     println!("{}", summary(total, took));
     for (seed, failed) in &total.failed {
@@ -265,6 +214,7 @@ fn hunt_bugs(args: &Args, named: &[String]) -> ExitCode {
         format!("--seeds={from}..{end}"),
         format!("--sim-seconds={}", args.sim_seconds),
         format!("--minutes={minutes}"),
+        format!("--timeout-seconds={}", args.timeout_seconds),
     ];
     arguments.extend(args.threads.map(|threads| format!("--threads={threads}")));
     let hunted: Vec<_> =

@@ -544,13 +544,4 @@ impl World {
         node.disk.set_faults(Faults::default());
         node.flush_us = self.shape.flush_us;
     }
-
-    /// The address of a node's present process.
-    pub(super) fn address(&self, id: NodeId) -> Address {
-        Address::Node { node: id, life: self.nodes[&id].life }
-    }
-
-    pub(super) fn is_quiet(&self, within_us: Micros) -> bool {
-        self.core.now_us() >= within_us
-    }
 }

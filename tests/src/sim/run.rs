@@ -5,6 +5,7 @@ use std::{
     cell::RefCell,
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
 };
 
 use super::{
@@ -44,6 +45,8 @@ pub enum Failed {
         text: String,
         backtrace: String,
     },
+    /// It had not ended after so much real time.
+    Hung(Duration),
 }
 
 impl fmt::Display for Failed {
@@ -52,6 +55,9 @@ impl fmt::Display for Failed {
             Self::Wrong(Wrong::Safety(violation)) => write!(out, "SAFETY VIOLATION {violation}"),
             Self::Wrong(Wrong::Liveness(violation)) => write!(out, "LIVENESS FAILURE {violation}"),
             Self::Panic { text, .. } => write!(out, "PANIC {text}"),
+            Self::Hung(after) => {
+                write!(out, "HANG no end after {after:?}: a loop never waits, or time stands still")
+            }
         }
     }
 }
@@ -69,6 +75,14 @@ pub struct Outcome {
     pub shape: Option<Shape>,
     /// The latest of what happened, if it was asked for.
     pub lines: Vec<String>,
+}
+
+impl Outcome {
+    /// The outcome of a seed that has left no world to look at.
+    pub(super) fn unfinished(seed: u64, failed: Failed) -> Self {
+        let (failed, figures, lines) = (Some(failed), Figures::default(), Vec::new());
+        Self { seed, failed, figures, simulated_us: 0, trace_hash: 0, shape: None, lines }
+    }
 }
 
 thread_local! {
@@ -107,17 +121,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         }
     };
     let Some(mut world) = world else {
-        let figures = Figures::default();
-        let lines = Vec::new();
-        return Outcome {
-            seed,
-            failed,
-            figures,
-            simulated_us: 0,
-            trace_hash: 0,
-            shape: None,
-            lines,
-        };
+        return Outcome::unfinished(seed, failed.expect("only a panic leaves no world"));
     };
     for node in world.nodes.values_mut() {
         node.count_faults(&mut world.core);
@@ -135,7 +139,11 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
 
 /// Runs a seed that has failed once more, and tells what led to it: the failure, the last of what
 /// happened on each node, and the command that replays it.
-pub fn explain(seed: u64, options: &Options) -> String {
+/// A seed that hung is not run again.
+pub fn explain(seed: u64, failed: &Failed, options: &Options) -> String {
+    if matches!(failed, Failed::Hung(_)) {
+        return format!("{failed}\nreplay: {} --trace", replay(seed, options));
+    }
     let verbosity = Verbosity::Latest(LINES_MAX);
     let outcome = run(seed, &Options { verbosity, ..*options });
     let failure = match outcome.failed {

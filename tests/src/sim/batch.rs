@@ -1,0 +1,82 @@
+//! Runs many seeds side by side, and notices one that never ends.
+
+use std::{
+    collections::BTreeMap,
+    num::NonZero,
+    sync::{Arc, mpsc},
+    thread,
+    time::{Duration, Instant},
+};
+
+use super::run::{Failed, Outcome};
+
+/// Seeds that run on threads of their own. Yields their outcomes as they end.
+pub struct Batch<S> {
+    seeds: S,
+    threads: usize,
+    timeout: Duration,
+    run: Arc<dyn Fn(u64) -> Outcome + Send + Sync>,
+    /// The deadline of each seed that runs.
+    running: BTreeMap<u64, Instant>,
+    ended: (mpsc::Sender<Outcome>, mpsc::Receiver<Outcome>),
+}
+
+impl<S: Iterator<Item = u64>> Batch<S> {
+    /// A seed that takes longer than `timeout` of real time fails as [`Failed::Hung`]. Nothing can
+    /// stop its thread, so that goes on until the process ends.
+    ///
+    /// `threads`: by default, one for each processor.
+    pub fn new(
+        seeds: S,
+        threads: Option<NonZero<usize>>,
+        timeout: Duration,
+        run: impl Fn(u64) -> Outcome + Send + Sync + 'static,
+    ) -> Self {
+        let threads = threads.or_else(|| thread::available_parallelism().ok());
+        let threads = threads.map_or(1, NonZero::get);
+        let (run, running, ended) = (Arc::new(run), BTreeMap::new(), mpsc::channel());
+        Self { seeds, threads, timeout, run, running, ended }
+    }
+}
+
+impl<S: Iterator<Item = u64>> Iterator for Batch<S> {
+    type Item = Outcome;
+
+    fn next(&mut self) -> Option<Outcome> {
+        for seed in self.seeds.by_ref().take(self.threads - self.running.len()) {
+            self.running.insert(seed, Instant::now() + self.timeout);
+            let (run, ended) = (Arc::clone(&self.run), self.ended.0.clone());
+            // An error means that the caller wants no more outcomes.
+            thread::spawn(move || ended.send(run(seed)).is_ok());
+        }
+        loop {
+            let (&oldest, deadline) = self.running.iter().min_by_key(|(_, deadline)| **deadline)?;
+            let left = deadline.saturating_duration_since(Instant::now());
+            let hung = |_| Outcome::unfinished(oldest, Failed::Hung(self.timeout));
+            let outcome = self.ended.1.recv_timeout(left).unwrap_or_else(hung);
+            // A seed that was given up may still end.
+            if self.running.remove(&outcome.seed).is_some() {
+                return Some(outcome);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+
+    use super::*;
+
+    #[test]
+    fn a_seed_that_never_ends_fails_and_the_next_one_runs() {
+        let (timeout, never) = (Duration::from_millis(10), Barrier::new(3));
+        let run = move |seed| {
+            never.wait();
+            unreachable!("seed {seed} is one of two, and the barrier waits for three")
+        };
+        let batch = Batch::new(4..6, NonZero::new(1), timeout, run);
+        let failed: Vec<_> = batch.map(|outcome| (outcome.seed, outcome.failed)).collect();
+        assert_eq!(failed, [4, 5].map(|seed| (seed, Some(Failed::Hung(timeout)))));
+    }
+}
