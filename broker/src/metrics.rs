@@ -9,9 +9,11 @@ pub mod cluster;
 pub mod connections;
 pub mod disk;
 pub mod groups;
+mod histogram;
 pub mod kafka;
 pub mod logins;
 mod process;
+mod registry;
 pub mod requests;
 pub mod scrape;
 pub mod table;
@@ -23,12 +25,12 @@ use std::{
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 
-use metrics_exporter_prometheus::PrometheusRecorder;
 use tidemark_protocol::message::Api;
 
 use self::{
     cluster::ClusterMetrics, connections::ConnectionMetrics, groups::GroupMetrics,
-    kafka::KafkaMetrics, logins::LoginMetrics, traffic::Topics, transactions::TransactionMetrics,
+    kafka::KafkaMetrics, logins::LoginMetrics, registry::Registry, traffic::Topics,
+    transactions::TransactionMetrics,
 };
 pub use self::{
     disk::DiskMetrics,
@@ -51,7 +53,7 @@ pub struct Metrics {
 struct Inner {
     clock: Clock,
     health: Health,
-    recorder: Arc<PrometheusRecorder>,
+    registry: Arc<Registry>,
     requests: RequestMetrics,
     kafka: KafkaMetrics,
     logins: LoginMetrics,
@@ -73,21 +75,21 @@ impl fmt::Debug for Inner {
 impl Metrics {
     /// Counters at zero.
     pub fn new(clock: Clock, health: Health) -> Self {
-        let recorder = Arc::new(scrape::new_recorder());
+        let registry = Arc::new(Registry::new());
         let inner = Inner {
             clock,
             health,
-            requests: RequestMetrics::new(&recorder),
-            kafka: KafkaMetrics::new(&recorder),
-            logins: LoginMetrics::new(&recorder),
-            connections: ConnectionMetrics::new(&recorder),
-            disk: DiskMetrics::new(&recorder),
-            cluster: ClusterMetrics::new(&recorder),
-            groups: GroupMetrics::new(&recorder),
-            transactions: TransactionMetrics::new(&recorder),
+            requests: RequestMetrics::new(&registry),
+            kafka: KafkaMetrics::new(&registry),
+            logins: LoginMetrics::new(&registry),
+            connections: ConnectionMetrics::new(&registry),
+            disk: DiskMetrics::new(&registry),
+            cluster: ClusterMetrics::new(&registry),
+            groups: GroupMetrics::new(&registry),
+            transactions: TransactionMetrics::new(&registry),
             topics: Topics::default(),
             sources: Mutex::default(),
-            recorder,
+            registry,
         };
         Self { inner: Arc::new(inner) }
     }
@@ -173,18 +175,17 @@ impl Metrics {
             source.scrape(&scrape);
         }
 
-        let text = self.inner.recorder.handle().render() + &scrape.render();
+        let text = self.inner.registry.render() + &scrape.render();
         let mut families: Vec<&str> =
             text.split("\n\n").filter(|family| !family.trim().is_empty()).collect();
         families.sort_unstable();
         families.join("\n\n") + "\n"
     }
 
-    /// Moves recorded times from their buffers into buckets. The buffers grow until then, so a task
-    /// calls this every second.
-    pub fn upkeep(&self) {
-        self.inner.recorder.handle().run_upkeep();
-    }
+    // Programs of the first release call it. Histograms need no upkeep.
+    #[doc(hidden)]
+    #[expect(clippy::unused_self, reason = "the signature stays")]
+    pub fn upkeep(&self) {}
 
     fn scrape_self(&self, scrape: &Scrape) {
         let Inner { clock, health, connections, disk, cluster, topics, .. } = &*self.inner;

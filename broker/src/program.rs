@@ -15,7 +15,6 @@ use tidemark_storage::OpenError;
 use tokio::{
     runtime,
     signal::unix::{SignalKind, signal},
-    time::MissedTickBehavior,
 };
 
 use crate::{
@@ -38,8 +37,6 @@ use crate::{
 
 const EXIT_FAILED: u8 = 1;
 const EXIT_USAGE: u8 = 2;
-/// How often recorded times are moved from their buffers into buckets. This bounds the buffers.
-const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the last flush may take, beyond the parts of a stop that `shutdown_timeout` bounds.
 const LAST_FLUSH_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -123,7 +120,6 @@ async fn serve(config: &Config, stop_with_stdin: bool) -> anyhow::Result<()> {
     let http =
         HttpServer::bind_with(address, state, counters, console.clone(), gate.clone()).await?;
     outside.spawn("http", http.run(outside.shutdown().clone()));
-    outside.spawn("metrics", keep_metrics(metrics.clone(), outside.shutdown().clone()));
     let history = console::keep_history(console, metrics.clone(), outside.shutdown().clone());
     outside.spawn("console", history);
 
@@ -204,14 +200,6 @@ fn report_to_supervisor(config: &Config, health: &Health, tasks: &Tasks) {
         Err(error) => {
             tracing::warn!(%error, ?name, "cannot tell the supervisor when this broker is ready");
         }
-    }
-}
-
-async fn keep_metrics(metrics: Metrics, shutdown: Shutdown) {
-    let mut ticks = tokio::time::interval(METRICS_UPKEEP_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while shutdown.or_stop(ticks.tick()).await.is_some() {
-        metrics.upkeep();
     }
 }
 

@@ -3,19 +3,15 @@
 use std::{
     fmt,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use metrics::{Counter, Histogram};
-use metrics_exporter_prometheus::PrometheusRecorder;
+use metrics::Counter;
 
-use super::{
-    scrape::{self, Scrape},
-    table,
-};
+use super::{histogram::Histogram, registry::Registry, scrape::Scrape, table};
 
 /// Handles of the metrics between brokers.
 pub struct ClusterMetrics {
@@ -26,7 +22,7 @@ pub struct ClusterMetrics {
     leader_changes: Counter,
     unclean_elections: Counter,
     quorum_elections: Counter,
-    quorum_commits: Histogram,
+    quorum_commits: Arc<Histogram>,
     /// Committed produce requests, and how many microseconds they waited for the commit in total.
     produces: AtomicU64,
     waited_micros: AtomicU64,
@@ -73,9 +69,9 @@ impl fmt::Debug for ClusterMetrics {
 }
 
 impl ClusterMetrics {
-    pub(super) fn new(recorder: &PrometheusRecorder) -> Self {
-        let counter = |metric| scrape::counter(recorder, metric, &[]);
-        let bytes = |direction| scrape::counter(recorder, &table::REPLICATION_BYTES, &[direction]);
+    pub(super) fn new(registry: &Registry) -> Self {
+        let counter = |metric| registry.counter(metric, &[]);
+        let bytes = |direction| registry.counter(&table::REPLICATION_BYTES, &[direction]);
         Self {
             received_bytes: bytes("in"),
             sent_bytes: bytes("out"),
@@ -84,7 +80,7 @@ impl ClusterMetrics {
             leader_changes: counter(&table::LEADER_CHANGES),
             unclean_elections: counter(&table::UNCLEAN_ELECTIONS),
             quorum_elections: counter(&table::QUORUM_ELECTIONS),
-            quorum_commits: scrape::histogram(recorder, &table::QUORUM_COMMIT_SECONDS, &[]),
+            quorum_commits: registry.histogram(&table::QUORUM_COMMIT_SECONDS, &[]),
             produces: AtomicU64::new(0),
             waited_micros: AtomicU64::new(0),
             quorum: QuorumGauges::default(),

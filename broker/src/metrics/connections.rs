@@ -8,13 +8,9 @@ use std::{
     time::Duration,
 };
 
-use metrics::{Counter, Histogram};
-use metrics_exporter_prometheus::PrometheusRecorder;
+use metrics::Counter;
 
-use super::{
-    scrape::{self, Scrape},
-    table,
-};
+use super::{histogram::Histogram, registry::Registry, scrape::Scrape, table};
 
 /// Why a connection was closed before it was served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,23 +112,20 @@ pub struct ConnectionMetrics {
     opened: Counter,
     rejected: [Counter; Rejection::ALL.len()],
     ended: [Counter; Ending::ALL.len()],
-    throttled: [Histogram; Traffic::ALL.len()],
+    throttled: [Arc<Histogram>; Traffic::ALL.len()],
 }
 
 impl ConnectionMetrics {
-    pub(super) fn new(recorder: &PrometheusRecorder) -> Self {
+    pub(super) fn new(registry: &Registry) -> Self {
         Self {
             open: Arc::default(),
-            opened: scrape::counter(recorder, &table::CONNECTIONS_OPENED, &[]),
-            rejected: Rejection::ALL.map(|reason| {
-                scrape::counter(recorder, &table::CONNECTIONS_REJECTED, &[reason.name()])
-            }),
-            ended: Ending::ALL.map(|reason| {
-                scrape::counter(recorder, &table::CONNECTIONS_ENDED, &[reason.name()])
-            }),
-            throttled: Traffic::ALL.map(|traffic| {
-                scrape::histogram(recorder, &table::THROTTLE_SECONDS, &[traffic.name()])
-            }),
+            opened: registry.counter(&table::CONNECTIONS_OPENED, &[]),
+            rejected: Rejection::ALL
+                .map(|reason| registry.counter(&table::CONNECTIONS_REJECTED, &[reason.name()])),
+            ended: Ending::ALL
+                .map(|reason| registry.counter(&table::CONNECTIONS_ENDED, &[reason.name()])),
+            throttled: Traffic::ALL
+                .map(|traffic| registry.histogram(&table::THROTTLE_SECONDS, &[traffic.name()])),
         }
     }
 

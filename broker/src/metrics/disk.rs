@@ -2,17 +2,16 @@
 
 use std::{
     fmt,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
-use metrics::{Counter, Histogram};
-use metrics_exporter_prometheus::PrometheusRecorder;
+use metrics::Counter;
 
-use super::{
-    scrape::{self, Scrape},
-    table,
-};
+use super::{histogram::Histogram, registry::Registry, scrape::Scrape, table};
 
 /// Whether a read was served from memory for certain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +31,9 @@ pub enum Deletion {
 
 /// Handles of the metrics on the disk.
 pub struct DiskMetrics {
-    fsync_seconds: Histogram,
-    fsync_batch_bytes: Histogram,
-    fsync_batch_partitions: Histogram,
+    fsync_seconds: Arc<Histogram>,
+    fsync_batch_bytes: Arc<Histogram>,
+    fsync_batch_partitions: Arc<Histogram>,
     read_bytes: [Counter; 2],
     deleted_bytes: [Counter; 3],
     compaction_read_bytes: Counter,
@@ -51,23 +50,19 @@ impl fmt::Debug for DiskMetrics {
 }
 
 impl DiskMetrics {
-    pub(super) fn new(recorder: &PrometheusRecorder) -> Self {
-        let counter = |metric, label| scrape::counter(recorder, metric, &[label]);
+    pub(super) fn new(registry: &Registry) -> Self {
+        let counter = |metric, label| registry.counter(metric, &[label]);
         Self {
-            fsync_seconds: scrape::histogram(recorder, &table::FSYNC_SECONDS, &[]),
-            fsync_batch_bytes: scrape::histogram(recorder, &table::FSYNC_BATCH_BYTES, &[]),
-            fsync_batch_partitions: scrape::histogram(
-                recorder,
-                &table::FSYNC_BATCH_PARTITIONS,
-                &[],
-            ),
+            fsync_seconds: registry.histogram(&table::FSYNC_SECONDS, &[]),
+            fsync_batch_bytes: registry.histogram(&table::FSYNC_BATCH_BYTES, &[]),
+            fsync_batch_partitions: registry.histogram(&table::FSYNC_BATCH_PARTITIONS, &[]),
             read_bytes: ["hot", "cold"].map(|tier| counter(&table::READ_BYTES, tier)),
             deleted_bytes: ["size", "time", "trim"]
                 .map(|reason| counter(&table::RETENTION_DELETED, reason)),
             compaction_read_bytes: counter(&table::COMPACTION_BYTES, "read"),
             compaction_written_bytes: counter(&table::COMPACTION_BYTES, "written"),
-            scrubbed_bytes: scrape::counter(recorder, &table::SCRUBBED_BYTES, &[]),
-            checksum_failures: scrape::counter(recorder, &table::CHECKSUM_FAILURES, &[]),
+            scrubbed_bytes: registry.counter(&table::SCRUBBED_BYTES, &[]),
+            checksum_failures: registry.counter(&table::CHECKSUM_FAILURES, &[]),
             recovery_ms: AtomicU64::new(0),
         }
     }

@@ -3,10 +3,9 @@
 use std::fmt;
 
 use metrics::Counter;
-use metrics_exporter_prometheus::PrometheusRecorder;
 use tidemark_protocol::messages::RemovalReason;
 
-use super::{scrape, table};
+use super::{registry::Registry, table};
 
 /// The reasons, in the order of their counters.
 const REASONS: [(RemovalReason, &str); 6] = [
@@ -31,10 +30,10 @@ impl fmt::Debug for GroupMetrics {
 }
 
 impl GroupMetrics {
-    pub(super) fn new(recorder: &PrometheusRecorder) -> Self {
-        let removed = |(_, label)| scrape::counter(recorder, &table::GROUP_REMOVALS, &[label]);
+    pub(super) fn new(registry: &Registry) -> Self {
+        let removed = |(_, label)| registry.counter(&table::GROUP_REMOVALS, &[label]);
         Self {
-            commits: scrape::counter(recorder, &table::GROUP_COMMITS, &[]),
+            commits: registry.counter(&table::GROUP_COMMITS, &[]),
             removals: REASONS.map(removed),
         }
     }

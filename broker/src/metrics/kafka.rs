@@ -6,14 +6,13 @@ use std::{
 };
 
 use metrics::Counter;
-use metrics_exporter_prometheus::PrometheusRecorder;
 use tidemark_protocol::kafka::apis::{APIS, Api};
 
-use super::{scrape, table};
+use super::{registry::Registry, table};
 
 /// One counter for each version of each API, registered by its first request.
 pub struct KafkaMetrics {
-    recorder: Arc<PrometheusRecorder>,
+    registry: Arc<Registry>,
     requests: Vec<Vec<OnceLock<Counter>>>,
 }
 
@@ -24,9 +23,9 @@ impl fmt::Debug for KafkaMetrics {
 }
 
 impl KafkaMetrics {
-    pub(super) fn new(recorder: &Arc<PrometheusRecorder>) -> Self {
+    pub(super) fn new(registry: &Arc<Registry>) -> Self {
         let versions = |api: &Api| (api.min..=api.max).map(|_| OnceLock::new()).collect();
-        Self { recorder: Arc::clone(recorder), requests: APIS.iter().map(versions).collect() }
+        Self { registry: Arc::clone(registry), requests: APIS.iter().map(versions).collect() }
     }
 
     /// Counts a request, unless its version is not served.
@@ -37,7 +36,7 @@ impl KafkaMetrics {
         let Some(counter) = counter else { return };
         let register = || {
             let labels = [&*format!("{:?}", api.key), &version.to_string()];
-            scrape::counter(&self.recorder, &table::KAFKA_REQUESTS, &labels)
+            self.registry.counter(&table::KAFKA_REQUESTS, &labels)
         };
         counter.get_or_init(register).increment(1);
     }

@@ -6,18 +6,14 @@
 use std::{
     collections::BTreeSet,
     fmt,
-    sync::{
-        Arc, Mutex, OnceLock, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
-use metrics::{Counter, Histogram};
-use metrics_exporter_prometheus::PrometheusRecorder;
+use metrics::Counter;
 use tidemark_protocol::{ErrorCode, message::Api};
 
-use super::{scrape, table};
+use super::{histogram::Histogram, registry::Registry, table};
 
 /// Unknown API numbers with a series of their own. Peers choose these numbers, so there is a bound.
 const UNSUPPORTED_SERIES_MAX: usize = 32;
@@ -55,13 +51,10 @@ impl Stage {
 /// Handles of one API.
 pub struct ApiMetrics {
     api: Api,
-    recorder: Arc<PrometheusRecorder>,
+    registry: Arc<Registry>,
     requests: Counter,
     // Most APIs never reach most stages, so a histogram is registered by its first value.
-    stages: [OnceLock<Histogram>; Stage::COUNT],
-    // A histogram cannot be read.
-    answered: AtomicU64,
-    answered_us: AtomicU64,
+    stages: [OnceLock<Arc<Histogram>>; Stage::COUNT],
 }
 
 impl fmt::Debug for ApiMetrics {
@@ -71,14 +64,12 @@ impl fmt::Debug for ApiMetrics {
 }
 
 impl ApiMetrics {
-    fn new(recorder: &Arc<PrometheusRecorder>, api: Api) -> Self {
+    fn new(registry: &Arc<Registry>, api: Api) -> Self {
         Self {
             api,
-            recorder: Arc::clone(recorder),
-            requests: scrape::counter(recorder, &table::REQUESTS, &[api.name()]),
+            registry: Arc::clone(registry),
+            requests: registry.counter(&table::REQUESTS, &[api.name()]),
             stages: Default::default(),
-            answered: AtomicU64::new(0),
-            answered_us: AtomicU64::new(0),
         }
     }
 
@@ -91,7 +82,7 @@ impl ApiMetrics {
     pub fn took(&self, stage: Stage, elapsed: Duration) {
         let register = || {
             let labels = [self.api.name(), stage.name()];
-            scrape::histogram(&self.recorder, &table::REQUEST_SECONDS, &labels)
+            self.registry.histogram(&table::REQUEST_SECONDS, &labels)
         };
         self.stages[stage as usize].get_or_init(register).record(elapsed);
     }
@@ -99,42 +90,40 @@ impl ApiMetrics {
     /// Records the stages `Send` and `Total` of an answer that is on its way.
     pub fn sent(&self, received_at: Instant, answered_at: Instant, sent_at: Instant) {
         self.took(Stage::Send, sent_at.duration_since(answered_at));
-        let total = sent_at.duration_since(received_at);
-        self.took(Stage::Total, total);
-        let micros = u64::try_from(total.as_micros()).unwrap_or(u64::MAX);
-        self.answered_us.fetch_add(micros, Ordering::Relaxed);
-        self.answered.fetch_add(1, Ordering::Relaxed);
+        self.took(Stage::Total, sent_at.duration_since(received_at));
     }
 
     /// Requests answered, and the microseconds that they took together.
     pub(super) fn total(&self) -> (u64, u64) {
-        (self.answered.load(Ordering::Relaxed), self.answered_us.load(Ordering::Relaxed))
+        let histogram = self.stages[Stage::Total as usize].get();
+        let (count, seconds) = histogram.map_or((0, 0.0), |histogram| histogram.total());
+        (count, u64::try_from(Duration::from_secs_f64(seconds).as_micros()).unwrap_or(u64::MAX))
     }
 
     /// Counts an error that was sent to the client.
     pub fn failed(&self, error: ErrorCode) {
         let labels = [self.api.name(), error.name()];
-        scrape::counter(&self.recorder, &table::REQUEST_ERRORS, &labels).increment(1);
+        self.registry.counter(&table::REQUEST_ERRORS, &labels).increment(1);
     }
 }
 
 /// Handles of all APIs, and of requests that could not be decoded.
 #[derive(Debug)]
 pub struct RequestMetrics {
-    recorder: Arc<PrometheusRecorder>,
+    registry: Arc<Registry>,
     apis: Vec<ApiMetrics>,
     unsupported: Mutex<BTreeSet<String>>,
 }
 
 impl RequestMetrics {
-    pub(super) fn new(recorder: &Arc<PrometheusRecorder>) -> Self {
+    pub(super) fn new(registry: &Arc<Registry>) -> Self {
         // So that the first refusal is seen as a rise.
         for enforced in ["true", "false"] {
-            scrape::counter(recorder, &table::ACCESS_REFUSALS, &[enforced]).increment(0);
+            registry.counter(&table::ACCESS_REFUSALS, &[enforced]).increment(0);
         }
         Self {
-            recorder: Arc::clone(recorder),
-            apis: Api::ALL.iter().map(|api| ApiMetrics::new(recorder, *api)).collect(),
+            registry: Arc::clone(registry),
+            apis: Api::ALL.iter().map(|api| ApiMetrics::new(registry, *api)).collect(),
             unsupported: Mutex::default(),
         }
     }
@@ -148,13 +137,13 @@ impl RequestMetrics {
     /// Counts something that no rule allows.
     pub fn access_refused(&self, enforced: bool) {
         let labels = [if enforced { "true" } else { "false" }];
-        scrape::counter(&self.recorder, &table::ACCESS_REFUSALS, &labels).increment(1);
+        self.registry.counter(&table::ACCESS_REFUSALS, &labels).increment(1);
     }
 
     /// Counts records refused by a produce request.
     pub fn records_rejected(&self, reason: ErrorCode, records: u64) {
         let labels = [reason.name()];
-        scrape::counter(&self.recorder, &table::RECORDS_REJECTED, &labels).increment(records);
+        self.registry.counter(&table::RECORDS_REJECTED, &labels).increment(records);
     }
 
     /// Counts a request for an unknown API: its number, with `kafka` in front if it is one of
@@ -165,6 +154,6 @@ impl RequestMetrics {
             || (seen.len() < UNSUPPORTED_SERIES_MAX && seen.insert(api.clone()));
         drop(seen);
         let label = if has_series { api } else { "other".to_owned() };
-        scrape::counter(&self.recorder, &table::API_UNSUPPORTED, &[&label]).increment(1);
+        self.registry.counter(&table::API_UNSUPPORTED, &[&label]).increment(1);
     }
 }

@@ -3,9 +3,8 @@
 use std::fmt;
 
 use metrics::Counter;
-use metrics_exporter_prometheus::PrometheusRecorder;
 
-use super::{scrape, table};
+use super::{registry::Registry, table};
 
 /// How a transaction ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,13 +49,11 @@ impl fmt::Debug for TransactionMetrics {
 }
 
 impl TransactionMetrics {
-    pub(super) fn new(recorder: &PrometheusRecorder) -> Self {
-        let end = |end: TransactionEnd| {
-            scrape::counter(recorder, &table::TRANSACTIONS_ENDED, &[end.name()])
-        };
+    pub(super) fn new(registry: &Registry) -> Self {
+        let end = |end: TransactionEnd| registry.counter(&table::TRANSACTIONS_ENDED, &[end.name()]);
         Self {
             ends: TransactionEnd::ALL.map(end),
-            repeated: scrape::counter(recorder, &table::BATCHES_REPEATED, &[]),
+            repeated: registry.counter(&table::BATCHES_REPEATED, &[]),
         }
     }
 

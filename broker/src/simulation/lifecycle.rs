@@ -6,14 +6,13 @@ use std::{
     path::Path,
     sync::{Arc, Mutex},
     task::Waker,
-    time::Duration,
 };
 
 use futures_util::FutureExt;
 use tidemark_controller::{IncarnationId, RaftQuorum};
 use tidemark_protocol::{DirectoryId, messages::VoterId};
 use tidemark_storage::{DataDir, DataDirIdentity, LockedDataDir, disk::SimDisk};
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
 use super::{
     Limits, SimBroker,
@@ -41,8 +40,6 @@ use crate::{
 
 /// Segment files that may be open: so few that logs have to close theirs.
 const OPEN_SEGMENTS_MAX: usize = 16;
-/// How often the samples of histograms are counted, which frees their memory.
-const METRICS_UPKEEP: Duration = Duration::from_secs(5);
 
 /// What a simulated broker is made with.
 #[derive(Debug)]
@@ -63,17 +60,11 @@ impl SimBroker {
     /// Takes the data directory and starts the broker. Needs a tokio runtime whose time is paused.
     pub fn start(disk: &SimDisk, config: SimBrokerConfig) -> Result<Self, ServerError> {
         let (mut this, server, start, hosts) = Self::assemble(disk, config)?;
-        let (sandbox, metrics) = (Arc::clone(&this.sandbox), this.broker.metrics.clone());
+        let sandbox = Arc::clone(&this.sandbox);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 9092));
         let running = server.run(start, hosts, address, this.signal.clone());
         // After an error the mark of a clean shutdown is missing, and the simulator looks for that.
         this.executor.add(running.map(move |_| lock(&sandbox.state).has_ended = true).boxed());
-        this.executor.add(Box::pin(async move {
-            loop {
-                sleep(METRICS_UPKEEP).await;
-                metrics.upkeep();
-            }
-        }));
         Ok(this)
     }
 
