@@ -48,8 +48,9 @@ impl Broker {
         bytes: usize,
     ) -> Duration {
         let client = (caller, client_id);
-        let pause =
-            self.quotas.charge(&self.image(), client, (traffic, bytes), || self.clock.now());
+        let pause = self
+            .quotas
+            .charge(&self.images.borrow(), client, (traffic, bytes), || self.clock.now());
         self.paused(traffic, pause)
     }
 

@@ -25,7 +25,7 @@ use super::{
     signed, topic_id, unsigned,
 };
 use crate::{
-    connection::{Begun, Pending},
+    connection::{Begun, Pending, Reply},
     metrics::{Protocol, connections::Traffic},
     quotas,
     service::{
@@ -109,7 +109,8 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
         let pause = broker.charge(context.client(), Traffic::Consumed, read_bytes);
         let request = (version, correlation);
         let encoded = encode_throttled_fetch(request, milliseconds(pause), &topics, &endpoints);
-        replier.finish(encoded.map(|slices| with_files(slices, &payload))).with_pause(pause)
+        let reply = encoded.map(|slices| Reply::new(Bytes::new(), with_files(slices, &payload)));
+        replier.finish(reply).with_pause(pause)
     };
     // The records are mapped, not held in memory.
     Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use tidemark_protocol::{
-    ErrorCode, Failure, TopicId, TopicPartition,
+    ErrorCode, Failure, TopicId,
     kafka::{
         Request, ResponseError, StrBytes,
         messages::{
-            ApiKey, ProduceRequest, ProduceResponse, TopicName,
+            ApiKey, ProduceRequest, ProduceResponse,
             produce_request::TopicProduceData,
             produce_response::{
                 BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint,
@@ -16,7 +16,6 @@ use tidemark_protocol::{
     },
     messages::{Acks, BrokerMetadata, Durability},
 };
-use uuid::Uuid;
 
 use super::{
     Context, KafkaDoor, code_by_id,
@@ -95,105 +94,97 @@ pub(super) async fn begin(door: &KafkaDoor, request: Request) -> Begun {
 
 /// What a request names, in its order.
 struct Asked {
-    /// With the number of partitions of each.
-    topics: Vec<(TopicName, Uuid, usize)>,
-    partitions: Vec<(i32, TopicPartition)>,
+    /// The response, with names and numbers and no outcomes yet.
+    topics: Vec<TopicProduceResponse>,
     /// Places of partitions whose message set is none, and why.
     malformed: Vec<(usize, Failure)>,
 }
 
+impl Asked {
+    fn partitions(&mut self) -> impl Iterator<Item = &mut PartitionProduceResponse> {
+        self.topics.iter_mut().flat_map(|topic| &mut topic.partition_responses)
+    }
+}
+
 fn read(broker: &Guarded, version: i16, topics: Vec<TopicProduceData>) -> (Asked, Vec<Share>) {
     let image = broker.image();
-    let mut shares = Vec::new();
-    let mut asked = Asked {
-        topics: Vec::with_capacity(topics.len()),
-        partitions: Vec::new(),
-        malformed: Vec::new(),
-    };
+    let mut shares = Vec::with_capacity(topics.iter().map(|it| it.partition_data.len()).sum());
+    let mut asked = Asked { topics: Vec::with_capacity(topics.len()), malformed: Vec::new() };
     for topic in topics {
         let id = if version >= WITH_TOPIC_IDS {
             TopicId(topic.topic_id.into_bytes())
         } else {
             topic_id(broker, &image, &topic.name)
         };
-        asked.topics.push((topic.name, topic.topic_id, topic.partition_data.len()));
+        let mut answers = Vec::with_capacity(topic.partition_data.len());
         for data in topic.partition_data {
-            let partition = partition(id, data.index);
-            asked.partitions.push((data.index, partition));
+            answers.push(PartitionProduceResponse::default().with_index(data.index));
             let records = message_sets::produced(version, data.records.unwrap_or_default());
             let batches = records.unwrap_or_else(|failure| {
                 asked.malformed.push((shares.len(), failure));
                 // Refused like every partition without a batch.
                 Bytes::new()
             });
-            shares.push(Share { partition, leader_epoch: None, batches });
+            shares.push(Share {
+                partition: partition(id, data.index),
+                leader_epoch: None,
+                batches,
+            });
         }
+        let answer = TopicProduceResponse::default().with_name(topic.name);
+        asked.topics.push(answer.with_topic_id(topic.topic_id).with_partition_responses(answers));
     }
     (asked, shares)
 }
 
 /// All partitions have this error.
-fn refuse(asked: Asked, error: ResponseError) -> ProduceResponse {
-    let answers = asked.partitions.into_iter().map(|(index, _)| {
-        PartitionProduceResponse::default()
-            .with_index(index)
-            .with_error_code(error.code())
-            .with_base_offset(NONE)
-    });
-    by_topic(asked.topics, answers)
+fn refuse(mut asked: Asked, error: ResponseError) -> ProduceResponse {
+    for answer in asked.partitions() {
+        (answer.error_code, answer.base_offset) = (error.code(), NONE);
+    }
+    ProduceResponse::default().with_responses(asked.topics)
 }
 
 fn respond(
     context: &Context,
     version: i16,
-    asked: Asked,
+    mut asked: Asked,
     outcomes: Vec<Outcome>,
     leaders: &mut Leaders<'_>,
 ) -> ProduceResponse {
     let broker = &context.broker;
-    let answers = asked.partitions.into_iter().zip(outcomes);
-    let answers = answers.map(|((index, partition), outcome)| {
-        let Err(failure) = &outcome.result else { return answer(version, index, 0, outcome) };
+    for (place, outcome) in asked.partitions().zip(outcomes) {
+        let Err(failure) = &outcome.result else {
+            *place = answer(version, place.index, 0, outcome);
+            continue;
+        };
         let mut code = refused(context, ApiKey::Produce, failure);
         if version >= WITH_TOPIC_IDS {
-            code = code_by_id(&broker.image(), partition.topic_id, code);
+            code = code_by_id(&broker.image(), outcome.partition.topic_id, code);
         }
         let has_moved =
             version >= WITH_LEADERS && code == ResponseError::NotLeaderOrFollower.code();
-        let leader = has_moved.then(|| leaders.of(partition)).flatten();
-        let start = log_start(broker, partition, &outcome).filter(|_| version >= WITH_LOG_START);
-        let answer = answer(version, index, code, outcome);
-        let answer = answer.with_log_start_offset(start.map_or(NONE, signed));
-        let Some((id, epoch)) = leader else { return answer };
-        let leader = LeaderIdAndEpoch::default().with_leader_id(id.into());
-        answer.with_current_leader(leader.with_leader_epoch(epoch))
-    });
-    by_topic(asked.topics, answers)
+        let leader = has_moved.then(|| leaders.of(outcome.partition)).flatten();
+        let start = log_start(broker, &outcome).filter(|_| version >= WITH_LOG_START);
+        *place = answer(version, place.index, code, outcome);
+        place.log_start_offset = start.map_or(NONE, signed);
+        if let Some((id, epoch)) = leader {
+            let leader = LeaderIdAndEpoch::default().with_leader_id(id.into());
+            place.current_leader = leader.with_leader_epoch(epoch);
+        }
+    }
+    ProduceResponse::default().with_responses(asked.topics)
 }
 
 /// Where the log begins, beside what the log itself has refused.
-fn log_start(broker: &Broker, partition: TopicPartition, outcome: &Outcome) -> Option<u64> {
+fn log_start(broker: &Broker, outcome: &Outcome) -> Option<u64> {
     let code = outcome.result.as_ref().err()?.code;
     let is_of_producer =
         matches!(code, ErrorCode::OutOfOrderSequence | ErrorCode::InvalidProducerEpoch);
     if outcome.refused_records.is_empty() && !is_of_producer {
         return None;
     }
-    Some(broker.partitions.get(partition)?.reader.log_start_offset())
-}
-
-/// Puts the answers of the partitions, in the order of the request, under their topics.
-fn by_topic(
-    topics: Vec<(TopicName, Uuid, usize)>,
-    mut answers: impl Iterator<Item = PartitionProduceResponse>,
-) -> ProduceResponse {
-    let responses = topics.into_iter().map(|(name, id, partitions)| {
-        TopicProduceResponse::default()
-            .with_name(name)
-            .with_topic_id(id)
-            .with_partition_responses(answers.by_ref().take(partitions).collect())
-    });
-    ProduceResponse::default().with_responses(responses.collect())
+    Some(broker.partitions.get(outcome.partition)?.reader.log_start_offset())
 }
 
 fn endpoint(broker: BrokerMetadata) -> NodeEndpoint {

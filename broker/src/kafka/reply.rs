@@ -2,7 +2,6 @@
 
 use std::{any::Any, sync::Arc, time::Instant};
 
-use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure,
     kafka::{
@@ -12,7 +11,6 @@ use tidemark_protocol::{
     },
     message::Api,
 };
-use tidemark_storage::disk::FileSlice;
 
 use super::{Context, mistakes};
 use crate::{broker::Broker, connection::Reply};
@@ -49,14 +47,14 @@ impl Replier {
         response: &M,
     ) -> Reply {
         let encoded = encode_served_response(self.api, response, self.version, self.correlation);
-        let reply = self.finish(encoded.map(|whole| vec![whole.into()]));
+        let reply = self.finish(encoded.map(|whole| Reply::new(whole, Vec::new())));
         if refuses_login(response) { reply.refusing_login() } else { reply }
     }
 
     /// Sends an encoded response, or closes the connection if encoding failed.
-    pub(super) fn finish(self, encoded: Result<Vec<FileSlice>, String>) -> Reply {
-        let slices = match encoded {
-            Ok(slices) => slices,
+    pub(super) fn finish(self, encoded: Result<Reply, String>) -> Reply {
+        let reply = match encoded {
+            Ok(reply) => reply,
             Err(error) => {
                 tracing::error!(
                     error,
@@ -67,7 +65,6 @@ impl Replier {
             }
         };
         let Self { broker, counterpart, received_at, .. } = self;
-        let reply = Reply::new(Bytes::new(), slices);
         let Some(api) = counterpart else { return reply };
         let answered_at = broker.clock.now();
         reply.when_placed(move || {

@@ -47,6 +47,7 @@ pub(crate) struct Produce {
 /// The outcome for one partition.
 #[derive(Debug)]
 pub(crate) struct Outcome {
+    pub(crate) partition: TopicPartition,
     pub(crate) result: ProduceOutcome,
     /// Where only some records are to blame for a refusal: their places in the request, and why.
     pub(crate) refused_records: Vec<RefusedRecord>,
@@ -129,7 +130,7 @@ pub(crate) async fn begin(
                 Err(refusal) => {
                     let records = claimed_records(&share.batches);
                     broker.metrics.requests().records_rejected(refusal.failure.code, records);
-                    begun.push(Begun::Refused(refusal));
+                    begun.push((id, Begun::Refused(refusal)));
                     continue;
                 }
             };
@@ -153,10 +154,11 @@ pub(crate) async fn begin(
             queued_at,
             reply,
         };
-        begun.push(match view.shard.enqueue(request).await {
+        let queued = match view.shard.enqueue(request).await {
             Ok(work) => Begun::Queued { work: Some(work), outcome, append_time_ms },
             Err(failure) => Begun::Refused(failure.into()),
-        });
+        };
+        begun.push((id, queued));
     }
     outcomes(begun)
 }
@@ -179,27 +181,30 @@ async fn await_leadership(broker: &Broker, shares: &[Share]) {
 }
 
 /// Lets all shards begin before it waits for any.
-async fn outcomes(mut begun: Vec<Begun>) -> Vec<Outcome> {
-    for one in &mut begun {
+async fn outcomes(mut begun: Vec<(TopicPartition, Begun)>) -> Vec<Outcome> {
+    for (_, one) in &mut begun {
         if let Begun::Queued { work, .. } = one {
             drop(work.take());
         }
     }
     let mut outcomes = Vec::with_capacity(begun.len());
-    for one in begun {
-        outcomes.push(outcome(one).await);
+    for (partition, one) in begun {
+        outcomes.push(outcome(partition, one).await);
     }
     outcomes
 }
 
-async fn outcome(begun: Begun) -> Outcome {
+async fn outcome(partition: TopicPartition, begun: Begun) -> Outcome {
     match begun {
-        Begun::Refused(Refusal { failure, records }) => {
-            Outcome { result: Err(failure), refused_records: records, append_time_ms: None }
-        }
+        Begun::Refused(Refusal { failure, records }) => Outcome {
+            partition,
+            result: Err(failure),
+            refused_records: records,
+            append_time_ms: None,
+        },
         Begun::Queued { outcome, append_time_ms, .. } => {
             let result = outcome.await.unwrap_or_else(|_dropped| Err(unknown()));
-            Outcome { result, refused_records: Vec::new(), append_time_ms }
+            Outcome { partition, result, refused_records: Vec::new(), append_time_ms }
         }
     }
 }

@@ -34,8 +34,11 @@ impl Shard {
         // A group is neither too large for the log where its requests are not, nor does it overfill a segment.
         let config = partition.log.config();
         let bytes_max = BYTES_MAX.min(config.max_batch_bytes).min(config.segment_bytes);
-        let (mut bytes, mut group, mut behind) = (first.bytes(), vec![first], None);
-        while group.len() < REQUESTS_MAX.min(1 + more_max) && behind.is_none() {
+        let requests_max = REQUESTS_MAX.min(1 + more_max);
+        let (mut bytes, mut behind) = (first.bytes(), None);
+        let mut group = Vec::with_capacity(requests_max.min(1 + self.mailbox.len()));
+        group.push(first);
+        while group.len() < requests_max && behind.is_none() {
             match self.mailbox.try_recv() {
                 Ok(Command::Produce(next))
                     if next.is_like(&group[0]) && bytes + next.bytes() <= bytes_max =>
@@ -69,7 +72,8 @@ impl Partition {
         let AppendRequest { acks, leader_epoch, .. } = group[0];
         let disk = self.disk_state(context);
         let Ok(epoch) = self.may_append(disk, acks, leader_epoch, context) else { return };
-        let batches: Vec<_> = group.iter().flat_map(|one| &one.batches).cloned().collect();
+        let mut batches = Vec::with_capacity(group.len());
+        batches.extend(group.iter().flat_map(|one| &one.batches).cloned());
         let Ok(Admitted::New) = self.producers.admit(self.view.id, &batches, None, false) else {
             return;
         };
