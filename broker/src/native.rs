@@ -94,6 +94,8 @@ pub(crate) struct NativeDoor {
     connection: u64,
     /// Whether the client has introduced itself as a node of this cluster.
     is_introduced: bool,
+    /// Whether it did so before nodes needed certificates.
+    was_believed: bool,
     /// Whether a broker sends its heartbeats over this connection.
     has_heartbeats: bool,
 }
@@ -124,6 +126,7 @@ impl NativeDoor {
             pushes,
             stream: None,
             is_introduced: false,
+            was_believed: false,
             has_heartbeats: false,
         }
     }

@@ -14,7 +14,8 @@ use tempfile::TempDir;
 use tidemark_client::{AccessChanges, Client, ClientConfig, ErrorCode, NewTopic, Security};
 use tidemark_protocol::{
     DirectoryId, NodeId,
-    messages::{Operation, Permission, QuorumHelloRequest, ResourceKind, Rule},
+    message::Api,
+    messages::{MetadataRequest, Operation, Permission, QuorumHelloRequest, ResourceKind, Rule},
 };
 use tidemark_tests::{
     cli::Cli,
@@ -237,12 +238,16 @@ fn a_running_cluster_is_secured_node_by_node() -> Result<()> {
             grant(Operation::Read, (ResourceKind::Group, "nobody")),
         ];
         let enforce = AccessChanges { enforced: Some(true), add_rules, ..AccessChanges::default() };
+        let plain = |id| connect_as_plain_node(cluster, id);
+        let plain: Vec<_> = cluster.ids().into_iter().map(plain).collect::<Result<_>>()?;
         cluster.ask(async |admin| Ok(admin.change_access(enforce).await?))?;
-        for id in cluster.ids() {
+        for (id, mut plain) in cluster.ids().into_iter().zip(plain) {
             // What it remembers counts from its start on, before it has any metadata.
             let marker = cluster.files(id)?.join("enforced");
             await_that(|| marker.exists(), "the node follows the metadata")?;
             refuses_strangers(cluster, id)?;
+            plain.request(Api::QuorumMessage.number(), &(), &[])?;
+            plain.expect_close().context("a node's messages are dropped, and it cannot tell")?;
             cluster.kill(id)?;
             cluster.start_node(id)?;
             cluster.await_in_sync("enforced")?;
@@ -359,6 +364,14 @@ fn replace(cluster: &Cluster, file: &Path, secret: &str, times: usize) -> Result
         await_that(|| notices() >= times, "the node reads its secret again")?;
     }
     Ok(())
+}
+
+/// A connection as a node has it that came before its certificates, or before those of node `id`.
+fn connect_as_plain_node(cluster: &Cluster, id: NodeId) -> Result<Raw> {
+    let mut raw = Raw::open_at(cluster.place(id)?.listen, PATIENCE)?.introduced()?;
+    // The introduction has no answer.
+    raw.call(&MetadataRequest::default(), &[])?.0?;
+    Ok(raw)
 }
 
 /// Without a certificate one cannot ask what only nodes may ask.

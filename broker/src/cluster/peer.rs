@@ -111,23 +111,22 @@ impl Peer {
         };
         let connecting = async {
             let socket = reach(address).await?;
-            let stream = tls.connect(socket, node).await;
-            let mut stream =
-                stream.map_err(|error| io::Error::other(tidemark_tls::explain(&error)))?;
-            greet(&mut stream).await?;
-            Ok(stream)
+            match tls.connect(socket, node).await {
+                Ok(mut stream) => greet(&mut stream).await.map(|()| Some(stream)),
+                // Only a refused handshake: a node that is starting or slow may have certificates.
+                Err(error) if or_plain => {
+                    tracing::debug!(%address, %error, "no secure connection to a node; trying a plain one");
+                    Ok(None)
+                }
+                Err(error) => Err(io::Error::other(tidemark_tls::explain(&error))),
+            }
         };
-        match within(connecting).await {
-            Ok(stream) => {
-                let (reader, writer) = tokio::io::split(stream);
-                Ok(Self::start(tasks, address, reader, writer))
-            }
-            Err(error) if or_plain => {
-                tracing::debug!(%address, %error, "no secure connection to a node; trying a plain one");
-                Self::connect_plain(tasks, address).await
-            }
-            Err(error) => Err(error),
-        }
+        // A session of TLS is large, and every future that may connect would have room for it.
+        let Some(stream) = within(Box::pin(connecting)).await? else {
+            return Self::connect_plain(tasks, address).await;
+        };
+        let (reader, writer) = tokio::io::split(stream);
+        Ok(Self::start(tasks, address, reader, writer))
     }
 
     /// Connects to a node of a simulated cluster.

@@ -19,14 +19,16 @@ use tidemark_protocol::{
 use super::{NativeDoor, reply::Replier};
 use crate::{
     access::{CLUSTER, Identity},
-    connection::Begun,
+    connection::{Begun, Pending, Reply},
     node::Node,
 };
 
 /// Notes that the client is a node of this cluster, if it is.
 pub(super) fn introduce(door: &mut NativeDoor, frame: &Frame) -> Begun {
     match frame.message::<IntroduceRequest>() {
-        Ok(request) if request.cluster_id == door.broker.cluster_id => door.is_introduced = true,
+        Ok(request) if request.cluster_id == door.broker.cluster_id => {
+            (door.is_introduced, door.was_believed) = (true, !door.broker.demands_certificates());
+        }
         Ok(request) => {
             let (node, client) = (request.node, door.caller.peer_ip);
             tracing::info!(
@@ -67,6 +69,13 @@ pub(super) fn refuse_others(
         );
         tracing::warn!("{message}");
         return refuse(message);
+    }
+    if door.was_believed && door.broker.demands_certificates() {
+        // The node may have certificates, and uses them for its next connection. It would keep this
+        // one for ever, since it never learns that messages without an answer are dropped.
+        let reason = "a node has connected without a certificate, and the cluster demands one now";
+        let pending = Pending::Ready(Reply::closing(reason.to_owned()));
+        return Some(Begun::Reply { held_bytes: 0, pending });
     }
     let cure = if door.broker.demands_certificates() {
         "they need its `cluster.pem`: set `security_dir` on the node that asked"

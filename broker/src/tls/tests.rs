@@ -14,7 +14,10 @@ use tidemark_tls::directory::{AUTHORITY_FILE, CLIENT_AUTHORITY_FILE, TOKEN_KEYS_
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::process::{clock::ManualClock, health::HealthState};
+use crate::{
+    cluster::peer::{Peer, Protection},
+    process::{clock::ManualClock, health::HealthState, tasks::Tasks},
+};
 
 async fn node(dir: &Path, id: &str) -> Arc<Tls> {
     node_at(dir, id, &Clock::start()).await
@@ -61,6 +64,19 @@ async fn replaced_files_count_for_new_connections() {
     fs::write(&secret, "half of a").unwrap();
     two.look().unwrap_err();
     connect(&one, &two, 2).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_node_that_is_slow_gets_no_plain_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let (tls, tasks) = (node(dir.path(), "1").await, Tasks::new(Shutdown::new()));
+    let slow = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = slow.local_addr().unwrap().to_string();
+    let protection = Protection::Tls { tls: &tls, node: 2, or_plain: true };
+    let failed = Peer::connect(&tasks, &address, protection).await.err();
+    assert_eq!(failed.map(|error| error.kind()), Some(io::ErrorKind::TimedOut));
+    slow.set_nonblocking(true).unwrap();
+    assert_eq!(slow.incoming().map_while(Result::ok).count(), 1);
 }
 
 #[tokio::test]
