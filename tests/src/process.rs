@@ -76,6 +76,14 @@ pub fn program(name: &str) -> PathBuf {
                 "partial",
             ]);
         }
+        // Cargo has set these for this test. `ring` watches them, so they would have it and all that
+        // uses it compiled again, now and at the next build.
+        for (name, _) in env::vars_os() {
+            let is_of = |prefix: &str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
+            if is_of("CARGO_PKG_") || is_of("CARGO_MANIFEST_") {
+                build.env_remove(name);
+            }
+        }
         let status = build.arg("--quiet").current_dir(WORKSPACE).status();
         assert!(status.expect("cargo runs").success(), "the programs do not build");
     });
@@ -340,6 +348,14 @@ impl Broker {
     pub fn terminate(mut self) -> Result<ExitStatus> {
         self.signal("TERM")?;
         wait(&mut self.child)
+    }
+
+    /// SIGTERM. Fails with the broker's log unless it ends well.
+    pub fn stop(mut self) -> Result<()> {
+        self.signal("TERM")?;
+        let status = wait(&mut self.child)?;
+        ensure!(status.success(), "the broker ended with {status}:\n{}", self.log());
+        Ok(())
     }
 
     /// SIGSTOP; when this returns, none of its threads runs any more.

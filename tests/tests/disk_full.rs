@@ -97,8 +97,7 @@ fn a_disk_filled_by_somebody_else_recovers_when_the_space_returns() -> Result<()
     drop(file);
     fs::remove_file(&hog)?;
     assert_eq!(produce_again(&mut raw, partition)?, end.max(1));
-    assert!(broker.terminate()?.success());
-    Ok(())
+    broker.stop()
 }
 
 #[test]
@@ -120,8 +119,7 @@ fn topics_can_be_deleted_when_not_a_byte_is_left() -> Result<()> {
     }
     drop(file);
     fs::remove_file(&hog)?;
-    assert!(broker.terminate()?.success());
-    Ok(())
+    broker.stop()
 }
 
 /// Polls the members in turn until each has a partition, and returns the records that they got.
@@ -157,7 +155,7 @@ fn groups_form_and_transactions_end_while_records_are_refused() -> Result<()> {
         producer.begin()?;
         producer.send(ProducerRecord::to("paid").value("cash")).await?.await?;
 
-        ensure!(broker.terminate()?.success());
+        broker.stop()?;
         let broker = config.flag("disk-reserve-bytes", "1000TiB").start()?;
         let refused = Raw::open(&broker)?.produce(kept[0], &batch(&[b"refused"]))?;
         ensure!(refused.is_err_and(|failure| failure.code == ErrorCode::DiskFull));

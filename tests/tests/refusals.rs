@@ -41,7 +41,7 @@ fn a_data_directory_has_one_broker_at_a_time() -> Result<()> {
     let second = BrokerConfig::new(dir.path())?;
     let path = dir.path().display().to_string();
     assert_refused(&second.start_refused()?, 1, &[&path, "another process"]);
-    assert!(first.terminate()?.success());
+    first.stop()?;
     // The lock goes with the process, however it ended.
     second.start()?.kill()?.start()?.terminate()?;
     Ok(())

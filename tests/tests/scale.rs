@@ -61,8 +61,7 @@ fn a_thousand_partitions_are_cheap_and_survive_a_kill() -> Result<()> {
     let each = own_memory_bytes(&broker)?.saturating_sub(memory_empty + THREADS_BYTES_MAX)
         / u64::from(PARTITIONS);
     ensure!(each < PARTITION_BYTES_MAX, "after a restart a partition costs {each} bytes of memory");
-    ensure!(broker.terminate()?.success(), "a clean stop");
-    Ok(())
+    broker.stop()
 }
 
 fn check_listed(raw: &mut Raw) -> Result<()> {

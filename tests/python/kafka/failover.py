@@ -52,8 +52,9 @@ while not stops.is_set():
     producer.produce("failover", str(sent), partition=sent % PARTITIONS, on_delivery=deliver)
     sent += 1
     if sent % 5 == 0:
-        # Waits a little when nothing is acknowledged meanwhile.
-        producer.poll(0.001)
+        # Some 2,000 records a second: more would only take the processor from the brokers.
+        time.sleep(0.002)
+        producer.poll(0)
 equal(producer.flush(30), 0)
 equal(len(acknowledged), sent)
 # One may take longer because the machine is busy, and then it does so for each partition that the broker has led.
