@@ -50,7 +50,7 @@ pub use self::{
     compaction::keeps_removals_us,
     exactly_once::{Copied, ExactlyOnce},
     generations::Generations,
-    ghost::{Ghost, Mark, Observed, ReplicaKey, Truth},
+    ghost::{Ghost, Mark, Observed, ReplicaKey, Shadow, Truth},
     group_fencing::Claims,
     handed::Handed,
     no_loss::Acknowledged,

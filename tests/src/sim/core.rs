@@ -4,7 +4,7 @@
 
 use std::{cmp::Ordering, collections::BinaryHeap};
 
-use tidemark_protocol::{NodeId, TopicPartition};
+use tidemark_protocol::{BrokerEpoch, NodeId, TopicPartition};
 
 use super::{
     client::ClientId,
@@ -75,6 +75,16 @@ pub enum Mend {
         partition: TopicPartition,
         to: NodeId,
     },
+    /// A leader has got ahead of its followers, and one of them is to lead.
+    Replace {
+        class: FaultClass,
+        leader: NodeId,
+    },
+    Rejoining(Rejoining),
+    /// A node gets an empty disk, if others have all that is on it.
+    Wipe {
+        node: NodeId,
+    },
     Crash {
         node: NodeId,
     },
@@ -100,6 +110,17 @@ pub enum Mend {
         controller: NodeId,
         late_us: Micros,
     },
+}
+
+/// A cut link that waits for a broker to come back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rejoining {
+    pub link: (NodeId, NodeId),
+    pub newcomer: NodeId,
+    /// Its epoch before it went.
+    pub epoch: Option<BrokerEpoch>,
+    /// When the cut ends in any case.
+    pub until_us: Micros,
 }
 
 /// What happens as soon as some leader is about to let a replica in.

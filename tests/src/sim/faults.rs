@@ -91,21 +91,21 @@ impl World {
             FaultClass::RecreatedTopic => self.recreate(),
             FaultClass::Settings => self.change_settings(),
             FaultClass::Leadership => self.move_leadership(id),
-            FaultClass::ThereAndBack => self.there_and_back(),
+            FaultClass::ThereAndBack | FaultClass::LateAnswer => self.get_ahead(class),
             FaultClass::Corruption => {
                 self.injected(class, 0);
                 let messages = self.core.draw(1, 4);
                 self.net.corrupt(messages);
                 Ok(())
             }
-            FaultClass::LateChange => self.change_late(),
-            FaultClass::LateAnswer => self.answer_late(),
+            FaultClass::LateChange => self.fall_behind(Ambush::LateChange),
             FaultClass::Rules => self.change_rules(),
             FaultClass::PowerLossAtVote => self.lose_power_at_vote(),
             FaultClass::PowerLossAtCommit => self.lose_power_at_commit(),
             FaultClass::Seesaw => self.lead_in_turns(),
             FaultClass::UnseenAbsence => self.hide_absence(),
             FaultClass::LateMarker => self.delay_marker(),
+            FaultClass::ForgottenId => self.forget_id(),
         }
     }
 
@@ -352,14 +352,24 @@ impl World {
 
     fn wipe(&mut self, id: NodeId) -> Verdict {
         if self.core.chance(300) {
-            self.ambush = Some(Ambush::Wipe);
-            return Ok(());
+            return self.fall_behind(Ambush::Wipe);
         }
+        if self.core.chance(150) {
+            // Perhaps the last one to have something.
+            self.wipe_and_start(id, self.replicas_on(id), 3 * SECOND);
+        } else if self.nodes[&id].is_up() {
+            // Most nodes lead something, so others have to take over first.
+            self.crash(id);
+            let down_us = self.core.draw(100 * MS, SECOND);
+            self.core.after(down_us, Event::Mend { mend: Mend::Wipe { node: id } });
+            self.core.after(down_us + 3 * SECOND, Event::Mend { mend: Mend::Start { node: id } });
+        }
+        Ok(())
+    }
+
+    fn wipe_if_spare(&mut self, id: NodeId) -> Verdict {
         let held = self.replicas_on(id);
-        // Now and then the last one to have something.
-        let may_lose =
-            self.core.chance(150) || held.iter().all(|partition| self.may_lose(id, *partition));
-        if may_lose {
+        if held.iter().all(|partition| self.may_lose(id, *partition)) {
             self.wipe_and_start(id, held, 3 * SECOND);
         }
         Ok(())
@@ -465,6 +475,8 @@ impl World {
             }
             Mend::Transfer { .. }
             | Mend::Lead { .. }
+            | Mend::Replace { .. }
+            | Mend::Wipe { .. }
             | Mend::Crash { .. }
             | Mend::PowerLoss { .. }
             | Mend::HoldMetadata { .. }
@@ -483,6 +495,9 @@ impl World {
             Mend::Overtake { leader, controller, late_us } => {
                 self.overtake_change((leader, controller), late_us)
             }
+            Mend::Replace { class, leader } => self.replace_leader(class, leader),
+            Mend::Wipe { node } => self.wipe_if_spare(node),
+            Mend::Rejoining(rejoining) => self.await_rejoining(rejoining),
             Mend::Transfer { partition, from, to } => {
                 let held_us = self.core.draw(SECOND, 4 * SECOND);
                 self.hold_metadata(from, held_us);

@@ -74,6 +74,8 @@ pub enum FaultClass {
     UnseenAbsence,
     /// A coordinator is killed, and its markers arrive after those of its successor.
     LateMarker,
+    /// A transactional producer sleeps until its id was taken over and forgotten.
+    ForgottenId,
 }
 
 impl FaultClass {
@@ -131,6 +133,7 @@ impl FaultClass {
             Self::Seesaw => "leaders in turns",
             Self::UnseenAbsence => "absence that the leader does not see",
             Self::LateMarker => "late marker",
+            Self::ForgottenId => "forgotten id",
         }
     }
 }
@@ -280,10 +283,14 @@ impl Shape {
         if apart.one_in(4) {
             self.faults.push(FaultClass::ThereAndBack);
         }
-        for class in [FaultClass::Corruption, FaultClass::LateChange, FaultClass::LateAnswer] {
+        for class in [FaultClass::Corruption, FaultClass::LateAnswer] {
             if apart.one_in(3) {
                 self.faults.push(class);
             }
+        }
+        if apart.one_in(2) {
+            // Twice as often as others: it takes many steps, and other faults spoil most.
+            self.faults.extend([FaultClass::LateChange; 2]);
         }
         if apart.one_in(3) {
             self.keep(apart);
@@ -310,6 +317,9 @@ impl Shape {
         }
         if self.transactors > 0 && apart.one_in(2) {
             self.faults.push(FaultClass::LateMarker);
+        }
+        if self.transactors >= 2 && self.transactional_ids_max < usize::MAX {
+            self.faults.push(FaultClass::ForgottenId);
         }
     }
 

@@ -67,6 +67,10 @@ pub struct Transactor {
     id: String,
     /// Takes another id after some transactions, as an exactly-once sink does for each checkpoint.
     pub changes_ids: bool,
+    /// Ids that it is to take and leave at once, the last first.
+    passing_ids: Vec<String>,
+    /// It does nothing before this.
+    asleep_until_us: Micros,
     state: State,
     numbers: Numbers,
     identity: Option<ProducerIdentity>,
@@ -93,6 +97,8 @@ impl Transactor {
             id: name.clone(),
             name,
             changes_ids: false,
+            passing_ids: Vec::new(),
+            asleep_until_us: 0,
             state: State::Init { expected: None },
             numbers: Numbers::default(),
             identity: None,
@@ -120,6 +126,20 @@ impl Transactor {
         matches!(self.state, State::Ready | State::Init { .. }) && self.asked.is_none()
     }
 
+    /// Sleeps until then, and returns the id that it will wake up with.
+    pub fn sleep(&mut self, until_us: Micros) -> String {
+        self.asleep_until_us = until_us;
+        self.id.clone()
+    }
+
+    /// A new process takes `id`, and after it `more` ids that are new.
+    pub fn pass_through(&mut self, id: String, more: usize, core: &mut Core) {
+        let new = |number| format!("{}-{}-{number}", self.name, core.now_us());
+        self.passing_ids = (0..more).map(new).collect();
+        self.die(core);
+        (self.id, self.identity) = (id, None);
+    }
+
     pub fn deliver(&mut self, delivery: Delivery, reach: &mut Reach<'_>) {
         for (correlation, answer) in self.caller.take_in(delivery, reach) {
             self.answered(correlation, &answer, reach);
@@ -139,16 +159,19 @@ impl Transactor {
             };
             let client = self.caller.id;
             reach.core.after(pause_us, Event::Client { client, timer: NEXT });
+            if reach.core.now_us() < self.asleep_until_us {
+                return;
+            }
             if !self.is_done && reach.core.chance(10) {
-                self.die(reach);
+                self.die(reach.core);
             }
             self.go_on(reach);
         }
     }
 
     /// The process is killed, and another one begins. What it has sent is on its way.
-    fn die(&mut self, reach: &mut Reach<'_>) {
-        reach.core.figures.fault("transactional producers killed");
+    fn die(&mut self, core: &mut Core) {
+        core.figures.fault("transactional producers killed");
         self.sending.clear();
         (self.asked, self.refreshing) = (None, None);
         self.state = State::Init { expected: None };
@@ -329,11 +352,13 @@ impl Transactor {
         self.sending.clear();
         self.state = State::Ready;
         let has_ended = matches!(response, TransactionResponse::EndTxn(_));
-        if has_ended && self.changes_ids && !self.is_done && reach.core.chance(300) {
-            // Few enough that it comes back to some that were forgotten.
-            self.id = format!("{}-{}", self.name, reach.core.draw(1, 6));
-            self.identity = None;
+        let changes = has_ended && self.changes_ids && reach.core.chance(300);
+        // Few enough that it comes back to some that were forgotten.
+        let other = changes.then(|| format!("{}-{}", self.name, reach.core.draw(1, 6)));
+        if let Some(id) = self.passing_ids.pop().or(other).filter(|_| !self.is_done) {
+            (self.id, self.identity) = (id, None);
             self.state = State::Init { expected: None };
+            self.go_on(reach);
         }
     }
 

@@ -7,7 +7,16 @@ use super::{
     Ambush, Event, FaultClass, MS, Mend, Micros, NodeId, Process, SECOND, TopicPartition, Verdict,
     World,
 };
-use crate::sim::message::{Message, frames};
+use crate::{
+    oracle::Shadow,
+    sim::{
+        core::Rejoining,
+        message::{Message, frames},
+    },
+};
+
+/// How long most elections that the administrator asks for take, at most.
+const ELECTION_US: Micros = 100 * MS;
 
 impl World {
     /// A leader is to miss an epoch: it goes on while another one leads, who lacks some of what it
@@ -44,54 +53,57 @@ impl World {
         (!others.is_empty()).then_some((partition, leader, others))
     }
 
-    /// A leader is replaced by one that lacks some of what it has, cuts its log, and leads again
-    /// before anything is written to the other: what was cut is still to be written again, by its
-    /// producer.
-    pub(super) fn there_and_back(&mut self) -> Verdict {
-        let Some((partition, from, others)) = self.any_in_sync() else { return Ok(()) };
-        let to = *self.core.random.pick(&others);
-        self.injected(FaultClass::ThereAndBack, from);
-        let behind: Vec<_> = others.iter().map(|other| (from, *other)).collect();
-        let clients: Vec<_> = self.client_links().map(|client| (client, to)).collect();
-        self.net.block(&behind);
-        self.net.block(&clients);
-        let there_us = self.core.draw(20 * MS, 200 * MS);
-        let back_us = there_us + self.core.draw(50 * MS, 500 * MS);
-        let over_us = back_us + self.core.draw(0, 300 * MS);
-        for (at_us, mend) in [
-            (there_us, Mend::Lead { partition, to }),
-            (there_us, Mend::Unblock { pairs: behind }),
-            (back_us, Mend::Lead { partition, to: from }),
-            (over_us, Mend::Unblock { pairs: clients }),
-        ] {
-            self.core.after(at_us, Event::Mend { mend });
+    /// Holds up what a leader pushes, so that it gets ahead of its followers. Then `class` goes on.
+    pub(super) fn get_ahead(&mut self, class: FaultClass) -> Verdict {
+        let Some((_, leader, _)) = self.any_in_sync() else { return Ok(()) };
+        let ahead_us = self.core.draw(50 * MS, 250 * MS);
+        for to in self.shape.nodes.clone() {
+            self.net.stall_streams((leader, to), self.core.now_us() + ahead_us + ELECTION_US);
+        }
+        self.core.after(ahead_us, Event::Mend { mend: Mend::Replace { class, leader } });
+        Ok(())
+    }
+
+    /// Elects a follower that lacks some of what `leader` has, and `leader` again soon after.
+    pub(super) fn replace_leader(&mut self, class: FaultClass, leader: NodeId) -> Verdict {
+        let behind = self.followers_behind(leader);
+        if behind.is_empty() {
+            return Ok(());
+        }
+        let (partition, to) = *self.core.random.pick(&behind);
+        self.injected(class, leader);
+        self.elect(partition, to);
+        let back_us = ELECTION_US + self.core.draw(0, 300 * MS);
+        self.core.after(back_us, Event::Mend { mend: Mend::Lead { partition, to: leader } });
+        if class == FaultClass::ThereAndBack {
+            // The other one appends nothing, so what was cut is still to be written again, by its
+            // producer.
+            let pairs: Vec<_> = self.client_links().map(|client| (client, to)).collect();
+            self.net.block(&pairs);
+            let over_us = back_us + self.core.draw(0, 300 * MS);
+            self.core.after(over_us, Event::Mend { mend: Mend::Unblock { pairs } });
+        } else {
+            // The answer that says what to cut arrives when that is committed, and the other one
+            // leads once more.
+            let again_us = back_us + self.core.draw(50 * MS, 300 * MS);
+            let late_us = again_us + self.core.draw(20 * MS, 200 * MS);
+            self.net.stall_streams((to, leader), self.core.now_us() + late_us);
+            self.core.after(again_us, Event::Mend { mend: Mend::Lead { partition, to } });
         }
         Ok(())
     }
 
-    /// A leader is replaced by one that lacks some of what it has. Before it hears what to cut, it
-    /// leads again, and what was to be cut is committed. Then the other one leads once more, and
-    /// now that answer arrives, over the same connection.
-    pub(super) fn answer_late(&mut self) -> Verdict {
-        let Some((partition, from, others)) = self.any_in_sync() else { return Ok(()) };
-        let to = *self.core.random.pick(&others);
-        self.injected(FaultClass::LateAnswer, from);
-        let behind: Vec<_> = others.iter().map(|other| (from, *other)).collect();
-        self.net.block(&behind);
-        let there_us = self.core.draw(20 * MS, 200 * MS);
-        let back_us = there_us + self.core.draw(30 * MS, 200 * MS);
-        let again_us = back_us + self.core.draw(50 * MS, 300 * MS);
-        let late_us = again_us + self.core.draw(20 * MS, 200 * MS);
-        self.net.stall_streams((to, from), self.core.now_us() + late_us);
-        for (at_us, mend) in [
-            (there_us, Mend::Lead { partition, to }),
-            (there_us, Mend::Unblock { pairs: behind }),
-            (back_us, Mend::Lead { partition, to: from }),
-            (again_us, Mend::Lead { partition, to }),
-        ] {
-            self.core.after(at_us, Event::Mend { mend });
+    /// In-sync followers of `leader` whose log is shorter than its own, with their partitions.
+    fn followers_behind(&self, leader: NodeId) -> Vec<(TopicPartition, NodeId)> {
+        let mut behind = Vec::new();
+        for partition in self.ghost.held_by(leader) {
+            let end = |id| self.ghost.replicas.get(&(id, partition)).map(Shadow::end);
+            let led =
+                self.ghost.metadata.partition(partition).filter(|it| it.leader == Some(leader));
+            let in_sync = led.iter().flat_map(|it| &it.isr);
+            behind.extend(in_sync.filter(|id| end(**id) < end(leader)).map(|id| (partition, *id)));
         }
-        Ok(())
+        behind
     }
 
     /// Two replicas lead in turns while no push of theirs arrives, so that each has an epoch that
@@ -161,32 +173,63 @@ impl World {
         Ok(())
     }
 
+    /// A transactional producer sleeps while another one takes its id, and then so many others that
+    /// the coordinator forgets it.
+    pub(super) fn forget_id(&mut self) -> Verdict {
+        self.injected(FaultClass::ForgottenId, 0);
+        let mut transactors = self.transactors.values_mut();
+        if let (Some(zombie), Some(twin)) = (transactors.next(), transactors.next()) {
+            let id = zombie.sleep(self.core.now_us() + self.core.draw(SECOND, 4 * SECOND));
+            twin.pass_through(id, 3 * self.shape.transactional_ids_max, &mut self.core);
+        }
+        Ok(())
+    }
+
     /// A replica that is about to be let in loses its disk, and is back before the controller hears
     /// that it is to be let in.
     pub(super) fn wipe_on_joining(&mut self, leader: NodeId, newcomer: NodeId) -> Verdict {
         let held = self.replicas_on(newcomer);
         let mut assigned = held.iter().filter_map(|id| self.ghost.metadata.partition(*id));
-        if assigned.any(|it| it.isr == [newcomer]) || !self.may_lose_voter(newcomer) {
+        let controller = self.leading_controller().map(|(id, _)| id);
+        // A change takes no way to the controller of its own node.
+        let controller = controller.filter(|id| ![leader, newcomer].contains(id));
+        let is_last = assigned.any(|it| it.isr == [newcomer]);
+        let Some(controller) = controller.filter(|_| !is_last && self.may_lose_voter(newcomer))
+        else {
             // The next one, then.
             self.ambush = Some(Ambush::Wipe);
             return Ok(());
-        }
+        };
         self.core.figures.fault("wiped on joining");
-        let controllers = self.shape.controllers.iter().filter(|id| **id != leader);
-        let pairs: Vec<_> = controllers.map(|id| (leader, *id)).collect();
-        self.net.intercept(&mut self.core, &pairs);
-        let until_us = self.core.draw(200 * MS, 1_800 * MS);
-        self.core.after(until_us, Event::Mend { mend: Mend::Unblock { pairs } });
-        self.wipe_and_start(newcomer, held, 200 * MS);
+        self.net.intercept(&mut self.core, &[(leader, controller)]);
+        // So that it has not copied the log again by then.
+        let until_us = self.core.draw(SECOND, 2 * SECOND);
+        self.net.stall_streams((leader, newcomer), self.core.now_us() + until_us);
+        let epoch = self.ghost.metadata.image.broker(newcomer).map(|broker| broker.epoch);
+        let until_us = self.core.now_us() + until_us;
+        let rejoining = Rejoining { link: (leader, controller), newcomer, epoch, until_us };
+        self.wipe_and_start(newcomer, held, 50 * MS);
+        self.await_rejoining(rejoining)
+    }
+
+    /// Lets the leader's change through as soon as the newcomer is active in another epoch.
+    pub(super) fn await_rejoining(&mut self, rejoining: Rejoining) -> Verdict {
+        let broker = self.ghost.metadata.image.broker(rejoining.newcomer);
+        let is_back = broker.is_some_and(|it| !it.fenced && Some(it.epoch) != rejoining.epoch);
+        if is_back || self.core.now_us() >= rejoining.until_us {
+            self.net.unblock(&mut self.core, &[rejoining.link]);
+        } else {
+            self.core.after(10 * MS, Event::Mend { mend: Mend::Rejoining(rejoining) });
+        }
         Ok(())
     }
 
-    /// A follower falls out of sync. When it is to be let in again, that arrives late.
-    pub(super) fn change_late(&mut self) -> Verdict {
+    /// A follower falls out of sync. When it is to be let in again, `ambush` happens.
+    pub(super) fn fall_behind(&mut self, ambush: Ambush) -> Verdict {
         let Some((_, leader, others)) = self.any_in_sync() else { return Ok(()) };
         let follower = *self.core.random.pick(&others);
         self.injected(FaultClass::LateChange, leader);
-        self.ambush = Some(Ambush::LateChange);
+        self.ambush = Some(ambush);
         let pairs = vec![(follower, leader)];
         self.net.block(&pairs);
         let behind_us = self.shape.replica_lag_ms * MS + self.core.draw(100 * MS, SECOND);
