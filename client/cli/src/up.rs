@@ -8,7 +8,7 @@ mod ready;
 
 use std::{
     fs,
-    net::{Ipv4Addr, TcpListener},
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -17,7 +17,7 @@ use clap::Args;
 use serde::Serialize;
 use tempfile::TempDir;
 use tidemark_tls::directory::{AUTHORITY_FILE, create_authority};
-use tokio::time::Instant;
+use tokio::{net::TcpSocket, time::Instant};
 
 use crate::{
     exit::{CliError, Exit},
@@ -182,8 +182,8 @@ impl Data {
 pub(crate) async fn run(session: &Session, args: UpArgs) -> Result<Exit, CliError> {
     let program = Program::find()?;
     let data = Data::prepare(args.dir.as_deref())?;
-    let ports = free_ports(args.port, args.nodes)?;
-    let http_ports = free_ports(args.http_port, args.nodes)?;
+    let (ports, _sockets) = reserve_ports(args.port, args.nodes)?;
+    let (http_ports, _http_sockets) = reserve_ports(args.http_port, args.nodes)?;
     let security_dir = security_dir(data.path(), args.secure)?;
     let secret = security_dir.iter();
     let secret = secret.map(|dir| ("security_dir".to_owned(), dir.display().to_string()));
@@ -309,22 +309,23 @@ async fn stop_all(nodes: &mut [Node], stop: &mut Stop) {
     }
 }
 
-/// `count` free ports from `first` on; any free ports if `first` is 0.
-fn free_ports(first: u16, count: u16) -> Result<Vec<u16>, CliError> {
-    let mut held = Vec::new();
-    for at in 0..count {
-        let port = if first == 0 { 0 } else { first.saturating_add(at) };
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
+/// `count` free ports from `first` on; any free ports if `first` is 0. The sockets are bound to them
+/// and do not listen: a node can listen there, and the system gives the port to no connection.
+fn reserve_ports(first: u16, count: u16) -> Result<(Vec<u16>, Vec<TcpSocket>), CliError> {
+    let reserve = |port: u16| -> std::io::Result<_> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
+        Ok((socket.local_addr()?.port(), socket))
+    };
+    let ports = (0..count).map(|at| if first == 0 { 0 } else { first.saturating_add(at) });
+    let reserved = ports.map(|port| {
+        reserve(port).map_err(|error| {
             CliError::new(Exit::Conflict, format!("cannot listen on port {port}: {error}"))
                 .with_hint("choose others with --port and --http-port, or 0 for any that are free")
-        })?;
-        held.push(listener);
-    }
-    let port = |listener: &TcpListener| Ok(listener.local_addr()?.port());
-    held.iter()
-        .map(port)
-        .collect::<std::io::Result<_>>()
-        .map_err(|error| CliError::error(format!("cannot find free ports: {error}")))
+        })
+    });
+    reserved.collect()
 }
 
 /// Most controllers: with more of them every decision takes longer.
@@ -360,6 +361,8 @@ fn node_configs(
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
     use crate::output::{Color, Format, Output};
 
@@ -389,9 +392,12 @@ mod tests {
     fn a_taken_port_is_named_and_free_ones_differ() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = taken.local_addr().unwrap().port();
-        let error = free_ports(port, 1).unwrap_err();
+        let error = reserve_ports(port, 1).unwrap_err();
         assert!(error.to_string().contains(&port.to_string()), "{error}");
-        let mut free = free_ports(0, 5).unwrap();
+        let (mut free, _sockets) = reserve_ports(0, 5).unwrap();
+        let address = (Ipv4Addr::LOCALHOST, free[0]);
+        TcpSocket::new_v4().unwrap().bind(address.into()).expect_err("it is reserved");
+        TcpListener::bind(address).expect("a node can listen there");
         free.sort_unstable();
         free.dedup();
         assert_eq!(free.len(), 5);
