@@ -190,6 +190,7 @@ impl Cluster {
             data_dir,
             listen: place.listen,
             http_listen: place.http_listen,
+            ports: place.ports.clone(),
             flags,
             mount: None,
             namespace: place.namespace.clone(),

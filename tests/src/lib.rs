@@ -14,6 +14,7 @@ pub mod image;
 pub mod judge;
 pub mod network;
 pub mod oracle;
+pub mod port;
 pub mod process;
 pub mod proxy;
 pub mod random;

@@ -7,17 +7,16 @@
 
 pub mod namespaces;
 
-use std::{
-    collections::BTreeMap,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
-    path::PathBuf,
-};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use tidemark_protocol::NodeId;
 
 use self::namespaces::World;
-use crate::proxy::{Proxy, Rules};
+use crate::{
+    port::Port,
+    proxy::{Proxy, Rules},
+};
 
 /// Where nodes listen inside their namespaces.
 const DATA_PORT: u16 = 9092;
@@ -47,6 +46,8 @@ pub struct Place {
     /// Where others, clients included, reach it.
     pub advertised: SocketAddr,
     pub namespace: Option<PathBuf>,
+    /// Keep the addresses from other sockets. A namespace needs none.
+    pub ports: Vec<Port>,
 }
 
 /// The links of one cluster.
@@ -80,14 +81,15 @@ impl Network {
                 let address = namespaces::address(End::Node(node));
                 let listen = SocketAddr::from((address, DATA_PORT));
                 let http_listen = SocketAddr::from((address, HTTP_PORT));
-                Ok(Place { listen, http_listen, advertised: listen, namespace })
+                Ok(Place { listen, http_listen, advertised: listen, namespace, ports: Vec::new() })
             }
             Self::Proxies(proxies) => {
-                let (listen, http_listen) = free_addresses()?;
+                let ports = vec![Port::reserve()?, Port::reserve()?];
+                let (listen, http_listen) = (ports[0].address, ports[1].address);
                 let proxy = Proxy::start(listen, u64::from(node))?;
                 let advertised = proxy.address();
                 proxies.insert(node, proxy);
-                Ok(Place { listen, http_listen, advertised, namespace: None })
+                Ok(Place { listen, http_listen, advertised, namespace: None, ports })
             }
         }
     }
@@ -142,11 +144,4 @@ impl Network {
             Self::Proxies(proxies) => proxies.get(&node),
         }
     }
-}
-
-/// Two addresses that were free a moment ago, held together so that they differ.
-fn free_addresses() -> Result<(SocketAddr, SocketAddr)> {
-    let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let (data, http) = (TcpListener::bind(local)?, TcpListener::bind(local)?);
-    Ok((data.local_addr()?, http.local_addr().context("bound")?))
 }

@@ -6,7 +6,7 @@ use std::{
     ffi::OsString,
     fs,
     io::{self, BufRead, BufReader, Read},
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
     sync::{
@@ -21,7 +21,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use crate::image;
+use crate::{image, port::Port};
 
 /// How long a broker may take to say that it is ready, or to end when told to, before a test fails.
 const PATIENCE: Duration = Duration::from_mins(1);
@@ -125,6 +125,8 @@ pub struct BrokerConfig {
     pub data_dir: PathBuf,
     pub listen: SocketAddr,
     pub http_listen: SocketAddr,
+    /// Keep its addresses from other sockets.
+    pub ports: Vec<Port>,
     /// Further flags, as `("log-level", "debug")`.
     pub flags: Vec<(String, String)>,
     /// A file system of its own that is mounted on the data directory.
@@ -169,13 +171,12 @@ pub type Log = Arc<Mutex<String>>;
 impl BrokerConfig {
     /// Free ports, which stay the same over restarts of this configuration.
     pub fn new(data_dir: &Path) -> Result<Self> {
-        // Held together, so that the two differ. If another process takes one right after, the
-        // start fails and says so.
-        let (data, http) = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
+        let ports = vec![Port::reserve()?, Port::reserve()?];
         Ok(Self {
             data_dir: data_dir.to_owned(),
-            listen: data.local_addr()?,
-            http_listen: http.local_addr()?,
+            listen: ports[0].address,
+            http_listen: ports[1].address,
+            ports,
             flags: Vec::new(),
             mount: None,
             namespace: None,

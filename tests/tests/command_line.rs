@@ -16,6 +16,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tidemark_tests::{
     cli::Cli,
+    port::Port,
     process::{Broker, BrokerConfig},
 };
 
@@ -136,8 +137,8 @@ fn what_cannot_be_undone_is_shown_and_needs_a_yes() -> Result<()> {
 
 #[test]
 fn without_a_broker_it_says_how_to_get_one() -> Result<()> {
-    // A port that was free a moment ago, so no process listens there.
-    let free = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let port = Port::reserve()?;
+    let free = port.address.to_string();
     let refused = Cli::at(free.as_str()).run(&["topic", "list"]);
     refused.exits(1).says(&[&free, "tidemarkd", "--brokers", "TIDEMARK_BROKERS"]);
     // Listens and never answers.

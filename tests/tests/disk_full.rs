@@ -117,8 +117,8 @@ fn topics_can_be_deleted_when_not_a_byte_is_left() -> Result<()> {
         let delete = DeleteTopicRequest { name, id: None, timeout_ms: TIMEOUT_MS };
         raw.call(&delete, &[])?.0?;
     }
-    drop(file);
-    fs::remove_file(&hog)?;
+    // Removing it would not do: a process that another test is starting may still have it open.
+    file.set_len(0)?;
     broker.stop()
 }
 

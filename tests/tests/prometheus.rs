@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::Path,
     process::{Child, Stdio},
     time::{Duration, Instant},
@@ -16,6 +16,7 @@ use tidemark_client::{
 use tidemark_tests::{
     cluster::{self, ClusterConfig},
     http,
+    port::Port,
     process::BrokerConfig,
     raw::{Raw, batch},
     tools::{debian_program, python},
@@ -26,7 +27,7 @@ const PATIENCE: Duration = Duration::from_mins(1);
 
 struct Prometheus {
     child: Child,
-    address: SocketAddr,
+    port: Port,
     _dir: tempfile::TempDir,
 }
 
@@ -42,7 +43,8 @@ impl Prometheus {
     /// `settings`: of its job, in YAML.
     fn start(target: SocketAddr, settings: &str) -> Result<Self> {
         let dir = tempfile::tempdir()?;
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let port = Port::reserve()?;
+        let address = port.address;
         let config = dir.path().join("prometheus.yml");
         fs::write(
             &config,
@@ -59,7 +61,7 @@ impl Prometheus {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
-        Ok(Self { child, address, _dir: dir })
+        Ok(Self { child, port, _dir: dir })
     }
 
     /// The value of an expression that selects one series; `None` while there is none.
@@ -67,7 +69,8 @@ impl Prometheus {
         let encoded =
             expression.bytes().fold(String::new(), |text, byte| format!("{text}%{byte:02X}"));
         // Refused while it starts.
-        let answer = http::get(self.address, &format!("/api/v1/query?query={encoded}")).ok()?;
+        let answer =
+            http::get(self.port.address, &format!("/api/v1/query?query={encoded}")).ok()?;
         let json: Value = serde_json::from_str(&answer.body).ok()?;
         json["data"]["result"][0]["value"][1].as_str()?.parse().ok()
     }

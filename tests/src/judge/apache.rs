@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{SocketAddr, TcpStream},
     path::Path,
     process::{Child, Command, Stdio},
     thread,
@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
-use crate::tools;
+use crate::{port::Port, tools};
 
 /// How long it may take to start.
 const PATIENCE: Duration = Duration::from_mins(2);
@@ -40,12 +40,8 @@ impl Kafka {
     /// Nodes with ids from 1. The first is the only controller. Several nodes have an authorizer, which lets clients without
     /// a login do everything.
     pub fn cluster(nodes: usize) -> Result<Vec<Self>> {
-        // Held together, so that all differ.
-        let held = (0..=nodes).map(|_| TcpListener::bind("127.0.0.1:0"));
-        let held = held.collect::<Result<Vec<_>, _>>()?;
-        let addresses =
-            held.into_iter().map(|one| one.local_addr()).collect::<Result<Vec<_>, _>>()?;
-        (1..=nodes).map(|id| Self::node((id, nodes), addresses[id], addresses[0])).collect()
+        let ports = (0..=nodes).map(|_| Port::reserve()).collect::<Result<Vec<_>, _>>()?;
+        (1..=nodes).map(|id| Self::node((id, nodes), ports[id].address, ports[0].address)).collect()
     }
 
     fn node(place: (usize, usize), address: SocketAddr, control: SocketAddr) -> Result<Self> {

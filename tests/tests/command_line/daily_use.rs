@@ -266,7 +266,8 @@ fn a_member_that_is_terminated_leaves_its_group_at_once() -> Result<()> {
 
 #[test]
 fn an_address_where_nothing_answers_is_named() -> Result<()> {
-    let free = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let port = Port::reserve()?;
+    let free = port.address.to_string();
     let Bench { cli, .. } = &bench_with(|config| config.flag("advertised-address", &free))?;
     cli.done(&["topic", "list"]);
     let wrong = cli.run(&["topic", "create", "t"]);

@@ -1,0 +1,43 @@
+//! Ports of the loopback address for the programs that tests start.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
+
+use tokio::net::TcpSocket;
+
+/// A port that the system gives to no other socket, as long as a clone of this lives. A server may
+/// listen there, also again after a restart. Until then connections to it are refused.
+#[derive(Clone, Debug)]
+pub struct Port {
+    pub address: SocketAddr,
+    /// Bound and not listening. Linux lets a server with `SO_REUSEADDR` bind beside it.
+    _socket: Arc<TcpSocket>,
+}
+
+impl Port {
+    pub fn reserve() -> io::Result<Self> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        Ok(Self { address: socket.local_addr()?, _socket: Arc::new(socket) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn a_reserved_port_is_taken_and_a_server_can_listen_there() {
+        let port = Port::reserve().unwrap();
+        TcpSocket::new_v4().unwrap().bind(port.address).unwrap_err();
+        TcpStream::connect(port.address).unwrap_err();
+        let _server = TcpListener::bind(port.address).unwrap();
+        TcpStream::connect(port.address).unwrap();
+    }
+}
