@@ -45,7 +45,8 @@ fn kafkas_tools_say_the_same_of_three_nodes() -> Result<()> {
 }
 
 fn compare_tools(nodes: usize) -> Result<()> {
-    let up = Up::start(&["--nodes", &nodes.to_string()])?;
+    // The tools elect preferred leaders, and the controller must not be faster.
+    let up = Up::start(&["--nodes", &nodes.to_string(), "--set", "leader_balance_interval=7d"])?;
     let kept = std::fs::read_to_string(commands::file(nodes))?;
     if nodes > 1 {
         // Rules and passwords are refused without a user, as Kafka refuses rules without an authorizer.
