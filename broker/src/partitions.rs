@@ -6,6 +6,8 @@
 //! shards.
 
 pub(crate) mod flusher;
+#[cfg(test)]
+pub(crate) mod kept;
 pub(crate) mod log_dirs;
 pub(crate) mod orphans;
 pub(crate) mod producers;

@@ -4,29 +4,28 @@
 //! shards and the controller in between. Nothing happens outside of [`SimBroker::run`].
 //! `process/sandbox.rs` lists what the tasks do differently here.
 
-mod clients;
 mod connections;
 mod executor;
 mod lifecycle;
-mod message;
 mod observe;
-#[cfg(test)]
-pub(crate) mod replicas;
 mod sandbox;
 mod shadows;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
+use bytes::Bytes;
 use tidemark_controller::{Image, VoterChange};
 use tidemark_protocol::{TimestampMs, TopicPartition};
 use tokio::sync::{mpsc, watch};
 
-#[cfg(test)]
-pub(crate) use self::replicas::{LogEnds, PortEffect};
 pub use self::{
     connections::{ConnectionId, Dial},
     lifecycle::SimBrokerConfig,
-    message::{Correlation, Fetched, Message, Request, Response, TopicView},
     sandbox::{Applied, Output, Reports, ToldEnded},
 };
 use self::{
@@ -51,6 +50,9 @@ pub use crate::{
 /// busy.
 const ROUNDS_MAX: usize = 10_000;
 
+/// Both ends of every connection seem to be here.
+const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9092);
+
 /// Names a flush that waits to be run.
 pub type FlushId = u64;
 
@@ -68,7 +70,7 @@ pub struct SimBroker {
     is_controller_blocked: bool,
     /// The metadata that the node has. Its broker gets it later.
     committed: watch::Receiver<Arc<Image>>,
-    connections: BTreeMap<ConnectionId, mpsc::UnboundedSender<Message>>,
+    connections: BTreeMap<ConnectionId, mpsc::UnboundedSender<Bytes>>,
     flusher: Flusher,
     flushes: BTreeMap<FlushId, Flush>,
     next_flush: FlushId,

@@ -136,7 +136,12 @@ impl Peer {
         node: NodeId,
         address: &str,
     ) -> io::Result<(Self, mpsc::Receiver<Frame>)> {
-        let (reader, writer) = within(sandbox.connect(node)).await?;
+        let connecting = async {
+            let (mut reader, mut writer) = sandbox.connect(node).await?;
+            greet(&mut tokio::io::join(&mut reader, &mut writer)).await?;
+            Ok((reader, writer))
+        };
+        let (reader, writer) = within(connecting).await?;
         Ok(Self::start(tasks, address, reader, writer))
     }
 

@@ -32,7 +32,7 @@ pub(super) async fn heartbeat(
 ) -> BoxFuture<'static, ConsumerGroupHeartbeatResponse> {
     // In version 0 the broker chooses the member's id.
     let member = if request.member_id.is_empty() {
-        Uuid::new_v4().to_string()
+        context.broker.tasks.random_id().to_string()
     } else {
         request.member_id.to_string()
     };

@@ -5,7 +5,7 @@ use std::future::ready;
 
 use futures_util::{FutureExt, future::BoxFuture};
 use tidemark_coordinator::{
-    GroupConfig,
+    GroupCoordinator,
     groups::{ClassicHeartbeat, JoinGroup, JoinedGroup, LeaveGroup, LeavingMember, SyncGroup},
     limits::{ID_BYTES_MAX, NAME_BYTES_MAX},
 };
@@ -21,10 +21,12 @@ use tidemark_protocol::{
         },
     },
 };
-use uuid::Uuid;
 
 use super::{Context, mistakes, reply::refused, unsigned};
-use crate::service::groups::classic::{self, Joined};
+use crate::{
+    coordinators::CarryOut,
+    service::groups::classic::{self, Joined},
+};
 
 /// From this version on a client joins a second time, with the id that the first answer gives it
 /// (KIP-394).
@@ -63,7 +65,8 @@ pub(super) async fn join_group(
 ) -> BoxFuture<'static, JoinGroupResponse> {
     let version = context.version;
     let session_timeout_ms = unsigned(request.session_timeout_ms);
-    let (least_ms, most_ms) = GroupConfig::default().classic_session_timeout_ms;
+    let (least_ms, most_ms) =
+        <GroupCoordinator as CarryOut>::config(&context.broker).classic_session_timeout_ms;
     // A group without a name is refused for that, by the coordinator.
     if !(least_ms..=most_ms).contains(&session_timeout_ms) && !request.group_id.is_empty() {
         let code = ResponseError::InvalidSessionTimeout.code();
@@ -90,7 +93,7 @@ pub(super) async fn join_group(
     let join = JoinGroup {
         group: request.group_id.to_string(),
         member: request.member_id.to_string(),
-        new_member: format!("{name}-{}", Uuid::new_v4()),
+        new_member: format!("{name}-{}", context.broker.tasks.random_id()),
         require_known_member: version >= JOINS_TWICE,
         instance: request.group_instance_id.as_ref().map(ToString::to_string),
         client_id: client_id.to_owned(),

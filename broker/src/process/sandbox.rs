@@ -13,6 +13,7 @@ use tokio::{
     sync::{oneshot, watch},
     task::JoinHandle,
 };
+use uuid::Uuid;
 
 /// Simulated time before and after work that takes seconds.
 pub(super) const LONG_WORK_PAUSE: Duration = Duration::from_millis(700);
@@ -35,6 +36,9 @@ pub(crate) trait Sandbox: Debug + Send + Sync {
 
     /// Most bytes of one partition in one push to a follower. It grows when the faults end.
     fn push_bytes_max(&self) -> usize;
+
+    /// Stands in for a random id.
+    fn next_id(&self) -> Uuid;
 
     /// Simulated time, which all nodes share. Only for reports.
     fn now_us(&self) -> u64;

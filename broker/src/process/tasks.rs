@@ -15,6 +15,7 @@ use std::{
 
 use tokio::{runtime::Handle, task::JoinHandle, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use uuid::Uuid;
 
 use super::sandbox::{self, Report, Sandbox};
 
@@ -154,6 +155,11 @@ impl Tasks {
     /// Where work runs that waits for the disk.
     pub(crate) fn blocking(&self) -> BlockingWork {
         if self.sandbox.is_some() { BlockingWork::Inline } else { BlockingWork::OnThreads }
+    }
+
+    /// An id that no other process makes. In the simulator the seed decides it.
+    pub(crate) fn random_id(&self) -> Uuid {
+        self.sandbox.as_ref().map_or_else(Uuid::new_v4, |sandbox| sandbox.next_id())
     }
 
     /// Tells the simulator's oracles, if this is a simulated broker.

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use bytes::BytesMut;
 use tokio::{
-    io::AsyncReadExt,
+    io::{AsyncRead, AsyncReadExt, AsyncWrite},
     net::TcpStream,
     time::{error::Elapsed, timeout},
 };
@@ -30,16 +30,16 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_BYTES: usize = 4 << 10;
 
 /// A connection that has shown its protocol.
-pub(super) struct Greeted {
-    pub(super) stream: Stream,
-    pub(super) spoken: Spoken,
+pub(crate) struct Greeted {
+    pub(crate) stream: Stream,
+    pub(crate) spoken: Spoken,
     /// What was read beyond that.
-    pub(super) received: BytesMut,
-    pub(super) identity: Identity,
+    pub(crate) received: BytesMut,
+    pub(crate) identity: Identity,
 }
 
 /// The protocol of a connection.
-pub(super) enum Spoken {
+pub(crate) enum Spoken {
     Native,
     Kafka,
 }
@@ -91,17 +91,23 @@ async fn begin_secure(
 ) -> Result<Greeted, GreetError> {
     let accepted = tls.accept(socket, reached).await;
     let (mut stream, identity) = accepted.map_err(GreetError::Handshake)?;
+    let (spoken, received) = detect(&mut stream).await?;
+    let (socket, session) = stream.into_inner();
+    let stream = Stream::Tls(Box::new(TlsSession::new(socket, session)));
+    Ok(Greeted { stream, spoken, received, identity })
+}
+
+/// Tells the protocols apart on a stream that cannot peek. Returns what it has read of the first
+/// request.
+pub(crate) async fn detect(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> Result<(Spoken, BytesMut), GreetError> {
     let mut received = BytesMut::with_capacity(READ_BYTES);
     if stream.read_buf(&mut received).await? == 0 {
         return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
     }
-    let spoken = if received[0] <= KAFKA_FIRST_BYTE_MAX {
-        Spoken::Kafka
-    } else {
-        received = greet(&mut stream, received).await?;
-        Spoken::Native
-    };
-    let (socket, session) = stream.into_inner();
-    let stream = Stream::Tls(Box::new(TlsSession::new(socket, session)));
-    Ok(Greeted { stream, spoken, received, identity })
+    if received[0] <= KAFKA_FIRST_BYTE_MAX {
+        return Ok((Spoken::Kafka, received));
+    }
+    Ok((Spoken::Native, greet(stream, received).await?))
 }

@@ -158,7 +158,7 @@ async fn serve(
         }
     };
     let greeting = begin(stream, broker.tls.as_deref(), local_address);
-    let Greeted { stream, spoken, received, identity } = match leave.or_stop(greeting).await {
+    let greeted = match leave.or_stop(greeting).await {
         None => return connections.ended(ending(&stopped(&broker))),
         Some(Ok(Ok(greeted))) => greeted,
         Some(Ok(Err(error))) => return refuse(&broker, peer, &error),
@@ -167,23 +167,33 @@ async fn serve(
             return connections.rejected(Rejection::Preface);
         }
     };
+    serve_requests(&broker, greeted, (local_address, peer), (leave, place)).await;
+}
+
+/// Serves a connection that has shown its protocol, until it ends.
+pub(crate) async fn serve_requests(
+    broker: &Arc<Broker>,
+    Greeted { stream, spoken, received, identity }: Greeted,
+    (local_address, peer): (SocketAddr, SocketAddr),
+    (leave, place): (Shutdown, Place),
+) {
     let caller = Caller { local_address, peer_ip: peer.ip(), identity };
     let limits = Limits::of(&broker.config);
     let stop = async {
         leave.started().await;
-        stopped(&broker)
+        stopped(broker)
     };
     let (pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
     let closed = match spoken {
         Spoken::Native => {
-            let door = NativeDoor::new(Arc::clone(&broker), caller, pushes_in);
+            let door = NativeDoor::new(Arc::clone(broker), caller, pushes_in);
             let connection = Connection::new(stream, received, door, pushes_out, limits);
             connection.with_place(place).run(stop).await
         }
         Spoken::Kafka => {
             // Nothing is pushed to Kafka clients.
             let is_encrypted = matches!(stream, Stream::Tls(_));
-            let door = KafkaDoor::new(Arc::clone(&broker), caller, is_encrypted);
+            let door = KafkaDoor::new(Arc::clone(broker), caller, is_encrypted);
             let connection = Connection::new(stream, received, door, pushes_out, limits);
             connection.with_place(place).run(stop).await
         }
@@ -193,7 +203,7 @@ async fn serve(
     } else {
         tracing::debug!(%peer, reason = %closed, "connection closed");
     }
-    connections.ended(ending(&closed));
+    broker.metrics.connections().ended(ending(&closed));
 }
 
 /// Why a connection ends that was told to stop.

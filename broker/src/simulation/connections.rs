@@ -1,28 +1,28 @@
-//! Connections of a simulated broker. Between nodes they carry the frames of the native protocol,
-//! from the shipped `Peer` to the shipped [`Connection`].
+//! Connections of a simulated broker: streams of bytes, which the shipped code reads and writes.
 
 use std::{
     io,
-    net::{Ipv4Addr, SocketAddr},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
 };
 
-use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt;
+use bytes::Bytes;
 use tidemark_protocol::NodeId;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite, ReadBuf, join},
     sync::{mpsc, oneshot},
 };
 
-use super::{Message, Output, SimBroker, clients, sandbox::SimSandbox};
+use super::{ADDRESS, Output, SimBroker, sandbox::SimSandbox};
 use crate::{
-    access::{Caller, Identity},
-    connection::{Closed, Connection, Limits, PUSHES_QUEUED_MAX, Stream},
-    native::NativeDoor,
+    access::Identity,
+    connection::Stream,
     process::sandbox::Halves,
+    server::{
+        greeting::{Greeted, detect},
+        listener::serve_requests,
+    },
 };
 
 /// Names a connection of the simulated network.
@@ -37,14 +37,6 @@ impl std::fmt::Debug for Dial {
     }
 }
 
-pub(super) type Incoming = mpsc::UnboundedReceiver<Message>;
-
-/// The sending half of a connection. Its drop closes the connection.
-pub(super) struct Outgoing {
-    connection: ConnectionId,
-    sandbox: Arc<SimSandbox>,
-}
-
 impl SimBroker {
     /// A connection that this broker has dialled was accepted.
     pub fn connected(&mut self, connection: ConnectionId, dial: Dial) {
@@ -54,27 +46,17 @@ impl SimBroker {
 
     /// Serves another node, as if its certificate had named it.
     pub fn accept_node(&mut self, connection: ConnectionId, node: NodeId) {
-        let (stream, broker) = (Stream::Simulated(self.add_stream(connection)), &self.broker);
-        let (pushes_in, pushes) = mpsc::channel(PUSHES_QUEUED_MAX);
-        let door = NativeDoor::new(Arc::clone(broker), caller(Identity::Node(node)), pushes_in);
-        let (limits, shutdown) = (Limits::of(&broker.config), broker.tasks.shutdown().clone());
-        let connection = Connection::new(stream, BytesMut::new(), door, pushes, limits);
-        let stop = async move { shutdown.started().await };
-        broker.tasks.spawn("connection", connection.run(stop.map(|()| Closed::Stopping)));
+        self.accept(connection, Identity::Node(node));
     }
 
-    /// Serves a client that has logged in as `user`.
+    /// Serves a client, as if its certificate had named `user`.
     pub fn accept_client(&mut self, connection: ConnectionId, user: &str) {
-        let (broker, halves) = (Arc::clone(&self.broker), self.add_connection(connection));
-        let serving = clients::serve(broker, caller(Identity::External(user.into())), halves);
-        self.broker.tasks.spawn("connection", serving);
+        self.accept(connection, Identity::External(user.into()));
     }
 
-    pub fn received(&mut self, connection: ConnectionId, message: Message) {
-        if let Some(incoming) = self.connections.get(&connection) {
-            // An error means that this end is closing.
-            drop(incoming.send(message));
-        }
+    pub fn received(&mut self, connection: ConnectionId, bytes: Bytes) {
+        // An error means that this end is closing.
+        drop(self.connections.get(&connection).map(|incoming| incoming.send(bytes)));
     }
 
     /// Either end has closed a connection.
@@ -82,42 +64,46 @@ impl SimBroker {
         self.connections.remove(&connection);
     }
 
-    fn add_stream(&mut self, connection: ConnectionId) -> Halves {
-        let (incoming, outgoing) = self.add_connection(connection);
-        (Box::new(Reader { incoming, unread: Bytes::new() }), Box::new(outgoing))
+    fn accept(&mut self, connection: ConnectionId, identity: Identity) {
+        let ((reader, writer), broker) = (self.add_stream(connection), Arc::clone(&self.broker));
+        self.broker.tasks.spawn("connection", async move {
+            let (mut stream, leave) = (join(reader, writer), broker.tasks.shutdown().child());
+            let place = broker.places.enter(ADDRESS.ip(), leave.clone());
+            if let Some(Ok((spoken, received))) = leave.or_stop(detect(&mut stream)).await {
+                let stream = Stream::Simulated(stream.into_inner());
+                let greeted = Greeted { stream, spoken, received, identity };
+                serve_requests(&broker, greeted, (ADDRESS, ADDRESS), (leave, place)).await;
+            }
+        });
     }
 
-    fn add_connection(&mut self, connection: ConnectionId) -> (Incoming, Outgoing) {
+    fn add_stream(&mut self, connection: ConnectionId) -> Halves {
         let (sender, incoming) = mpsc::unbounded_channel();
         self.connections.insert(connection, sender);
-        (incoming, Outgoing { connection, sandbox: Arc::clone(&self.sandbox) })
+        let writer = Writer { connection, sandbox: Arc::clone(&self.sandbox) };
+        (Box::new(Reader { incoming, unread: Bytes::new() }), Box::new(writer))
     }
 }
 
-fn caller(identity: Identity) -> Caller {
-    let peer_ip = Ipv4Addr::LOCALHOST.into();
-    Caller { local_address: SocketAddr::new(peer_ip, 0), peer_ip, identity }
+/// Its drop closes the connection.
+struct Writer {
+    connection: ConnectionId,
+    sandbox: Arc<SimSandbox>,
 }
 
-impl Outgoing {
-    pub(super) fn send(&self, message: Message) {
-        self.sandbox.output(Output::Send(self.connection, message));
-    }
-}
-
-impl Drop for Outgoing {
+impl Drop for Writer {
     fn drop(&mut self) {
         self.sandbox.output(Output::Close(self.connection));
     }
 }
 
-impl AsyncWrite for Outgoing {
+impl AsyncWrite for Writer {
     fn poll_write(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.send(Message::Frames(Bytes::copy_from_slice(bytes)));
+        self.sandbox.output(Output::Send(self.connection, Bytes::copy_from_slice(bytes)));
         Poll::Ready(Ok(bytes.len()))
     }
 
@@ -131,7 +117,7 @@ impl AsyncWrite for Outgoing {
 }
 
 struct Reader {
-    incoming: Incoming,
+    incoming: mpsc::UnboundedReceiver<Bytes>,
     unread: Bytes,
 }
 
@@ -142,7 +128,7 @@ impl AsyncRead for Reader {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.unread.is_empty()
-            && let Some(Message::Frames(bytes)) = ready!(self.incoming.poll_recv(context))
+            && let Some(bytes) = ready!(self.incoming.poll_recv(context))
         {
             self.unread = bytes;
         }

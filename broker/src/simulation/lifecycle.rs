@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    net::{Ipv4Addr, SocketAddr},
     path::Path,
     sync::{Arc, Mutex},
     task::Waker,
@@ -15,7 +14,7 @@ use tidemark_storage::{DataDir, DataDirIdentity, LockedDataDir, disk::SimDisk};
 use tokio::sync::watch;
 
 use super::{
-    Limits, SimBroker,
+    ADDRESS, Limits, SimBroker,
     executor::Executor,
     observe::recovered,
     sandbox::{SimSandbox, lock},
@@ -61,8 +60,7 @@ impl SimBroker {
     pub fn start(disk: &SimDisk, config: SimBrokerConfig) -> Result<Self, ServerError> {
         let (mut this, server, start, hosts) = Self::assemble(disk, config)?;
         let sandbox = Arc::clone(&this.sandbox);
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 9092));
-        let running = server.run(start, hosts, address, this.signal.clone());
+        let running = server.run(start, hosts, ADDRESS, this.signal.clone());
         // After an error the mark of a clean shutdown is missing, and the simulator looks for that.
         this.executor.add(running.map(move |_| lock(&sandbox.state).has_ended = true).boxed());
         Ok(this)

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures_util::{future::BoxFuture, poll};
 use tidemark_controller::{Committed, ControllerEffect, Image};
 use tidemark_protocol::{NodeId, TopicPartition};
@@ -15,8 +16,9 @@ use tokio::{
     sync::{oneshot, watch},
     time::sleep,
 };
+use uuid::Uuid;
 
-use super::{ConnectionId, Dial, FlushId, Message};
+use super::{ConnectionId, Dial, FlushId};
 use crate::process::sandbox::{Compacted, Halves, Limits, Report, Sandbox};
 
 /// What a broker wants the simulator to do.
@@ -24,7 +26,7 @@ use crate::process::sandbox::{Compacted, Halves, Limits, Report, Sandbox};
 pub enum Output {
     /// Pass the [`Dial`] to [`super::SimBroker::connected`], or drop it.
     Dial(NodeId, Dial),
-    Send(ConnectionId, Message),
+    Send(ConnectionId, Bytes),
     Close(ConnectionId),
     /// Call [`super::SimBroker::flush`] after the time that the disk takes.
     Flush(FlushId),
@@ -75,6 +77,7 @@ pub(super) struct SimSandbox {
 pub(super) struct State {
     pub(super) now_us: u64,
     pub(super) push_bytes_max: usize,
+    ids: u64,
     pub(super) spawned: Vec<BoxFuture<'static, ()>>,
     pub(super) outputs: Vec<Output>,
     /// The metadata that the node has.
@@ -122,6 +125,12 @@ impl Sandbox for SimSandbox {
 
     fn push_bytes_max(&self) -> usize {
         lock(&self.state).push_bytes_max
+    }
+
+    fn next_id(&self) -> Uuid {
+        let mut state = lock(&self.state);
+        state.ids += 1;
+        Uuid::from_u64_pair(self.limits.seed, state.ids)
     }
 
     fn now_us(&self) -> u64 {

@@ -5,11 +5,14 @@ pub mod admin;
 pub mod classic;
 pub mod consumer;
 pub mod copier;
+mod kafka;
 pub mod member;
+mod native;
 mod numbers;
 mod pipeline;
 pub mod producer;
 pub mod reader;
+mod request;
 mod share;
 pub mod transactor;
 
@@ -17,13 +20,15 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tidemark_client::RequestError;
 use tidemark_protocol::{
-    Failure, LeaderEpoch, NodeId, TopicId, TopicPartition, partitioner::partition_for_key,
+    Failure, LeaderEpoch, NodeId, TopicId, TopicPartition, frame::Preface,
+    partitioner::partition_for_key,
 };
 
 pub use self::numbers::Written;
+use self::request::{Correlation, Fetched, Protocol, Request, Response, TopicView};
 use super::{
     core::{Core, Event, MS, Micros},
-    message::{Correlation, Message, Request, Response, TopicView},
+    message::{Message, all_frames},
     network::{Address, ConnectionId, Delivery, Network, Parcel},
     shape::is_plain,
 };
@@ -34,8 +39,8 @@ pub type ClientId = u32;
 
 /// How long an answer is waited for.
 const ANSWER_US: Micros = 1_500 * MS;
-/// How long a broker may try to commit offsets in a transaction: longer than its client waits.
-const OFFSETS_TIMEOUT_MS: u32 = 3_000;
+/// How long a coordinator or the controller may take: longer than its client waits.
+const BROKER_TIMEOUT_MS: u32 = 3_000;
 /// How old a client lets its knowledge of topics become.
 const METADATA_AGE_US: Micros = 1_000 * MS;
 /// How long a client waits before it looks for leaders again.
@@ -81,17 +86,25 @@ fn refused(failure: &Failure) -> RequestError {
 struct Link {
     connection: ConnectionId,
     is_open: bool,
-    waiting: Vec<(Correlation, Request)>,
+    /// What is sent once it is open.
+    waiting: Vec<(Correlation, Message)>,
+}
+
+/// A request without an answer.
+#[derive(Debug)]
+struct Question {
+    request: Request,
+    connection: ConnectionId,
+    deadline_us: Micros,
 }
 
 /// A client's connections, its questions, and what it knows of the cluster.
 #[derive(Debug)]
 pub struct Caller {
     pub id: ClientId,
-    links: BTreeMap<NodeId, Link>,
+    links: BTreeMap<(NodeId, Protocol), Link>,
     next: Correlation,
-    /// Deadline and node of every question.
-    asked: BTreeMap<Correlation, (Micros, ConnectionId)>,
+    asked: BTreeMap<Correlation, Question>,
     pub topics: Vec<TopicView>,
     learned_us: Micros,
     learned_index: u64,
@@ -135,17 +148,21 @@ impl Caller {
         self.next += 1;
         let from = Address::Client(self.id);
         let Reach { core, net } = reach;
-        let link = self.links.entry(to).or_insert_with(|| Link {
+        let link = self.links.entry((to, request.protocol())).or_insert_with(|| Link {
             connection: net.dial(core, from, to),
             is_open: false,
             waiting: Vec::new(),
         });
-        self.asked.insert(correlation, (core.now_us() + patience_us, link.connection));
+        let message = match &request {
+            Request::Kafka(request) => kafka::encode(self.id, correlation, request),
+            request => native::encode(correlation, request),
+        };
+        let (connection, deadline_us) = (link.connection, core.now_us() + patience_us);
+        self.asked.insert(correlation, Question { request, connection, deadline_us });
         if link.is_open {
-            let message = Message::Request(correlation, Box::new(request));
-            net.send(core, link.connection, from, message);
+            net.send(core, connection, from, message);
         } else {
-            link.waiting.push((correlation, request));
+            link.waiting.push((correlation, message));
         }
         core.after(patience_us, Event::Client { client: self.id, timer: 0 });
         correlation
@@ -168,7 +185,7 @@ impl Caller {
         correlation: Correlation,
         reach: &mut Reach<'_>,
     ) -> Vec<(Correlation, Answer)> {
-        let Some((_, connection)) = self.asked.get(&correlation).copied() else {
+        let Some(&Question { connection, .. }) = self.asked.get(&correlation) else {
             return Vec::new();
         };
         reach.net.close(reach.core, connection, Address::Client(self.id));
@@ -177,14 +194,14 @@ impl Caller {
 
     /// The connection that a question went over breaks: what was sent may arrive all the same, and late.
     pub fn break_off(&mut self, correlation: Correlation, reach: &mut Reach<'_>) {
-        if let Some((_, connection)) = self.asked.get(&correlation) {
+        if let Some(Question { connection, .. }) = self.asked.get(&correlation) {
             reach.net.reset(reach.core, *connection);
         }
     }
 
     /// The connection that a question went over breaks, and the question arrives `late_us` from now.
     pub fn abandon(&mut self, correlation: Correlation, late_us: Micros, reach: &mut Reach<'_>) {
-        if let Some((_, connection)) = self.asked.get(&correlation) {
+        if let Some(Question { connection, .. }) = self.asked.get(&correlation) {
             reach.net.abandon(reach.core, *connection, late_us);
         }
     }
@@ -195,29 +212,43 @@ impl Caller {
         delivery: Delivery,
         reach: &mut Reach<'_>,
     ) -> Vec<(Correlation, Answer)> {
-        let connection = delivery.connection;
-        match delivery.parcel {
-            Parcel::Accepted => {
-                let mut links = self.links.values_mut();
-                if let Some(link) = links.find(|link| link.connection == connection) {
-                    link.is_open = true;
-                    for (correlation, request) in std::mem::take(&mut link.waiting) {
-                        let message = Message::Request(correlation, Box::new(request));
-                        let from = Address::Client(self.id);
-                        reach.net.send(reach.core, connection, from, message);
-                    }
+        let (connection, from) = (delivery.connection, Address::Client(self.id));
+        let found = self.links.iter_mut().find(|(_, link)| link.connection == connection);
+        let Some((&(_, protocol), link)) = found else { return Vec::new() };
+        match (delivery.parcel, protocol) {
+            (Parcel::Accepted, _) => {
+                link.is_open = true;
+                let preface = Message::copy_from_slice(&Preface::OURS.encode());
+                let preface = (protocol == Protocol::Native).then_some(preface);
+                let waiting = link.waiting.drain(..).map(|(_, message)| message);
+                for message in preface.into_iter().chain(waiting) {
+                    reach.net.send(reach.core, connection, from, message);
                 }
                 Vec::new()
             }
-            Parcel::Message(Message::Answer(correlation, outcome)) => {
-                if self.asked.remove(&correlation).is_none() {
-                    return Vec::new();
-                }
-                vec![(correlation, Answer::of(*outcome))]
+            (Parcel::Message(message), Protocol::Native) => {
+                let answers = all_frames(&message).map(|frame| {
+                    let correlation = frame.correlation.into();
+                    (correlation, Answer::of(native::decode(&self.answered(correlation), &frame)))
+                });
+                answers.collect()
             }
-            Parcel::Closed => self.lost(connection),
-            Parcel::Open | Parcel::Message(_) => Vec::new(),
+            (Parcel::Message(message), Protocol::Kafka) => {
+                let answers = kafka::responses(message).map(|(correlation, response)| {
+                    let Request::Kafka(request) = self.answered(correlation) else {
+                        panic!("an answer came over another connection than its request");
+                    };
+                    (correlation, Answer::of(kafka::decode(&request, response)))
+                });
+                answers.collect()
+            }
+            (Parcel::Closed, _) => self.lost(connection),
+            (Parcel::Open, _) => unreachable!("clients do not listen"),
         }
+    }
+
+    fn answered(&mut self, correlation: Correlation) -> Request {
+        self.asked.remove(&correlation).expect("a broker answers each request once").request
     }
 
     /// The connection is gone, and with it the answers to what was sent. What was not is known not to be carried out.
@@ -232,7 +263,7 @@ impl Caller {
         let lost: Vec<_> = self
             .asked
             .iter()
-            .filter(|(_, (_, its))| *its == connection)
+            .filter(|(_, question)| question.connection == connection)
             .map(|(correlation, _)| *correlation)
             .collect();
         lost.into_iter()
@@ -254,8 +285,8 @@ impl Caller {
     /// Questions that have waited for too long. Their connections are given up, as the shipped client does.
     pub fn overdue(&mut self, reach: &mut Reach<'_>) -> Vec<(Correlation, Answer)> {
         let now_us = reach.core.now_us();
-        let late = self.asked.values().filter(|(deadline_us, _)| *deadline_us <= now_us);
-        let mut connections: Vec<_> = late.map(|(_, connection)| *connection).collect();
+        let late = self.asked.values().filter(|question| question.deadline_us <= now_us);
+        let mut connections: Vec<_> = late.map(|question| question.connection).collect();
         connections.dedup();
         let mut answers = Vec::new();
         for connection in connections {

@@ -3,11 +3,15 @@
 //! another fault.
 
 use bytes::{Bytes, BytesMut};
-use tidemark_protocol::batch::batches;
+use tidemark_protocol::{
+    batch::batches,
+    frame::{Frame, FrameKind},
+    message::Api,
+};
 
 use super::{
     core::Core,
-    message::{Message, Request, push},
+    message::{Message, frames, push},
 };
 
 /// The byte of a batch that has the lowest bits of its leader epoch.
@@ -15,24 +19,13 @@ const LEADER_EPOCH_LOW_AT: usize = 15;
 
 /// Changes one of the batches in a message. Says whether there are any.
 pub(super) fn corrupt(message: &mut Message, core: &mut Core) -> bool {
-    let push = push(message);
-    let (bytes, batch_bytes) = match (message, push) {
-        (Message::Request(_, request), _) => match &mut **request {
-            Request::Produce { batches, .. } => {
-                let batch_bytes = batches.len();
-                (batches, batch_bytes)
-            }
-            _ => return false,
-        },
-        (Message::Frames(bytes), Some(push))
-            if !push.payload.is_empty() && bytes.ends_with(&push.payload) =>
-        {
-            (bytes, push.payload.len())
-        }
-        _ => return false,
-    };
-    flip(bytes, bytes.len() - batch_bytes, core);
-    true
+    let frame = push(message).or_else(|| frames(message, FrameKind::Request, Api::Produce).pop());
+    let Some(Frame { payload, .. }) = frame else { return false };
+    let has_batches = !payload.is_empty() && message.ends_with(&payload);
+    if has_batches {
+        flip(message, message.len() - payload.len(), core);
+    }
+    has_batches
 }
 
 /// Changes one of the batches that begin at `first`.

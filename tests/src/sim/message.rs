@@ -1,21 +1,23 @@
-//! What travels over connections, and how faults recognize it.
+//! What travels over connections, and how faults and oracles recognize it.
 
-use bytes::BytesMut;
-pub use tidemark_broker::simulation::{
-    Correlation, Fetched, Message, Request, Response, TopicView,
-};
+use bytes::{Bytes, BytesMut};
 use tidemark_protocol::{
     frame::{Frame, FrameDecoder, FrameKind},
-    limits::FRAME_BYTES_MAX,
     message::Api,
 };
 
-/// The frames of this kind and API in a message between nodes.
+/// What one end of a connection has written at once.
+pub type Message = Bytes;
+
+/// The frames of Tidemark's protocol in a message. A preface has none, nor has Kafka's protocol.
+pub fn all_frames(message: &Message) -> impl Iterator<Item = Frame> + use<> {
+    let (mut decoder, mut bytes) = (FrameDecoder::new(message.len()), BytesMut::from(&message[..]));
+    std::iter::from_fn(move || decoder.decode(&mut bytes).ok()?)
+}
+
+/// The frames of this kind and API in a message.
 pub fn frames(message: &Message, kind: FrameKind, api: Api) -> Vec<Frame> {
-    let Message::Frames(bytes) = message else { return Vec::new() };
-    let (mut decoder, mut bytes) = (FrameDecoder::new(FRAME_BYTES_MAX), BytesMut::from(&bytes[..]));
-    let all = std::iter::from_fn(|| decoder.decode(&mut bytes).ok()?);
-    all.filter(|frame| frame.kind == kind && frame.api == api.number()).collect()
+    all_frames(message).filter(|frame| frame.kind == kind && frame.api == api.number()).collect()
 }
 
 /// The frame in which a leader pushes to a follower, if that is what the message is.

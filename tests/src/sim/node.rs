@@ -5,6 +5,7 @@
 
 mod process;
 mod served;
+mod settings;
 
 use std::{collections::VecDeque, path::Path};
 

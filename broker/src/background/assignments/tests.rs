@@ -14,6 +14,7 @@ use crate::{
     node::testing,
     partitions::{
         flusher::Flusher,
+        kept::Kept,
         log_dirs::LogDirs,
         orphans::OrphanedLogs,
         registry::PartitionRegistry,
@@ -24,10 +25,7 @@ use crate::{
         health::Health,
         tasks::{Shutdown, Tasks},
     },
-    simulation::{
-        replicas::Kept,
-        tests::{OLD, ROOT, SECOND, first_process, history, identity, image, rot},
-    },
+    simulation::tests::{OLD, ROOT, SECOND, first_process, history, identity, image, rot},
 };
 
 #[test]

@@ -18,11 +18,11 @@ use crate::{
     metrics::Metrics,
     partitions::{
         flusher::Flusher,
+        kept::Kept,
         shard::{Shard, ShardConfig, log_config},
         view::PartitionView,
     },
     process::{clock::Clock, health::Health},
-    simulation::replicas::Kept,
 };
 
 const ID: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 3 };

@@ -15,7 +15,7 @@ use tidemark_storage::testing::Faults;
 
 use self::pair::{ID, Node, Pair, batch};
 use super::{COMMANDS_PER_WAKE_MAX, Command, LeaderAnswer};
-use crate::simulation::PortEffect;
+use crate::partitions::kept::PortEffect;
 
 /// Time in which every follower has asked again.
 const PAUSE_MS: u64 = 150;

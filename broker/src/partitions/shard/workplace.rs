@@ -200,10 +200,10 @@ mod tests {
         metrics::Metrics,
         partitions::{
             flusher::Flusher,
+            kept::Kept,
             shard::{ShardConfig, ShardHandle},
         },
         process::{clock::Clock, health::Health},
-        simulation::replicas::Kept,
     };
 
     const SENDERS: usize = 3;

@@ -5,10 +5,9 @@ use std::collections::VecDeque;
 use tidemark_controller::Command;
 use tidemark_protocol::{ErrorCode, NodeId};
 
-use super::{Answer, Caller, ClientId, Reach};
+use super::{Answer, Caller, ClientId, Correlation, Reach, Request};
 use crate::sim::{
     core::{Event, MS, Micros, SECOND},
-    message::{Correlation, Request},
     network::Delivery,
     trace::Who,
 };

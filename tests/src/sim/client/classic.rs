@@ -10,29 +10,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidemark_coordinator::groups::{
-    ClassicHeartbeat, Committer, GroupRequest, GroupResponse, JoinGroup, JoinedGroup, LeaveGroup,
-    LeavingMember, SyncGroup,
-};
 use tidemark_protocol::{
     ErrorCode, NodeId, Offset, TopicPartition,
     kafka::{
         StrBytes, decode_assignment, encode_embedded,
         messages::{
-            ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicName,
+            ConsumerProtocolAssignment, ConsumerProtocolSubscription, GroupId, HeartbeatRequest,
+            JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, SyncGroupRequest, TopicName,
             consumer_protocol_assignment as assignment,
+            join_group_request::JoinGroupRequestProtocol, leave_group_request::MemberIdentity,
+            sync_group_request::SyncGroupRequestAssignment,
         },
     },
+    messages::GroupMember,
 };
 
 use super::{
-    ANSWER_US, Answer, ClientId, REFRESH_US, Reach,
+    ANSWER_US, Answer, ClientId, Correlation, Protocol, REFRESH_US, Reach, Request, Response,
+    kafka::{index, text},
     member::GroupEvent,
+    request::KafkaRequest,
     share::{Heard, Share},
+    user_name,
 };
 use crate::sim::{
     core::{Core, Event, MS, Micros},
-    message::{Correlation, Response},
     network::Delivery,
     shape::LEDGER,
     trace::Who,
@@ -44,18 +46,22 @@ const LOOK_US: Micros = 40 * MS;
 const BEAT_US: Micros = 300 * MS;
 /// How long the others wait for a member that does not join. Less than a session, often: a static member that is paused may have
 /// its place in the next generation without knowing.
-const REBALANCES_MS: [u32; 3] = [500, 500, 2_000];
+const REBALANCES_MS: [i32; 3] = [500, 500, 2_000];
 /// The same beside members of the new protocol: longer than a session, so that no member consumes what another has got.
-const MIXED_REBALANCE_MS: u32 = 5_000;
+const MIXED_REBALANCE_MS: i32 = 5_000;
 /// How long a member waits for the others, and a little more.
 const JOIN_US: Micros = 3_000 * MS;
+/// In the old version a member gets its id when it has joined. In the new one it is sent away with an id first, and may be
+/// static.
+const OLD_JOIN: i16 = 3;
+const NEW_JOIN: i16 = 9;
 
 #[derive(Debug)]
 enum Phase {
     /// It has to join, or has asked to.
     Outside,
     /// It knows its generation, and not what it has in it.
-    Joined(JoinedGroup),
+    Joined(Box<JoinGroupResponse>),
     Stable {
         generation: i32,
         leads: bool,
@@ -70,14 +76,11 @@ pub struct Classic {
     share: Share,
     /// A static member: who comes back under this name has its place.
     instance: Option<String>,
-    /// It is sent away with an id first, and joins with that, as newer clients do.
-    takes_id_first: bool,
+    join_version: i16,
     is_restless: bool,
     /// Its group has members of the new protocol.
     is_mixed: bool,
     session_timeout_ms: u32,
-    /// Counts the ids that it was given.
-    ids: u64,
     id: String,
     phase: Phase,
     /// How many partitions there were, as far as it knew, when it last asked for its share. A leader looks after that.
@@ -102,13 +105,12 @@ impl Classic {
         core.after(core.now_us().max(MS), Event::Client { client: id, timer: NEXT });
         let is_static = core.chance(250) && !is_mixed;
         Self {
-            share: Share::new(id, group, nodes, max_bytes),
+            share: Share::new(id, (group, Protocol::Kafka), nodes, max_bytes),
             instance: is_static.then(|| format!("instance-{id}")),
-            takes_id_first: core.chance(500),
+            join_version: if core.chance(500) || is_static { NEW_JOIN } else { OLD_JOIN },
             is_restless,
             is_mixed,
             session_timeout_ms: u32::try_from(core.draw(1_000, 4_000)).expect("seconds"),
-            ids: 0,
             id: String::new(),
             phase: Phase::Outside,
             there_were: 0,
@@ -144,9 +146,9 @@ impl Classic {
         self.share.pending(partition)
     }
 
-    /// What all its ids begin with.
+    /// What all its ids begin with: the broker makes them of the client's id.
     pub fn prefix(&self) -> String {
-        format!("classic-{}-", self.share.caller.id)
+        format!("{}-", user_name(self.share.caller.id))
     }
 
     /// Its generation and what it has in it, if it has anything.
@@ -217,9 +219,11 @@ impl Classic {
             }
             1 if self.instance.is_none() && !self.id.is_empty() => {
                 reach.core.figures.operation("classic members left");
-                let member = LeavingMember { member: self.id.clone(), instance: None };
-                let leave = LeaveGroup { group: self.share.group.clone(), members: vec![member] };
-                self.share.ask(GroupRequest::LeaveGroup(leave), ANSWER_US, reach);
+                let member = MemberIdentity::default().with_member_id(text(&self.id));
+                let leave = LeaveGroupRequest::default()
+                    .with_group_id(self.group_id())
+                    .with_members(vec![member]);
+                self.share.ask(Request::Kafka(KafkaRequest::Leave(leave)), ANSWER_US, reach);
                 self.begin_anew(now_us + reach.core.draw(MS, 1_000 * MS));
             }
             2..5 => {
@@ -265,67 +269,57 @@ impl Classic {
             Phase::Joined(joined) => {
                 let partitions = self.share.caller.partitions_of(LEDGER);
                 self.there_were = partitions.len();
-                let leads = joined.leader == joined.member && joined.previous_leader.is_none();
-                GroupRequest::SyncGroup(SyncGroup {
-                    group: self.share.group.clone(),
-                    member: self.id.clone(),
-                    instance: self.instance.clone(),
-                    generation: joined.generation,
-                    protocol_type: Some(joined.protocol_type.clone()),
-                    protocol: Some(joined.protocol.clone()),
-                    assignments: if leads {
-                        assign(joined, &partitions, reach.core)
-                    } else {
-                        BTreeMap::new()
-                    },
-                })
+                let leads = joined.leader == joined.member_id && !joined.skip_assignment;
+                let assignments =
+                    if leads { assign(joined, &partitions, reach.core) } else { Vec::new() };
+                let sync = SyncGroupRequest::default()
+                    .with_group_id(self.group_id())
+                    .with_member_id(text(&self.id))
+                    .with_group_instance_id(self.instance.as_deref().map(text))
+                    .with_generation_id(joined.generation_id)
+                    .with_protocol_type(joined.protocol_type.clone())
+                    .with_protocol_name(joined.protocol_name.clone())
+                    .with_assignments(assignments);
+                KafkaRequest::Sync(sync)
             }
-            _ => GroupRequest::JoinGroup(self.join(reach.core)),
+            _ => KafkaRequest::Join(self.join_version, self.join(reach.core)),
         };
         self.ask(request, JOIN_US, reach);
     }
 
-    fn join(&mut self, core: &mut Core) -> JoinGroup {
-        self.ids += 1;
+    fn group_id(&self) -> GroupId {
+        GroupId(text(&self.share.group))
+    }
+
+    fn join(&self, core: &mut Core) -> JoinGroupRequest {
         // What a member can do may differ from one time to the next, and with it what the group agrees on.
-        let mut protocols = vec![
-            ("range".to_owned(), subscription(b"")),
-            ("sticky".to_owned(), subscription(b"x")),
-        ];
+        let mut protocols = vec![protocol("range", b""), protocol("sticky", b"x")];
         if core.chance(300) {
             protocols.reverse();
         }
-        JoinGroup {
-            group: self.share.group.clone(),
-            member: self.id.clone(),
-            new_member: format!("classic-{}-{}", self.share.caller.id, self.ids),
-            require_known_member: self.takes_id_first,
-            instance: self.instance.clone(),
-            client_id: "simulated".to_owned(),
-            host: "simulated".to_owned(),
-            session_timeout_ms: self.session_timeout_ms,
-            rebalance_timeout_ms: if self.is_mixed {
-                MIXED_REBALANCE_MS
-            } else {
-                *core.random.pick(&REBALANCES_MS)
-            },
-            protocol_type: "consumer".to_owned(),
-            protocols,
-        }
+        let rebalance_timeout_ms =
+            if self.is_mixed { MIXED_REBALANCE_MS } else { *core.random.pick(&REBALANCES_MS) };
+        JoinGroupRequest::default()
+            .with_group_id(self.group_id())
+            .with_member_id(text(&self.id))
+            .with_group_instance_id(self.instance.as_deref().map(text))
+            .with_session_timeout_ms(self.session_timeout_ms.cast_signed())
+            .with_rebalance_timeout_ms(rebalance_timeout_ms)
+            .with_protocol_type(text("consumer"))
+            .with_protocols(protocols)
     }
 
     fn beat(&mut self, generation: i32, reach: &mut Reach<'_>) {
-        let heartbeat = ClassicHeartbeat {
-            group: self.share.group.clone(),
-            member: self.id.clone(),
-            instance: self.instance.clone(),
-            generation,
-        };
-        self.ask(GroupRequest::ClassicHeartbeat(heartbeat), ANSWER_US, reach);
+        let heartbeat = HeartbeatRequest::default()
+            .with_group_id(self.group_id())
+            .with_member_id(text(&self.id))
+            .with_group_instance_id(self.instance.as_deref().map(text))
+            .with_generation_id(generation);
+        self.ask(KafkaRequest::Heartbeat(heartbeat), ANSWER_US, reach);
     }
 
-    fn ask(&mut self, request: GroupRequest, patience_us: Micros, reach: &mut Reach<'_>) {
-        self.asked = self.share.ask(request, patience_us, reach);
+    fn ask(&mut self, request: KafkaRequest, patience_us: Micros, reach: &mut Reach<'_>) {
+        self.asked = self.share.ask(Request::Kafka(request), patience_us, reach);
         self.asked_us = reach.core.now_us();
         match self.asked {
             Some(correlation) if self.is_restless && reach.core.chance(100) => {
@@ -341,7 +335,7 @@ impl Classic {
     fn commit(&mut self, reach: &mut Reach<'_>) {
         let Phase::Stable { generation: epoch, .. } = self.phase else { return };
         let (member, instance) = (self.id.clone(), self.instance.clone());
-        self.share.commit(Committer::Member { member, epoch, instance }, None, reach);
+        self.share.commit(GroupMember { member, epoch, instance }, None, reach);
     }
 
     fn look_again(&mut self, reach: &mut Reach<'_>) {
@@ -361,33 +355,33 @@ impl Classic {
             return;
         }
         match answer {
-            Answer::Response(Response::Group(response)) => self.told(response, reach),
+            Answer::Response(response) => self.told(response, reach),
             Answer::Refused(failure) => self.refused(failure.code, reach),
-            Answer::Lost | Answer::Response(_) => self.refused(ErrorCode::NotCoordinator, reach),
+            Answer::Lost => self.refused(ErrorCode::NotCoordinator, reach),
         }
     }
 
-    fn told(&mut self, response: GroupResponse, reach: &mut Reach<'_>) {
+    fn told(&mut self, response: Response, reach: &mut Reach<'_>) {
         match response {
-            GroupResponse::MemberIdRequired { member } => self.id = member,
-            GroupResponse::JoinGroup(joined) => {
-                self.id.clone_from(&joined.member);
+            Response::MemberId(member) => self.id = member,
+            Response::Joined(joined) => {
+                self.id = joined.member_id.to_string();
                 self.phase = Phase::Joined(joined);
                 self.go_on(reach);
             }
-            GroupResponse::SyncGroup(synced) => {
+            Response::Synced(assignment) => {
                 let Phase::Joined(joined) = &self.phase else { return };
                 reach.core.figures.operation("classic members assigned to");
-                let generation = joined.generation;
+                let generation = joined.generation_id;
                 let is_assigned = joined.leader.is_empty();
                 let ledger = self.share.caller.partitions_of(LEDGER);
-                let partitions = partitions_in(&synced.assignment, &ledger);
-                if joined.previous_leader.is_some() && partitions.is_empty() {
+                let partitions = partitions_in(assignment, &ledger);
+                if joined.skip_assignment && partitions.is_empty() {
                     // A static leader that is back goes on with what it had assigned. Kafka's clients overlook what was created
                     // meanwhile (KIP-814), which looks like a group that stands still.
                     self.there_were = 0;
                 }
-                let leads = joined.leader == joined.member;
+                let leads = joined.leader == joined.member_id;
                 self.phase = Phase::Stable { generation, leads, is_assigned };
                 self.share.positions = partitions.iter().map(|id| (*id, None)).collect();
                 if is_assigned {
@@ -436,38 +430,44 @@ impl Classic {
 
 /// Gives each partition to a member, beginning with any.
 fn assign(
-    joined: &JoinedGroup,
+    joined: &JoinGroupResponse,
     partitions: &[TopicPartition],
     core: &mut Core,
-) -> BTreeMap<String, Vec<u8>> {
-    let mut shares: BTreeMap<String, Vec<i32>> = BTreeMap::new();
+) -> Vec<SyncGroupRequestAssignment> {
+    let mut shares: BTreeMap<StrBytes, Vec<i32>> = BTreeMap::new();
     let first = core.random.next_u64() % 16;
     let members = joined.members.iter().cycle().skip(usize::try_from(first).expect("a few"));
     for (partition, member) in partitions.iter().zip(members) {
-        let share = shares.entry(member.member.clone()).or_default();
-        share.push(i32::try_from(partition.partition).expect("a few"));
+        let share = shares.entry(member.member_id.clone()).or_default();
+        share.push(index(*partition));
     }
     let encoded = |partitions| {
         let of_topic = assignment::TopicPartition::default()
             .with_topic(TopicName(StrBytes::from_static_str(LEDGER)))
             .with_partitions(partitions);
         let share = ConsumerProtocolAssignment::default().with_assigned_partitions(vec![of_topic]);
-        encode_embedded(&share, 0).expect("a short name").to_vec()
+        encode_embedded(&share, 0).expect("a short name")
     };
-    shares.into_iter().map(|(member, partitions)| (member, encoded(partitions))).collect()
+    let assignment = |(member, partitions)| {
+        SyncGroupRequestAssignment::default()
+            .with_member_id(member)
+            .with_assignment(encoded(partitions))
+    };
+    shares.into_iter().map(assignment).collect()
 }
 
 /// What a member says of itself when it joins: it owns nothing then.
-fn subscription(data: &'static [u8]) -> Vec<u8> {
+fn protocol(name: &str, data: &'static [u8]) -> JoinGroupRequestProtocol {
     let subscription = ConsumerProtocolSubscription::default()
         .with_topics(vec![StrBytes::from_static_str(LEDGER)])
         .with_user_data(Some(Bytes::from_static(data)));
-    encode_embedded(&subscription, 1).expect("a short name").to_vec()
+    let metadata = encode_embedded(&subscription, 1).expect("a short name");
+    JoinGroupRequestProtocol::default().with_name(text(name)).with_metadata(metadata)
 }
 
 /// What a leader or the coordinator has written for a member, out of all partitions.
-fn partitions_in(share: &[u8], all: &[TopicPartition]) -> BTreeSet<TopicPartition> {
-    let read = decode_assignment(Bytes::copy_from_slice(share)).unwrap_or_default();
+fn partitions_in(share: Bytes, all: &[TopicPartition]) -> BTreeSet<TopicPartition> {
+    let read = decode_assignment(share).unwrap_or_default();
     let topic_id = all.first().expect("it joins when it knows the topic").topic_id;
     let indexes = read.assigned_partitions.into_iter().flat_map(|of| of.partitions);
     let indexes = indexes.filter_map(|index| u32::try_from(index).ok());

@@ -7,13 +7,14 @@ use tidemark_protocol::{
     ErrorCode, Failure, NodeId, Offset, TopicPartition, batch::batches, messages::Isolation,
 };
 
-use super::{Answer, Caller, ClientId, REFRESH_US, Reach, named};
+use super::{
+    Answer, Caller, ClientId, Correlation, Fetched, REFRESH_US, Reach, Request, Response, named,
+};
 use crate::{
     history::{Action, History, OpId, Outcome, Poll, Read, Value},
     oracle::{Verdict, violation},
     sim::{
         core::{Core, Event, MS, Micros},
-        message::{Correlation, Fetched, Request, Response},
         network::Delivery,
     },
 };

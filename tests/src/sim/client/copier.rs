@@ -8,30 +8,30 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tidemark_coordinator::{
-    groups::{FetchOffsets, GroupRequest, GroupResponse},
-    transactions::{EndTxn, InitProducerId, TransactionRequest, TransactionResponse},
-};
 use tidemark_protocol::{
     ErrorCode, NodeId, Offset, TopicPartition,
     batch::batches,
-    messages::{CommitTransactionalOffsetsRequest, Isolation, OffsetToCommit, ProducerIdentity},
+    messages::{
+        CommitTransactionalOffsetsRequest, EndTransactionRequest, FetchOffsetsRequest, Isolation,
+        OffsetToCommit, ProducerIdentity, TransactionalProducer,
+    },
 };
 
 use super::{
-    Answer, Caller, ClientId, OFFSETS_TIMEOUT_MS, REFRESH_US, Reach,
+    Answer, BROKER_TIMEOUT_MS, Caller, ClientId, Correlation, Fetched, REFRESH_US, Reach, Request,
+    Response,
     member::GroupEvent,
     numbers::{Number, Numbers, Written},
     pipeline::{Outcome, Pipeline},
     producer::build,
     reader::is_in,
+    request::GroupOffset,
     transactor::Told,
 };
 use crate::{
     oracle::{Copied, ExactlyOnce, Verdict, violation},
     sim::{
         core::{Core, Event, MS, Micros, SECOND},
-        message::{Correlation, Fetched, Request, Response},
         network::Delivery,
         shape::{COPIES, GROUPS, LEDGER, TRANSACTIONS},
         trace::Who,
@@ -230,9 +230,12 @@ impl Copier {
         match self.state {
             State::Retired => {}
             State::Init { expected } => {
-                let id = self.transactional_id();
-                let init = InitProducerId { id, timeout_ms: TIMEOUT_MS, expected };
-                self.ask_transactions(TransactionRequest::InitProducerId(init), reach);
+                let producer = TransactionalProducer {
+                    transactional_id: self.transactional_id(),
+                    transaction_timeout_ms: TIMEOUT_MS,
+                    expected,
+                };
+                self.ask_transactions(Request::InitProducer(Some(producer)), reach);
             }
             State::Locating => self.locate(reach),
             State::Ready => {
@@ -252,9 +255,9 @@ impl Copier {
             State::Offering => self.offer(reach),
             State::Ending { commit } => {
                 let Some(producer) = self.identity else { return };
-                let end =
-                    EndTxn { id: self.transactional_id(), producer, commit, keeps_epoch: false };
-                self.ask_transactions(TransactionRequest::EndTxn(end), reach);
+                let (transactional_id, timeout_ms) = (self.transactional_id(), BROKER_TIMEOUT_MS);
+                let end = EndTransactionRequest { transactional_id, producer, commit, timeout_ms };
+                self.ask_transactions(Request::EndTransaction(end), reach);
             }
         }
     }
@@ -263,12 +266,11 @@ impl Copier {
         self.refreshing = Some(self.caller.refresh(reach));
     }
 
-    fn ask_transactions(&mut self, request: TransactionRequest, reach: &mut Reach<'_>) {
+    fn ask_transactions(&mut self, request: Request, reach: &mut Reach<'_>) {
         let id = self.transactional_id();
         let Some(leader) = self.caller.coordinator(TRANSACTIONS, &id) else {
             return self.refresh(reach);
         };
-        let request = Request::Transaction(id, request);
         self.asked = Some(self.caller.ask(leader, request, reach));
     }
 
@@ -281,8 +283,12 @@ impl Copier {
             return self.refresh(reach);
         };
         let (member, partitions) = (None, Some(partitions));
-        let fetch = FetchOffsets { group: group.clone(), member, partitions, require_stable: true };
-        let request = Request::Group(group, Box::new(GroupRequest::FetchOffsets(fetch)));
+        let request = Request::FetchOffsets(FetchOffsetsRequest {
+            group,
+            member,
+            partitions,
+            require_stable: true,
+        });
         self.sent_us = reach.core.now_us();
         self.asked = Some(self.caller.ask(leader, request, reach));
     }
@@ -379,7 +385,7 @@ impl Copier {
             group,
             member: None,
             offsets: self.taken.iter().map(offset).collect(),
-            timeout_ms: OFFSETS_TIMEOUT_MS,
+            timeout_ms: BROKER_TIMEOUT_MS,
         });
         self.asked = Some(self.caller.ask(leader, request, reach));
     }
@@ -419,13 +425,13 @@ impl Copier {
         }
         match answer {
             Answer::Response(Response::Fetch(fetched)) => return self.take(fetched, reach),
-            Answer::Response(Response::Transaction(response)) => self.told(response, reach),
-            Answer::Response(Response::Group(GroupResponse::FetchOffsets(fetched))) => {
-                self.located(fetched);
+            Answer::Response(Response::Producer(next)) => {
+                self.begin_as(*next);
+                self.state = State::Locating;
             }
-            Answer::Response(Response::Group(GroupResponse::CommitTransactionalOffsets(
-                outcomes,
-            ))) => {
+            Answer::Response(Response::Ended(next)) => self.ended(*next, reach),
+            Answer::Response(Response::Offsets(fetched)) => self.located(fetched),
+            Answer::Response(Response::Committed(outcomes)) => {
                 let is_offered = outcomes.iter().all(Result::is_ok);
                 self.state = State::Ending { commit: is_offered && reach.core.chance(900) };
             }
@@ -435,13 +441,12 @@ impl Copier {
         Ok(())
     }
 
-    fn located(&mut self, fetched: &[tidemark_coordinator::groups::FetchedOffset]) {
+    fn located(&mut self, fetched: &[GroupOffset]) {
         let mut positions = BTreeMap::new();
-        for one in fetched {
+        for (partition, outcome) in fetched {
             // Another producer's transaction has not ended: it asks again.
-            let Ok(committed) = &one.outcome else { return };
-            let offset = committed.as_ref().map(|committed| committed.offset);
-            positions.insert(one.partition, offset);
+            let Ok(offset) = outcome else { return };
+            positions.insert(*partition, *offset);
         }
         for (partition, offset) in &positions {
             let (partition, offset, sent_us) = (*partition, *offset, self.sent_us);
@@ -452,34 +457,28 @@ impl Copier {
         self.state = State::Ready;
     }
 
-    fn told(&mut self, response: &TransactionResponse, reach: &mut Reach<'_>) {
-        let next = match response {
-            TransactionResponse::InitProducerId(next) => {
-                self.state = State::Locating;
-                next
-            }
-            TransactionResponse::EndTxn(next) => {
-                let (Some(producer), State::Ending { commit }) = (self.identity, self.state) else {
-                    return;
-                };
-                if commit || self.has_written {
-                    self.told.push(Told { producer, commit });
-                }
-                if commit {
-                    reach.core.figures.operation("copies and offsets committed");
-                    self.settle(true);
-                    self.positions.append(&mut self.taken);
-                    self.state = State::Ready;
-                } else {
-                    reach.core.figures.operation("copies and offsets aborted");
-                    self.state = State::Locating;
-                }
-                next
-            }
-            _ => return,
+    fn ended(&mut self, next: ProducerIdentity, reach: &mut Reach<'_>) {
+        let (Some(producer), State::Ending { commit }) = (self.identity, self.state) else {
+            return;
         };
-        self.identity = Some(*next);
-        self.numbers.begin_as(*next);
+        if commit || self.has_written {
+            self.told.push(Told { producer, commit });
+        }
+        if commit {
+            reach.core.figures.operation("copies and offsets committed");
+            self.settle(true);
+            self.positions.append(&mut self.taken);
+            self.state = State::Ready;
+        } else {
+            reach.core.figures.operation("copies and offsets aborted");
+            self.state = State::Locating;
+        }
+        self.begin_as(next);
+    }
+
+    fn begin_as(&mut self, next: ProducerIdentity) {
+        self.identity = Some(next);
+        self.numbers.begin_as(next);
         self.drop_open();
     }
 

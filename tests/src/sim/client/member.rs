@@ -6,19 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemark_coordinator::groups::{
-    Committer, GroupRequest, GroupResponse, Heartbeat, HeartbeatResponse, JOIN_EPOCH, LEAVE_EPOCH,
-    Subscription,
+use tidemark_coordinator::groups::{JOIN_EPOCH, LEAVE_EPOCH};
+use tidemark_protocol::{
+    ErrorCode, NodeId, Offset, TopicPartition,
+    messages::{GroupHeartbeatRequest, GroupHeartbeatResponse, GroupMember, GroupSubscription},
 };
-use tidemark_protocol::{ErrorCode, NodeId, Offset, TopicPartition};
 
 use super::{
-    ANSWER_US, Answer, ClientId, REFRESH_US, Reach,
+    ANSWER_US, Answer, ClientId, Correlation, Protocol, REFRESH_US, Reach, Request, Response,
     share::{Heard, Share},
 };
 use crate::sim::{
     core::{Core, Event, MS, Micros},
-    message::{Correlation, Response},
     network::Delivery,
     shape::LEDGER,
     trace::Who,
@@ -91,7 +90,7 @@ impl Member {
     ) -> Self {
         core.after(core.now_us().max(MS), Event::Client { client: id, timer: NEXT });
         Self {
-            share: Share::new(id, group, nodes, max_bytes),
+            share: Share::new(id, (group, Protocol::Native), nodes, max_bytes),
             life: 0,
             epoch: JOIN_EPOCH,
             sequence: 0,
@@ -114,6 +113,10 @@ impl Member {
     /// What it is called in its group.
     pub fn name(&self) -> String {
         format!("member-{}-{}", self.share.caller.id, self.life)
+    }
+
+    fn member(&self) -> GroupMember {
+        GroupMember { member: self.name(), epoch: self.epoch, instance: None }
     }
 
     /// Reads as much as it is given from now on.
@@ -177,7 +180,7 @@ impl Member {
         if now_us >= self.next_beat_us {
             self.beat(reach);
         }
-        self.share.locate(Some((self.name(), self.epoch)), reach);
+        self.share.locate(Some(self.member()), reach);
         self.share.read(reach);
         if !self.is_done && reach.core.chance(150) {
             self.commit(reach);
@@ -255,19 +258,22 @@ impl Member {
         self.sequence += 1;
         self.is_heard = false;
         let is_joining = self.epoch == JOIN_EPOCH;
-        let owned = self.share.positions.keys().chain(&self.told).copied().collect();
-        let subscription = Subscription { topics: [LEDGER.to_owned()].into(), regex: None };
-        let heartbeat = Heartbeat {
+        let owned: BTreeSet<_> = self.share.positions.keys().chain(&self.told).copied().collect();
+        let subscription = GroupSubscription { topics: vec![LEDGER.to_owned()], regex: None };
+        let heartbeat = GroupHeartbeatRequest {
             group: self.share.group.clone(),
             member: self.name(),
             epoch: self.epoch,
-            sequence: Some(self.sequence),
+            sequence: self.sequence,
             client_id: "simulated".to_owned(),
-            host: "simulated".to_owned(),
             subscription: is_joining.then_some(subscription),
             rebalance_timeout_ms: is_joining.then_some(REBALANCE_MS),
-            owned: (!is_joining && !is_leave).then_some(owned),
-            ..Heartbeat::default()
+            owned: (!is_joining && !is_leave).then(|| owned.into_iter().collect()),
+            instance: None,
+            rack: None,
+            assignor: None,
+            missed_processing_deadline: false,
+            wait_ms: 0,
         };
         let now_us = reach.core.now_us();
         // Who asks again listens to no earlier answer, and goes over another connection if it waited for too long.
@@ -280,7 +286,7 @@ impl Member {
         }
         // Until it is answered; an answer that does not come is asked for again, on whatever connection there is then.
         self.next_beat_us = now_us + 600 * MS;
-        let request = GroupRequest::Heartbeat(heartbeat);
+        let request = Request::Heartbeat(heartbeat);
         let Some(correlation) = self.share.ask(request, ANSWER_US, reach) else { return };
         self.beat = Some(Beat { correlation, is_leave, sent_us: now_us });
         if is_joining && reach.core.chance(200) {
@@ -301,9 +307,7 @@ impl Member {
         } else {
             BTreeMap::new()
         };
-        let committer =
-            Committer::Member { member: self.name(), epoch: self.epoch, instance: None };
-        self.share.commit(committer, left, reach);
+        self.share.commit(self.member(), left, reach);
     }
 
     fn answered(&mut self, correlation: Correlation, answer: &Answer, reach: &mut Reach<'_>) {
@@ -319,7 +323,7 @@ impl Member {
             return;
         };
         match answer {
-            Answer::Response(Response::Group(GroupResponse::Heartbeat(response))) => {
+            Answer::Response(Response::Heartbeat(response)) => {
                 if !is_leave {
                     self.beaten(response, sent_us, reach);
                 }
@@ -328,9 +332,14 @@ impl Member {
         }
     }
 
-    fn beaten(&mut self, response: &HeartbeatResponse, sent_us: Micros, reach: &mut Reach<'_>) {
+    fn beaten(
+        &mut self,
+        response: &GroupHeartbeatResponse,
+        sent_us: Micros,
+        reach: &mut Reach<'_>,
+    ) {
         let now_us = reach.core.now_us();
-        let until_us = sent_us + response.session_timeout_ms * MS;
+        let until_us = sent_us + u64::from(response.session_timeout_ms) * MS;
         if self.ends_at_us.is_some_and(|ends_at_us| ends_at_us <= now_us) || until_us <= now_us {
             // Its session is over by its own count, whatever the answer says.
             return self.lose();
@@ -342,13 +351,13 @@ impl Member {
         self.epoch = response.epoch;
         self.is_heard = true;
         if let Some(assignment) = &response.assignment {
-            self.told.clone_from(assignment);
+            self.told = assignment.iter().copied().collect();
         }
         let until_us = self.ends_at_us.unwrap_or(until_us);
         for partition in self.told.iter().chain(self.share.positions.keys()) {
             self.share.events.push(GroupEvent::Claims { partition: *partition, until_us });
         }
-        self.next_beat_us = now_us + response.heartbeat_interval_ms * MS;
+        self.next_beat_us = now_us + u64::from(response.heartbeat_interval_ms) * MS;
         reach.core.figures.operation("heartbeats answered");
     }
 

@@ -8,10 +8,9 @@ use bytes::Bytes;
 use tidemark_protocol::{ErrorCode, TopicPartition, messages::Acks};
 
 use super::{
-    Answer, Caller, Reach,
+    Answer, Caller, Correlation, Reach, Request, Response,
     numbers::{Number, Written},
 };
-use crate::sim::message::{Correlation, Request, Response};
 
 /// Most batches without an answer.
 pub(super) const IN_FLIGHT_MAX: u64 = 5;

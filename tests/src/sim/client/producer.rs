@@ -12,14 +12,13 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Answer, Caller, ClientId, REFRESH_US, Reach, named,
+    Answer, Caller, ClientId, Correlation, REFRESH_US, Reach, Request, Response, named,
     numbers::{Number, Numbers, Written},
 };
 use crate::{
     history::{Action, History, OpId, Outcome, Repeats, Send, Value},
     sim::{
         core::{Core, Event, MS, Micros, SECOND},
-        message::{Correlation, Request, Response},
         network::Delivery as Parcel,
         shape::{KEYED, TRIMMED},
         trace::Who,
@@ -203,7 +202,7 @@ impl Producer {
 
     fn identify(&mut self, reach: &mut Reach<'_>) {
         if self.identifying.is_none() {
-            self.identifying = Some(self.caller.ask_anybody(Request::InitProducer, reach));
+            self.identifying = Some(self.caller.ask_anybody(Request::InitProducer(None), reach));
         }
     }
 

@@ -9,12 +9,11 @@ use tidemark_protocol::{
     messages::{AbortedRecords, Isolation},
 };
 
-use super::{Answer, Caller, ClientId, Reach};
+use super::{Answer, Caller, ClientId, Correlation, Fetched, Reach, Request, Response};
 use crate::{
     oracle::{Verdict, violation},
     sim::{
         core::{Core, Event, MS, Micros},
-        message::{Correlation, Fetched, Request, Response},
         network::Delivery,
         shape::LEDGER,
     },

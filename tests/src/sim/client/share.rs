@@ -3,21 +3,17 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_coordinator::groups::{
-    CommitOffsets, Committer, FetchOffsets, GroupRequest, GroupResponse,
-};
 use tidemark_protocol::{
     NodeId, Offset, TopicPartition,
     batch::batches,
-    messages::{Isolation, OffsetToCommit},
+    messages::{CommitOffsetsRequest, FetchOffsetsRequest, GroupMember, Isolation, OffsetToCommit},
 };
 
-use super::{Answer, Caller, ClientId, Reach, member::GroupEvent};
-use crate::sim::{
-    core::Micros,
-    message::{Correlation, Fetched, Request, Response},
-    shape::GROUPS,
+use super::{
+    Answer, BROKER_TIMEOUT_MS, Caller, ClientId, Correlation, Fetched, Protocol, Reach, Request,
+    Response, member::GroupEvent, request::KafkaRequest,
 };
+use crate::sim::{core::Micros, shape::GROUPS};
 
 /// How often it reads when it could: a member has other things to do, and a simulation, too.
 const READS_PER_MILLE: u64 = 200;
@@ -47,6 +43,8 @@ pub(super) enum Heard {
 pub(super) struct Share {
     pub(super) caller: Caller,
     pub(super) group: String,
+    /// In which it talks to its coordinator.
+    protocol: Protocol,
     /// From where; `None`: it has yet to learn.
     pub(super) positions: BTreeMap<TopicPartition, Option<Offset>>,
     asked: BTreeMap<Correlation, (Asked, Micros)>,
@@ -56,10 +54,16 @@ pub(super) struct Share {
 }
 
 impl Share {
-    pub(super) fn new(id: ClientId, group: String, nodes: Vec<NodeId>, max_bytes: usize) -> Self {
+    pub(super) fn new(
+        id: ClientId,
+        (group, protocol): (String, Protocol),
+        nodes: Vec<NodeId>,
+        max_bytes: usize,
+    ) -> Self {
         Self {
             caller: Caller::new(id, nodes),
             group,
+            protocol,
             positions: BTreeMap::new(),
             asked: BTreeMap::new(),
             refreshing: None,
@@ -83,19 +87,18 @@ impl Share {
     /// Asks the group's coordinator, if it is known.
     pub(super) fn ask(
         &mut self,
-        request: GroupRequest,
+        request: Request,
         patience_us: Micros,
         reach: &mut Reach<'_>,
     ) -> Option<Correlation> {
         let leader = self.caller.coordinator(GROUPS, &self.group)?;
-        let request = Request::Group(self.group.clone(), Box::new(request));
         Some(self.caller.ask_within(patience_us, leader, request, reach))
     }
 
     fn ask_for(
         &mut self,
         asked: Asked,
-        request: GroupRequest,
+        request: Request,
         reach: &mut Reach<'_>,
     ) -> Option<Correlation> {
         let correlation = self.ask(request, super::ANSWER_US, reach)?;
@@ -108,7 +111,7 @@ impl Share {
     }
 
     /// Asks where to begin with what it has just got.
-    pub(super) fn locate(&mut self, member: Option<(String, i32)>, reach: &mut Reach<'_>) {
+    pub(super) fn locate(&mut self, member: Option<GroupMember>, reach: &mut Reach<'_>) {
         let unknown = self.positions.iter().filter(|(_, position)| position.is_none());
         let partitions: Vec<_> = unknown.map(|(partition, _)| *partition).collect();
         if partitions.is_empty() || self.has_asked(|asked| matches!(asked, Asked::Positions)) {
@@ -116,8 +119,12 @@ impl Share {
         }
         let group = self.group.clone();
         let partitions = Some(partitions);
-        let fetch = FetchOffsets { group, member, partitions, require_stable: true };
-        self.ask_for(Asked::Positions, GroupRequest::FetchOffsets(fetch), reach);
+        let fetch = FetchOffsetsRequest { group, member, partitions, require_stable: true };
+        let request = match self.protocol {
+            Protocol::Native => Request::FetchOffsets(fetch),
+            Protocol::Kafka => Request::Kafka(KafkaRequest::FetchOffsets(fetch)),
+        };
+        self.ask_for(Asked::Positions, request, reach);
     }
 
     /// Reads on in one of its partitions, now and then.
@@ -163,7 +170,7 @@ impl Share {
     /// Commits how far it is, and what is given besides.
     pub(super) fn commit(
         &mut self,
-        committer: Committer,
+        member: GroupMember,
         besides: impl IntoIterator<Item = (TopicPartition, Offset)>,
         reach: &mut Reach<'_>,
     ) -> Option<Correlation> {
@@ -172,20 +179,24 @@ impl Share {
         if offsets.is_empty() || self.has_asked(|asked| matches!(asked, Asked::Commit { .. })) {
             return None;
         }
-        let epoch = match &committer {
-            Committer::Member { epoch, .. } | Committer::KafkaMember { epoch, .. } => *epoch,
-            Committer::NonMember | Committer::LegacyProducer => -1,
-        };
+        let epoch = member.epoch;
         let to_commit = |(partition, offset): &(TopicPartition, Offset)| OffsetToCommit {
             partition: *partition,
             offset: *offset,
             leader_epoch: None,
             metadata: String::new(),
         };
-        let to_commit = offsets.iter().map(to_commit).collect();
-        let commit = CommitOffsets { group: self.group.clone(), committer, offsets: to_commit };
-        let asked = Asked::Commit { offsets, epoch };
-        self.ask_for(asked, GroupRequest::CommitOffsets(commit), reach)
+        let commit = CommitOffsetsRequest {
+            group: self.group.clone(),
+            member: Some(member),
+            offsets: offsets.iter().map(to_commit).collect(),
+            timeout_ms: BROKER_TIMEOUT_MS,
+        };
+        let request = match self.protocol {
+            Protocol::Native => Request::CommitOffsets(commit),
+            Protocol::Kafka => Request::Kafka(KafkaRequest::CommitOffsets(commit)),
+        };
+        self.ask_for(Asked::Commit { offsets, epoch }, request, reach)
     }
 
     /// Offsets that it has sent for a partition, and has no answer to.
@@ -230,10 +241,7 @@ impl Share {
             return Heard::Foreign;
         };
         match (asked, answer) {
-            (
-                Asked::Commit { offsets, epoch },
-                Answer::Response(Response::Group(GroupResponse::CommitOffsets(outcomes))),
-            ) => {
+            (Asked::Commit { offsets, epoch }, Answer::Response(Response::Committed(outcomes))) => {
                 self.events.push(GroupEvent::Accepted { epoch, sent_us });
                 for ((partition, offset), outcome) in offsets.into_iter().zip(outcomes) {
                     if outcome.is_ok() {
@@ -245,14 +253,9 @@ impl Share {
                     }
                 }
             }
-            (
-                Asked::Positions,
-                Answer::Response(Response::Group(GroupResponse::FetchOffsets(fetched))),
-            ) => {
-                for one in fetched {
-                    let Ok(committed) = &one.outcome else { continue };
-                    let (partition, offset) =
-                        (one.partition, committed.as_ref().map(|committed| committed.offset));
+            (Asked::Positions, Answer::Response(Response::Offsets(fetched))) => {
+                for &(partition, outcome) in fetched {
+                    let Ok(offset) = outcome else { continue };
                     self.events.push(GroupEvent::Fetched { partition, offset, sent_us });
                     if let Some(position @ None) = self.positions.get_mut(&partition) {
                         *position = Some(offset.unwrap_or(0));

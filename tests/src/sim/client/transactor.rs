@@ -2,24 +2,22 @@
 //! and ends, dies at any moment, sleeps longer than it may, and comes back. Two of them share a transactional id, so that each
 //! is the other's zombie.
 
-use tidemark_coordinator::{
-    groups::{CommitOffsets, Committer, DeleteOffsets, GroupRequest, GroupResponse},
-    transactions::{EndTxn, InitProducerId, TransactionRequest, TransactionResponse},
-};
 use tidemark_protocol::{
     ErrorCode, NodeId, Offset, TopicPartition,
-    messages::{CommitTransactionalOffsetsRequest, OffsetToCommit, ProducerIdentity},
+    messages::{
+        CommitOffsetsRequest, CommitTransactionalOffsetsRequest, DeleteOffsetsRequest,
+        EndTransactionRequest, OffsetToCommit, ProducerIdentity, TransactionalProducer,
+    },
 };
 
 use super::{
-    Answer, Caller, ClientId, OFFSETS_TIMEOUT_MS, REFRESH_US, Reach,
+    Answer, BROKER_TIMEOUT_MS, Caller, ClientId, Correlation, REFRESH_US, Reach, Request, Response,
     numbers::{Number, Numbers, Written},
     pipeline::{IN_FLIGHT_MAX, Outcome, Pipeline},
     producer::build,
 };
 use crate::sim::{
     core::{Core, Event, MS, Micros, SECOND},
-    message::{Correlation, Request, Response},
     network::Delivery,
     shape::{GROUPS, LEDGER, TRANSACTIONS},
     trace::Who,
@@ -188,9 +186,12 @@ impl Transactor {
         match self.state {
             State::Init { .. } if self.is_done => {}
             State::Init { expected } => {
-                let id = self.id.clone();
-                let init = InitProducerId { id, timeout_ms: TIMEOUT_MS, expected };
-                self.ask_coordinator(TransactionRequest::InitProducerId(init), reach);
+                let producer = TransactionalProducer {
+                    transactional_id: self.id.clone(),
+                    transaction_timeout_ms: TIMEOUT_MS,
+                    expected,
+                };
+                self.ask_coordinator(Request::InitProducer(Some(producer)), reach);
             }
             State::Ready if !self.is_done => {
                 self.has_written = false;
@@ -210,18 +211,18 @@ impl Transactor {
             State::Open { left } => self.write(left, reach),
             State::Ending { commit } => {
                 let Some(producer) = self.identity else { return };
-                let end = EndTxn { id: self.id.clone(), producer, commit, keeps_epoch: false };
-                self.ask_coordinator(TransactionRequest::EndTxn(end), reach);
+                let (transactional_id, timeout_ms) = (self.id.clone(), BROKER_TIMEOUT_MS);
+                let end = EndTransactionRequest { transactional_id, producer, commit, timeout_ms };
+                self.ask_coordinator(Request::EndTransaction(end), reach);
             }
         }
     }
 
-    fn ask_coordinator(&mut self, request: TransactionRequest, reach: &mut Reach<'_>) {
+    fn ask_coordinator(&mut self, request: Request, reach: &mut Reach<'_>) {
         let Some(leader) = self.caller.coordinator(TRANSACTIONS, &self.id) else {
             self.refreshing = Some(self.caller.refresh(reach));
             return;
         };
-        let request = Request::Transaction(self.id.clone(), request);
         self.asked = Some(self.caller.ask(leader, request, reach));
     }
 
@@ -246,22 +247,21 @@ impl Transactor {
             group: LOOSE.to_owned(),
             member: None,
             offsets: offsets(),
-            timeout_ms: OFFSETS_TIMEOUT_MS,
+            timeout_ms: BROKER_TIMEOUT_MS,
         });
-        let others = CommitOffsets {
-            group: LOOSE.to_owned(),
-            committer: Committer::NonMember,
-            offsets: offsets(),
-        };
+        let (group, offsets, timeout_ms) = (LOOSE.to_owned(), offsets(), BROKER_TIMEOUT_MS);
         self.asked = Some(self.caller.ask(leader, request, reach));
         let beside = match reach.core.draw(0, 9) {
-            0..4 => GroupRequest::CommitOffsets(others),
-            4..6 => {
-                GroupRequest::DeleteOffsets(DeleteOffsets { group: LOOSE.to_owned(), partitions })
-            }
+            0..4 => Request::CommitOffsets(CommitOffsetsRequest {
+                group,
+                member: None,
+                offsets,
+                timeout_ms,
+            }),
+            4..6 => Request::DeleteOffsets(DeleteOffsetsRequest { group, partitions, timeout_ms }),
             _ => return,
         };
-        self.caller.ask(leader, Request::Group(LOOSE.to_owned(), Box::new(beside)), reach);
+        self.caller.ask(leader, beside, reach);
     }
 
     /// Sends the next batches, as many as may be on their way, and those that were refused again.
@@ -313,10 +313,9 @@ impl Transactor {
             None => {}
         }
         match answer {
-            Answer::Response(Response::Transaction(response)) => self.told(response, reach),
-            Answer::Response(Response::Group(GroupResponse::CommitTransactionalOffsets(
-                outcomes,
-            ))) => {
+            Answer::Response(Response::Producer(next)) => self.begin_as(*next, None, reach),
+            Answer::Response(Response::Ended(next)) => self.ended(*next, reach),
+            Answer::Response(Response::Committed(outcomes)) => {
                 reach.core.figures.operation("loose offsets in transactions");
                 match (self.state, outcomes.iter().all(Result::is_ok)) {
                     (State::Open { left }, true) => {
@@ -331,30 +330,26 @@ impl Transactor {
         }
     }
 
-    fn told(&mut self, response: &TransactionResponse, reach: &mut Reach<'_>) {
-        let next = match response {
-            TransactionResponse::InitProducerId(next) => next,
-            TransactionResponse::EndTxn(next) => {
-                if let (Some(producer), State::Ending { commit }) = (self.identity, self.state) {
-                    let name =
-                        if commit { "transactions committed" } else { "transactions aborted" };
-                    reach.core.figures.operation(name);
-                    if self.has_written {
-                        self.told.push(Told { producer, commit });
-                    }
-                }
-                next
+    fn ended(&mut self, next: ProducerIdentity, reach: &mut Reach<'_>) {
+        if let (Some(producer), State::Ending { commit }) = (self.identity, self.state) {
+            let name = if commit { "transactions committed" } else { "transactions aborted" };
+            reach.core.figures.operation(name);
+            if self.has_written {
+                self.told.push(Told { producer, commit });
             }
-            _ => return,
-        };
-        self.identity = Some(*next);
-        self.numbers.begin_as(*next);
-        self.sending.clear();
-        self.state = State::Ready;
-        let has_ended = matches!(response, TransactionResponse::EndTxn(_));
-        let changes = has_ended && self.changes_ids && reach.core.chance(300);
+        }
+        let changes = self.changes_ids && reach.core.chance(300);
         // Few enough that it comes back to some that were forgotten.
         let other = changes.then(|| format!("{}-{}", self.name, reach.core.draw(1, 6)));
+        self.begin_as(next, other, reach);
+    }
+
+    /// Goes on with this identity, unless it has another transactional id to take.
+    fn begin_as(&mut self, next: ProducerIdentity, other: Option<String>, reach: &mut Reach<'_>) {
+        self.identity = Some(next);
+        self.numbers.begin_as(next);
+        self.sending.clear();
+        self.state = State::Ready;
         if let Some(id) = self.passing_ids.pop().or(other).filter(|_| !self.is_done) {
             (self.id, self.identity) = (id, None);
             self.state = State::Init { expected: None };

@@ -4,23 +4,25 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use tidemark_broker::{
-    config::Config,
     server::ServerError,
-    simulation::{Dial, Limits, Output, SimBroker, SimBrokerConfig},
+    simulation::{Dial, Output, SimBroker, SimBrokerConfig},
 };
 use tidemark_controller::{Image, IncarnationId};
-use tidemark_coordinator::{GroupConfig, TransactionConfig};
 use tidemark_protocol::{frame::FrameKind, message::Api, messages::VoterId};
 use tidemark_storage::DataDirIdentity;
 
-use super::{Input, Io, Node, NodeTimer, ROOT, draw_id, served::Served};
+use super::{
+    Input, Io, Node, NodeTimer, draw_id,
+    served::Served,
+    settings::{limits, settings},
+};
 use crate::sim::{
     client::user_name,
     core::{MS, Micros},
-    message::{Message, Request, frames},
+    message::{Message, frames},
     network::{Address, ConnectionId, Delivery, Parcel},
-    shape::{FaultClass, Shape},
-    world::EPOCH_MS,
+    shape::FaultClass,
+    world::{ADMIN, EPOCH_MS},
 };
 
 /// The longest that a flush of metadata takes, unless it stalls.
@@ -37,7 +39,7 @@ pub struct Process {
     /// The timer that is set for shards and controller.
     wake_at_us: Micros,
     dialling: BTreeMap<ConnectionId, Dial>,
-    /// The last message of each connection to a node.
+    /// The last message of each connection.
     last_sent: BTreeMap<ConnectionId, Message>,
     is_image_due: bool,
     /// No metadata reaches the broker before this; then the newest does.
@@ -93,8 +95,8 @@ impl Process {
         io.disk.set_time(wall_ms.unsigned_abs());
         match input {
             Input::Delivery(delivery) => {
-                let is_produce = matches!(&delivery.parcel, Parcel::Message(Message::Request(_, request))
-                    if matches!(**request, Request::Produce { .. }));
+                let is_produce = matches!((&delivery.parcel, delivery.from), (Parcel::Message(message), Address::Client(_))
+                    if !frames(message, FrameKind::Request, Api::Produce).is_empty());
                 self.deliver(delivery);
                 if is_produce && io.core.chance(500) {
                     // As when a connection reads several requests at once: the shard appends them
@@ -141,6 +143,8 @@ impl Process {
     fn deliver(&mut self, Delivery { connection, from, parcel, .. }: Delivery) {
         match (parcel, from) {
             (Parcel::Open, Address::Node { node, .. }) => self.broker.accept_node(connection, node),
+            // Its commands come as those of an operator do: through a broker.
+            (Parcel::Open, Address::Client(ADMIN)) => self.broker.accept_node(connection, ADMIN),
             (Parcel::Open, Address::Client(id)) => {
                 self.broker.accept_client(connection, &user_name(id));
             }
@@ -149,10 +153,8 @@ impl Process {
                 self.broker.connected(connection, dial);
             }
             (Parcel::Message(message), from) => {
-                if let (Message::Request(correlation, request), Address::Client(id)) =
-                    (&message, from)
-                {
-                    self.served.asked((connection, *correlation), id, request, &self.broker);
+                if let Address::Client(id) = from {
+                    self.served.asked(connection, id, &message, &self.broker);
                 }
                 self.broker.received(connection, message);
             }
@@ -181,11 +183,8 @@ impl Process {
                 self.dialling.insert(io.net.dial(io.core, io.address, node), dial);
             }
             Output::Send(connection, message) => {
-                if let Message::Answer(correlation, outcome) = &message {
-                    self.served.answered((connection, *correlation), outcome, &self.broker);
-                } else {
-                    self.last_sent.insert(connection, message.clone());
-                }
+                self.served.answered(connection, &message, &self.broker);
+                self.last_sent.insert(connection, message.clone());
                 io.net.send(io.core, connection, io.address, message);
             }
             Output::Close(connection) => {
@@ -240,49 +239,4 @@ impl Process {
             io.timer(at_us - now_us, NodeTimer::Wake);
         }
     }
-}
-
-fn settings(node: &Node, io: &mut Io<'_>) -> Config {
-    let shape = io.shape;
-    let controllers: Vec<_> =
-        shape.controllers.iter().map(|id| format!("{id}@node-{id}:9092")).collect();
-    let settings = [
-        ("node_id", &*node.id.to_string()),
-        ("data_dir", ROOT),
-        ("controllers", &controllers.join(",")),
-        ("roles", if shape.controllers.contains(&node.id) { "both" } else { "broker" }),
-        ("broker_session_timeout", &format!("{}ms", shape.session_timeout_ms)),
-        ("replica_lag_timeout", &format!("{}ms", shape.replica_lag_ms)),
-        ("leader_balance_interval", &format!("{}ms", io.core.draw(1_000, 20_000))),
-        ("network_threads", "1"),
-        ("shard_threads", &shape.shards.to_string()),
-        ("flush_interval", "200ms"),
-        ("checkpoint_interval", "2s"),
-        ("retention_interval", "700ms"),
-        ("scrub_interval", "700ms"),
-        ("disk_reserve_bytes", "0"),
-        ("advertised_address", &format!("node-{}:9092", node.id)),
-    ];
-    Config::with(&settings).expect("a shape keeps within the bounds of the settings")
-}
-
-/// So small that everything in a transaction's life happens within a minute.
-fn limits(shape: &Shape, seed: u64) -> Limits {
-    let transactions = TransactionConfig {
-        epoch_max: shape.epoch_max,
-        producer_ids_min: 10,
-        ids_max: shape.transactional_ids_max,
-        ended_kept_ms: 300,
-        ..TransactionConfig::default()
-    };
-    let groups = GroupConfig {
-        session_timeout_ms: 2_000,
-        heartbeat_interval_ms: 300,
-        reconcile_interval_ms: 100,
-        initial_rebalance_delay_ms: 200,
-        classic_session_timeout_ms: (500, 10_000),
-        ..GroupConfig::default()
-    };
-    let snapshot_every_bytes = shape.snapshot_every * 100;
-    Limits { seed, snapshot_every_bytes, metadata_bytes_max: 4 << 10, groups, transactions }
 }

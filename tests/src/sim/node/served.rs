@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use tidemark_broker::simulation::SimBroker;
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
-    messages::{Acks, Operation},
+    frame::Frame,
+    message::Api,
+    messages::{Acks, FetchRequest, FetchResponse, Operation, ProduceRequest, ProduceResponse},
 };
 
 use crate::{
     oracle::rights::{Decision, Granted},
     sim::{
         client::ClientId,
-        message::{Correlation, Request, Response},
+        message::{Message, all_frames},
         network::ConnectionId,
     },
 };
@@ -29,7 +31,7 @@ struct Asked {
 /// The oracles take out what they have checked.
 #[derive(Debug, Default)]
 pub struct Served {
-    asked: BTreeMap<(ConnectionId, Correlation), Asked>,
+    asked: BTreeMap<(ConnectionId, u32), Asked>,
     /// The ends of what all in-sync replicas have acknowledged.
     pub acknowledged: Vec<(TopicPartition, Offset)>,
     /// Last stable offsets that readers got.
@@ -40,46 +42,66 @@ pub struct Served {
 impl Served {
     pub(super) fn asked(
         &mut self,
-        key: (ConnectionId, Correlation),
+        connection: ConnectionId,
         client: ClientId,
-        request: &Request,
+        message: &Message,
         broker: &SimBroker,
     ) {
-        let (partition, acks) = match request {
-            Request::Produce { partition, acks, .. } => (*partition, Some(*acks)),
-            Request::Fetch { partition, .. } => (*partition, None),
-            _ => return,
-        };
-        let metadata_index = broker.image().metadata_index();
-        self.asked.insert(key, Asked { client, partition, acks, metadata_index });
+        for frame in all_frames(message) {
+            let (partition, acks) = match Api::from_number(frame.api) {
+                Some(Api::Produce) => {
+                    let request: ProduceRequest = frame.message().expect("a client has encoded it");
+                    (request.partitions[0].partition, Some(request.acks))
+                }
+                Some(Api::Fetch) => {
+                    let request: FetchRequest = frame.message().expect("a client has encoded it");
+                    (request.partitions[0].partition, None)
+                }
+                _ => continue,
+            };
+            let metadata_index = broker.image().metadata_index();
+            let asked = Asked { client, partition, acks, metadata_index };
+            self.asked.insert((connection, frame.correlation), asked);
+        }
     }
 
     pub(super) fn answered(
         &mut self,
-        key: (ConnectionId, Correlation),
-        outcome: &Result<Response, Failure>,
+        connection: ConnectionId,
+        message: &Message,
         broker: &SimBroker,
     ) {
-        let Some(Asked { client, partition, acks, metadata_index }) = self.asked.remove(&key)
-        else {
+        if self.asked.range((connection, 0)..=(connection, u32::MAX)).next().is_none() {
             return;
+        }
+        for frame in all_frames(message) {
+            let Some(asked) = self.asked.remove(&(connection, frame.correlation)) else { continue };
+            let granted = match self.note(&asked, &frame) {
+                Ok(granted) => granted,
+                Err(Failure { code: ErrorCode::TopicNotAuthorized, .. }) => Granted::No,
+                Err(_) => continue,
+            };
+            let Asked { client, partition, acks, metadata_index } = asked;
+            let operation = if acks.is_some() { Operation::Write } else { Operation::Read };
+            let metadata = metadata_index..=broker.image().metadata_index();
+            self.decisions.push(Decision { client, operation, partition, metadata, granted });
+        }
+    }
+
+    /// Notes what an answer promises.
+    fn note(&mut self, asked: &Asked, frame: &Frame) -> Result<Granted, Failure> {
+        let Some(acks) = asked.acks else {
+            let answer: Result<FetchResponse, Failure> =
+                frame.message().expect("a broker has encoded it");
+            let fetched = answer?.partitions.remove(0)?;
+            self.shown.extend(fetched.stable.map(|it| (asked.partition, it.last_stable_offset)));
+            return Ok(Granted::InEpoch(fetched.leader_epoch));
         };
-        let granted = match outcome {
-            Ok(Response::Produce(receipt)) => {
-                let end = receipt.base_offset + u64::from(receipt.record_count);
-                self.acknowledged.extend((acks == Some(Acks::All)).then_some((partition, end)));
-                Granted::InEpoch(receipt.leader_epoch)
-            }
-            Ok(Response::Fetch(fetched)) => {
-                self.shown
-                    .extend(fetched.stable.as_ref().map(|it| (partition, it.last_stable_offset)));
-                Granted::InEpoch(fetched.leader_epoch)
-            }
-            Err(Failure { code: ErrorCode::TopicNotAuthorized, .. }) => Granted::No,
-            _ => return,
-        };
-        let operation = if acks.is_some() { Operation::Write } else { Operation::Read };
-        let metadata = metadata_index..=broker.image().metadata_index();
-        self.decisions.push(Decision { client, operation, partition, metadata, granted });
+        let answer: Result<ProduceResponse, Failure> =
+            frame.message().expect("a broker has encoded it");
+        let receipt = answer?.partitions.remove(0)?;
+        let end = receipt.base_offset + u64::from(receipt.record_count);
+        self.acknowledged.extend((acks == Acks::All).then_some((asked.partition, end)));
+        Ok(Granted::InEpoch(receipt.leader_epoch))
     }
 }

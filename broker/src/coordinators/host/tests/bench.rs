@@ -24,6 +24,7 @@ use crate::{
     node::testing::{Senders, node},
     partitions::{
         flusher::Flusher,
+        kept::Kept,
         producers::Producers,
         registry::PartitionRegistry,
         shard::{Adoption, Assigned, Command, Shard, ShardConfig, ShardHandle, log_config},
@@ -34,7 +35,6 @@ use crate::{
         health::Health,
         tasks::{Shutdown, Tasks},
     },
-    simulation::replicas::Kept,
 };
 
 pub(super) const ME: BrokerId = 1;

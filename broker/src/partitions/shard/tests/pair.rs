@@ -37,6 +37,7 @@ use crate::{
     metrics::{Metrics, Protocol, ScrapeDetail},
     partitions::{
         flusher::Flusher,
+        kept::{Kept, LogEnds, PortEffect},
         producers::Producers,
         reads::{ColdReads, Read, read_for_replica},
         view::PartitionView,
@@ -45,7 +46,6 @@ use crate::{
         clock::{Clock, ManualClock},
         health::Health,
     },
-    simulation::{LogEnds, PortEffect, replicas::Kept},
 };
 
 pub(super) const ID: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 3 };

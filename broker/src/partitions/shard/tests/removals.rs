@@ -11,9 +11,9 @@ use tidemark_protocol::{
 };
 
 use super::pair::{ID, Pair};
-use crate::{
-    partitions::shard::{Command, LeaderAnswer},
-    simulation::PortEffect,
+use crate::partitions::{
+    kept::PortEffect,
+    shard::{Command, LeaderAnswer},
 };
 
 const SEGMENT_MS: u32 = 10_000;

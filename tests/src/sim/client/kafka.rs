@@ -1,0 +1,169 @@
+//! Requests of classic members and their answers, in Kafka's protocol.
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use kafka_protocol::protocol::Request;
+use tidemark_protocol::{
+    ErrorCode, Failure, TopicPartition,
+    kafka::{
+        Decodable, Encodable as _, HeaderVersion, ResponseError, StrBytes,
+        error::to_kafka,
+        messages::{
+            GroupId, HeartbeatResponse, JoinGroupResponse, LeaveGroupResponse, OffsetCommitRequest,
+            OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse, RequestHeader,
+            ResponseHeader, SyncGroupResponse, TopicName,
+            offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
+            offset_fetch_request::OffsetFetchRequestTopic,
+        },
+    },
+    messages::{CommitOffsetsRequest, FetchOffsetsRequest, OffsetToCommit},
+};
+
+use super::{
+    ClientId,
+    request::{Correlation, KafkaRequest, Response},
+    user_name,
+};
+use crate::sim::shape::LEDGER;
+
+/// The versions of the requests.
+const SYNC: i16 = 5;
+const HEARTBEAT: i16 = 4;
+const LEAVE: i16 = 5;
+const COMMIT: i16 = 8;
+const FETCH_OFFSETS: i16 = 7;
+
+pub(super) fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+pub(super) fn encode(client: ClientId, correlation: Correlation, request: &KafkaRequest) -> Bytes {
+    let header = RequestHeader::default()
+        .with_correlation_id(i32::try_from(correlation).expect("a run is short"))
+        .with_client_id(Some(text(&user_name(client))));
+    match request {
+        KafkaRequest::Join(version, join) => frame(header, *version, join),
+        KafkaRequest::Sync(sync) => frame(header, SYNC, sync),
+        KafkaRequest::Heartbeat(heartbeat) => frame(header, HEARTBEAT, heartbeat),
+        KafkaRequest::Leave(leave) => frame(header, LEAVE, leave),
+        KafkaRequest::CommitOffsets(request) => frame(header, COMMIT, &commit(request)),
+        KafkaRequest::FetchOffsets(request) => frame(header, FETCH_OFFSETS, &fetch(request)),
+    }
+}
+
+/// The responses that a broker has written at once, without their lengths.
+pub(super) fn responses(mut bytes: Bytes) -> impl Iterator<Item = (Correlation, Bytes)> {
+    std::iter::from_fn(move || {
+        let length = bytes.try_get_u32().ok()?;
+        let response = bytes.split_to(length as usize);
+        Some((response.clone().get_u32().into(), response))
+    })
+}
+
+pub(super) fn decode(request: &KafkaRequest, bytes: Bytes) -> Result<Response, Failure> {
+    match request {
+        KafkaRequest::Join(version, _) => {
+            let joined: JoinGroupResponse = response(*version, bytes);
+            if joined.error_code == ResponseError::MemberIdRequired.code() {
+                return Ok(Response::MemberId(joined.member_id.to_string()));
+            }
+            check(joined.error_code).map(|()| Response::Joined(Box::new(joined)))
+        }
+        KafkaRequest::Sync(_) => {
+            let synced: SyncGroupResponse = response(SYNC, bytes);
+            check(synced.error_code).map(|()| Response::Synced(synced.assignment))
+        }
+        KafkaRequest::Heartbeat(_) => {
+            check(response::<HeartbeatResponse>(HEARTBEAT, bytes).error_code)?;
+            Ok(Response::Done)
+        }
+        KafkaRequest::Leave(_) => {
+            check(response::<LeaveGroupResponse>(LEAVE, bytes).error_code)?;
+            Ok(Response::Done)
+        }
+        KafkaRequest::CommitOffsets(_) => {
+            let answer: OffsetCommitResponse = response(COMMIT, bytes);
+            let codes: Vec<_> =
+                answer.topics[0].partitions.iter().map(|it| it.error_code).collect();
+            // The refusal of a whole commit stands at each of its partitions.
+            if codes.iter().all(|code| *code == codes[0]) {
+                check(codes[0])?;
+            }
+            Ok(Response::Committed(codes.into_iter().map(outcome).collect()))
+        }
+        KafkaRequest::FetchOffsets(request) => {
+            let answer: OffsetFetchResponse = response(FETCH_OFFSETS, bytes);
+            check(answer.error_code)?;
+            let asked = request.partitions.iter().flatten();
+            let found = asked.zip(&answer.topics[0].partitions).map(|(asked, found)| {
+                assert_eq!(found.partition_index, index(*asked), "offsets come in the order asked");
+                let offset = u64::try_from(found.committed_offset).ok();
+                (*asked, outcome(found.error_code).map(|()| offset))
+            });
+            Ok(Response::Offsets(found.collect()))
+        }
+    }
+}
+
+pub(super) fn index(partition: TopicPartition) -> i32 {
+    i32::try_from(partition.partition).expect("a few")
+}
+
+fn commit(request: &CommitOffsetsRequest) -> OffsetCommitRequest {
+    let member = request.member.as_ref().expect("only members commit in this protocol");
+    let partition = |one: &OffsetToCommit| {
+        OffsetCommitRequestPartition::default()
+            .with_partition_index(index(one.partition))
+            .with_committed_offset(one.offset.cast_signed())
+    };
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(TopicName(text(LEDGER)))
+        .with_partitions(request.offsets.iter().map(partition).collect());
+    OffsetCommitRequest::default()
+        .with_group_id(GroupId(text(&request.group)))
+        .with_member_id(text(&member.member))
+        .with_group_instance_id(member.instance.as_deref().map(text))
+        .with_generation_id_or_member_epoch(member.epoch)
+        .with_topics(vec![topic])
+}
+
+fn fetch(request: &FetchOffsetsRequest) -> OffsetFetchRequest {
+    let topic = OffsetFetchRequestTopic::default()
+        .with_name(TopicName(text(LEDGER)))
+        .with_partition_indexes(request.partitions.iter().flatten().copied().map(index).collect());
+    OffsetFetchRequest::default()
+        .with_group_id(GroupId(text(&request.group)))
+        .with_topics(Some(vec![topic]))
+        .with_require_stable(request.require_stable)
+}
+
+fn frame<R: Request>(header: RequestHeader, version: i16, request: &R) -> Bytes {
+    let header = header.with_request_api_key(R::KEY).with_request_api_version(version);
+    let mut bytes = BytesMut::new();
+    header.encode(&mut bytes, R::header_version(version)).expect("a short name");
+    request.encode(&mut bytes, version).expect("the version has all fields that are set");
+    let length = u32::try_from(bytes.len()).expect("requests are small");
+    [&length.to_be_bytes(), &bytes[..]].concat().into()
+}
+
+fn response<R: Decodable + HeaderVersion>(version: i16, mut bytes: Bytes) -> R {
+    let header = ResponseHeader::decode(&mut bytes, R::header_version(version));
+    let response = header.and_then(|_| R::decode(&mut bytes, version));
+    assert!(bytes.is_empty(), "a response ends with its last field");
+    response.expect("a broker's answer can be decoded")
+}
+
+fn check(code: i16) -> Result<(), Failure> {
+    outcome(code).map_err(|ours| Failure::new(ours, format!("Kafka's code {code}")))
+}
+
+/// Our code for which the broker sends this one of Kafka's.
+fn outcome(code: i16) -> Result<(), ErrorCode> {
+    match ResponseError::try_from_code(code) {
+        None => Ok(()),
+        Some(ResponseError::CoordinatorNotAvailable) => Err(ErrorCode::Timeout),
+        Some(error) => {
+            let ours = ErrorCode::ALL.iter().find(|ours| to_kafka(**ours) == error);
+            Err(*ours.unwrap_or_else(|| panic!("no member expects {error:?}")))
+        }
+    }
+}

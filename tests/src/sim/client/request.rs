@@ -1,0 +1,124 @@
+//! What clients ask and hear. `native.rs` and `kafka.rs` put it on the wire.
+
+use bytes::Bytes;
+use tidemark_controller::Command;
+use tidemark_protocol::{
+    ErrorCode, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition,
+    kafka::messages::{
+        HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, SyncGroupRequest,
+    },
+    messages::{
+        Acks, CommitOffsetsRequest, CommitTransactionalOffsetsRequest, DeleteOffsetsRequest,
+        EndTransactionRequest, FetchOffsetsRequest, GroupHeartbeatRequest, GroupHeartbeatResponse,
+        Isolation, ProduceReceipt, ProducerIdentity, StablePart, TransactionalProducer,
+    },
+};
+
+/// Ties an answer to its request, within one client.
+pub(super) type Correlation = u64;
+
+/// A client has a connection of each to a broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Protocol {
+    Native,
+    Kafka,
+}
+
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// For the controller of this node.
+    Command(Command),
+    /// Where the partitions of all topics are, as far as the broker knows.
+    Metadata,
+    Produce {
+        partition: TopicPartition,
+        leader_epoch: Option<LeaderEpoch>,
+        acks: Acks,
+        timeout_ms: u32,
+        batches: Bytes,
+        /// Whose transaction the batches are part of.
+        transactional_id: Option<String>,
+    },
+    Fetch {
+        partition: TopicPartition,
+        leader_epoch: Option<LeaderEpoch>,
+        offset: Offset,
+        max_bytes: usize,
+        isolation: Isolation,
+    },
+    LatestOffset(TopicPartition),
+    /// `None`: for a producer without transactions.
+    InitProducer(Option<TransactionalProducer>),
+    EndTransaction(EndTransactionRequest),
+    OffsetsInTransaction(CommitTransactionalOffsetsRequest),
+    Heartbeat(GroupHeartbeatRequest),
+    CommitOffsets(CommitOffsetsRequest),
+    FetchOffsets(FetchOffsetsRequest),
+    DeleteOffsets(DeleteOffsetsRequest),
+    Kafka(KafkaRequest),
+}
+
+/// What a member of a classic group asks its coordinator. All offsets are those of the ledger.
+#[derive(Clone, Debug)]
+pub enum KafkaRequest {
+    /// In this version.
+    Join(i16, JoinGroupRequest),
+    Sync(SyncGroupRequest),
+    Heartbeat(HeartbeatRequest),
+    Leave(LeaveGroupRequest),
+    CommitOffsets(CommitOffsetsRequest),
+    FetchOffsets(FetchOffsetsRequest),
+}
+
+impl Request {
+    pub(super) fn protocol(&self) -> Protocol {
+        if let Self::Kafka(_) = self { Protocol::Kafka } else { Protocol::Native }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub enum Response {
+    /// The request was carried out, and no client needs to know more.
+    Done,
+    /// With the index of the metadata that says so.
+    Metadata(u64, Vec<TopicView>),
+    Produce(ProduceReceipt),
+    Fetch(Fetched),
+    LatestOffset {
+        offset: Offset,
+        leader_epoch: LeaderEpoch,
+    },
+    Producer(ProducerIdentity),
+    /// With the producer's identity for its next transaction.
+    Ended(ProducerIdentity),
+    Heartbeat(GroupHeartbeatResponse),
+    /// An outcome for each offset of the request.
+    Committed(Vec<Result<(), ErrorCode>>),
+    Offsets(Vec<GroupOffset>),
+    /// The member must join again with this id.
+    MemberId(String),
+    Joined(Box<JoinGroupResponse>),
+    /// The member's assignment.
+    Synced(Bytes),
+}
+
+/// What a group has committed for a partition, if anything.
+pub(super) type GroupOffset = (TopicPartition, Result<Option<Offset>, ErrorCode>);
+
+/// What a read found.
+#[derive(Clone, Debug)]
+pub struct Fetched {
+    pub bytes: Bytes,
+    pub high_watermark: Offset,
+    pub next_offset: Offset,
+    pub stable: Option<StablePart>,
+}
+
+/// A topic as a client sees it.
+#[derive(Clone, Debug)]
+pub struct TopicView {
+    pub name: String,
+    pub id: TopicId,
+    /// Leader and leader epoch of each partition.
+    pub partitions: Vec<(Option<NodeId>, LeaderEpoch)>,
+}

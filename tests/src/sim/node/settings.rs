@@ -1,0 +1,52 @@
+//! What a simulated broker is configured with.
+
+use tidemark_broker::{config::Config, simulation::Limits};
+use tidemark_coordinator::{GroupConfig, TransactionConfig};
+
+use super::{Io, Node, ROOT};
+use crate::sim::shape::Shape;
+
+pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
+    let shape = io.shape;
+    let controllers: Vec<_> =
+        shape.controllers.iter().map(|id| format!("{id}@node-{id}:9092")).collect();
+    let settings = [
+        ("node_id", &*node.id.to_string()),
+        ("data_dir", ROOT),
+        ("controllers", &controllers.join(",")),
+        ("roles", if shape.controllers.contains(&node.id) { "both" } else { "broker" }),
+        ("broker_session_timeout", &format!("{}ms", shape.session_timeout_ms)),
+        ("replica_lag_timeout", &format!("{}ms", shape.replica_lag_ms)),
+        ("leader_balance_interval", &format!("{}ms", io.core.draw(1_000, 20_000))),
+        ("network_threads", "1"),
+        ("shard_threads", &shape.shards.to_string()),
+        ("flush_interval", "200ms"),
+        ("checkpoint_interval", "2s"),
+        ("retention_interval", "700ms"),
+        ("scrub_interval", "700ms"),
+        ("disk_reserve_bytes", "0"),
+        ("advertised_address", &format!("node-{}:9092", node.id)),
+    ];
+    Config::with(&settings).expect("a shape keeps within the bounds of the settings")
+}
+
+/// So small that everything in a transaction's life happens within a minute.
+pub(super) fn limits(shape: &Shape, seed: u64) -> Limits {
+    let transactions = TransactionConfig {
+        epoch_max: shape.epoch_max,
+        producer_ids_min: 10,
+        ids_max: shape.transactional_ids_max,
+        ended_kept_ms: 300,
+        ..TransactionConfig::default()
+    };
+    let groups = GroupConfig {
+        session_timeout_ms: 2_000,
+        heartbeat_interval_ms: 300,
+        reconcile_interval_ms: 100,
+        initial_rebalance_delay_ms: 200,
+        classic_session_timeout_ms: (500, 10_000),
+        ..GroupConfig::default()
+    };
+    let snapshot_every_bytes = shape.snapshot_every * 100;
+    Limits { seed, snapshot_every_bytes, metadata_bytes_max: 4 << 10, groups, transactions }
+}
