@@ -6,15 +6,18 @@
 use std::{
     io::{BufRead as _, BufReader, Write as _},
     process::{Child, Command, Stdio},
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
+use serde_json::json;
 use tidemark_client::{
     Client, ClientConfig, Compression, ConsumerConfig, NewTopic, Position, ProducerConfig,
     ProducerRecord,
 };
 use tidemark_tests::{
     cluster::{self, Cluster, ClusterConfig},
+    judge::{schema, talk::Connection},
     process::{Broker, BrokerConfig},
     tools::{check_script, debian_program, java, python},
 };
@@ -190,9 +193,37 @@ async fn what_our_client_writes_comes_back_from_kafkas_as_it_was() -> Result<()>
     Ok(())
 }
 
-/// Most partitions get over one of their two lost leaders that soon. Then librdkafka waits for 0.1 s by itself before it tries
-/// again, and for a second or two if it is told the dead leader once more, or no longer finds that broker in the list.
-const PAUSE_SECONDS_MAX: &str = "1";
+/// How long a broker waits for the controller before it names a dead leader all the same.
+const SUCCESSOR_WAIT: Duration = Duration::from_secs(1);
+
+/// librdkafka stands still for a second or two if it is told the dead leader once more, or no longer finds that broker in the
+/// list.
+#[test]
+fn a_client_that_has_just_lost_a_leader_is_not_sent_back_to_it() -> Result<()> {
+    let apis = schema::load()?;
+    let metadata = apis.get("Metadata").context("Kafka describes it")?;
+    let question = json!({"topics": [{"name": "orders"}], "allowAutoTopicCreation": false});
+    cluster::with(ClusterConfig::nodes(3), |cluster| {
+        cluster.create_topic(NewTopic::new("orders").replication_factor(3))?;
+        for _ in 0..3 {
+            cluster.await_in_sync("orders")?;
+            let dead = cluster.await_leader("orders", 0, None)?;
+            let mut other = Connection::open(cluster.place(dead % 3 + 1)?.listen)?;
+            let killed_at = Instant::now();
+            cluster.kill(dead)?;
+            other.send(metadata, 12, &question, true)?;
+            let answer = other.receive()?;
+            let leader = &answer["topics"][0]["partitions"][0]["leaderId"];
+            ensure!(leader.is_i64(), "{answer}");
+            ensure!(*leader != dead || killed_at.elapsed() >= SUCCESSOR_WAIT, "{answer}");
+            let mut brokers = answer["brokers"].as_array().into_iter().flatten();
+            ensure!(brokers.any(|broker| broker["nodeId"] == dead), "{answer}");
+            cluster.await_leader("orders", 0, Some(dead))?;
+            cluster.start_node(dead)?;
+        }
+        Ok(())
+    })
+}
 
 #[test]
 fn an_idempotent_producer_outlives_killed_leaders() -> Result<()> {
@@ -201,7 +232,7 @@ fn an_idempotent_producer_outlives_killed_leaders() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         let topic = NewTopic::new("failover").partitions(3).replication_factor(3);
         cluster.create_topic(topic.setting("min_insync_replicas", "2"))?;
-        script.arg(cluster.bootstrap().join(",")).arg(PAUSE_SECONDS_MAX);
+        script.arg(cluster.bootstrap().join(","));
         let pipes = script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut producer = pipes.spawn()?;
         let outcome = kill_leaders(cluster, &mut producer);

@@ -216,7 +216,7 @@ fn a_running_cluster_is_secured_node_by_node() -> Result<()> {
         let administrator = Security::administrator(&secure)?;
         let topic = NewTopic::new("failover").partitions(PARTITIONS).replication_factor(3);
         cluster.create_topic(topic.setting("min_insync_replicas", "2"))?;
-        script.args([cluster.bootstrap().join(","), PATIENCE.as_secs().to_string()]);
+        script.arg(cluster.bootstrap().join(","));
         let pipes = script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let producer = pipes.spawn()?;
         let open = begin(cluster, "open", Security::default())?;
@@ -329,8 +329,7 @@ fn the_secret_of_a_cluster_is_replaced_while_kafkas_client_writes() -> Result<()
         let grant = "user grant ANONYMOUS --produce failover --consume failover --group nobody";
         administrator.done(&grant.split(' ').collect::<Vec<_>>());
 
-        let patience = PATIENCE.as_secs().to_string();
-        script.args([cluster.bootstrap().join(","), patience, "security.protocol=ssl".to_owned()]);
+        script.args([cluster.bootstrap().join(","), "security.protocol=ssl".to_owned()]);
         script.arg(format!("ssl.ca.location={}", trusted.display()));
         let pipes = script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut producer = pipes.spawn()?;

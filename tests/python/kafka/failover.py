@@ -1,13 +1,10 @@
 """Writes to the topic `failover` until standard input ends, whatever happens to its brokers:
-`python3 failover.py BOOTSTRAP PAUSE [NAME=VALUE...]`, with further settings of the client.
+`python3 failover.py BOOTSTRAP [NAME=VALUE...]`, with further settings of the client.
 
 Says `acknowledged` now and then. Prints `ok` when everything that was acknowledged is there, once, in order, and where
-the client was told, and when most partitions got over one of their losses in less than `PAUSE` seconds. Each partition
-is to lose its leader twice.
+the client was told.
 """
 
-import heapq
-import statistics
 import sys
 import threading
 import time
@@ -16,18 +13,13 @@ from common import equal
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 
 # Brokers that are gone are no news here.
-BOOTSTRAP = {"bootstrap.servers": sys.argv[1], "log_level": 2, **dict(one.split("=", 1) for one in sys.argv[3:])}
+BOOTSTRAP = {"bootstrap.servers": sys.argv[1], "log_level": 2, **dict(one.split("=", 1) for one in sys.argv[2:])}
 PARTITIONS = 3
 # Acknowledged records between two lines that say so.
 STEP = 500
-PAUSE_SECONDS = float(sys.argv[2])
-LOSSES = 2
 
 stops = threading.Event()
 acknowledged: dict[tuple[int, int], bytes] = {}
-last: dict[int, float] = {}
-# The longest of each partition.
-pauses = [[0.0] * LOSSES for _ in range(PARTITIONS)]
 
 
 def wait_for_the_end() -> None:
@@ -37,10 +29,7 @@ def wait_for_the_end() -> None:
 
 def deliver(error: KafkaError | None, message: Message) -> None:
     assert error is None, error
-    partition, now = message.partition(), time.monotonic()
-    heapq.heappushpop(pauses[partition], now - last.get(partition, now))
-    last[partition] = now
-    acknowledged[partition, message.offset()] = message.value()
+    acknowledged[message.partition(), message.offset()] = message.value()
     if len(acknowledged) % STEP == 0:
         print("acknowledged", flush=True)
 
@@ -57,8 +46,6 @@ while not stops.is_set():
         producer.poll(0)
 equal(producer.flush(30), 0)
 equal(len(acknowledged), sent)
-# One may take longer because the machine is busy, and then it does so for each partition that the broker has led.
-assert statistics.median(map(min, pauses)) < PAUSE_SECONDS, f"nothing was acknowledged for {pauses} s"
 
 consumer = Consumer({**BOOTSTRAP, "group.id": "nobody"})
 partitions = [TopicPartition("failover", index, 0) for index in range(PARTITIONS)]
