@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use tokio::{runtime::Handle, task::JoinHandle, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use uuid::Uuid;
@@ -177,14 +178,23 @@ impl Tasks {
     /// Starts a task, from any thread. The task should end soon after [`Tasks::shutdown`] is given.
     ///
     /// A name stands for a kind of task (`connection`), not for a single one.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this is the function the rest of the broker uses instead"
-    )]
     pub fn spawn<F>(&self, name: &str, future: F) -> JoinHandle<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
     {
+        // Boxed, or the compiler makes a copy of tokio's task for each kind of future.
+        self.spawn_boxed(name, Box::pin(future))
+    }
+
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the function the rest of the broker uses instead"
+    )]
+    fn spawn_boxed<T: Send + 'static>(
+        &self,
+        name: &str,
+        future: BoxFuture<'static, T>,
+    ) -> JoinHandle<T> {
         let entry = self.enter(name);
         let tracked = self.tracker.track_future(async move {
             let _entry = entry;
