@@ -2,6 +2,12 @@
 //!
 //! Decoding stops at the first malformed record. [`super::validate`] checks the rules for appending
 //! a whole batch.
+#![expect(
+    clippy::inline_always,
+    reason = "the broker needs few of the fields that a call would return"
+)]
+
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -43,7 +49,7 @@ pub struct Records {
     /// The timestamp of all records, if the broker has set it.
     append_timestamp: Option<TimestampMs>,
     /// Those of the record that came last.
-    headers: Span,
+    headers: Range<usize>,
 }
 
 impl Records {
@@ -62,18 +68,20 @@ impl Records {
                 TimestampType::Create => None,
                 TimestampType::LogAppend => Some(header.max_timestamp),
             },
-            headers: Span { start: 0, end: 0 },
+            headers: 0..0,
         })
     }
 
     /// The headers of the record that came last, as they are in the batch, without their number.
     /// They can be copied into another batch as they are.
     pub fn raw_headers(&self) -> Bytes {
-        self.bytes.slice(self.headers.start..self.headers.end)
+        self.bytes.slice(self.headers.clone())
     }
 
     fn decode(&mut self) -> Result<Record, &'static str> {
-        let fields = Fields::read(&self.bytes, &mut self.at)?;
+        let mut rest = &self.bytes[self.at..];
+        let fields = Fields::read(&mut rest)?;
+        self.at = self.bytes.len() - rest.len();
         if fields.offset_delta < self.next_offset_delta
             || fields.offset_delta > self.last_offset_delta
         {
@@ -87,15 +95,19 @@ impl Records {
                 .checked_add(fields.timestamp_delta)
                 .ok_or("its timestamp overflows")?,
         };
-        let slice = |span: Option<Span>| span.map(|span| self.bytes.slice(span.start..span.end));
+        // `Bytes::slice_ref` does the same, and makes reading a quarter slower.
+        let slice = |part: Option<&[u8]>| {
+            let start = part?.as_ptr().addr() - self.bytes.as_ptr().addr();
+            Some(self.bytes.slice(start..start + part?.len()))
+        };
         let mut headers = Vec::with_capacity(fields.header_count);
-        let mut at = fields.headers_at;
+        let mut unread = fields.headers;
         for _ in 0..fields.header_count {
-            let (key, value) = read_header(&self.bytes, &mut at)?;
+            let (key, value) = read_header(&mut unread)?;
             let key = String::from_utf8_lossy(key).into_owned();
             headers.push(RecordHeader { key, value: slice(value) });
         }
-        self.headers = Span { start: fields.headers_at, end: at };
+        self.headers = self.at - fields.headers.len()..self.at;
         Ok(Record {
             offset: self.base_offset + u64::from(fields.offset_delta),
             timestamp_ms,
@@ -144,89 +156,62 @@ pub(super) fn decompressed(batch: &Batch) -> Result<Bytes, BatchError> {
     }
 }
 
-/// A range of the bytes that are read.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Span {
-    start: usize,
-    end: usize,
-}
-
-/// Where the parts of one record are. Its headers have been checked.
-pub(super) struct Fields {
+/// The parts of one record. Its headers have been checked.
+pub(super) struct Fields<'a> {
     pub(super) timestamp_delta: i64,
     pub(super) offset_delta: u32,
-    key: Option<Span>,
-    value: Option<Span>,
+    key: Option<&'a [u8]>,
+    value: Option<&'a [u8]>,
     header_count: usize,
-    headers_at: usize,
+    headers: &'a [u8],
 }
 
-impl Fields {
-    /// Reads the record at `at` and moves past it.
-    #[inline]
-    pub(super) fn read(bytes: &[u8], at: &mut usize) -> Result<Self, &'static str> {
-        let body_bytes = varint::read_i32(bytes, at).ok_or("its length is malformed")?;
+impl<'a> Fields<'a> {
+    /// Takes a record from the front.
+    #[inline(always)]
+    pub(super) fn read(records: &mut &'a [u8]) -> Result<Self, &'static str> {
+        let body_bytes = varint::read_i32(records).ok_or("its length is malformed")?;
         let body_bytes = usize::try_from(body_bytes).map_err(|_| "its length is negative")?;
-        let start = *at;
-        if body_bytes > bytes.len() - start {
-            return Err("it is longer than the batch");
-        }
-        let end = start + body_bytes;
-        // Nothing below reads past the record.
-        let bytes = &bytes[..end];
-        if bytes.len() == start {
-            return Err("it is empty");
-        }
+        let body = records.split_off(..body_bytes).ok_or("it is longer than the batch")?;
         // One byte of attributes, none of them in use.
-        *at += 1;
-        let timestamp_delta =
-            varint::read_long(bytes, at).ok_or("its timestamp delta is malformed")?;
-        let offset_delta = varint::read_i32(bytes, at)
+        let (_, mut rest) = body.split_first().ok_or("it is empty")?;
+        let rest = &mut rest;
+        let timestamp_delta = varint::read_long(rest).ok_or("its timestamp delta is malformed")?;
+        let offset_delta = varint::read_i32(rest)
             .and_then(|delta| u32::try_from(delta).ok())
             .ok_or("its offset delta is malformed")?;
-        let key = read_span(bytes, at).ok_or("its key is malformed")?;
-        let value = read_span(bytes, at).ok_or("its value is malformed")?;
-        let header_count = varint::read_i32(bytes, at)
+        let key = read_part(rest).ok_or("its key is malformed")?;
+        let value = read_part(rest).ok_or("its value is malformed")?;
+        let header_count = varint::read_i32(rest)
             .and_then(|count| usize::try_from(count).ok())
             .ok_or("its header count is malformed")?;
-        let headers_at = *at;
-        if header_count > 0 {
-            if header_count > limits::RECORD_HEADERS_MAX {
-                return Err("it has more headers than a record may have");
-            }
-            for _ in 0..header_count {
-                read_header(bytes, at)?;
-            }
+        if header_count > limits::RECORD_HEADERS_MAX {
+            return Err("it has more headers than a record may have");
         }
-        if *at != end {
+        let headers = *rest;
+        for _ in 0..header_count {
+            read_header(rest)?;
+        }
+        if !rest.is_empty() {
             return Err("its fields do not fill its length");
         }
-        Ok(Self { timestamp_delta, offset_delta, key, value, header_count, headers_at })
+        Ok(Self { timestamp_delta, offset_delta, key, value, header_count, headers })
     }
 }
 
 /// A length and as many bytes, or -1 and none. The outer `None`: malformed.
-#[inline]
+#[inline(always)]
 #[expect(clippy::option_option, reason = "malformed, absent and present are three things")]
-fn read_span(bytes: &[u8], at: &mut usize) -> Option<Option<Span>> {
-    let length = varint::read_i32(bytes, at)?;
-    if length < 0 {
-        return (length == -1).then_some(None);
+fn read_part<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+    match varint::read_i32(bytes)? {
+        -1 => Some(None),
+        length => bytes.split_off(..usize::try_from(length).ok()?).map(Some),
     }
-    let start = *at;
-    let length = usize::try_from(length).ok()?;
-    if length > bytes.len() - start {
-        return None;
-    }
-    *at = start + length;
-    Some(Some(Span { start, end: start + length }))
 }
 
-fn read_header<'a>(
-    bytes: &'a [u8],
-    at: &mut usize,
-) -> Result<(&'a [u8], Option<Span>), &'static str> {
-    let key = read_span(bytes, at).flatten().ok_or("the key of a header is malformed")?;
-    let value = read_span(bytes, at).ok_or("the value of a header is malformed")?;
-    Ok((&bytes[key.start..key.end], value))
+#[inline(always)]
+fn read_header<'a>(bytes: &mut &'a [u8]) -> Result<(&'a [u8], Option<&'a [u8]>), &'static str> {
+    let key = read_part(bytes).flatten().ok_or("the key of a header is malformed")?;
+    let value = read_part(bytes).ok_or("the value of a header is malformed")?;
+    Ok((key, value))
 }

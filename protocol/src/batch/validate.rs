@@ -57,12 +57,11 @@ fn check_header(batch: &Batch) -> Result<(), BatchError> {
 fn check_records(batch: &Batch) -> Result<TimestampMs, BatchError> {
     let header = &batch.header;
     let bytes = decompressed(batch)?;
-    let bytes = &bytes[..];
-    let mut at = 0;
+    let mut rest = &bytes[..];
     let mut max_timestamp = NO_TIMESTAMP;
     for index in 0..header.record_count {
         let refused = |reason| BatchError::Record { index, reason };
-        let fields = Fields::read(bytes, &mut at).map_err(refused)?;
+        let fields = Fields::read(&mut rest).map_err(refused)?;
         if fields.offset_delta != index {
             return Err(refused("its offset delta is not the next one"));
         }
@@ -73,7 +72,7 @@ fn check_records(batch: &Batch) -> Result<TimestampMs, BatchError> {
             .ok_or_else(|| refused("its timestamp is negative or overflows"))?;
         max_timestamp = max_timestamp.max(timestamp);
     }
-    if at != bytes.len() {
+    if !rest.is_empty() {
         return Err(BatchError::Tail("bytes are left over"));
     }
     Ok(max_timestamp)

@@ -2,6 +2,7 @@
 //!
 //! Reading refuses encodings longer than the type needs, nothing else: like Kafka, it accepts
 //! padding zeros.
+#![expect(clippy::inline_always, reason = "as calls, reading takes twice as long")]
 
 /// Longest encoding of an `i64`, in bytes.
 pub(super) const VARLONG_BYTES_MAX: usize = 10;
@@ -26,42 +27,43 @@ pub(super) fn write(out: &mut [u8], mut at: usize, value: i64) -> usize {
     at + 1
 }
 
-/// Reads a value that must fit an `i32`, and moves `at` past it. `None`: malformed or cut off.
-#[inline]
-pub(super) fn read_i32(bytes: &[u8], at: &mut usize) -> Option<i32> {
-    read_short(bytes, at).or_else(|| i32::try_from(read_i64(bytes, at, 5)?).ok())
+/// Takes a value that must fit an `i32` from the front. `None`: malformed or cut off.
+#[inline(always)]
+pub(super) fn read_i32(bytes: &mut &[u8]) -> Option<i32> {
+    i32::try_from(read(bytes, 5)?).ok()
 }
 
-/// Reads a value of any size, and moves `at` past it. `None`: malformed or cut off.
-#[inline]
-pub(super) fn read_long(bytes: &[u8], at: &mut usize) -> Option<i64> {
-    read_short(bytes, at).map(i64::from).or_else(|| read_i64(bytes, at, VARLONG_BYTES_MAX))
+/// Takes a value of any size from the front. `None`: malformed or cut off.
+#[inline(always)]
+pub(super) fn read_long(bytes: &mut &[u8]) -> Option<i64> {
+    read(bytes, VARLONG_BYTES_MAX)
 }
 
-/// Reads a value of one or two bytes, as nearly all in a record are. `None`: it is no such value.
-#[inline]
-fn read_short(bytes: &[u8], at: &mut usize) -> Option<i32> {
-    let (raw, length) = match *bytes.get(*at..)? {
-        [low @ ..0x80, ..] => (i32::from(low), 1),
-        [low, high @ ..0x80, ..] => (i32::from(low & 0x7f) | i32::from(high) << 7, 2),
-        _ => return None,
+/// Nearly all values in a record have one or two bytes.
+#[inline(always)]
+fn read(bytes: &mut &[u8], bytes_max: usize) -> Option<i64> {
+    let raw;
+    (raw, *bytes) = match **bytes {
+        [low @ ..0x80, ref rest @ ..] => (u64::from(low), rest),
+        [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
+        _ => read_groups(bytes, bytes_max)?,
     };
-    *at += length;
-    Some((raw >> 1) ^ -(raw & 1))
+    Some((raw >> 1).cast_signed() ^ -(raw & 1).cast_signed())
 }
 
-fn read_i64(bytes: &[u8], at: &mut usize, bytes_max: usize) -> Option<i64> {
+/// The bits of a value, and the bytes behind it.
+#[cold]
+fn read_groups(bytes: &[u8], bytes_max: usize) -> Option<(u64, &[u8])> {
     let mut raw = 0_u64;
     for index in 0..bytes_max {
-        let byte = *bytes.get(*at + index)?;
+        let byte = *bytes.get(index)?;
         let bits = u64::from(byte & 0x7f);
         if index == VARLONG_BYTES_MAX - 1 && bits > 1 {
             return None;
         }
         raw |= bits << (7 * index);
         if byte < 0x80 {
-            *at += index + 1;
-            return Some((raw >> 1).cast_signed() ^ -(raw & 1).cast_signed());
+            return Some((raw, &bytes[index + 1..]));
         }
     }
     None
@@ -97,24 +99,24 @@ mod tests {
 
     #[test]
     fn an_encoding_that_does_not_fit_or_does_not_end_is_refused() {
-        assert_eq!(read_i32(&[0x80, 0x80, 0x80, 0x80, 0x10], &mut 0), None, "33 bits");
-        assert_eq!(read_i32(&[0xff; 5], &mut 0), None);
-        assert_eq!(read_long(&[0xff; 10], &mut 0), None);
+        assert_eq!(read_i32(&mut &[0x80, 0x80, 0x80, 0x80, 0x10][..]), None, "33 bits");
+        assert_eq!(read_i32(&mut &[0xff; 5][..]), None);
+        assert_eq!(read_long(&mut &[0xff; 10][..]), None);
         assert_eq!(
-            read_long(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2], &mut 0),
+            read_long(&mut &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2][..]),
             None
         );
-        assert_eq!(read_i32(&[], &mut 0), None);
-        assert_eq!(read_i32(&[0x80], &mut 0), None);
+        assert_eq!(read_i32(&mut &[][..]), None);
+        assert_eq!(read_i32(&mut &[0x80][..]), None);
     }
 
     #[test]
     fn the_short_way_reads_what_the_long_one_does() {
         for [low, high] in (0..=u16::MAX).map(u16::to_le_bytes) {
             for bytes in [&[low][..], &[low, high], &[low, high, 1]] {
-                let (mut at, mut long_at) = (0, 0);
-                let expected = read_i64(bytes, &mut long_at, VARLONG_BYTES_MAX);
-                assert_eq!((read_long(bytes, &mut at), at), (expected, long_at), "{bytes:?}");
+                let mut rest = bytes;
+                let read = read_long(&mut rest).map(|value| (zigzag(value), rest));
+                assert_eq!(read, read_groups(bytes, VARLONG_BYTES_MAX), "{bytes:?}");
             }
         }
     }
@@ -125,11 +127,10 @@ mod tests {
             let mut out = [0; VARLONG_BYTES_MAX];
             let end = write(&mut out, 0, value);
             prop_assert_eq!(end, encoded_bytes(value));
-            let mut at = 0;
-            prop_assert_eq!(read_long(&out, &mut at), Some(value));
-            prop_assert_eq!(at, end);
-            let mut at = 0;
-            prop_assert_eq!(read_i32(&out, &mut at), i32::try_from(value).ok());
+            let mut rest = &out[..];
+            prop_assert_eq!(read_long(&mut rest), Some(value));
+            prop_assert_eq!(rest, &out[end..]);
+            prop_assert_eq!(read_i32(&mut &out[..]), i32::try_from(value).ok());
         }
     }
 }
