@@ -83,6 +83,8 @@ pub struct Classic {
     session_timeout_ms: u32,
     id: String,
     phase: Phase,
+    /// The generation that it has left last, until its next commit.
+    former_generation: Option<i32>,
     /// How many partitions there were, as far as it knew, when it last asked for its share. A leader looks after that.
     there_were: usize,
     /// The question that its phase waits for.
@@ -113,6 +115,7 @@ impl Classic {
             session_timeout_ms: u32::try_from(core.draw(1_000, 4_000)).expect("seconds"),
             id: String::new(),
             phase: Phase::Outside,
+            former_generation: None,
             there_were: 0,
             asked: None,
             asked_us: 0,
@@ -246,6 +249,9 @@ impl Classic {
         if is_stranger {
             self.id.clear();
         }
+        if let Phase::Stable { generation, .. } = self.phase {
+            self.former_generation = Some(generation);
+        }
         for partition in std::mem::take(&mut self.share.positions).into_keys() {
             self.share.events.push(GroupEvent::Drops { partition });
         }
@@ -333,7 +339,14 @@ impl Classic {
     }
 
     fn commit(&mut self, reach: &mut Reach<'_>) {
-        let Phase::Stable { generation: epoch, .. } = self.phase else { return };
+        let Phase::Stable { generation, .. } = self.phase else { return };
+        // Another thread of the application may still commit for the generation before.
+        let former = self.former_generation.take();
+        let former = former.filter(|_| !self.is_mixed && reach.core.chance(300));
+        if former.is_some() {
+            reach.core.figures.fault("commits in a former generation");
+        }
+        let epoch = former.unwrap_or(generation);
         let (member, instance) = (self.id.clone(), self.instance.clone());
         self.share.commit(GroupMember { member, epoch, instance }, None, reach);
     }
