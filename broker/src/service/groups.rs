@@ -52,7 +52,7 @@ async fn ask(
 
 /// Puts a request into the mailbox of the group's coordinator, behind earlier ones. The returned
 /// future waits until the answer is committed.
-pub(crate) async fn begin(
+async fn begin(
     broker: &Guarded,
     wanted: (Operation, &str),
     request: GroupRequest,

@@ -77,7 +77,7 @@ fn partition_of_id(broker: &Broker, id: &str) -> Result<PartitionIndex, Failure>
 
 /// Asks the coordinator of the transactional id, if it is here and the caller may do this, and waits until its answer is
 /// committed.
-pub(crate) async fn ask(
+async fn ask(
     broker: &Guarded,
     (operation, id): (Operation, &str),
     timeout_ms: u32,
