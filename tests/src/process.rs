@@ -211,7 +211,8 @@ impl BrokerConfig {
         words.push(self.program.clone().unwrap_or_else(|| program("tidemarkd")).into());
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]);
-        command.arg("--data-dir").arg(&self.data_dir);
+        // Tests read the log, so its level is not that of the shell they run in.
+        command.arg("--data-dir").arg(&self.data_dir).env_remove("TIDEMARK_LOG");
         command.args(["--listen", &self.listen.to_string()]);
         command.args(["--http-listen", &self.http_listen.to_string()]);
         for (name, value) in &self.flags {
