@@ -255,16 +255,26 @@ async fn fetch_group(
     asked: Asked,
     require_stable: bool,
 ) -> Result<Found, Failure> {
-    let named = asked.as_ref().map(|topics| {
+    let ids = || {
         let partitions = |(name, indexes): &(TopicName, Vec<i32>)| {
             let id = named(context, name);
             indexes.iter().map(move |index| super::partition(id, *index)).collect::<Vec<_>>()
         };
-        topics.iter().flat_map(partitions).collect::<Vec<TopicPartition>>()
-    });
-    let request =
-        FetchOffsetsRequest { group: group.to_owned(), member, partitions: named, require_stable };
-    let found = offsets::fetch_offsets_anywhere(context.broker.clone(), request).await?.partitions;
+        asked
+            .as_ref()
+            .map(|topics| topics.iter().flat_map(partitions).collect::<Vec<TopicPartition>>())
+    };
+    let found = loop {
+        let (group, member, partitions) = (group.to_owned(), member.clone(), ids());
+        let request =
+            FetchOffsetsRequest { group, member, partitions: partitions.clone(), require_stable };
+        let found = offsets::fetch_offsets_anywhere(context.broker.clone(), request).await?;
+        // Older metadata than the coordinator's may lack a topic, or have its predecessor. The answer
+        // for that id would be that nothing is committed.
+        if ids() == partitions {
+            break found.partitions;
+        }
+    };
     if let Some(asked) = asked {
         let mut found = found.into_iter();
         let topics = asked.into_iter();

@@ -5,11 +5,12 @@ use std::{
     fs,
     os::unix::fs::FileExt as _,
     sync::Mutex,
+    thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 use tidemark_client::{Client, ErrorCode};
 use tidemark_protocol::{
     TopicPartition,
@@ -17,11 +18,14 @@ use tidemark_protocol::{
 };
 use tidemark_tests::{
     checker,
-    cluster::{self, Cluster, PATIENCE},
+    cluster::{self, Cluster, ClusterConfig, PATIENCE},
     effort,
     history::{Action, History, Outcome, Partition},
     http,
-    judge::{schema, talk::Connection},
+    judge::{
+        schema,
+        talk::{CLOSED, Connection},
+    },
 };
 
 use super::rig::{Worker, await_all, block_on, client, config, create, group, produce};
@@ -48,7 +52,7 @@ fn a_killed_coordinator_forgets_no_commit() -> Result<()> {
         })?;
         coordinator(cluster, "billing")?;
         let stop = std::sync::atomic::AtomicBool::new(false);
-        std::thread::scope(|scope| {
+        thread::scope(|scope| {
             let committing = scope
                 .spawn(|| runtime.block_on(commit_and_ask(&client, id, &history, began, &stop)));
             let killing = (0..kills).try_for_each(|_| {
@@ -133,9 +137,62 @@ fn await_commits(history: &Mutex<History>, count: usize) -> Result<()> {
     let deadline = Instant::now() + PATIENCE;
     while acknowledged(history) < count {
         ensure!(Instant::now() < deadline, "no commits are acknowledged any more");
-        std::thread::sleep(Duration::from_millis(5));
+        thread::sleep(Duration::from_millis(5));
     }
     Ok(())
+}
+
+/// Commits offset 7 of a new topic, and returns Kafka's question for it.
+fn commit_seven(cluster: &Cluster) -> Result<Value> {
+    block_on(async {
+        let client = client(cluster).await?;
+        create(&client, "orders", 1).await?;
+        let admin = client.admin();
+        let topic_id = admin.describe_topic("orders").await?.topic.id;
+        let partition = TopicPartition { topic_id, partition: 0 };
+        let metadata = String::new();
+        let commit = OffsetToCommit { partition, offset: 7, leader_epoch: None, metadata };
+        for outcome in admin.commit_offsets("billing", vec![commit]).await? {
+            outcome?;
+        }
+        Ok(())
+    })?;
+    let topics = json!([{"name": "orders", "partitionIndexes": [0]}]);
+    Ok(json!({"groups": [{"groupId": "billing", "topics": topics}]}))
+}
+
+/// A consumer that hears of no offset begins anew, or skips to the end.
+#[test]
+fn a_broker_without_metadata_does_not_say_that_nothing_is_committed() -> Result<()> {
+    let apis = schema::load()?;
+    let api = |name| apis.get(name).context("Kafka describes it");
+    let (controller, broker) = (1, 4);
+    cluster::with(ClusterConfig::apart(1, 3), |cluster| {
+        let question = commit_seven(cluster)?;
+        cluster.kill(broker)?;
+        cluster.pause(controller)?;
+        cluster.spawn(broker)?;
+        let (address, deadline) = (cluster.place(broker)?.listen, Instant::now() + PATIENCE);
+        let mut connection = loop {
+            let greeted = Connection::open(address).and_then(|mut connection| {
+                connection.send(api("ApiVersions")?, 0, &json!({}), true)?;
+                connection.send(api("OffsetFetch")?, 8, &question, true)?;
+                ensure!(connection.receive()? != CLOSED, "the broker does not listen");
+                Ok(connection)
+            });
+            if greeted.is_ok() || Instant::now() > deadline {
+                break greeted?;
+            }
+            // No event tells the test when the broker listens.
+            thread::sleep(Duration::from_millis(20));
+        };
+        cluster.resume(controller)?;
+        let answer = connection.receive()?;
+        let group = &answer["groups"][0];
+        let offset = &group["topics"][0]["partitions"][0]["committedOffset"];
+        ensure!(group["errorCode"] == 0 && *offset == 7, "{answer}");
+        cluster.await_ready(broker)
+    })
 }
 
 /// librdkafka never asks again once it has heard that the coordinator is elsewhere.
@@ -145,21 +202,7 @@ fn every_broker_tells_kafkas_clients_what_is_committed() -> Result<()> {
     let fetch = apis.get("OffsetFetch");
     let fetch = fetch.context("Kafka describes it")?;
     cluster::with(config(3), |cluster| {
-        block_on(async {
-            let client = client(cluster).await?;
-            create(&client, "orders", 1).await?;
-            let admin = client.admin();
-            let topic_id = admin.describe_topic("orders").await?.topic.id;
-            let partition = TopicPartition { topic_id, partition: 0 };
-            let metadata = String::new();
-            let commit = OffsetToCommit { partition, offset: 7, leader_epoch: None, metadata };
-            for outcome in admin.commit_offsets("billing", vec![commit]).await? {
-                outcome?;
-            }
-            Ok(())
-        })?;
-        let topics = json!([{"name": "orders", "partitionIndexes": [0]}]);
-        let question = json!({"groups": [{"groupId": "billing", "topics": topics}]});
+        let question = commit_seven(cluster)?;
         for id in cluster.ids() {
             let mut connection = Connection::open(cluster.place(id)?.listen)?;
             connection.send(fetch, 8, &question, true)?;

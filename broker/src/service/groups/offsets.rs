@@ -6,11 +6,11 @@ use tidemark_coordinator::groups::{
     self, CommitOffsets, Committer, DeleteOffsets, FetchOffsets, GroupRequest, GroupResponse,
 };
 use tidemark_protocol::{
-    Failure,
+    ErrorCode, Failure, NodeId,
     messages::{
         CommitOffsetsRequest, CommitOffsetsResponse, CommittedOffset, CoordinatorKind,
         DeleteOffsetsRequest, DeleteOffsetsResponse, FetchOffsetsRequest, FetchOffsetsResponse,
-        FetchedOffset, FindCoordinatorRequest, GroupMember, Operation,
+        FetchedOffset, FindCoordinatorRequest, GroupMember, MetadataRequest, Operation,
     },
 };
 
@@ -71,7 +71,8 @@ pub(crate) async fn fetch_offsets(
     fetch_allowed(&broker, request, async |request| ask_here(&broker, request).await).await
 }
 
-/// Like [`fetch_offsets`], whichever broker coordinates the group, and waits for one that is being elected.
+/// Like [`fetch_offsets`], whichever broker coordinates the group, and waits for one that is being elected. After an
+/// answer this broker's metadata is as new as the coordinator's.
 ///
 /// librdkafka never asks again once it has heard that the coordinator is elsewhere, and leaves the partitions unread
 /// (its issue 5586).
@@ -90,10 +91,13 @@ async fn fetch_allowed(
     mut request: FetchOffsetsRequest,
     fetch: impl AsyncFnOnce(FetchOffsetsRequest) -> Result<Vec<FetchedOffset>, Failure>,
 ) -> Result<FetchOffsetsResponse, Failure> {
-    broker.require(Operation::Describe, named(&request.group))?;
+    let group = request.group.clone();
+    broker.require(Operation::Describe, named(&group))?;
     let asked = request.partitions.as_mut();
     let refused = asked.map(|asked| broker.sort_out(Operation::Describe, asked, |one| *one));
     let mut found = fetch(request).await?;
+    // A broker that is starting may have learnt the rules only now.
+    broker.require(Operation::Describe, named(&group))?;
     let partitions = if let Some(refused) = refused {
         let refusal = |partition, failure| FetchedOffset { partition, outcome: Err(failure) };
         refused.among(found, refusal)
@@ -120,11 +124,7 @@ async fn ask_coordinator(
             Ok(coordinator) if coordinator.broker == broker.id => {
                 ask_here(broker, request.clone()).await
             }
-            Ok(coordinator) => {
-                let peers = broker.control.peers();
-                let asked = peers.ask(coordinator.broker, &request, ATTEMPT_TIMEOUT).await;
-                asked.map(|(answer, _payload)| answer.partitions)
-            }
+            Ok(coordinator) => ask_other(broker, coordinator.broker, &request).await,
             Err(failure) => Err(failure),
         };
         match found {
@@ -135,6 +135,22 @@ async fn ask_coordinator(
             found => return found,
         }
     }
+}
+
+/// Ends when this broker knows all topics that the other one did when it answered.
+async fn ask_other(
+    broker: &Guarded,
+    other: NodeId,
+    request: &FetchOffsetsRequest,
+) -> Result<Vec<FetchedOffset>, Failure> {
+    let peers = broker.control.peers();
+    let (answer, _payload) = peers.ask(other, request, ATTEMPT_TIMEOUT).await?;
+    let no_topics = MetadataRequest { topics: Some(Vec::new()), topic_ids: Vec::new() };
+    let (theirs, _payload) = peers.ask(other, &no_topics, ATTEMPT_TIMEOUT).await?;
+    let mut images = broker.images.clone();
+    let known = images.wait_for(|image| image.metadata_index() >= theirs.metadata_index).await;
+    known.map_err(|_closed| Failure::new(ErrorCode::NotReady, "the broker is stopping"))?;
+    Ok(answer.partitions)
 }
 
 async fn ask_here(
