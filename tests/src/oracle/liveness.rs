@@ -70,7 +70,7 @@ impl Goals {
                 classic.is_done = true;
             }
             for copier in world.copiers.values_mut() {
-                copier.is_draining = true;
+                copier.drain();
             }
         }
         coordination::unmet(world)

@@ -59,8 +59,8 @@ impl World {
             self.classics.insert(id, classic);
         }
         for at in 0..self.shape.copiers {
-            let (id, pair) = (FIRST_COPIER + at, u8::try_from(at / 2).expect("a few"));
-            let copier = Copier::new(id, pair, nodes.clone(), max_bytes, &mut self.core);
+            let id = FIRST_COPIER + at;
+            let copier = Copier::new(id, at, nodes.clone(), max_bytes, &mut self.core);
             self.copiers.insert(id, copier);
         }
         let reader = Reader::new(FIRST_READER, nodes, max_bytes, &mut self.core);

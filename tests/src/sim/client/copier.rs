@@ -62,7 +62,7 @@ enum State {
     Ending {
         commit: bool,
     },
-    /// Another one has taken over, and no third is needed.
+    /// The spare has been fenced for the last time.
     Retired,
 }
 
@@ -72,6 +72,8 @@ pub struct Copier {
     caller: Caller,
     /// Which pair it belongs to: part of every record it writes.
     pair: u8,
+    /// The second of its pair. In the end the first one stays: it may have lost its id without a successor.
+    is_spare: bool,
     state: State,
     numbers: Numbers,
     identity: Option<ProducerIdentity>,
@@ -92,16 +94,17 @@ pub struct Copier {
     think_us: Micros,
     sleeps_until_us: Micros,
     /// No more copiers die or come back: those that are left copy to the end.
-    pub is_draining: bool,
+    is_draining: bool,
     pub written: Vec<Written>,
     pub told: Vec<Told>,
     pub events: Vec<GroupEvent>,
 }
 
 impl Copier {
+    /// `at` counts copiers from 0; each two are a pair.
     pub fn new(
         id: ClientId,
-        pair: u8,
+        at: u32,
         nodes: Vec<NodeId>,
         max_bytes: usize,
         core: &mut Core,
@@ -109,7 +112,8 @@ impl Copier {
         core.after(core.now_us().max(MS), Event::Client { client: id, timer: NEXT });
         Self {
             caller: Caller::new(id, nodes),
-            pair,
+            pair: u8::try_from(at / 2).expect("a few"),
+            is_spare: at % 2 == 1,
             state: State::Init { expected: None },
             numbers: Numbers::default(),
             identity: None,
@@ -130,6 +134,12 @@ impl Copier {
             told: Vec::new(),
             events: Vec::new(),
         }
+    }
+
+    /// Copies to the end from now on. With fetches of one batch, a copier that is far behind would not get there in time.
+    pub fn drain(&mut self) {
+        self.is_draining = true;
+        self.max_bytes = self.max_bytes.max(16 << 10);
     }
 
     /// Batches that were refused as out of order although everything in front of them was written.
@@ -492,11 +502,11 @@ impl Copier {
             Some(ErrorCode::ProducerFenced | ErrorCode::InvalidProducerId) => {
                 reach.core.figures.operation("copiers fenced");
                 self.begin_anew(None);
-                if self.is_draining {
-                    self.state = State::Retired;
-                } else {
+                if !self.is_draining {
                     // The supervisor takes its time: the other one is to get somewhere.
                     self.sleeps_until_us = reach.core.now_us() + reach.core.draw(0, 4 * SECOND);
+                } else if self.is_spare {
+                    self.state = State::Retired;
                 }
             }
             Some(ErrorCode::TransactionAborted) => self.begin_anew(self.identity),
