@@ -52,11 +52,11 @@ pub(crate) async fn ensure(node: &Node, name: &str, timeout_ms: u32) -> Result<T
     let replicas = replicas(&node.image());
     let command = CreateTopic {
         name: name.to_owned(),
-        id: TopicId(uuid::Uuid::new_v4().into_bytes()),
+        id: TopicId(node.tasks.random_id().into_bytes()),
         partitions: PARTITIONS,
         replication_factor: u16::try_from(replicas).expect("at most three"),
         settings: settings(replicas),
-        seed: uuid::Uuid::new_v4().as_u64_pair().0,
+        seed: node.tasks.random_seed(),
         validate_only: false,
         given: None,
         replicas: Vec::new(),

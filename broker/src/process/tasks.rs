@@ -163,6 +163,12 @@ impl Tasks {
         self.sandbox.as_ref().map_or_else(Uuid::new_v4, |sandbox| sandbox.next_id())
     }
 
+    /// A seed for the controller's placement of replicas.
+    pub(crate) fn random_seed(&self) -> u64 {
+        let (high, low) = self.random_id().as_u64_pair();
+        high ^ low
+    }
+
     /// Tells the simulator's oracles, if this is a simulated broker.
     pub(crate) fn report(&self, report: Report<'_>) {
         if let Some(sandbox) = &self.sandbox {

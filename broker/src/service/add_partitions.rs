@@ -32,7 +32,7 @@ pub(crate) async fn add_placed(
     let command = AddPartitions {
         name: request.name.clone(),
         partitions: request.partitions,
-        seed: uuid::Uuid::new_v4().as_u64_pair().0,
+        seed: broker.tasks.random_seed(),
         validate_only: request.validate_only,
         replicas: replicas.clone(),
     };

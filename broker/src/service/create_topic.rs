@@ -35,14 +35,14 @@ pub(crate) async fn create_placed(
         require_disk(&broker)?;
     }
     let given = settings::canonical(&request.settings)?;
-    let id = TopicId(uuid::Uuid::new_v4().into_bytes());
+    let id = TopicId(broker.tasks.random_id().into_bytes());
     let command = CreateTopic {
         name: request.name.clone(),
         id,
         partitions: request.partitions.unwrap_or(broker.config.default_partitions),
         replication_factor: request.replication_factor.unwrap_or_else(|| default_replicas(&broker)),
         settings: settings::understood(&given),
-        seed: uuid::Uuid::new_v4().as_u64_pair().0,
+        seed: broker.tasks.random_seed(),
         validate_only: request.validate_only,
         given: Some(given),
         replicas: replicas.clone(),
