@@ -382,8 +382,7 @@ impl Context {
 
     /// The brokers, and the id of the active controller.
     fn cluster(&self) -> MetadataResponse {
-        let no_topics = MetadataRequest { topics: Some(Vec::new()), topic_ids: Vec::new() };
-        service::metadata::metadata(&self.broker, &no_topics)
+        service::metadata::metadata(&self.broker, &MetadataRequest::NO_TOPICS)
     }
 
     fn topic_id(&self, name: &str) -> TopicId {

@@ -93,6 +93,15 @@ impl Node {
         self.images.borrow().clone()
     }
 
+    /// Waits until this node has the metadata up to `index` (exclusive). Fails when the broker stops.
+    pub(crate) async fn image_from(&self, index: u64) -> Result<Arc<Image>, Failure> {
+        let mut images = self.images.clone();
+        let known = images.wait_for(|image| image.metadata_index() >= index).await;
+        known
+            .map(|image| Arc::clone(&image))
+            .map_err(|_closed| Failure::new(ErrorCode::NotReady, "the broker is stopping"))
+    }
+
     /// For how long this node's partitions have been behind the metadata.
     pub(crate) fn metadata_lag(&self) -> Duration {
         let is_behind = *self.assigned.borrow() < self.image().metadata_index();

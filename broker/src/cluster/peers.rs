@@ -372,10 +372,11 @@ impl Peers {
 /// Completes when the peer no longer answers. What swallows bytes without closing is not noticed
 /// otherwise by those who only send.
 async fn silence(peer: &Peer) {
-    let ping = MetadataRequest { topics: Some(Vec::new()), topic_ids: Vec::new() };
     loop {
         tokio::time::sleep(PING_INTERVAL).await;
-        if let Err(Failure { code: ErrorCode::Timeout, .. }) = peer.ask(&ping, PING_TIMEOUT).await {
+        if let Err(Failure { code: ErrorCode::Timeout, .. }) =
+            peer.ask(&MetadataRequest::NO_TOPICS, PING_TIMEOUT).await
+        {
             return;
         }
     }

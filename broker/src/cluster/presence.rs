@@ -133,8 +133,8 @@ pub(crate) async fn leaders_decided(
 }
 
 async fn answers(peers: &Peers, broker: BrokerId) -> bool {
-    let ping = MetadataRequest { topics: Some(Vec::new()), topic_ids: Vec::new() };
-    let asking = async { peers.link(broker).await?.ask(&ping, ANSWER_TIMEOUT).await };
+    let asking =
+        async { peers.link(broker).await?.ask(&MetadataRequest::NO_TOPICS, ANSWER_TIMEOUT).await };
     timeout(ANSWER_TIMEOUT, asking).await.is_ok_and(|answer| answer.is_ok())
 }
 

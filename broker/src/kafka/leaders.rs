@@ -36,8 +36,8 @@ impl<'a> Leaders<'a> {
         if self.named.is_empty() {
             return Vec::new();
         }
-        let no_topics = MetadataRequest { topics: Some(Vec::new()), topic_ids: Vec::new() };
-        let mut brokers = service::metadata::metadata(self.broker, &no_topics).brokers;
+        let mut brokers =
+            service::metadata::metadata(self.broker, &MetadataRequest::NO_TOPICS).brokers;
         brokers.retain(|broker| self.named.contains(&broker.id));
         brokers
     }

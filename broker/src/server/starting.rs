@@ -93,13 +93,12 @@ impl Server {
     async fn open_logs(&self, start: &mut Start) {
         let broker = &self.broker;
         let (clean, began) = (start.checkpoints.is_clean(), broker.clock.now());
-        let (mut images, wanted) = (broker.images.clone(), start.opens_from());
-        if wanted > 1 && images.borrow().metadata_index() < wanted {
+        let wanted = start.opens_from();
+        if wanted > 1 && broker.image().metadata_index() < wanted {
             let progress = format!("waiting for the metadata, up to entry {}", wanted - 1);
             broker.health.raise(Reason::Starting, progress);
         }
-        let known = images.wait_for(|image| image.metadata_index() >= wanted).await;
-        let Ok(image) = known.map(|image| Arc::clone(&image)) else { return };
+        let Ok(image) = broker.image_from(wanted).await else { return };
         start.assignments.open_existing(&image).await;
         broker.metrics.disk().recovered(broker.clock.since(began));
         let (logs, took) = (broker.partitions.count(), broker.clock.since(began));

@@ -22,6 +22,11 @@ pub struct MetadataRequest {
     pub topic_ids: Vec<TopicId>,
 }
 
+impl MetadataRequest {
+    /// Asks for the brokers and the metadata index alone, so the answer is small in any cluster.
+    pub const NO_TOPICS: Self = Self { topics: Some(Vec::new()), topic_ids: Vec::new() };
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataResponse {
     pub cluster_id: String,

@@ -6,7 +6,7 @@ use tidemark_coordinator::groups::{
     self, CommitOffsets, Committer, DeleteOffsets, FetchOffsets, GroupRequest, GroupResponse,
 };
 use tidemark_protocol::{
-    ErrorCode, Failure, NodeId,
+    Failure, NodeId,
     messages::{
         CommitOffsetsRequest, CommitOffsetsResponse, CommittedOffset, CoordinatorKind,
         DeleteOffsetsRequest, DeleteOffsetsResponse, FetchOffsetsRequest, FetchOffsetsResponse,
@@ -145,11 +145,8 @@ async fn ask_other(
 ) -> Result<Vec<FetchedOffset>, Failure> {
     let peers = broker.control.peers();
     let (answer, _payload) = peers.ask(other, request, ATTEMPT_TIMEOUT).await?;
-    let no_topics = MetadataRequest { topics: Some(Vec::new()), topic_ids: Vec::new() };
-    let (theirs, _payload) = peers.ask(other, &no_topics, ATTEMPT_TIMEOUT).await?;
-    let mut images = broker.images.clone();
-    let known = images.wait_for(|image| image.metadata_index() >= theirs.metadata_index).await;
-    known.map_err(|_closed| Failure::new(ErrorCode::NotReady, "the broker is stopping"))?;
+    let (theirs, _payload) = peers.ask(other, &MetadataRequest::NO_TOPICS, ATTEMPT_TIMEOUT).await?;
+    broker.image_from(theirs.metadata_index).await?;
     Ok(answer.partitions)
 }
 

@@ -178,10 +178,7 @@ pub(crate) async fn join_transaction(
     }
     // A partition must be in this node's metadata before it joins: one that is missing there counts
     // as deleted.
-    let mut images = broker.images.clone();
-    let is_known =
-        |image: &Arc<tidemark_controller::Image>| image.metadata_index() >= request.metadata_index;
-    let known = timeout_at(deadline, images.wait_for(is_known)).await;
+    let known = timeout_at(deadline, broker.image_from(request.metadata_index)).await;
     if !known.is_ok_and(|seen| seen.is_ok()) {
         let message = "the coordinator's metadata is older than that of the partition's leader";
         return Err(Failure::new(ErrorCode::NotReady, message));
