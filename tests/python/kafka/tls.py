@@ -34,7 +34,9 @@ def kafka_python(place: str, topic: str) -> None:
     producer = kafka.KafkaProducer(**secure)
     producer.send(topic, b"y").get(PATIENCE)
     producer.close()
-    consumer = kafka.KafkaConsumer(topic, auto_offset_reset="earliest", **secure)
+    consumer = kafka.KafkaConsumer(auto_offset_reset="earliest", **secure)
+    # A subscription without a group may wait for five minutes: see `docs/kafka.md`.
+    consumer.assign([kafka.TopicPartition(topic, 0)])
     equal(next(consumer).value, b"y")
     consumer.close()
 

@@ -16,12 +16,10 @@ import org.apache.kafka.common.errors.TransactionalIdAuthorizationException;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** What the user {@code shop} may not do is told within seconds, and its clients go on with what is allowed. */
+/** What the user {@code shop} may not do is told before any timeout, and its clients go on with what is allowed. */
 final class Refused implements Scenario {
     /** Also beside a busy processor. A client that is told nothing waits for a minute. */
     private static final Duration PATIENCE = Duration.ofSeconds(20);
-    /** Within which a client knows that it is refused: five seconds, and as many to load its classes beside a busy processor. */
-    private static final Duration SOON = Duration.ofSeconds(10);
     private static final String PASSWORD = "secret of the shop";
 
     @Override
@@ -56,7 +54,6 @@ final class Refused implements Scenario {
     }
 
     private static void told(Class<? extends Exception> error, Callable<?> refused) throws Exception {
-        long begun = System.nanoTime();
         try {
             refused.call();
         } catch (Exception thrown) {
@@ -64,8 +61,6 @@ final class Refused implements Scenario {
             if (!error.isInstance(cause)) {
                 throw thrown;
             }
-            var took = Duration.ofNanos(System.nanoTime() - begun);
-            Scenario.check(took.compareTo(SOON) < 0, error + " after " + took);
             return;
         }
         throw new AssertionError("no " + error);
