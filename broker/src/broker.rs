@@ -1,9 +1,19 @@
 //! A [`Node`] with everything that its request handlers use: coordinators, replication, lag.
 
-use std::{net::IpAddr, ops::Deref, sync::Arc, time::Duration};
+use std::{
+    net::IpAddr,
+    ops::Deref,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use tidemark_protocol::{ErrorCode, Failure};
 
 use crate::{
-    access::{Allowance, Caller, Place, Places, Refusals},
+    access::{Allowance, Caller, Identity, Place, Places, Refusals},
     coordinators::Coordinators,
     lag::LagWatch,
     login::{Issuer, Logins},
@@ -29,6 +39,9 @@ pub(crate) struct Broker {
     pub(crate) refusals: Refusals,
     pub(crate) logins: Arc<Logins>,
     pub(crate) places: Places,
+    /// Whether the node has all metadata that was committed before its start. Until then it has no users and rules, or old
+    /// ones.
+    pub(crate) knows_rules: AtomicBool,
 }
 
 impl Deref for Broker {
@@ -63,6 +76,25 @@ impl Broker {
     /// Whether other nodes need a certificate of this cluster.
     pub(crate) fn demands_certificates(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.is_enforced())
+    }
+
+    /// Refuses a client of a secured node that is starting. It could do everything, and the node would pass its changes on
+    /// to the controllers.
+    pub(crate) fn require_rules(&self, identity: &Identity) -> Result<(), Failure> {
+        let needs_none = matches!(identity, Identity::Node(_) | Identity::Administrator);
+        if needs_none || self.tls.is_none() { Ok(()) } else { self.require_users() }
+    }
+
+    /// Refuses a login while the node is starting, with an error that clients retry. A refused password they do not.
+    pub(crate) fn require_users(&self) -> Result<(), Failure> {
+        if self.knows_rules.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let message = format!(
+            "node {} is starting and does not know the cluster's users and rules yet; try again, or ask another broker",
+            self.id
+        );
+        Err(Failure::new(ErrorCode::NotReady, message))
     }
 
     /// Whose tokens clients may log in with.

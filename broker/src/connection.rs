@@ -122,6 +122,8 @@ pub(crate) enum Closed {
         "the client did not log in within {STRANGER_TIMEOUT:?}, and no rule lets it do anything else"
     )]
     Stranger,
+    #[error("the node is starting, and does not know the cluster's users and rules yet")]
+    Starting,
     #[error("the client's login was refused")]
     LoginRefused,
     #[error("the client has not logged in, and its place is needed")]

@@ -67,7 +67,9 @@ impl Login {
                 AuthenticateRequest { mechanism: MECHANISM, message: message.into_bytes() };
             let answer = connection.request(&request, Vec::new(), Duration::ZERO, deadline).await;
             let (answer, _) = answer.map_err(|error| match error {
-                RequestError::Refused(failure) => refused(&failure.message),
+                RequestError::Refused(failure) if !failure.code.is_retriable() => {
+                    refused(&failure.message)
+                }
                 RequestError::TimedOut { .. } => {
                     ConnectError::TimedOut { address: address.clone(), after: limit }
                 }

@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    net::SocketAddr,
     os::unix::fs::PermissionsExt as _,
     path::Path,
     process::Stdio,
@@ -10,16 +11,26 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
+use serde_json::json;
 use tempfile::TempDir;
 use tidemark_client::{AccessChanges, Client, ClientConfig, ErrorCode, NewTopic, Security};
 use tidemark_protocol::{
     DirectoryId, NodeId,
     message::Api,
-    messages::{MetadataRequest, Operation, Permission, QuorumHelloRequest, ResourceKind, Rule},
+    messages::{
+        ChangeAccessRequest, MetadataRequest, Operation, Permission, QuorumHelloRequest,
+        ResourceKind, Rule,
+    },
 };
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster, ClusterConfig, PATIENCE, view},
+    http::{self, Answer},
+    judge::{
+        schema,
+        talk::{CLOSED, Connection},
+    },
+    network::Place,
     process::{Broker, BrokerConfig},
     raw::{Raw, batch},
     tools::{check_script, python},
@@ -297,6 +308,83 @@ fn a_right_that_was_taken_away_stays_so_through_a_failover() -> Result<()> {
         };
         await_that(is_refused, "the node knows the rule")
     })
+}
+
+/// A broker starts without any metadata, and a controller with what it had when it died. Neither may decide by that: it would
+/// pass a stranger's changes on to the active controller, or tell a user that its password is wrong.
+#[test]
+fn a_node_that_starts_serves_no_client_before_it_knows_the_rules() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let shown = dir.path().display().to_string();
+    Cli::at("").done(&["cluster", "secure", &shown]);
+    let (starting, others) = ([1, 4], [2, 3]);
+    cluster::with(ClusterConfig::apart(3, 1).secured(dir.path())?, |cluster| {
+        let administrator = cluster.cli().variable("TIDEMARK_SECURITY_DIR", &shown);
+        administrator.done(&["user", "grant", "ANONYMOUS", "--admin"]);
+        cluster.kill(1)?;
+        cluster.await_controller(Some(1))?;
+        administrator.done(&["user", "revoke", "ANONYMOUS", "--admin"]);
+        cluster.kill(4)?;
+        others.into_iter().try_for_each(|id| cluster.pause(id))?;
+        for id in starting {
+            cluster.spawn(id)?;
+            let address = cluster.place(id)?.listen;
+            await_that(|| Raw::open_at(address, PATIENCE).is_ok(), "the node listens")?;
+            puts_clients_off(cluster, id).with_context(|| format!("node {id}"))?;
+        }
+        others.into_iter().try_for_each(|id| cluster.resume(id))?;
+        for id in starting {
+            cluster.await_ready(id)?;
+            let code = end_enforcement(cluster.place(id)?.listen)?;
+            ensure!(code == Some(ErrorCode::NotAuthenticated), "node {id} answers {code:?}");
+        }
+        Ok(())
+    })
+}
+
+/// In each protocol, and in a way that has them try again.
+fn puts_clients_off(cluster: &mut Cluster, id: NodeId) -> Result<()> {
+    let Place { listen, http_listen, .. } = *cluster.place(id)?;
+    let code = end_enforcement(listen)?;
+    ensure!(code == Some(ErrorCode::NotReady), "a stranger's change is answered with {code:?}");
+
+    let config = ClientConfig::new(listen.to_string());
+    let login = Client::connect_as(config, Security::default(), "shop", "secret");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let error = runtime.block_on(login).err().context("a login succeeds")?;
+    ensure!(error.is_retriable() && error.to_string().contains("is starting"), "{error}");
+
+    let apis = schema::load()?;
+    let api = |name| apis.get(name).context("Kafka describes it");
+    let login = json!({"mechanism": "SCRAM-SHA-256"});
+    for (name, request) in
+        [("SaslHandshake", login), ("DeleteTopics", json!({"topicNames": ["orders"]}))]
+    {
+        let mut connection = Connection::open(listen)?;
+        connection.send(api("ApiVersions")?, 0, &json!({}), true)?;
+        ensure!(connection.receive()?["errorCode"] == 0, "the versions are not told");
+        connection.send(api(name)?, 1, &request, true)?;
+        let answer = connection.receive()?;
+        ensure!(answer == CLOSED, "{name} is answered with {answer}");
+    }
+
+    // Otherwise each caller comes from this machine, and needs no login.
+    if cluster.network().tells_pairs_apart() {
+        let Answer { status, body } = http::get(http_listen, "/")?;
+        ensure!(status == 503 && body.contains("users and rules"), "{status}: {body}");
+    }
+    Ok(())
+}
+
+/// Asks for it without a login. Returns the code of the refusal.
+fn end_enforcement(address: SocketAddr) -> Result<Option<ErrorCode>> {
+    let request = ChangeAccessRequest {
+        enforced: Some(false),
+        timeout_ms: 1_000,
+        ..ChangeAccessRequest::default()
+    };
+    let (answer, _) = Raw::open_at(address, PATIENCE)?.call(&request, &[])?;
+    Ok(answer.err().map(|failure| failure.code))
 }
 
 /// In the steps that the manual has for it. Each node is killed meanwhile, and has to connect to the others anew.

@@ -13,9 +13,10 @@ use std::{
 
 use tidemark_controller::{Image, Partition};
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, messages::DescribeQuorumRequest};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{
+    cluster::peers::pause,
     node::Node,
     process::{health::Reason, tasks::Shutdown},
 };
@@ -60,8 +61,8 @@ async fn watch(node: &Node) {
     let mut has_caught_up = false;
     loop {
         has_caught_up = has_caught_up || look_at_replicas(node);
-        match committed_index(node).await {
-            Ok(committed) => {
+        match active_log(node).await {
+            Ok(ActiveLog { committed_index: committed, .. }) => {
                 answered = clock.now();
                 if !is_broker {
                     health.clear(Reason::Controller);
@@ -115,18 +116,42 @@ fn count_behind(image: &Image, me: BrokerId) -> usize {
     image.topics().flat_map(|topic| &topic.partitions).filter(|it| is_behind(it)).count()
 }
 
-/// The committed metadata index (exclusive) that the active controller knows.
-async fn committed_index(node: &Node) -> Result<u64, Failure> {
+/// Waits until this node has all metadata that is committed now.
+pub(crate) async fn reach_active_controller(node: &Node) {
+    for failures in 1.. {
+        // A controller that has just been elected has all of it in its log, but may not know how much is committed. The
+        // end is asked for anew, since a successor may cut it off.
+        if let Ok(log) = active_log(node).await
+            && let Ok(Ok(_image)) = timeout(INTERVAL, node.image_from(log.end_index)).await
+        {
+            return;
+        }
+        sleep(pause(failures)).await;
+    }
+}
+
+/// The metadata log of the active controller. Both indexes are exclusive.
+struct ActiveLog {
+    committed_index: u64,
+    end_index: u64,
+}
+
+async fn active_log(node: &Node) -> Result<ActiveLog, Failure> {
     let control = &node.control;
     let leader = control.leader().ok_or_else(|| {
         let message = "no active controller: no majority of controllers is reachable";
         Failure::new(ErrorCode::NotController, message)
     })?;
     if let Some(local) = control.local().filter(|_| leader == node.id) {
-        return Ok(local.status().await?.committed_index);
+        let status = local.status().await?;
+        return Ok(ActiveLog {
+            committed_index: status.committed_index,
+            end_index: status.log_end_index,
+        });
     }
-    let asked = control.peers().ask(leader, &DescribeQuorumRequest {}, ANSWER_TIMEOUT);
-    Ok(asked.await?.0.committed_index)
+    let (quorum, _payload) =
+        control.peers().ask(leader, &DescribeQuorumRequest {}, ANSWER_TIMEOUT).await?;
+    Ok(ActiveLog { committed_index: quorum.committed_index, end_index: quorum.log_end_index })
 }
 
 /// The metadata index that this node has applied.

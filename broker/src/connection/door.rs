@@ -149,6 +149,11 @@ impl Reply {
         Self { closes: Some(Closed::BadFrame(reason)), ..Self::nothing() }
     }
 
+    /// Closes the connection of a client that the node cannot decide on yet.
+    pub(crate) fn too_early() -> Self {
+        Self { closes: Some(Closed::Starting), ..Self::nothing() }
+    }
+
     /// Also closes the connection, without an answer to any later request: it refuses a login.
     pub(crate) fn refusing_login(self) -> Self {
         Self { closes: Some(Closed::LoginRefused), ..self }

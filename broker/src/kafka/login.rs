@@ -53,7 +53,7 @@ pub(super) fn offered(broker: &Broker, is_private: bool) -> Vec<Sasl> {
     login::offered(broker.image().access(), is_private, broker.token_issuer().is_some()).collect()
 }
 
-/// Takes what belongs to a login. Returns all else.
+/// Takes what belongs to a login, and what the client may not ask now. Returns all else.
 pub(super) fn begin(door: &mut KafkaDoor, incoming: Incoming) -> Result<Begun, Request> {
     door.logins.session.settle(&mut door.caller);
     let request = match incoming {
@@ -62,6 +62,16 @@ pub(super) fn begin(door: &mut KafkaDoor, incoming: Incoming) -> Result<Begun, R
     };
     if door.logins.session.is_refused() {
         return Ok(door.closing("the client goes on after a refused login".to_owned()));
+    }
+    let known = match request.api.key {
+        // Some clients take a connection that is closed here for a broker of an old version.
+        ApiKey::ApiVersions => Ok(()),
+        ApiKey::SaslHandshake => door.broker.require_users(),
+        _ => door.broker.require_rules(&door.caller.identity),
+    };
+    if known.is_err() {
+        // Not every request has an error that clients retry. This way they go on as if the broker were still down.
+        return Ok(Begun::Reply { held_bytes: 0, pending: Pending::Ready(Reply::too_early()) });
     }
     match request.api.key {
         ApiKey::SaslHandshake => Ok(shake_hands(door, request)),

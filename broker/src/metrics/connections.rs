@@ -50,7 +50,7 @@ pub enum Ending {
     IoError,
     /// The broker is stopping.
     Shutdown,
-    /// The client did not log in, and could do nothing else or had to make room.
+    /// The client did not log in, and could do nothing else or had to make room. Or it came before the node knew its users.
     Stranger,
     /// The password of the client's user has changed.
     Lapsed,

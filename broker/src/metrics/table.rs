@@ -168,7 +168,7 @@ metrics! {
     CONNECTIONS_REJECTED = Kind::Counter, "tidemark_connections_rejected_total" ["reason"]
         "Connections refused at their start: limit (max_connections), preface (unknown protocol), version.";
     CONNECTIONS_ENDED = Kind::Counter, "tidemark_connections_ended_total" ["reason"]
-        "Connections closed later, by reason: client, idle, stalled (the client did not read), protocol_error (also for a failed produce request with acks=0), io_error, shutdown, stranger (the client did not log in), lapsed (its user has another password).";
+        "Connections closed later, by reason: client, idle, stalled (the client did not read), protocol_error (also for a failed produce request with acks=0), io_error, shutdown, stranger (the client did not log in, or came before the node knew its users), lapsed (its user has another password).";
     THROTTLE_SECONDS = Kind::Histogram(SECONDS), "tidemark_throttle_seconds" ["traffic"]
         "Pauses of clients over their quota: produced, consumed (bytes), connections.";
     SUBSCRIPTIONS = Kind::Gauge, "tidemark_subscriptions" []

@@ -41,23 +41,28 @@ pub(super) fn introduce(door: &mut NativeDoor, frame: &Frame) -> Begun {
     Begun::Silent
 }
 
-/// Refuses what only a node may ask if another client asks it.
+/// Refuses what only a node may ask if another client asks it, and all else while the node does not know the rules.
 pub(super) fn refuse_others(
     door: &NativeDoor,
     api: Api,
     frame: &Frame,
     received_at: Instant,
 ) -> Option<Begun> {
+    let replier = || Replier::new(&door.broker, api, frame.correlation, received_at);
     if !is_for_nodes(api) {
-        return None;
+        let known = match api {
+            Api::Introduce => Ok(()),
+            Api::Authenticate => door.broker.require_users(),
+            _ => door.broker.require_rules(&door.caller.identity),
+        };
+        return known.err().map(|failure| replier().refuse(&failure));
     }
     let refuse = |message: String| {
         if matches!(api, Api::QuorumMessage | Api::ReplicaPositions) {
             // They have no answer.
             return Some(Begun::Silent);
         }
-        let replier = Replier::new(&door.broker, api, frame.correlation, received_at);
-        Some(replier.refuse(&Failure::new(ErrorCode::NotAuthorized, message)))
+        Some(replier().refuse(&Failure::new(ErrorCode::NotAuthorized, message)))
     };
     if let Identity::Node(certified) = door.caller.identity {
         let named = sender(api, frame).filter(|named| *named != certified)?;
@@ -85,7 +90,10 @@ pub(super) fn refuse_others(
         "the client has not introduced itself as one; what clients may ask for is in the protocol's document"
     };
     // Administrators end transactions that no coordinator knows any more.
-    if api == Api::WriteMarkers && door.guarded().require(Operation::Alter, CLUSTER).is_ok() {
+    if api == Api::WriteMarkers
+        && door.broker.require_rules(&door.caller.identity).is_ok()
+        && door.guarded().require(Operation::Alter, CLUSTER).is_ok()
+    {
         return None;
     }
     refuse(format!("only nodes of this cluster may ask for {}, and {cure}", api.name()))

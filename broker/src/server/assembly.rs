@@ -1,6 +1,9 @@
 //! Connects the parts of a broker. Each does its own work.
 
-use std::sync::{Arc, atomic::AtomicU64};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64},
+};
 
 use tidemark_controller::IncarnationId;
 use tidemark_coordinator::{GroupCoordinator, TransactionCoordinator};
@@ -136,7 +139,8 @@ fn broker_on(
     let transactions = HostTask::new(Arc::clone(&coordinators), transactions);
     let logins = Logins::new(&node.clock, &node.metrics, &node.tasks);
     let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
-    let places = Places::default();
-    let broker = Broker { node, coordinators, lag, sessions, quotas, refusals, logins, places };
+    let (places, knows_rules) = (Places::default(), AtomicBool::new(false));
+    let broker =
+        Broker { node, coordinators, lag, sessions, quotas, refusals, logins, places, knows_rules };
     (Arc::new(broker), groups, transactions)
 }

@@ -248,7 +248,9 @@ fn ending(closed: &Closed) -> Ending {
         Closed::BadFrame(_) => Ending::ProtocolError,
         Closed::NeverReads => Ending::Stalled,
         Closed::Idle => Ending::Idle,
-        Closed::Stranger | Closed::LoginRefused | Closed::Evicted => Ending::Stranger,
+        Closed::Stranger | Closed::Starting | Closed::LoginRefused | Closed::Evicted => {
+            Ending::Stranger
+        }
         Closed::Lapsed => Ending::Lapsed,
         Closed::Io(_) => Ending::IoError,
     }

@@ -1,9 +1,13 @@
 //! Starts a broker: opens its logs, starts its tasks, and waits until the cluster has admitted it.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
-use tidemark_controller::RegisterBroker;
+use tidemark_controller::{Image, RegisterBroker};
 use tidemark_protocol::BrokerEpoch;
 use tidemark_storage::Checkpoints;
 use tokio::sync::{mpsc, watch};
@@ -74,11 +78,13 @@ impl Server {
         broker.health.set_data_address(address);
         if is_broker {
             broker.health.raise(Reason::Joining, "registering with the active controller");
+            self.learn_rules().await;
             self.joined().await;
         } else {
             broker.health.raise(Reason::Joining, "waiting for an active controller");
             // An error means that the broker was told to stop while it starts.
             drop(broker.control.leader_changes().wait_for(Option::is_some).await);
+            self.learn_rules().await;
         }
         self.tell_standing_by().await;
         let shutdown = broker.tasks.shutdown().clone();
@@ -170,6 +176,23 @@ impl Server {
             previous_broker_epoch,
             supports_access: true,
         }
+    }
+
+    /// Waits until this node's users and rules are no older than its start. Then it serves clients.
+    async fn learn_rules(&self) {
+        let broker = &self.broker;
+        if broker.config.roles.is_broker() {
+            let is_registered = |image: &Arc<Image>| {
+                image.broker(broker.id).is_some_and(|known| known.incarnation == broker.incarnation)
+            };
+            if broker.images.clone().wait_for(is_registered).await.is_err() {
+                // The broker was told to stop while it starts.
+                return;
+            }
+        } else if broker.tls.is_some() {
+            readiness::reach_active_controller(broker).await;
+        }
+        broker.knows_rules.store(true, Ordering::Release);
     }
 
     /// Waits until the controller has admitted this broker and its partitions match the metadata.

@@ -67,7 +67,12 @@ impl Gate {
             let why = "the broker is starting or stopping; until it serves, only /health answers";
             return Err(Refusal(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
         };
-        if !broker.tls.as_ref().is_some_and(|tls| tls.is_enforced()) {
+        // Metrics are needed most when a node finds no controller. For them the rules at hand will do.
+        if request.uri.path() != "/metrics" {
+            let known = broker.require_rules(&visitor.identity);
+            known.map_err(|failure| Refusal(StatusCode::SERVICE_UNAVAILABLE, failure.message))?;
+        }
+        if !broker.demands_certificates() && !broker.image().access().enforced {
             return Ok(());
         }
         let mut caller = Caller {
