@@ -1,16 +1,8 @@
 //! A [`Node`] with everything that its request handlers use: coordinators, replication, lag.
 
-use std::{
-    net::IpAddr,
-    ops::Deref,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{net::IpAddr, ops::Deref, sync::Arc, time::Duration};
 
-use tidemark_protocol::{ErrorCode, Failure};
+use tidemark_protocol::Failure;
 
 use crate::{
     access::{Allowance, Caller, Identity, Place, Places, Refusals},
@@ -39,9 +31,6 @@ pub(crate) struct Broker {
     pub(crate) refusals: Refusals,
     pub(crate) logins: Arc<Logins>,
     pub(crate) places: Places,
-    /// Whether the node has all metadata that was committed before its start. Until then it has no users and rules, or old
-    /// ones.
-    pub(crate) knows_rules: AtomicBool,
 }
 
 impl Deref for Broker {
@@ -82,19 +71,7 @@ impl Broker {
     /// to the controllers.
     pub(crate) fn require_rules(&self, identity: &Identity) -> Result<(), Failure> {
         let needs_none = matches!(identity, Identity::Node(_) | Identity::Administrator);
-        if needs_none || self.tls.is_none() { Ok(()) } else { self.require_users() }
-    }
-
-    /// Refuses a login while the node is starting, with an error that clients retry. A refused password they do not.
-    pub(crate) fn require_users(&self) -> Result<(), Failure> {
-        if self.knows_rules.load(Ordering::Acquire) {
-            return Ok(());
-        }
-        let message = format!(
-            "node {} is starting and does not know the cluster's users and rules yet; try again, or ask another broker",
-            self.id
-        );
-        Err(Failure::new(ErrorCode::NotReady, message))
+        if needs_none || self.tls.is_none() { Ok(()) } else { self.require_current() }
     }
 
     /// Whose tokens clients may log in with.

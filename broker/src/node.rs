@@ -71,6 +71,8 @@ pub(crate) struct Node {
     pub(crate) disk_watch: DiskWatch,
     /// Exclusive metadata index up to which this node's partitions match the metadata.
     pub(crate) assigned: watch::Receiver<u64>,
+    /// Whether the node has all metadata that was committed before its start. Until then it has none, or old metadata.
+    pub(crate) is_current: watch::Sender<bool>,
     /// Since when newer metadata is being applied, while it is.
     pub(crate) behind_since: watch::Sender<Option<Instant>>,
     /// This broker's registration with the controller.
@@ -100,6 +102,26 @@ impl Node {
         known
             .map(|image| Arc::clone(&image))
             .map_err(|_closed| Failure::new(ErrorCode::NotReady, "the broker is stopping"))
+    }
+
+    /// Refuses, with an error that clients retry, while the node's metadata may be older than its start.
+    pub(crate) fn require_current(&self) -> Result<(), Failure> {
+        if *self.is_current.borrow() {
+            return Ok(());
+        }
+        let message = format!(
+            "node {} is starting and waits for the metadata of the active controller; try again, or ask another broker",
+            self.id
+        );
+        Err(Failure::new(ErrorCode::NotReady, message))
+    }
+
+    /// Like [`Node::require_current`], after waiting for at most `timeout_ms`.
+    pub(crate) async fn await_current(&self, timeout_ms: u32) -> Result<(), Failure> {
+        let mut is_current = self.is_current.subscribe();
+        // If the time is over, the check says why.
+        drop(tokio::time::timeout(timeout(timeout_ms), is_current.wait_for(|is| *is)).await);
+        self.require_current()
     }
 
     /// For how long this node's partitions have been behind the metadata.

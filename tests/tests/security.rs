@@ -328,8 +328,7 @@ fn a_node_that_starts_serves_no_client_before_it_knows_the_rules() -> Result<()>
         others.into_iter().try_for_each(|id| cluster.pause(id))?;
         for id in starting {
             cluster.spawn(id)?;
-            let address = cluster.place(id)?.listen;
-            await_that(|| Raw::open_at(address, PATIENCE).is_ok(), "the node listens")?;
+            cluster.await_listening(id)?;
             puts_clients_off(cluster, id).with_context(|| format!("node {id}"))?;
         }
         others.into_iter().try_for_each(|id| cluster.resume(id))?;
@@ -371,7 +370,7 @@ fn puts_clients_off(cluster: &mut Cluster, id: NodeId) -> Result<()> {
     // Otherwise each caller comes from this machine, and needs no login.
     if cluster.network().tells_pairs_apart() {
         let Answer { status, body } = http::get(http_listen, "/")?;
-        ensure!(status == 503 && body.contains("users and rules"), "{status}: {body}");
+        ensure!(status == 503 && body.contains("waits for the metadata"), "{status}: {body}");
     }
     Ok(())
 }

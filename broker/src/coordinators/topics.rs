@@ -47,6 +47,8 @@ pub(crate) async fn ensure(node: &Node, name: &str, timeout_ms: u32) -> Result<T
     if let Some(topic) = node.image().topic(name) {
         return Ok(topic.id);
     }
+    // A node that knows no brokers yet would choose one replica.
+    node.await_current(timeout_ms).await?;
     let newcomers_timeout = NEWCOMERS_TIMEOUT.saturating_sub(node.clock.uptime());
     brokers_registered(node.images.clone(), expected(&node.config), newcomers_timeout).await;
     let replicas = replicas(&node.image());

@@ -66,7 +66,7 @@ pub(super) fn begin(door: &mut KafkaDoor, incoming: Incoming) -> Result<Begun, R
     let known = match request.api.key {
         // Some clients take a connection that is closed here for a broker of an old version.
         ApiKey::ApiVersions => Ok(()),
-        ApiKey::SaslHandshake => door.broker.require_users(),
+        ApiKey::SaslHandshake => door.broker.require_current(),
         _ => door.broker.require_rules(&door.caller.identity),
     };
     if known.is_err() {

@@ -52,7 +52,8 @@ pub(super) fn refuse_others(
     if !is_for_nodes(api) {
         let known = match api {
             Api::Introduce => Ok(()),
-            Api::Authenticate => door.broker.require_users(),
+            // A user that is not known yet would be refused for good.
+            Api::Authenticate => door.broker.require_current(),
             _ => door.broker.require_rules(&door.caller.identity),
         };
         return known.err().map(|failure| replier().refuse(&failure));

@@ -55,6 +55,7 @@ pub(crate) fn node(
         cold_reads: ColdReads::new(1),
         disk_watch,
         assigned: assigned.1,
+        is_current: watch::Sender::new(true),
         behind_since: watch::Sender::new(None),
         standing: standing.1,
         wanted: watch::Sender::new(WantedState::Active),

@@ -1,9 +1,6 @@
 //! Connects the parts of a broker. Each does its own work.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64},
-};
+use std::sync::{Arc, atomic::AtomicU64};
 
 use tidemark_controller::IncarnationId;
 use tidemark_coordinator::{GroupCoordinator, TransactionCoordinator};
@@ -104,6 +101,7 @@ impl Server {
             cold_reads: environment.cold_reads,
             disk_watch,
             assigned,
+            is_current: watch::Sender::new(false),
             behind_since: watch::Sender::new(None),
             standing,
             wanted: watch::Sender::new(WantedState::Active),
@@ -139,8 +137,7 @@ fn broker_on(
     let transactions = HostTask::new(Arc::clone(&coordinators), transactions);
     let logins = Logins::new(&node.clock, &node.metrics, &node.tasks);
     let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
-    let (places, knows_rules) = (Places::default(), AtomicBool::new(false));
-    let broker =
-        Broker { node, coordinators, lag, sessions, quotas, refusals, logins, places, knows_rules };
+    let places = Places::default();
+    let broker = Broker { node, coordinators, lag, sessions, quotas, refusals, logins, places };
     (Arc::new(broker), groups, transactions)
 }

@@ -1,10 +1,6 @@
 //! Starts a broker: opens its logs, starts its tasks, and waits until the cluster has admitted it.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use tidemark_controller::{Image, RegisterBroker};
@@ -78,13 +74,13 @@ impl Server {
         broker.health.set_data_address(address);
         if is_broker {
             broker.health.raise(Reason::Joining, "registering with the active controller");
-            self.learn_rules().await;
+            self.become_current().await;
             self.joined().await;
         } else {
             broker.health.raise(Reason::Joining, "waiting for an active controller");
             // An error means that the broker was told to stop while it starts.
             drop(broker.control.leader_changes().wait_for(Option::is_some).await);
-            self.learn_rules().await;
+            self.become_current().await;
         }
         self.tell_standing_by().await;
         let shutdown = broker.tasks.shutdown().clone();
@@ -178,8 +174,8 @@ impl Server {
         }
     }
 
-    /// Waits until this node's users and rules are no older than its start. Then it serves clients.
-    async fn learn_rules(&self) {
+    /// Waits until this node has all metadata that was committed before its start.
+    async fn become_current(&self) {
         let broker = &self.broker;
         if broker.config.roles.is_broker() {
             let is_registered = |image: &Arc<Image>| {
@@ -189,10 +185,10 @@ impl Server {
                 // The broker was told to stop while it starts.
                 return;
             }
-        } else if broker.tls.is_some() {
+        } else {
             readiness::reach_active_controller(broker).await;
         }
-        broker.knows_rules.store(true, Ordering::Release);
+        broker.is_current.send_replace(true);
     }
 
     /// Waits until the controller has admitted this broker and its partitions match the metadata.

@@ -35,6 +35,10 @@ pub(crate) async fn create_placed(
         require_disk(&broker)?;
     }
     let given = settings::canonical(&request.settings)?;
+    if request.replication_factor.is_none() {
+        // A node that knows no brokers yet would choose one replica.
+        broker.await_current(request.timeout_ms).await?;
+    }
     let id = TopicId(broker.tasks.random_id().into_bytes());
     let command = CreateTopic {
         name: request.name.clone(),

@@ -175,6 +175,18 @@ impl Cluster {
         self.await_metadata(&format!("every replica of {topic} in sync"), all).map(drop)
     }
 
+    /// Connects to a node that was started without waiting for it.
+    pub fn await_listening(&self, id: NodeId) -> Result<Raw> {
+        let (address, deadline) = (self.place(id)?.listen, Instant::now() + PATIENCE);
+        loop {
+            let raw = Raw::open_at(address, PATIENCE);
+            if raw.is_ok() || Instant::now() >= deadline {
+                return raw;
+            }
+            thread::sleep(LOOK_AGAIN_AFTER);
+        }
+    }
+
     /// Waits until `/health/ready` of a node gives this reason for not being ready; `None`: until it is ready.
     pub fn await_health(&self, id: NodeId, reason: Option<&str>) -> Result<()> {
         let address = self.broker(id)?.http_address();

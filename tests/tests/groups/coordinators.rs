@@ -14,7 +14,11 @@ use serde_json::{Value, json};
 use tidemark_client::{Client, ErrorCode};
 use tidemark_protocol::{
     TopicPartition,
-    messages::{CoordinatorKind, FindCoordinatorResponse, OffsetToCommit},
+    message::Api,
+    messages::{
+        CoordinatorKind, CreateTopicRequest, FindCoordinatorRequest, FindCoordinatorResponse,
+        MetadataRequest, OffsetToCommit, TopicMetadata,
+    },
 };
 use tidemark_tests::{
     checker,
@@ -22,10 +26,7 @@ use tidemark_tests::{
     effort,
     history::{Action, History, Outcome, Partition},
     http,
-    judge::{
-        schema,
-        talk::{CLOSED, Connection},
-    },
+    judge::{schema, talk::Connection},
 };
 
 use super::rig::{Worker, await_all, block_on, client, config, create, group, produce};
@@ -172,25 +173,54 @@ fn a_broker_without_metadata_does_not_say_that_nothing_is_committed() -> Result<
         cluster.kill(broker)?;
         cluster.pause(controller)?;
         cluster.spawn(broker)?;
-        let (address, deadline) = (cluster.place(broker)?.listen, Instant::now() + PATIENCE);
-        let mut connection = loop {
-            let greeted = Connection::open(address).and_then(|mut connection| {
-                connection.send(api("ApiVersions")?, 0, &json!({}), true)?;
-                connection.send(api("OffsetFetch")?, 8, &question, true)?;
-                ensure!(connection.receive()? != CLOSED, "the broker does not listen");
-                Ok(connection)
-            });
-            if greeted.is_ok() || Instant::now() > deadline {
-                break greeted?;
-            }
-            // No event tells the test when the broker listens.
-            thread::sleep(Duration::from_millis(20));
-        };
+        cluster.await_listening(broker)?;
+        let mut connection = Connection::open(cluster.place(broker)?.listen)?;
+        connection.send(api("ApiVersions")?, 0, &json!({}), true)?;
+        connection.send(api("OffsetFetch")?, 8, &question, true)?;
+        connection.receive()?;
         cluster.resume(controller)?;
         let answer = connection.receive()?;
         let group = &answer["groups"][0];
         let offset = &group["topics"][0]["partitions"][0]["committedOffset"];
         ensure!(group["errorCode"] == 0 && *offset == 7, "{answer}");
+        cluster.await_ready(broker)
+    })
+}
+
+/// It knows no brokers, and a topic keeps the replicas that it is made with.
+#[test]
+fn a_broker_without_metadata_makes_no_topic_with_too_few_replicas() -> Result<()> {
+    let (controller, broker, timeout_ms) = (1, 4, 60_000);
+    cluster::with(ClusterConfig::apart(1, 3), |cluster| {
+        cluster.kill(broker)?;
+        cluster.pause(controller)?;
+        cluster.spawn(broker)?;
+        let mut raw = cluster.await_listening(broker)?;
+        let create = CreateTopicRequest {
+            name: "orders".to_owned(),
+            partitions: None,
+            replication_factor: None,
+            settings: [].into(),
+            validate_only: false,
+            timeout_ms,
+        };
+        let find = FindCoordinatorRequest {
+            kind: CoordinatorKind::Group,
+            key: "billing".to_owned(),
+            timeout_ms,
+        };
+        let created = raw.request(Api::CreateTopic.number(), &create, &[])?;
+        let found = raw.request(Api::FindCoordinator.number(), &find, &[])?;
+        // The broker has begun both when it has answered on another connection.
+        cluster.await_listening(broker)?.call(&MetadataRequest::NO_TOPICS, &[])?.0?;
+        cluster.resume(controller)?;
+        raw.answer::<CreateTopicRequest>(created)?.0?;
+        // The topic is made even if the group's partition has no leader yet.
+        let _coordinator = raw.answer::<FindCoordinatorRequest>(found)?;
+        let (metadata, _) = raw.call(&MetadataRequest::default(), &[])?;
+        let replicas = |topic: TopicMetadata| (topic.name, topic.partitions[0].replicas.len());
+        let replicas: Vec<_> = metadata?.topics.into_iter().map(replicas).collect();
+        ensure!(replicas == [("__groups".to_owned(), 3), ("orders".to_owned(), 3)], "{replicas:?}");
         cluster.await_ready(broker)
     })
 }
