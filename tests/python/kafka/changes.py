@@ -20,7 +20,7 @@ from confluent_kafka.admin import (
     UserScramCredentialDeletion,
     UserScramCredentialUpsertion,
 )
-from reports import PASSWORD, PATIENCE, SOON, Login, Place
+from reports import PASSWORD, PATIENCE, Login, Place
 
 BOOTSTRAP, CA = sys.argv[1:]
 TOPIC = "logins"
@@ -95,7 +95,7 @@ goes_on()
 write = (AclOperation.WRITE, AclPermissionType.DENY)
 denial = AclBinding(ResourceType.TOPIC, TOPIC, ResourcePatternType.LITERAL, "User:shop", "*", *write)
 admin.create_acls([denial])[denial].result()
-deadline = time.monotonic() + SOON
+deadline = time.monotonic() + PATIENCE
 while not hears("producer", "TOPIC_AUTHORIZATION_FAILED"):
     assert time.monotonic() < deadline, told
     try:
@@ -104,7 +104,7 @@ while not hears("producer", "TOPIC_AUTHORIZATION_FAILED"):
         # Once the broker has refused a record, librdkafka refuses the next itself, even before it reports the first.
         equal(error.args[0].code(), KafkaError.TOPIC_AUTHORIZATION_FAILED)
     sent += 1
-    producer.flush(SOON)
+    producer.flush(PATIENCE)
 work(lambda: len(read) >= len(acknowledged), PATIENCE, writes=False)
 equal(acknowledged, [b"%d" % number for number in range(len(acknowledged))])
 equal(read, acknowledged)

@@ -6,7 +6,7 @@ import sys
 
 import common  # noqa: F401: its deadline
 import refused
-from reports import MECHANISMS, PASSWORD, PATIENCE, Login, Place, awaits
+from reports import MECHANISMS, PASSWORD, Login, Place, awaits
 
 BOOTSTRAP, CA, CLIENT = sys.argv[1:]
 REFUSAL = "the password is wrong"
@@ -20,7 +20,7 @@ for mechanism in MECHANISMS:
     secure = place(mechanism, "shop", PASSWORD)
     by_name = secure._replace(bootstrap=BOOTSTRAP.replace("127.0.0.1", "localhost"))
     for way in [secure, by_name, secure._replace(ca=None)]:
-        awaits("delivered", CLIENT, way, PATIENCE)
+        awaits("delivered", CLIENT, way)
     awaits(REFUSAL, CLIENT, place(mechanism, "shop", "wrong"))
 awaits(REFUSAL, CLIENT, place("PLAIN", "nobody", PASSWORD))
 known = place("SCRAM-SHA-256", "shop", PASSWORD)

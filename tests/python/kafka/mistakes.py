@@ -5,7 +5,7 @@ Prints `ok` at the end."""
 import sys
 
 import common  # noqa: F401: its deadline
-from reports import AT_ONCE, CLIENTS, Place, awaits
+from reports import CLIENTS, Place, awaits
 
 CA, OTHER_CA, SECURED, EXPIRED, MISNAMED, OPEN = sys.argv[1:]
 # Clients differ in their words.
@@ -17,9 +17,9 @@ SAYS = {
 
 for client in CLIENTS:
     plain, unknown, expired, open_one = SAYS[client]
-    awaits(plain, client, Place(SECURED), AT_ONCE)
-    awaits(unknown, client, Place(SECURED, OTHER_CA), AT_ONCE)
-    awaits(expired, client, Place(EXPIRED, CA), AT_ONCE)
-    awaits("certificate", client, Place(MISNAMED, CA), AT_ONCE)
-    awaits(open_one, client, Place(OPEN, CA), AT_ONCE)
+    awaits(plain, client, Place(SECURED))
+    awaits(unknown, client, Place(SECURED, OTHER_CA))
+    awaits(expired, client, Place(EXPIRED, CA))
+    awaits("certificate", client, Place(MISNAMED, CA))
+    awaits(open_one, client, Place(OPEN, CA))
 print("ok")

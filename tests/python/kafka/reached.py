@@ -3,11 +3,11 @@
 import sys
 
 import common  # noqa: F401: its deadline
-from reports import MECHANISMS, PASSWORD, PATIENCE, Login, Place, awaits
+from reports import MECHANISMS, PASSWORD, Login, Place, awaits
 
 BOOTSTRAP, CA, *CLIENTS = sys.argv[1:]
 
 for client in CLIENTS:
     for mechanism in MECHANISMS:
-        awaits("delivered", client, Place(BOOTSTRAP, CA, Login(mechanism, "shop", PASSWORD)), PATIENCE)
+        awaits("delivered", client, Place(BOOTSTRAP, CA, Login(mechanism, "shop", PASSWORD)))
 print("ok")

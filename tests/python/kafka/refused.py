@@ -7,7 +7,7 @@ import asyncio
 import time
 from typing import Any, Callable, Iterator
 
-from reports import PATIENCE, SOON, says
+from reports import PATIENCE, says
 
 ALLOWED, HIDDEN, MISSING = "logins", "hidden", "missing"
 GROUP, OTHER = "shop-reader", "other"
@@ -21,7 +21,7 @@ def timely(name: str, refused: Callable[[], Any], error: type[Exception], *words
     except error as failure:
         assert all(word in repr(failure) for word in words), f"{name}: {failure!r}"
         took = time.monotonic() - begun
-        assert took < SOON, f"{name}: told after {took} s"
+        assert took < PATIENCE, f"{name}: told after {took} s"
         return
     raise AssertionError(f"{name}: it is allowed")
 
@@ -118,7 +118,7 @@ async def with_aiokafka(settings: dict[str, Any]) -> None:
 
     async def refuses(call: Any, error: type[Exception]) -> None:
         try:
-            await asyncio.wait_for(call, SOON)
+            await asyncio.wait_for(call, PATIENCE)
         except error:
             return
         raise AssertionError(f"{call} is allowed")

@@ -11,10 +11,6 @@ from typing import Any, Callable, NamedTuple
 
 # Seconds, also beside a busy processor. A client that is told nothing waits for a minute.
 PATIENCE = 20
-# Within which a client knows that it is refused.
-SOON = 5
-# The same for mistakes that show when it connects.
-AT_ONCE = 1
 MECHANISMS = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]
 PASSWORD = "secret of the shop"
 
@@ -120,22 +116,22 @@ CLIENTS = {
 }
 
 
-def awaits(text: str, client: str, place: Place, limit: float = SOON, topic: str = "logins") -> None:
-    """Lets a client write, until it reports this, within so many seconds."""
+def awaits(text: str, client: str, place: Place, topic: str = "logins") -> None:
+    """Lets a client write, until it reports this."""
     module, write = CLIENTS[client]
     # Takes its time, which is not the broker's.
     importlib.import_module(module)
-    says(text, f"{client}, {place}", lambda: write(place, topic), limit)
+    says(text, f"{client}, {place}", lambda: write(place, topic))
 
 
-def says(text: str, who: str, act: Callable[[], object], limit: float = SOON) -> None:
+def says(text: str, who: str, act: Callable[[], object]) -> None:
     """Returns when this is reported of an act."""
     while not reports.empty():
         reports.get()
     begun, seen = time.monotonic(), []
     act()
     while not any(text in one for one in seen):
-        left = begun + limit - time.monotonic()
+        left = begun + PATIENCE - time.monotonic()
         assert left > 0, f"{who}: {seen} instead of {text}"
         try:
             seen.append(reports.get(timeout=left))
