@@ -144,7 +144,8 @@ fn is_indeterminate_code(code: ErrorCode) -> bool {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProduceError {
-    /// The topic does not exist, or the user has no right to it. Either may have become so meanwhile.
+    /// The topic does not exist, or the user has no right to it. Either may have become so meanwhile, after an attempt
+    /// that wrote the record and got no answer.
     #[error("no topic named {topic:?}; create it, or give this user a right to it")]
     UnknownTopic { topic: Arc<str> },
     /// The record names a partition that the topic does not have.

@@ -8,6 +8,7 @@
 
 mod config;
 mod delivery;
+mod dispatch;
 mod identity;
 mod queue;
 mod request;

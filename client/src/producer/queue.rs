@@ -5,10 +5,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -24,6 +21,7 @@ use tokio::time::Instant;
 use super::{
     config::ProducerConfig,
     delivery::{Delivery, Outcome},
+    dispatch::Dispatch,
     identity::{BatchNumber, SequenceCounter},
 };
 use crate::{
@@ -169,8 +167,7 @@ struct InFlight {
     maybe_written: bool,
     /// Error of the previous attempt.
     last_error: Option<Arc<RequestError>>,
-    /// Set when the request is handed to a connection.
-    sent: Arc<AtomicBool>,
+    dispatch: Arc<Dispatch>,
 }
 
 /// The oldest batch of a partition that has no outcome yet.
@@ -291,8 +288,7 @@ impl PartitionQueue {
     }
 
     /// Takes batches of one guarantee, oldest first, as long as they fit into `bytes`; with
-    /// `always_one`, at least one. They are in flight from now on. The caller sets `sent` when it
-    /// hands them to a connection.
+    /// `always_one`, at least one. They are in flight from now on, in the request of `dispatch`.
     ///
     /// Takes at most as many batches as a broker remembers. A batch that may have been written
     /// already goes alone, because the answer covers all batches of a partition.
@@ -301,7 +297,7 @@ impl PartitionQueue {
         bytes: usize,
         always_one: bool,
         delivery_timeout: Duration,
-        sent: &Arc<AtomicBool>,
+        dispatch: &Arc<Dispatch>,
     ) -> Vec<QueuedBatch> {
         let mut state = self.state();
         assert!(state.in_flight.is_empty(), "one request in flight per partition");
@@ -334,7 +330,7 @@ impl PartitionQueue {
                 deadline: batch.opened + delivery_timeout,
                 maybe_written: batch.maybe_written,
                 last_error: batch.last_error.clone(),
-                sent: sent.clone(),
+                dispatch: dispatch.clone(),
             })
             .collect();
         taken
@@ -437,7 +433,7 @@ impl PartitionQueue {
             opened: it.opened,
             last_error: it.last_error.clone(),
             maybe_written: it.maybe_written,
-            is_sent: it.sent.load(Ordering::Acquire),
+            is_sent: it.dispatch.is_sent(),
         });
         in_flight.or(queued)
     }
@@ -467,7 +463,7 @@ impl PartitionQueue {
         };
         let mut state = self.state();
         for batch in state.in_flight.iter().filter(|batch| batch.deadline <= now) {
-            let indeterminate = batch.maybe_written || batch.sent.load(Ordering::Acquire);
+            let indeterminate = !batch.dispatch.withdraw() || batch.maybe_written;
             end(&batch.outcome, error(batch.last_error.clone(), indeterminate));
         }
         if state.open.as_ref().is_some_and(|open| open.opened + delivery_timeout <= now) {
@@ -504,7 +500,7 @@ impl PartitionQueue {
     /// Fails the batches in flight without waiting for the answer.
     pub(super) fn abandon_in_flight(&self, error: impl Fn(bool) -> ProduceError) {
         for batch in std::mem::take(&mut self.state().in_flight) {
-            let sent = batch.maybe_written || batch.sent.load(Ordering::Acquire);
+            let sent = !batch.dispatch.withdraw() || batch.maybe_written;
             batch.outcome.set(Err(error(sent)));
         }
     }

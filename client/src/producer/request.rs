@@ -3,14 +3,7 @@
 //! It runs as a task of its own, so that compression uses several cores. It does not retry: it
 //! returns the batches with their outcomes.
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tidemark_protocol::{
@@ -23,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     config::ProducerConfig,
+    dispatch::Dispatch,
     queue::{Guarantee, PartitionQueue, QueuedBatch},
     shared::Shared,
 };
@@ -48,8 +42,7 @@ pub(super) struct RequestDraft {
     pub(super) partitions: Vec<PartitionBatches>,
     /// Bytes of the batches, before compression.
     pub(super) charged_bytes: usize,
-    /// Set when the request is handed to a connection.
-    pub(super) sent: Arc<AtomicBool>,
+    pub(super) dispatch: Arc<Dispatch>,
 }
 
 /// One partition's share of a request.
@@ -80,8 +73,8 @@ pub(super) struct FinishedRequest {
 
 impl RequestDraft {
     pub(super) fn new(address: Arc<str>, guarantee: Guarantee) -> Self {
-        let sent = Arc::new(AtomicBool::new(false));
-        Self { address, guarantee, partitions: Vec::new(), charged_bytes: 0, sent }
+        let dispatch = Arc::default();
+        Self { address, guarantee, partitions: Vec::new(), charged_bytes: 0, dispatch }
     }
 
     /// Builds the request, sends it and waits for the answer. `deadline` bounds the wait for a
@@ -192,7 +185,10 @@ impl RequestDraft {
         deadline: Instant,
     ) -> Result<Vec<WriteOutcome>, RequestError> {
         let connection = cluster.produce_pool().get(&self.address, deadline).await?;
-        self.sent.store(true, Ordering::Release);
+        if !self.dispatch.send() {
+            let message = "an older batch of the request timed out first; nothing was sent";
+            return Err(RequestError::Refused(Failure::new(ErrorCode::NotReady, message)));
+        }
         if request.acks == Acks::None {
             connection.send_unanswered(request, payload, deadline).await?;
             return Ok(self.partitions.iter().map(|_| WriteOutcome::Written(None)).collect());
@@ -225,7 +221,7 @@ impl RequestDraft {
                 }
             }
         }
-        if self.sent.load(Ordering::Acquire) {
+        if self.dispatch.is_sent() {
             sleep(FINAL_ANSWER_TIMEOUT).await;
         }
     }
@@ -237,7 +233,7 @@ impl RequestDraft {
     }
 
     fn abandoned(&self) -> RequestError {
-        if self.sent.load(Ordering::Acquire) {
+        if self.dispatch.is_sent() {
             let reason = "it does not answer, and other brokers lead its partitions now".into();
             RequestError::ConnectionLost { address: self.address.clone(), reason, sent: true }
         } else {

@@ -7,6 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    slice,
     sync::Arc,
     time::Duration,
 };
@@ -178,7 +179,7 @@ impl Sender {
         }
         let left = config.request_bytes.saturating_sub(draft.charged_bytes);
         let always_one = draft.partitions.is_empty();
-        let batches = queue.take(left, always_one, config.delivery_timeout, &draft.sent);
+        let batches = queue.take(left, always_one, config.delivery_timeout, &draft.dispatch);
         if batches.is_empty() {
             return; // the request is full: its answer starts another round
         }
@@ -375,7 +376,7 @@ impl Drop for Sender {
         left.append(&mut self.shared.take_arrivals());
         for queue in left {
             let (topic, partition) = (queue.topic.clone(), queue.partition);
-            queue.abandon_in_flight(|sent| {
+            let unanswered = |sent| {
                 let source = RequestError::ConnectionLost {
                     address: "the broker".into(),
                     reason: "the producer was dropped before the answer".into(),
@@ -385,8 +386,16 @@ impl Drop for Sender {
                 let error = ProduceError::Request { topic, partition, source, maybe_written: sent };
                 self.shared.note_failure(&error);
                 error
+            };
+            queue.abandon_in_flight(unanswered);
+            queue.drain(|batches| {
+                for batch in batches {
+                    // `Closed` says that the batch is not written.
+                    let error =
+                        if batch.maybe_written { unanswered(true) } else { ProduceError::Closed };
+                    self.shared.fail(slice::from_ref(batch), &error);
+                }
             });
-            queue.drain(|batches| self.shared.fail(batches, &ProduceError::Closed));
         }
     }
 }

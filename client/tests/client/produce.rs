@@ -161,6 +161,46 @@ async fn a_delivery_that_times_out_says_whether_the_record_may_be_written() {
     assert!(producer.close().await.is_err(), "close reports it as well");
 }
 
+/// The program sends such a record again, and would have it twice.
+#[tokio::test]
+async fn a_record_that_timed_out_as_not_written_is_not_sent_later() {
+    let (broker, client) = with_topic(1).await;
+    // The request begins when the record has lingered, so it outlives the record.
+    let producer = client.producer(ProducerConfig {
+        linger: Duration::from_millis(300),
+        delivery_timeout: Duration::from_millis(600),
+        idempotent: false,
+        ..ProducerConfig::default()
+    });
+    let delivery = producer.send(ProducerRecord::to("t").value("late")).await.unwrap();
+    broker.pause(true);
+    let error = delivery.await.unwrap_err();
+    assert!(
+        matches!(error, ProduceError::DeliveryTimedOut { indeterminate: false, .. }),
+        "{error}"
+    );
+    broker.pause(false);
+    client.send(ProducerRecord::to("t").value("next")).await.unwrap();
+    assert_eq!(values(&broker, 0), ["next"]);
+}
+
+#[tokio::test]
+async fn a_record_that_waits_for_its_retry_may_be_written_when_the_producer_is_dropped() {
+    let (broker, _client) = with_topic(1).await;
+    let never = Duration::from_mins(1);
+    let config = ClientConfig { retry_backoff: never, retry_backoff_max: never, ..quick(&broker) };
+    let producer = Client::connect(config).await.unwrap().producer(ProducerConfig::default());
+    broker.inject(Api::Produce, Fault::BreakAfter);
+    let delivery = producer.send(ProducerRecord::to("t").value("x")).await.unwrap();
+    while producer.obstacle().is_none() {
+        tokio::task::yield_now().await;
+    }
+    drop(producer);
+    assert_eq!(values(&broker, 0), ["x"]);
+    let error = delivery.await.unwrap_err();
+    assert!(error.is_indeterminate(), "{error}");
+}
+
 #[tokio::test]
 async fn with_a_full_buffer_send_waits_and_try_send_returns_the_record() {
     let (broker, client) = with_topic(1).await;
