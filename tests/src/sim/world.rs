@@ -447,6 +447,8 @@ impl World {
             }
         }
         self.core.figures.fault("crash midway");
+        // The interrupted write may have torn the page of the commit index.
+        self.ghost.raft.loses_unsynced(id);
         self.crash(id);
         self.start_later(id, 3_000 * MS);
         Ok(())
