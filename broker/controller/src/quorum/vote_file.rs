@@ -108,7 +108,9 @@ impl<D: Disk> VoteFile<D> {
             return Err(VoteFileError::Foreign { path, found: newest.me, expected: me });
         }
         let file = disk.open(&path, 0)?;
-        // The last process may have been killed before it synced its last vote.
+        // The last process may have been killed before it synced its last vote. Or its sync failed, and the pages count
+        // as clean: then a sync alone would not write them.
+        file.write_at(0, &bytes)?;
         file.sync(0..file.len())?;
         let Copy { sequence, vote, .. } = *newest;
         Ok(Self { file, me, sequence, vote, commit, pair: page / 2 })
@@ -204,5 +206,38 @@ impl Copy {
             commit: word(30),
             me: VoterId { node: u32::from_be_bytes(node), directory: DirectoryId(directory) },
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_storage::testing::{Faults, SimDisk};
+
+    use super::*;
+
+    const ME: VoterId = VoterId { node: 1, directory: DirectoryId([1; 16]) };
+
+    /// The next process reads such a vote from the page cache, and acts on it.
+    #[test]
+    fn a_vote_whose_sync_failed_is_durable_once_it_is_read() {
+        let (dir, vote) = (Path::new("/metadata"), Vote { term: 8, for_id: 2 });
+        let mut times_read = 0;
+        for seed in 0..32 {
+            let disk = SimDisk::new(seed);
+            disk.create_dir(dir).unwrap();
+            disk.sync_dir(Path::new("/")).unwrap();
+            VoteFile::create(&disk, dir, ME, (Vote::default(), 0)).unwrap();
+            let open = || VoteFile::open(&disk, dir, ME).unwrap();
+            let mut votes = open();
+            disk.set_faults(Faults { failing_syncs: 1, ..Faults::default() });
+            votes.store(vote).unwrap_err();
+            drop(votes);
+            disk.crash();
+            let read = open().vote();
+            times_read += u32::from(read == vote);
+            disk.power_loss();
+            assert_eq!(open().vote(), read, "seed {seed}");
+        }
+        assert!(times_read > 0, "the page cache never has the vote");
     }
 }
