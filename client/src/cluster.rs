@@ -62,6 +62,19 @@ pub(crate) enum Retry {
     UnlessDone,
 }
 
+impl Retry {
+    /// Whether to report the failure of an `earlier` attempt in place of the `last` one. A passing failure must not hide
+    /// that a change may have been made.
+    pub(crate) fn reports_earlier(self, earlier: &RequestError, last_is_retriable: bool) -> bool {
+        self == Self::Idempotent && earlier.is_indeterminate() && last_is_retriable
+    }
+
+    /// The failure to report after one more attempt.
+    pub(crate) fn failure(self, earlier: Option<RequestError>, last: RequestError) -> RequestError {
+        earlier.filter(|it| self.reports_earlier(it, last.is_retriable())).unwrap_or(last)
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Cluster {
     config: Settings,
@@ -263,6 +276,7 @@ impl Cluster {
             self.refresh(&[], deadline).await?;
         }
         let mut backoff = self.backoff();
+        let mut earlier = None;
         loop {
             let asked = match (target, retry) {
                 (Target::Any, Retry::Read) => self.ask_any(request, deadline).await,
@@ -276,7 +290,9 @@ impl Cluster {
                 self.check_advertised().await?;
             }
             let pause = backoff.after_failure();
-            if !may_retry(target, &error, retry) || Instant::now() + pause >= deadline {
+            let goes_on = may_retry(target, &error, retry) && Instant::now() + pause < deadline;
+            let error = retry.failure(earlier, error);
+            if !goes_on {
                 return Err(error);
             }
             tracing::debug!(api = R::API.name(), %error, ?pause, "retrying a request");
@@ -286,14 +302,15 @@ impl Cluster {
                 let found = self.refresh(&[], deadline).await;
                 // A broker that does not know the controller yet may know it after the next
                 // attempt. But if no broker is reachable, a person at a terminal should not wait.
-                if let Err(error @ RequestError::Connect(_)) = found {
-                    return Err(error);
+                if let Err(last @ RequestError::Connect(_)) = found {
+                    return Err(retry.failure(Some(error), last));
                 }
             }
             if Instant::now() + ATTEMPT_MIN >= deadline {
                 // The last failure says more than a timeout that is certain to come.
                 return Err(error);
             }
+            earlier = Some(error);
         }
     }
 

@@ -106,6 +106,7 @@ impl Coordinator {
     ) -> Result<(R::Response, PriorAttempts), RequestError> {
         let mut backoff = self.cluster.backoff();
         let mut settled = PriorAttempts::Settled;
+        let mut earlier = None;
         loop {
             let attempt = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
             let error = match self.try_ask(request, Duration::ZERO, attempt).await {
@@ -116,12 +117,14 @@ impl Coordinator {
                 settled = PriorAttempts::InDoubt;
             }
             let may_repeat = retry != Retry::UnlessDone || !error.is_indeterminate();
+            let error = retry.failure(earlier, error);
             let pause = backoff.after_failure();
             if !error.is_retriable() || !may_repeat || Instant::now() + pause >= deadline {
                 return Err(error);
             }
             tracing::debug!(api = R::API.name(), key = %self.key, %error, ?pause, "retrying a request");
             sleep(pause).await;
+            earlier = Some(error);
         }
     }
 

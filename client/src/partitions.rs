@@ -108,26 +108,43 @@ impl LeaderRequests<'_> {
         N: AsRef<str>,
         R: Request,
     {
-        let Self { cluster, deadline, .. } = *self;
+        let Self { cluster, retry, deadline } = *self;
         let mut results: Vec<Option<Result<T, AdminError>>> =
             partitions.iter().map(|_| None).collect();
         let mut open: Vec<usize> = (0..partitions.len()).collect();
         let mut backoff = cluster.backoff();
+        let mut outcomes_now = self.ask_once(partitions, &open, &request, &outcomes).await?;
         loop {
-            for (at, outcome) in self.ask_once(partitions, &open, &request, &outcomes).await? {
-                results[at] = Some(outcome);
+            for (at, outcome) in outcomes_now {
+                let keeps_earlier = matches!(
+                    (&results[at], &outcome),
+                    (Some(Err(AdminError::Request(earlier))), Err(last))
+                        if retry.reports_earlier(earlier, last.is_retriable())
+                );
+                if !keeps_earlier {
+                    results[at] = Some(outcome);
+                }
             }
             open.retain(|at| matches!(&results[*at], Some(Err(error)) if error.is_retriable()));
             let pause = backoff.after_failure();
             if open.is_empty() || Instant::now() + pause >= deadline {
-                let asked = results.into_iter().map(|outcome| outcome.expect("all were asked"));
-                return Ok(asked.collect());
+                break;
             }
             sleep(pause).await;
             let topics: Vec<Arc<str>> =
                 open.iter().map(|at| partitions[*at].0.as_ref().into()).collect();
-            cluster.refresh(&topics, deadline).await?;
+            let again = match cluster.refresh(&topics, deadline).await {
+                Ok(_) => self.ask_once(partitions, &open, &request, &outcomes).await,
+                Err(error) => Err(error.into()),
+            };
+            outcomes_now = match again {
+                Ok(outcomes) => outcomes,
+                // Other partitions may have been changed, and the caller has to learn that.
+                Err(_) if retry == Retry::Idempotent => break,
+                Err(error) => return Err(error),
+            };
         }
+        Ok(results.into_iter().map(|outcome| outcome.expect("all were asked")).collect())
     }
 
     /// Asks the leaders of the `open` partitions once, all at the same time. Returns each outcome

@@ -314,7 +314,8 @@ impl TransactionalProducer {
     ///
     /// # Errors
     /// If [`TransactionError::is_indeterminate`], call this again to learn whether the transaction
-    /// was committed. After any other error, abort it.
+    /// was committed. After any other error, abort it. A producer that [is fenced](TransactionError::is_fenced) cannot
+    /// learn the outcome any more: the cluster may have committed the transaction before the next process took over.
     pub async fn commit(&mut self) -> Result<(), TransactionError> {
         match self.state {
             State::Open => {

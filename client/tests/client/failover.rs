@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use tidemark_client::{
-    Client, ClientConfig, Consumer, ConsumerConfig, ErrorCode, NewTopic, OffsetSpec, Position,
-    ProduceError, Producer, ProducerConfig, ProducerRecord, Transport,
+    Admin, AdminError, Client, ClientConfig, Consumer, ConsumerConfig, ErrorCode, NewTopic,
+    OffsetSpec, Position, ProduceError, Producer, ProducerConfig, ProducerRecord, Transport,
     protocol::{message::Api, messages::BrokerChange},
     testing::{FakeBroker, Fault},
 };
@@ -383,4 +383,49 @@ async fn a_drain_is_retried_after_a_lost_connection_and_a_removal_is_not() {
     let lost = admin.change_broker(2, BrokerChange::Unregister, false).await.unwrap_err();
     assert!(lost.is_indeterminate(), "{lost}");
     assert_eq!(first.requests(Api::ChangeBroker), 3);
+}
+
+/// A broker that loses its answer to the first `lost`, and refuses all but the first `refused` until the client gives up.
+async fn losing_then_refusing(lost: Api, refused: Api) -> (FakeBroker, Admin) {
+    let (broker, client) = common::with_topic(1).await;
+    broker.inject(lost, Fault::BreakAfter);
+    if refused != lost {
+        broker.inject(refused, Fault::Delay(Duration::ZERO));
+    }
+    (0..3_000).for_each(|_| broker.inject(refused, Fault::Refuse(ErrorCode::NotReady)));
+    (broker, client.admin().with_timeout(Duration::from_secs(3)))
+}
+
+#[tokio::test]
+async fn a_change_whose_answer_was_lost_stays_indeterminate_when_its_retries_are_refused() {
+    let of_controller = async {
+        let (_broker, admin) = losing_then_refusing(Api::ChangeBroker, Api::ChangeBroker).await;
+        admin.change_broker(1, BrokerChange::Drain, false).await.unwrap_err()
+    };
+    let of_leader = async {
+        let (_broker, admin) = losing_then_refusing(Api::DeleteRecords, Api::DeleteRecords).await;
+        admin.delete_records(&[("t", 0, None)]).await.unwrap().remove(0).unwrap_err()
+    };
+    let of_coordinator = async {
+        let (_broker, admin) = losing_then_refusing(Api::CommitOffsets, Api::FindCoordinator).await;
+        admin.commit_offsets("g", Vec::new()).await.unwrap_err()
+    };
+    let errors = <[_; 3]>::from(tokio::join!(of_controller, of_leader, of_coordinator));
+    assert_eq!(errors.each_ref().map(AdminError::is_indeterminate), [true; 3], "{errors:?}");
+}
+
+#[tokio::test]
+async fn a_deletion_of_records_keeps_its_outcomes_when_no_broker_answers_any_more() {
+    let (first, second, client) = cluster().await;
+    let admin = client.admin();
+    admin.create_topic(NewTopic::new("u").partitions(2)).await.unwrap();
+    (0..2).for_each(|partition| first.lead("u", partition));
+    let partitions = [("u", 0, None), ("u", 1, None)];
+    admin.delete_records(&partitions).await.unwrap();
+    second.depose("u", 0);
+    for broker in [&first, &second] {
+        broker.inject(Api::Metadata, Fault::Refuse(ErrorCode::NotReady));
+    }
+    let outcomes = admin.delete_records(&partitions).await.unwrap();
+    assert!(matches!(outcomes[..], [Err(_), Ok(0)]), "{outcomes:?}");
 }
