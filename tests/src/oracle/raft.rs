@@ -1,5 +1,5 @@
 //! S15, the quorum: one leader per term, whose log holds everything committed; the term of a disk
-//! never decreases, and its commit index only when unsynced pages are lost.
+//! never decreases, and its commit index only when unsynced pages are lost, but never behind a change of voters.
 //!
 //! (S14 checks that all nodes deliver the same entries.)
 
@@ -14,21 +14,47 @@ use super::{Ghost, Verdict, require};
 #[derive(Debug, Default)]
 pub struct Raft {
     leaders: BTreeMap<u64, NodeId>,
-    /// Term and commit index of each disk.
-    seen: BTreeMap<VoterId, (u64, u64)>,
+    seen: BTreeMap<VoterId, Seen>,
+}
+
+/// The last status of one disk.
+#[derive(Debug)]
+struct Seen {
+    term: u64,
+    commit: u64,
+    /// The commit index is at least this, also after a loss of power.
+    durable_commit: u64,
+    voters: Vec<VoterId>,
 }
 
 impl Raft {
     /// Whether a controller that was seen before has entered a higher term since.
     pub fn is_new_term(&self, status: &QuorumStatus) -> bool {
-        self.seen.get(&status.me).is_some_and(|(term, _)| *term < status.term)
+        self.seen.get(&status.me).is_some_and(|seen| seen.term < status.term)
     }
 
-    /// A node may lose its commit index, which it does not sync.
+    /// A node may lose its commit index, which it syncs only when voters change.
     pub fn loses_unsynced(&mut self, node: NodeId) {
-        for (_, (_, commit)) in self.seen.iter_mut().filter(|(voter, _)| voter.node == node) {
-            *commit = 0;
+        for (_, seen) in self.seen.iter_mut().filter(|(voter, _)| voter.node == node) {
+            seen.commit = seen.durable_commit;
         }
+    }
+
+    /// Records a status, and returns the term and commit index that it must not be behind.
+    fn see(&mut self, status: &QuorumStatus) -> (u64, u64) {
+        let (term, commit) = (status.term, status.committed_index);
+        let voters = status.voters.iter().map(|voter| voter.id).collect();
+        let mut now = Seen { term, commit, durable_commit: 0, voters };
+        let mut least = (0, 0);
+        if let Some(before) = self.seen.get(&status.me) {
+            least = (before.term, before.commit);
+            // The first voters come from the configuration. Later ones come from an entry that was not committed before.
+            let has_changed = !before.voters.is_empty() && before.voters != now.voters;
+            now.durable_commit =
+                if has_changed { before.commit + 1 } else { before.durable_commit };
+        }
+        self.seen.insert(status.me, now);
+        least
     }
 }
 
@@ -48,11 +74,10 @@ impl Ghost {
             return Ok(());
         }
         let now = (status.term, status.committed_index);
-        if let Some(before) = self.raft.seen.insert(status.me, now) {
-            require(before.0 <= now.0 && before.1 <= now.1, "S15", || {
-                format!("term and commit index of node {node} go from {before:?} to {now:?}")
-            })?;
-        }
+        let before = self.raft.see(status);
+        require(before.0 <= now.0 && before.1 <= now.1, "S15", || {
+            format!("term and commit index of node {node} go from {before:?} to {now:?}")
+        })?;
         if status.is_leader {
             self.quorum_led(node, status.term)?;
         }

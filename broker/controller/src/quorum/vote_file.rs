@@ -3,9 +3,9 @@
 //!
 //! The file has five pages, each with a checksummed copy of that state. A vote is written to two
 //! pages with one sync, alternating between two pairs. So a crash can damage only the pair being
-//! written, and decay of the disk only one page of a pair. The commit index goes to the fifth page.
-//! That is synced only when voters change: an older value is also correct, but detects less damage
-//! to the log. All writes are in place, so that a full disk cannot prevent a vote.
+//! written, and decay of the disk only one page of a pair. The commit index goes to the fifth page,
+//! without a sync: an older value is also correct, but detects less damage to the log. When voters
+//! change it is stored with the vote. All writes are in place, so that a full disk cannot prevent a vote.
 
 use std::path::{Path, PathBuf};
 
@@ -146,9 +146,9 @@ impl<D: Disk> VoteFile<D> {
         self.file.write_at(COMMIT_AT as u64, &self.copy().encode())
     }
 
-    /// Syncs the commit index.
+    /// Makes the commit index durable. A sync of its own page would not do: a crash can tear that page at its next write.
     pub(super) fn sync_commit(&mut self) -> Result<(), DiskError> {
-        self.file.sync(COMMIT_AT as u64..(COMMIT_AT + PAGE_BYTES) as u64)
+        self.store(self.vote)
     }
 
     fn copy(&self) -> Copy {
@@ -216,18 +216,39 @@ mod tests {
     use super::*;
 
     const ME: VoterId = VoterId { node: 1, directory: DirectoryId([1; 16]) };
+    const DIR: &str = "/metadata";
+
+    fn disk_with_vote_file(seed: u64) -> SimDisk {
+        let disk = SimDisk::new(seed);
+        disk.create_dir(Path::new(DIR)).unwrap();
+        disk.sync_dir(Path::new("/")).unwrap();
+        VoteFile::create(&disk, Path::new(DIR), ME, (Vote::default(), 0)).unwrap();
+        disk
+    }
+
+    #[test]
+    fn a_synced_commit_index_survives_a_torn_write_of_a_later_one() {
+        for seed in 0..64 {
+            let disk = disk_with_vote_file(seed);
+            let open = || VoteFile::open(&disk, Path::new(DIR), ME).unwrap();
+            let mut votes = open();
+            votes.note_commit(5).unwrap();
+            votes.sync_commit().unwrap();
+            votes.note_commit(6).unwrap();
+            drop(votes);
+            disk.power_loss();
+            assert!(open().commit() >= 5, "seed {seed}");
+        }
+    }
 
     /// The next process reads such a vote from the page cache, and acts on it.
     #[test]
     fn a_vote_whose_sync_failed_is_durable_once_it_is_read() {
-        let (dir, vote) = (Path::new("/metadata"), Vote { term: 8, for_id: 2 });
+        let vote = Vote { term: 8, for_id: 2 };
         let mut times_read = 0;
         for seed in 0..32 {
-            let disk = SimDisk::new(seed);
-            disk.create_dir(dir).unwrap();
-            disk.sync_dir(Path::new("/")).unwrap();
-            VoteFile::create(&disk, dir, ME, (Vote::default(), 0)).unwrap();
-            let open = || VoteFile::open(&disk, dir, ME).unwrap();
+            let disk = disk_with_vote_file(seed);
+            let open = || VoteFile::open(&disk, Path::new(DIR), ME).unwrap();
             let mut votes = open();
             disk.set_faults(Faults { failing_syncs: 1, ..Faults::default() });
             votes.store(vote).unwrap_err();
