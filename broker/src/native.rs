@@ -140,7 +140,12 @@ impl NativeDoor {
             return refuse_unknown(&frame);
         };
         self.broker.metrics.requests().api(api).received();
-        if let Some(refused) = members::refuse_others(self, api, &frame, received_at) {
+        let refused = if members::is_for_nodes(api) {
+            members::refuse_others(self, api, &frame, received_at)
+        } else {
+            login::refuse_while_starting(self, api, &frame, received_at)
+        };
+        if let Some(refused) = refused {
             return refused;
         }
         let broker = self.guarded();

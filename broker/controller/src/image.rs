@@ -147,6 +147,11 @@ impl Image {
         self.eligible_brokers().filter(|broker| !broker.draining)
     }
 
+    /// Whether this run of a broker is registered, rather than an earlier one or none.
+    pub fn is_registered(&self, id: BrokerId, incarnation: IncarnationId) -> bool {
+        self.broker(id).is_some_and(|broker| broker.incarnation == incarnation)
+    }
+
     /// Whether a broker may lead and be in sync.
     pub fn is_eligible(&self, id: BrokerId) -> bool {
         self.broker(id).is_some_and(Broker::is_eligible)

@@ -148,8 +148,7 @@ impl Assignments {
     }
 
     fn is_registered(&self, image: &Image) -> bool {
-        let known = image.broker(self.broker_id);
-        known.is_some_and(|known| known.incarnation == self.incarnation)
+        image.is_registered(self.broker_id, self.incarnation)
     }
 }
 

@@ -41,29 +41,20 @@ pub(super) fn introduce(door: &mut NativeDoor, frame: &Frame) -> Begun {
     Begun::Silent
 }
 
-/// Refuses what only a node may ask if another client asks it, and all else while the node does not know the rules.
+/// Refuses a request [for nodes](is_for_nodes) if another client sends it.
 pub(super) fn refuse_others(
     door: &NativeDoor,
     api: Api,
     frame: &Frame,
     received_at: Instant,
 ) -> Option<Begun> {
-    let replier = || Replier::new(&door.broker, api, frame.correlation, received_at);
-    if !is_for_nodes(api) {
-        let known = match api {
-            Api::Introduce => Ok(()),
-            // A user that is not known yet would be refused for good.
-            Api::Authenticate => door.broker.require_current(),
-            _ => door.broker.require_rules(&door.caller.identity),
-        };
-        return known.err().map(|failure| replier().refuse(&failure));
-    }
     let refuse = |message: String| {
         if matches!(api, Api::QuorumMessage | Api::ReplicaPositions) {
             // They have no answer.
             return Some(Begun::Silent);
         }
-        Some(replier().refuse(&Failure::new(ErrorCode::NotAuthorized, message)))
+        let replier = Replier::new(&door.broker, api, frame.correlation, received_at);
+        Some(replier.refuse(&Failure::new(ErrorCode::NotAuthorized, message)))
     };
     if let Identity::Node(certified) = door.caller.identity {
         let named = sender(api, frame).filter(|named| *named != certified)?;
@@ -140,7 +131,8 @@ fn leads_to_registration(api: Api) -> bool {
     matches!(api, Api::QuorumMessage | Api::ControllerCommand | Api::FetchMetadata)
 }
 
-fn is_for_nodes(api: Api) -> bool {
+/// Whether only the nodes of a cluster may send this request.
+pub(super) fn is_for_nodes(api: Api) -> bool {
     match api {
         Api::QuorumMessage
         | Api::QuorumHello

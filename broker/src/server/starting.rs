@@ -178,9 +178,8 @@ impl Server {
     async fn become_current(&self) {
         let broker = &self.broker;
         if broker.config.roles.is_broker() {
-            let is_registered = |image: &Arc<Image>| {
-                image.broker(broker.id).is_some_and(|known| known.incarnation == broker.incarnation)
-            };
+            let is_registered =
+                |image: &Arc<Image>| image.is_registered(broker.id, broker.incarnation);
             if broker.images.clone().wait_for(is_registered).await.is_err() {
                 // The broker was told to stop while it starts.
                 return;
