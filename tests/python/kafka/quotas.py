@@ -23,14 +23,14 @@ BURST_SECONDS, WATCHED_SECONDS = 2, 10
 
 
 class Meter:
-    """Counts bytes after the first burst."""
+    """Counts bytes after the first burst. Its time begins with the first record, since a client may take seconds to connect."""
 
     def __init__(self) -> None:
         self.began: float | None = None
         self.counted = 0
 
     def add(self, value: bytes) -> bool:
-        """Says whether to go on."""
+        """Counts a record that was read or acknowledged, and says whether to go on."""
         self.began = self.began or time.monotonic()
         watched = time.monotonic() - self.began - BURST_SECONDS
         if 0 <= watched < WATCHED_SECONDS:
@@ -49,9 +49,11 @@ def member(name: str) -> dict:
 
 def librdkafka_writes(name: str, meter: Meter) -> None:
     producer = confluent_kafka.Producer(for_librdkafka(name))
-    while meter.add(VALUE):
+    while True:
         producer.produce("logins", VALUE, on_delivery=lambda error, _: equal(error, None))
         producer.flush()
+        if not meter.add(VALUE):
+            break
 
 
 def librdkafka_reads(name: str, meter: Meter) -> None:
@@ -65,8 +67,8 @@ def librdkafka_reads(name: str, meter: Meter) -> None:
 
 def kafka_python_writes(name: str, meter: Meter) -> None:
     producer = kafka.KafkaProducer(client_id=name, **PLACE.for_python())
-    while meter.add(VALUE):
-        producer.send("logins", VALUE).get()
+    while producer.send("logins", VALUE).get() and meter.add(VALUE):
+        pass
     producer.close()
 
 
@@ -79,8 +81,8 @@ def kafka_python_reads(name: str, meter: Meter) -> None:
 
 async def aiokafka_writes(name: str, meter: Meter) -> None:
     async with aiokafka.AIOKafkaProducer(client_id=name, **PLACE.for_python()) as producer:
-        while meter.add(VALUE):
-            await producer.send_and_wait("logins", VALUE)
+        while await producer.send_and_wait("logins", VALUE) and meter.add(VALUE):
+            pass
 
 
 async def aiokafka_reads(name: str, meter: Meter) -> None:

@@ -10,6 +10,7 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Arrays;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -29,6 +30,8 @@ final class Tools implements Scenario {
     private static final Duration PATIENCE = Duration.ofSeconds(20);
     /** For a tool in a Java machine of its own, which takes its time to start beside a busy processor. */
     private static final Duration START_PATIENCE = Duration.ofMinutes(1);
+
+    private static final int LINES_SHOWN_MAX = 20;
 
     /** Where a tool says which error has ended it: in its log, or in a stack trace. */
     private static final Pattern LOGGED = Pattern.compile(
@@ -141,15 +144,23 @@ final class Tools implements Scenario {
         return found.results().map(match -> match.group() + "\n").collect(Collectors.joining());
     }
 
-    /** Runs a tool in a Java machine of its own, until it has said this. */
+    /** Runs a tool in a Java machine of its own, until it has said this. If it never does, the answer is what it said instead. */
     private static String firstMatch(List<String> words, Pattern pattern) throws Exception {
         var main = "org.apache.kafka.tools." + ENDLESS.get(words.get(0));
         var builder = new ProcessBuilder("java", "-XX:TieredStopAtLevel=1", "-cp", System.getProperty("java.class.path"), main);
         builder.command().addAll(words.subList(1, words.size()));
         var tool = builder.redirectErrorStream(true).start();
         CompletableFuture.delayedExecutor(START_PATIENCE.toSeconds(), TimeUnit.SECONDS).execute(tool.toHandle()::destroyForcibly);
-        try (var lines = tool.inputReader().lines()) {
-            return lines.flatMap(line -> pattern.matcher(line).results()).findFirst().map(it -> it.group() + "\n").orElse("");
+        var instead = new LinkedHashSet<String>();
+        try (var lines = tool.inputReader()) {
+            for (String line; (line = lines.readLine()) != null; instead.add(line)) {
+                var found = pattern.matcher(line);
+                if (found.find()) {
+                    return found.group() + "\n";
+                }
+            }
+            var first = instead.stream().limit(LINES_SHOWN_MAX).map(line -> line + "\n").collect(Collectors.joining());
+            return first + "exit code " + tool.waitFor() + "\n";
         } finally {
             tool.destroyForcibly();
         }
