@@ -423,6 +423,8 @@ fn may_be_stale(error: &RequestError) -> bool {
             failure.code,
             ErrorCode::NotLeader
                 | ErrorCode::NotLeaderAfterAppend
+                // A broker that is starting does not know who leads.
+                | ErrorCode::NotReady
                 | ErrorCode::FencedLeaderEpoch
                 | ErrorCode::UnknownLeaderEpoch
                 | ErrorCode::UnknownTopicOrPartition

@@ -91,6 +91,19 @@ async fn a_producer_follows_a_leader_that_was_deposed_and_lives() {
 }
 
 #[tokio::test]
+async fn a_producer_leaves_a_former_leader_that_is_still_starting() {
+    let (first, second, client) = cluster().await;
+    let producer = client.producer(ProducerConfig::default());
+    send_numbers(&producer, 0..10).await;
+    producer.flush().await.unwrap();
+    (0..1_000).for_each(|_| first.inject(Api::Produce, Fault::Refuse(ErrorCode::NotReady)));
+    second.lead("t", 0);
+    send_numbers(&producer, 10..20).await;
+    timeout(SOON, producer.close()).await.unwrap().unwrap();
+    assert_eq!(written(&second), sequence(0..20));
+}
+
+#[tokio::test]
 async fn records_wait_in_order_while_a_partition_has_no_leader() {
     let (first, second, client) = cluster().await;
     let config = ProducerConfig { batch_bytes: 200, ..ProducerConfig::default() };
