@@ -122,7 +122,7 @@ pub(crate) enum Closed {
         "the client did not log in within {STRANGER_TIMEOUT:?}, and no rule lets it do anything else"
     )]
     Stranger,
-    #[error("the node is starting, and does not know the cluster's users and rules yet")]
+    #[error("the node is starting, and does not have the cluster's metadata yet")]
     Starting,
     #[error("the client's login was refused")]
     LoginRefused,

@@ -12,6 +12,7 @@ mod members;
 mod produce;
 mod replicate;
 mod reply;
+mod starting;
 mod subscribe;
 
 use std::{collections::HashMap, future::Future, sync::Arc, time::Instant};
@@ -143,7 +144,7 @@ impl NativeDoor {
         let refused = if members::is_for_nodes(api) {
             members::refuse_others(self, api, &frame, received_at)
         } else {
-            login::refuse_while_starting(self, api, &frame, received_at)
+            starting::refuse_too_early(self, api, &frame, received_at)
         };
         if let Some(refused) = refused {
             return refused;

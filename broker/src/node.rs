@@ -116,6 +116,12 @@ impl Node {
         Err(Failure::new(ErrorCode::NotReady, message))
     }
 
+    /// Refuses, with an error that clients retry, while the node would say that topics or users do not exist only because it has
+    /// no metadata. A controller has its stored metadata from the start; a broker stores none.
+    pub(crate) fn require_metadata(&self) -> Result<(), Failure> {
+        if self.images.borrow().metadata_index() > 0 { Ok(()) } else { self.require_current() }
+    }
+
     /// Like [`Node::require_current`], after waiting for at most `timeout_ms`.
     pub(crate) async fn await_current(&self, timeout_ms: u32) -> Result<(), Failure> {
         let mut is_current = self.is_current.subscribe();

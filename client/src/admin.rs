@@ -259,6 +259,13 @@ impl Admin {
         self.metadata_from(&Target::Controller, topics).await
     }
 
+    /// The metadata of all topics, without a retry if every broker refuses.
+    pub(crate) async fn metadata_once(&self) -> Result<MetadataResponse, AdminError> {
+        let answer = self.cluster.ask_any(&MetadataRequest::default(), self.deadline()).await?;
+        self.cluster.update_metadata(answer.clone(), &[]);
+        Ok(answer)
+    }
+
     async fn metadata_from(
         &self,
         target: &Target,

@@ -343,7 +343,7 @@ impl Cluster {
 
     /// Asks one broker after the other until one answers. A silent broker does not hold this up:
     /// the next one is asked as well. Failures count only if every broker fails.
-    async fn ask_any<R: Request>(
+    pub(crate) async fn ask_any<R: Request>(
         &self,
         request: &R,
         deadline: Instant,

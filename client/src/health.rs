@@ -42,8 +42,15 @@ impl Admin {
     /// # Errors
     /// When no broker answers. A broker that does not is a problem in the list.
     pub async fn health(&self) -> Result<Health, AdminError> {
-        let metadata = self.metadata(None).await?;
-        let mut problems = cluster_problems(&metadata);
+        let (metadata, mut problems) = match self.metadata_once().await {
+            Ok(metadata) => (metadata, Vec::new()),
+            // A node without metadata describes no topics, and that is the time to ask for health.
+            Err(error) if error.code() == Some(ErrorCode::NotReady) => {
+                (self.metadata(Some(Vec::new())).await?, vec![error.to_string()])
+            }
+            Err(_) => (self.metadata(None).await?, Vec::new()),
+        };
+        problems.extend(cluster_problems(&metadata));
         for broker in metadata.brokers.iter().filter(|broker| !broker.fenced) {
             match broker_state(self, broker.id).await {
                 Ok((state, dirs)) => problems.extend(broker_problems(&state, &dirs)),

@@ -87,7 +87,14 @@ impl Ran {
     /// Fails unless the command ended with this exit code.
     #[track_caller]
     pub fn exits(&self, code: i32) -> &Self {
-        assert_eq!(self.output.status.code(), Some(code), "{}", self.describe());
+        self.exits_among(&[code])
+    }
+
+    /// Fails unless the command ended with one of these exit codes.
+    #[track_caller]
+    pub fn exits_among(&self, codes: &[i32]) -> &Self {
+        let is_among = self.output.status.code().is_some_and(|code| codes.contains(&code));
+        assert!(is_among, "the exit code is not among {codes:?}.\n{}", self.describe());
         self
     }
 

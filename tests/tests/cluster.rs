@@ -5,6 +5,7 @@
 use std::{cell::RefCell, time::Duration};
 
 use anyhow::{Context, Result, ensure};
+use serde_json::json;
 use tidemark_client::NewTopic;
 use tidemark_protocol::NodeId;
 use tidemark_tests::{
@@ -12,6 +13,10 @@ use tidemark_tests::{
     cluster::{self, Cluster, ClusterConfig, Disk, PATIENCE, view},
     effort,
     faults::Faults,
+    judge::{
+        schema,
+        talk::{CLOSED, Connection},
+    },
     network::{End, Kind},
     workload::{Workload, WorkloadConfig, verdict::judge},
 };
@@ -29,6 +34,46 @@ const TOPICS: u32 = 15;
 const FIRST_ACKNOWLEDGED: Duration = Duration::from_secs(7);
 /// How long nothing has to be acknowledged for it to count as stopped: longer than any failover.
 const STALL: Duration = Duration::from_secs(8);
+
+/// A broker stores no metadata. A script that believed its empty answers would create a topic again, or skip its backup.
+#[test]
+fn a_broker_that_starts_without_a_controller_denies_no_topic() -> Result<()> {
+    cluster::with(ClusterConfig::apart(1, 1), |cluster| {
+        cluster.create_topic(NewTopic::new("orders"))?;
+        cluster.pause(1)?;
+        cluster.kill(2)?;
+        cluster.spawn(2)?;
+        cluster.await_listening(2)?;
+        let listen = cluster.place(2)?.listen;
+        let cli = Cli::at(listen.to_string());
+        for command in [
+            "topic list",
+            "topic describe orders",
+            "group list",
+            "user list",
+            "topic delete orders --yes",
+            "consume orders",
+        ] {
+            let words: Vec<_> = command.split(' ').chain(["--timeout", "1s"]).collect();
+            // It fails or times out. Neither success nor "not found" would be true.
+            cli.run(&words).exits_among(&[1, 5]);
+        }
+        let health = cli.run(&["cluster", "health"]);
+        ensure!(health.exits(6).text().contains("node 2 is starting"), "{}", health.text());
+
+        let apis = schema::load()?;
+        let mut connection = Connection::open(listen)?;
+        let metadata = apis.get("Metadata").context("Kafka describes it")?;
+        connection.send(metadata, 1, &json!({"topics": null}), true)?;
+        let answer = connection.receive()?;
+        ensure!(answer == CLOSED, "Kafka's clients hear {answer}");
+
+        cluster.resume(1)?;
+        cluster.await_ready(2)?;
+        cli.done(&["topic", "describe", "orders"]);
+        Ok(())
+    })
+}
 
 #[test]
 fn a_killed_leader_is_replaced_and_comes_back_in_sync() -> Result<()> {

@@ -67,7 +67,9 @@ pub(super) fn begin(door: &mut KafkaDoor, incoming: Incoming) -> Result<Begun, R
         // Some clients take a connection that is closed here for a broker of an old version.
         ApiKey::ApiVersions => Ok(()),
         ApiKey::SaslHandshake => door.broker.require_current(),
-        _ => door.broker.require_rules(&door.caller.identity),
+        // It waits for the metadata of the group's coordinator.
+        ApiKey::OffsetFetch => door.broker.require_rules(&door.caller.identity),
+        _ => door.broker.require_rules(&door.caller.identity).and(door.broker.require_metadata()),
     };
     if known.is_err() {
         // Not every request has an error that clients retry. This way they go on as if the broker were still down.

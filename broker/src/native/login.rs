@@ -1,11 +1,11 @@
-//! `authenticate`: a client logs in with two messages, each in a request. The node has to know its users and rules first.
+//! `authenticate`: a client logs in with two messages, each in a request.
 
 use std::time::Instant;
 
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
-    message::{Api, Request as _},
+    message::Request as _,
     messages::{AuthenticateRequest, AuthenticateResponse},
 };
 
@@ -14,23 +14,6 @@ use crate::{
     connection::{Begun, Pending, Reply},
     login::Sasl,
 };
-
-/// Refuses a client's request while the node does not know the users and rules that would decide about it.
-pub(super) fn refuse_while_starting(
-    door: &NativeDoor,
-    api: Api,
-    frame: &Frame,
-    received_at: Instant,
-) -> Option<Begun> {
-    let known = match api {
-        Api::Introduce => Ok(()),
-        // A user that is not known yet would be refused for good.
-        Api::Authenticate => door.broker.require_current(),
-        _ => door.broker.require_rules(&door.caller.identity),
-    };
-    let failure = known.err()?;
-    Some(Replier::new(&door.broker, api, frame.correlation, received_at).refuse(&failure))
-}
 
 pub(super) fn authenticate(door: &mut NativeDoor, frame: &Frame, received_at: Instant) -> Begun {
     let api = AuthenticateRequest::API;
