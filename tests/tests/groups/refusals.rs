@@ -75,12 +75,12 @@ impl Rig {
         Ok(rig)
     }
 
-    /// A new coordinator first reads its log, and sends no signal when it is done.
+    /// A new coordinator first learns of its role and reads its log, and sends no signal when it is done.
     fn await_loaded(&mut self) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
         let stranger = GroupHeartbeatRequest { epoch: 1, ..heartbeat("nobody", 1) };
         while let Err(failure) = self.ask(&stranger)?
-            && failure.code == ErrorCode::CoordinatorLoading
+            && failure.code.is_retriable()
         {
             ensure!(Instant::now() < deadline, "{failure}");
             thread::sleep(Duration::from_millis(5));
