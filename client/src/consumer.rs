@@ -6,6 +6,7 @@
 
 mod attach;
 mod config;
+mod lookup;
 mod read_ahead;
 mod session;
 mod slots;
@@ -17,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::Stream;
+use futures_util::{FutureExt as _, Stream};
 use tidemark_protocol::{Offset, PartitionIndex, TopicPartition};
 use tokio::{
     sync::mpsc,
@@ -32,13 +33,11 @@ use crate::{
     record::{ConsumedBatch, ConsumedRecord},
     tasks::Backoff,
 };
+use attach::Lookups;
 pub use config::{ConsumerConfig, OutOfRange, Position, Transport};
 use read_ahead::ReadAhead;
 use session::{EVENTS_QUEUED_MAX, Event, Session, SessionId, Starter};
 use slots::Slots;
-
-/// How long a poll that has records may look for leaders of partitions without a reader.
-const ATTACH_PATIENCE: Duration = Duration::from_millis(200);
 
 /// Reads partitions that the program assigns to it. Made by [`crate::Client::consumer`]; its
 /// connections close when it is dropped.
@@ -88,6 +87,7 @@ pub struct Consumer {
     not_before: Option<Instant>,
     /// The metadata must be refreshed before new sessions start.
     leaders_stale: bool,
+    lookups: Lookups,
     /// An error that occurred while there were records to return first.
     failure: Option<ConsumeError>,
 }
@@ -113,6 +113,7 @@ impl Consumer {
             backoff: cluster.backoff(),
             not_before: None,
             leaders_stale: false,
+            lookups: Lookups::default(),
             failure: None,
             cluster,
             config,
@@ -317,13 +318,9 @@ impl Consumer {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
-        if self.is_busy() && self.needs_attach() {
-            // Other partitions may always have records; a partition without a reader must not wait
-            // for them to run dry.
-            let patience = Instant::now() + ATTACH_PATIENCE;
-            if let Ok(attached) = timeout_at(patience, self.attach()).await {
-                attached?;
-            }
+        // A partition without a reader must not wait for a poll that has time to spare, or for the others to run dry.
+        if self.not_before.is_none_or(|at| at <= Instant::now()) && self.needs_attach() {
+            self.attach().now_or_never().transpose()?;
         }
         let mut taken = Vec::new();
         loop {
@@ -390,19 +387,14 @@ impl Consumer {
         }
     }
 
-    /// Whether there may be records to return at once, and no pause after a failure is in force.
-    fn is_busy(&self) -> bool {
-        let may_try = self.not_before.is_none_or(|at| at <= Instant::now());
-        may_try && (!self.ahead.is_empty() || !self.events.is_empty())
-    }
-
     fn slot(&self, topic: &str, partition: PartitionIndex) -> Result<usize, ConsumeError> {
         let not_assigned = || ConsumeError::NotAssigned { topic: topic.into(), partition };
         self.slots.find(topic, partition).ok_or_else(not_assigned)
     }
 
-    /// Ends the pause after a failure.
+    /// Ends the pause after a failure, and forgets what was asked about the former partitions and positions.
     fn wake(&mut self) {
+        self.lookups = Lookups::default();
         self.backoff.reset();
         self.not_before = None;
     }

@@ -5,35 +5,53 @@ use std::{
     sync::Arc,
 };
 
-use tidemark_protocol::{ErrorCode, Failure, Offset, TopicPartition, batch::BatchHeader};
+use tidemark_protocol::{
+    ErrorCode, Failure, Offset, PartitionIndex, TopicPartition, batch::BatchHeader,
+    messages::ListedOffset,
+};
 use tokio::time::Instant;
 
 use super::{
     Consumer,
     config::OutOfRange,
+    lookup::Lookup,
     session::{Event, Reading, SessionId},
     slots::Slot,
     to_consume_error,
 };
 use crate::{
-    error::{ConsumeError, RequestError},
+    error::{AdminError, ConsumeError, RequestError},
     metadata::{Leader, Metadata},
     partitions::{self, OffsetSpec},
 };
 
+type OffsetQuestion = (Arc<str>, PartitionIndex, OffsetSpec);
+type ListedOffsets = Vec<Result<ListedOffset, AdminError>>;
+
+/// What the consumer asks the cluster before it can start a reader.
+#[derive(Debug, Default)]
+pub(super) struct Lookups {
+    leaders: Lookup<Vec<Arc<str>>, Result<(), RequestError>>,
+    /// Whether a topic is missing only because the user may not see it.
+    refusal: Lookup<Arc<str>, Option<RequestError>>,
+    positions: Lookup<Vec<OffsetQuestion>, Result<ListedOffsets, AdminError>>,
+}
+
 impl Consumer {
     /// Starts a reader for every partition that needs one, and replaces outdated sessions. Retries
-    /// after a pause what fails for now.
+    /// after a pause what fails for now. If the future is dropped, the next call goes on where it was.
     pub(super) async fn attach(&mut self) -> Result<(), ConsumeError> {
         let topics: BTreeSet<Arc<str>> =
             self.slots.unread().into_iter().map(|at| self.slots.get(at).topic.clone()).collect();
-        let deadline = self.cluster.deadline();
         let mut metadata = self.cluster.metadata();
         let unknown = topics.iter().any(|topic| metadata.topic(topic).is_none());
         if self.leaders_stale || unknown {
-            let topics: Vec<_> = topics.into_iter().collect();
-            match self.cluster.refresh(&topics, deadline).await {
-                Ok(fresh) => metadata = fresh,
+            let cluster = self.cluster.clone();
+            let refresh = |topics: Vec<_>| async move {
+                cluster.refresh(&topics, cluster.deadline()).await.map(drop)
+            };
+            match self.lookups.leaders.answer(topics.into_iter().collect(), refresh).await {
+                Ok(()) => metadata = self.cluster.metadata(),
                 Err(error) if error.is_retriable() => {
                     self.pause_attempts(&error);
                     return Ok(());
@@ -96,9 +114,11 @@ impl Consumer {
         if wanted.is_empty() {
             return Ok(());
         }
-        let deadline = self.cluster.deadline();
-        let asked = partitions::list_offsets_once(&self.cluster, &questions, deadline).await;
-        let answers = match asked {
+        let cluster = self.cluster.clone();
+        let list = |questions: Vec<_>| async move {
+            partitions::list_offsets_once(&cluster, &questions, cluster.deadline()).await
+        };
+        let answers = match self.lookups.positions.answer(questions, list).await {
             Ok(answers) => answers,
             Err(error) => wanted.iter().map(|_| Err(error.clone())).collect(),
         };
@@ -120,10 +140,13 @@ impl Consumer {
     }
 
     /// A topic that the program has named may be one that its user may not see.
-    async fn explained(&self, at: usize, error: ConsumeError) -> ConsumeError {
+    async fn explained(&mut self, at: usize, error: ConsumeError) -> ConsumeError {
         match &error {
             ConsumeError::UnknownTopic { topic } if self.slots.get(at).topic_id.is_none() => {
-                self.cluster.refusal(topic).await.map_or(error, ConsumeError::from)
+                let cluster = self.cluster.clone();
+                let ask = |topic: Arc<str>| async move { cluster.refusal(&topic).await };
+                let refusal = self.lookups.refusal.answer(topic.clone(), ask).await;
+                refusal.map_or(error, ConsumeError::from)
             }
             _ => error,
         }

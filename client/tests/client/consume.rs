@@ -301,3 +301,44 @@ async fn a_topic_that_was_created_again_is_not_read_from_the_old_position() {
         }
     }
 }
+
+/// Polls for `max_wait` at a time until a poll returns something.
+async fn poll_briefly(consumer: &mut Consumer, max_wait: Duration) -> Result<u32, ConsumeError> {
+    let polling = async {
+        loop {
+            if let Some(record) = consumer.poll(max_wait).await?.first() {
+                return Ok(number(record));
+            }
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(WAIT, polling).await.expect("no poll returns anything")
+}
+
+#[tokio::test]
+async fn polls_that_do_not_wait_get_records() {
+    let (_broker, client) = with_topic(1).await;
+    produce(&client, 0, 0..10).await;
+    let mut consumer = consumer(&client, Transport::Push);
+    consumer.assign([("t", 0, Position::Offset(3))]).await.unwrap();
+    assert_eq!(poll_briefly(&mut consumer, Duration::ZERO).await.unwrap(), 3);
+}
+
+#[tokio::test]
+async fn polls_that_are_shorter_than_a_round_trip_find_leaders_positions_and_errors() {
+    let (broker, writer) = with_topic(1).await;
+    produce(&writer, 0, 0..10).await;
+    // It knows no topic yet.
+    let client = Client::connect(common::quick(&broker)).await.unwrap();
+    let (max_wait, round_trip) = (Duration::from_millis(1), Duration::from_millis(20));
+    for api in [Api::Metadata, Api::ListOffsets, Api::DescribeTopic] {
+        (0..10_000).for_each(|_| broker.inject(api, Fault::Delay(round_trip)));
+    }
+    let config = ConsumerConfig { out_of_range: OutOfRange::Earliest, ..ConsumerConfig::default() };
+    let mut consumer = client.consumer(config);
+    consumer.assign([("t", 0, Position::Offset(99))]).await.unwrap();
+    assert_eq!(poll_briefly(&mut consumer, max_wait).await.unwrap(), 0);
+    consumer.assign([("nope", 0, Position::Offset(0))]).await.unwrap();
+    let error = poll_briefly(&mut consumer, max_wait).await.unwrap_err();
+    assert!(matches!(error, ConsumeError::UnknownTopic { .. }), "{error}");
+}
