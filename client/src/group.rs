@@ -260,9 +260,12 @@ impl GroupConsumer {
                 },
                 records = self.consumer.poll(left), if !self.owned.is_empty() => {
                     let records = records?;
-                    // The member may have lost its partitions during the poll. Then another member
-                    // may have these records already.
-                    if !records.is_empty() && !self.is_lost() {
+                    if self.is_lost() {
+                        // Another member may have these records already. The positions are past them, so the partitions
+                        // have to be dropped before the program can commit.
+                        continue;
+                    }
+                    if !records.is_empty() {
                         return Ok(records);
                     }
                 }
