@@ -160,7 +160,7 @@ pub enum ProduceError {
     InvalidBatch { detail: Arc<str> },
     /// Only from [`Producer::try_send`](crate::Producer::try_send): the buffer is full, or the
     /// topic's partitions are not known yet.
-    #[error("the producer cannot take a record without waiting; use send().await or retry")]
+    #[error("the producer cannot take a record without waiting; use send().await")]
     WouldBlock,
     /// The producer was closed or dropped.
     #[error("the producer is closed")]

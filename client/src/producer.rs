@@ -133,7 +133,8 @@ impl Producer {
     }
 
     /// Puts a record into the buffer if that is possible without waiting. Otherwise returns the
-    /// record with [`ProduceError::WouldBlock`], as always for the first record of a topic.
+    /// record with [`ProduceError::WouldBlock`]. So it does for every record of a topic until
+    /// [`Producer::send`] has looked that topic up.
     pub fn try_send(&self, record: ProducerRecord) -> Result<Delivery, TrySendError> {
         self.try_accept(&record).map_err(|error| TrySendError { record: Box::new(record), error })
     }

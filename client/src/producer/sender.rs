@@ -41,7 +41,7 @@ pub(super) struct Sender {
     active: Vec<Arc<PartitionQueue>>,
     requests: JoinSet<FinishedRequest>,
     in_flight: HashMap<Arc<str>, usize>,
-    refreshing: JoinSet<Result<Arc<Metadata>, RequestError>>,
+    refreshing: JoinSet<Result<(), RequestError>>,
     /// Topics whose metadata must be refreshed.
     stale: BTreeSet<Arc<str>>,
     refresh_backoff: Backoff,
@@ -332,18 +332,18 @@ impl Sender {
         }
         let topics: Vec<_> = self.stale.iter().cloned().collect();
         let cluster = self.shared.cluster.clone();
-        self.refreshing.spawn(async move { cluster.refresh(&topics, cluster.deadline()).await });
+        self.refreshing
+            .spawn(async move { cluster.refresh(&topics, cluster.deadline()).await.map(drop) });
         self.refresh_not_before = Some(now + self.refresh_backoff.after_failure());
     }
 
-    fn refreshed(&mut self, refreshed: Result<Arc<Metadata>, RequestError>) {
-        let metadata = match refreshed {
-            Ok(metadata) => metadata,
-            Err(error) => {
-                tracing::debug!(%error, "cannot refresh the metadata of topics");
-                return;
-            }
-        };
+    fn refreshed(&mut self, refreshed: Result<(), RequestError>) {
+        if let Err(error) = refreshed {
+            tracing::debug!(%error, "cannot refresh the metadata of topics");
+            return;
+        }
+        // Not as it was after the refresh: that lacks a topic which got its first record since.
+        let metadata = self.shared.cluster.metadata();
         for name in std::mem::take(&mut self.stale) {
             match metadata.topic(&name) {
                 Some(topic) => {
