@@ -190,6 +190,21 @@ fn copies_and_exports_keep_everything_and_go_on_where_they_stopped() -> Result<(
     Ok(())
 }
 
+#[test]
+fn an_import_that_goes_on_keeps_the_old_records_of_its_first_run() -> Result<()> {
+    let Bench { cli, .. } = &bench()?;
+    cli.done(&["topic", "create", "t"]);
+    // The new record keeps retention from deleting their segment.
+    let records = br#"[{"value":"new"}, {"value":"old","timestamp_ms":1700000000000}]"#;
+    cli.pipe(&["produce", "t", "--json"], records).exits(0);
+    let export = cli.done(&["topic", "export", "t", "-"]);
+    let whole = export.bytes();
+    let import = ["topic", "import", "-", "import"];
+    cli.pipe(&import, &whole[..whole.len() - 1]).exits(7).says(&["2 records before that"]);
+    cli.pipe(&import, whole).exits(0).says(&["import keeps records without a limit"]);
+    Ok(())
+}
+
 /// What a command prints when standard output is a terminal.
 fn on_a_terminal(cli: &Cli, arguments: &[&str]) -> Result<Vec<u8>> {
     let quoted = |word: &&str| format!("'{}'", word.replace('\'', r"'\''"));

@@ -2,7 +2,7 @@
 //!
 //! Every partition keeps its records in their order, with their times, keys and headers. How far it
 //! has come is committed as offsets of a group that only exists meanwhile: for each partition the
-//! next offset of the origin, and the end of the log that goes with it. Records behind that end were
+//! next offset of the origin, the end of the log that goes with it, and the time of the topic's oldest record. Records behind that end were
 //! written just before the run broke off: the next run compares them instead of sending them again.
 
 use std::{
@@ -76,6 +76,7 @@ pub(in crate::topic) struct Filler {
     is_new: bool,
     saved: Instant,
     unsaved_bytes: u64,
+    /// Of the records of all runs. The origin's retention might delete them at once.
     oldest_ms: Option<TimestampMs>,
     pub(in crate::topic) records: u64,
     pub(in crate::topic) bytes: u64,
@@ -157,8 +158,11 @@ impl Filler {
         let mut found = 0;
         for one in committed.into_iter().filter(|it| it.partition.topic_id == known.id) {
             let Ok(Some(progress)) = one.outcome else { continue };
-            let end = progress.metadata.strip_prefix(&self.plan.origin);
-            let end = end.and_then(|end| end.trim().parse().ok()).ok_or_else(taken)?;
+            let numbers = progress.metadata.strip_prefix(&self.plan.origin).ok_or_else(taken)?;
+            let mut numbers = numbers.split_whitespace();
+            let end = numbers.next().and_then(|end| end.parse().ok()).ok_or_else(taken)?;
+            let oldest_ms = numbers.next().and_then(|oldest_ms| oldest_ms.parse().ok());
+            self.oldest_ms = self.oldest_ms.into_iter().chain(oldest_ms).min();
             let partition = self.partitions.get_mut(one.partition.partition as usize);
             let partition = partition.ok_or_else(taken)?;
             (partition.next, partition.end) = (progress.offset, end);
@@ -234,6 +238,7 @@ impl Filler {
             if record.offset < first {
                 continue;
             }
+            self.oldest_ms = self.oldest_ms.into_iter().chain([record.timestamp_ms]).min();
             let partition = &mut self.partitions[index as usize];
             partition.end += 1;
             if let Some(written) = partition.tail.pop_front() {
@@ -269,7 +274,6 @@ impl Filler {
         self.records += 1;
         self.bytes += bytes;
         self.unsaved_bytes += bytes;
-        self.oldest_ms = self.oldest_ms.into_iter().chain([record.timestamp_ms]).min();
         let record = ProducerRecord {
             partition: Some(partition),
             timestamp_ms: Some(record.timestamp_ms),
@@ -302,11 +306,12 @@ impl Filler {
         if let Some(producer) = &self.producer {
             producer.flush().await?;
         }
+        let oldest_ms = self.oldest_ms.map_or(String::new(), |oldest_ms| oldest_ms.to_string());
         let offsets = (0..).zip(&self.partitions).map(|(partition, progress)| OffsetToCommit {
             partition: TopicPartition { topic_id: self.id, partition },
             offset: progress.next,
             leader_epoch: None,
-            metadata: format!("{} {}", self.plan.origin, progress.end),
+            metadata: format!("{} {} {oldest_ms}", self.plan.origin, progress.end),
         });
         let offsets: Vec<OffsetToCommit> = offsets.collect();
         let deadline = Instant::now() + NOTICE_TIME;
