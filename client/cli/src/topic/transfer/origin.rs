@@ -8,7 +8,7 @@ use tidemark_client::{
 use tidemark_protocol::{Offset, PartitionIndex};
 
 use super::Portion;
-use crate::exit::CliError;
+use crate::exit::{CliError, Exit};
 
 /// How long one call of [`Origin::next`] waits for records, so that its caller can tell the user.
 const WAIT: Duration = Duration::from_secs(1);
@@ -89,10 +89,42 @@ impl Origin {
                 Err(ConsumeError::OffsetOutOfRange { partition, offset, .. }) => {
                     self.consumer.seek(&self.topic, partition, Position::Earliest).await?;
                     let start = self.consumer.position(&self.topic, partition);
-                    self.lost += start.unwrap_or(offset).saturating_sub(offset);
+                    let Some(start) = start.filter(|start| *start > offset) else {
+                        // From its start this log has records that were read already, or those of another topic.
+                        let message = format!(
+                            "{}/{partition} no longer has offset {offset}: the topic was created again, or has lost its end",
+                            self.topic
+                        );
+                        return Err(CliError::new(Exit::Conflict, message)
+                            .with_hint("delete what was written so far, and begin anew"));
+                    };
+                    self.lost += start - offset;
                 }
                 polled => return Ok(polled?),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_client::{ClientConfig, NewTopic, ProducerRecord, testing::FakeBroker};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_log_that_ends_before_the_position_is_not_read_from_its_start() {
+        let broker = FakeBroker::start().await.unwrap();
+        let client = Client::connect(ClientConfig::new(broker.address())).await.unwrap();
+        client.admin().create_topic(NewTopic::new("t")).await.unwrap();
+        client.send(ProducerRecord::to("t").value("of another topic")).await.unwrap();
+        let mut origin = Origin::open(&client, "t", [(0, (5, 9))].into_iter()).await.unwrap();
+        let ended = loop {
+            match origin.next().await {
+                Ok(Some(portions)) => assert_eq!(portions, []),
+                ended => break ended,
+            }
+        };
+        assert_eq!(ended.unwrap_err().exit, Exit::Conflict);
     }
 }
