@@ -108,6 +108,9 @@ fn a_conflict_is_exit_code_4_unless_the_flag_accepts_it() -> Result<()> {
     assert_eq!(accepted["topics"][0]["partitions"], 2);
     cli.run(&["topic", "delete", "nothing", "--yes"]).exits(3);
     cli.done(&["topic", "delete", "nothing", "--yes", "--if-exists"]).says_nothing();
+    cli.done(&["topic", "delete", "nothing*", "--yes", "--if-exists"]).says_nothing();
+    cli.done(&["topic", "delete", "nothing*", "orders", "--yes", "--if-exists"]);
+    cli.run(&["topic", "describe", "orders"]).exits(3);
     Ok(())
 }
 

@@ -1,5 +1,7 @@
 //! Patterns in place of topic names: `*` stands for any characters.
 
+use std::collections::BTreeSet;
+
 use tidemark_client::Admin;
 use tidemark_protocol::is_internal_topic;
 
@@ -27,37 +29,49 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
 }
 
 /// The names, with each pattern replaced by the topics that match it, apart from internal ones.
-/// Each name appears once.
+/// Each name appears once. A pattern that matches no topic is an error.
 pub(crate) async fn expand(admin: &Admin, wanted: &[String]) -> Result<Vec<String>, CliError> {
-    let known = if wanted.iter().any(|name| is_pattern(name)) {
-        admin.list_topics().await?.into_iter().map(|topic| topic.name).collect()
-    } else {
-        Vec::new()
-    };
-    expand_among(&known, wanted)
+    expand_among(&candidates(admin, wanted).await?, wanted)
+}
+
+/// As [`expand`], but leaves out a pattern that matches no topic.
+pub(crate) async fn expand_existing(
+    admin: &Admin,
+    wanted: &[String],
+) -> Result<Vec<String>, CliError> {
+    Ok(distinct(&candidates(admin, wanted).await?, wanted))
 }
 
 /// As [`expand`], for the topics that are known.
 pub(crate) fn expand_among(known: &[String], wanted: &[String]) -> Result<Vec<String>, CliError> {
-    let mut names: Vec<String> = Vec::new();
-    for name in wanted {
-        let found: Vec<&String> = if is_pattern(name) {
-            let is_meant = |topic: &&String| matches(name, topic) && !is_internal_topic(topic);
-            known.iter().filter(is_meant).collect()
-        } else {
-            vec![name]
-        };
-        if found.is_empty() {
-            let error = CliError::new(Exit::NotFound, format!("no topic matches `{name}`"));
-            return Err(error.with_hint("`tidemark topic list` shows all topics"));
-        }
-        for topic in found {
-            if !names.contains(topic) {
-                names.push(topic.clone());
-            }
-        }
+    if let Some(name) = wanted.iter().find(|name| meant(known, name).is_empty()) {
+        let error = CliError::new(Exit::NotFound, format!("no topic matches `{name}`"));
+        return Err(error.with_hint("`tidemark topic list` shows all topics"));
     }
-    Ok(names)
+    Ok(distinct(known, wanted))
+}
+
+/// All topics, if there is a pattern to match them.
+async fn candidates(admin: &Admin, wanted: &[String]) -> Result<Vec<String>, CliError> {
+    if !wanted.iter().any(|name| is_pattern(name)) {
+        return Ok(Vec::new());
+    }
+    Ok(admin.list_topics().await?.into_iter().map(|topic| topic.name).collect())
+}
+
+fn distinct(known: &[String], wanted: &[String]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let all = wanted.iter().flat_map(|name| meant(known, name));
+    all.filter(|topic| seen.insert(*topic)).map(str::to_owned).collect()
+}
+
+/// The topics that one name or pattern stands for.
+fn meant<'a>(known: &'a [String], name: &'a str) -> Vec<&'a str> {
+    if !is_pattern(name) {
+        return vec![name];
+    }
+    let topics = known.iter().map(String::as_str);
+    topics.filter(|topic| matches(name, topic) && !is_internal_topic(topic)).collect()
 }
 
 /// A regular expression for whole names that match one of the patterns; `None` without patterns.

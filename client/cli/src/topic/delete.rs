@@ -111,9 +111,10 @@ impl DeletedTopic {
 
 pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
-    let names = match pattern::expand(&admin, &args.names).await {
-        Err(error) if args.if_exists && error.exit == Exit::NotFound => return Ok(Exit::Success),
-        names => names?,
+    let names = if args.if_exists {
+        pattern::expand_existing(&admin, &args.names).await?
+    } else {
+        pattern::expand(&admin, &args.names).await?
     };
     let mut errors = Vec::new();
     let mut report = Deleted { dry_run: args.consent.dry_run, topics: Vec::new() };
