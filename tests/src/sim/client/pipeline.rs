@@ -124,7 +124,13 @@ impl Pipeline {
         let is_out_of_order = matches!(answer, Answer::Refused(failure) if failure.code == ErrorCode::OutOfOrderSequence);
         let mut front = self.batches[..at].iter().filter(|it| it.partition == partition).peekable();
         if is_out_of_order && front.peek().is_some() {
-            if front.all(|it| it.state != State::Refused) {
+            // One that is being sent again was refused before this one arrived.
+            let may_have_come_first = |it: &Batch| match it.state {
+                State::Asked(asked) => asked < correlation,
+                State::OutOfOrder => true,
+                State::Fresh | State::Refused => false,
+            };
+            if front.all(may_have_come_first) {
                 self.batches[at].state = State::OutOfOrder;
             }
             return Some(Outcome::Again);
