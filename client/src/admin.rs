@@ -110,10 +110,10 @@ pub struct TopicChanges {
 ///
 /// # Errors
 /// Every method retries failures that may pass, until its timeout ([`Admin::with_timeout`]). It
-/// repeats a change that may already have happened only if that does no harm. If it never learns
-/// the outcome, [`AdminError::is_indeterminate`] is true, and the program must look before it repeats
-/// the change. Methods that return a list of results return `Err` itself only when no request could
-/// be made at all.
+/// repeats a change that may already have happened only if that does no harm. If an attempt gets no
+/// answer and no later one a final answer, [`AdminError::is_indeterminate`] is true, and the program
+/// must look before it repeats the change. Methods that return a list of results return `Err` itself
+/// only when no request could be made at all.
 ///
 /// # Examples
 ///

@@ -2,8 +2,9 @@
 //!
 //! Every partition keeps its records in their order, with their times, keys and headers. How far it
 //! has come is committed as offsets of a group that only exists meanwhile: for each partition the
-//! next offset of the origin, the end of the log that goes with it, and the time of the topic's oldest record. Records behind that end were
-//! written just before the run broke off: the next run compares them instead of sending them again.
+//! next offset of the origin, the end of the log that goes with it, and the time of the topic's oldest
+//! record. Records behind that end were written just before the run broke off: the next run compares
+//! them instead of sending them again.
 
 use std::{
     collections::VecDeque,
