@@ -396,7 +396,7 @@ impl Admin {
         Ok(self.cluster.ask(&target, request, Retry::Idempotent, self.deadline()).await?)
     }
 
-    fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.timeout
     }
 

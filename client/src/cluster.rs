@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// With less time left than this a request is not retried: its answer would come too late.
-const ATTEMPT_MIN: Duration = Duration::from_millis(50);
+pub(crate) const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 /// How long to wait for the controller's answer about a topic that other brokers do not know.
 const CONTROLLER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an advertised address may take to accept a connection before it counts as wrong.

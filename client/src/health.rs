@@ -9,9 +9,11 @@ use tidemark_protocol::{
         TopicMetadata,
     },
 };
+use tokio::time::Instant;
 
 use crate::{
     admin::Admin,
+    cluster::ATTEMPT_MIN,
     error::AdminError,
     placement::{self, Partition},
     quantity,
@@ -42,13 +44,16 @@ impl Admin {
     /// # Errors
     /// When no broker answers. A broker that does not is a problem in the list.
     pub async fn health(&self) -> Result<Health, AdminError> {
+        let deadline = self.deadline();
+        let left = || deadline.saturating_duration_since(Instant::now());
         let (metadata, mut problems) = match self.metadata_once().await {
             Ok(metadata) => (metadata, Vec::new()),
             // A node without metadata describes no topics, and that is the time to ask for health.
             Err(error) if error.code() == Some(ErrorCode::NotReady) => {
                 (self.metadata(Some(Vec::new())).await?, vec![error.to_string()])
             }
-            Err(_) => (self.metadata(None).await?, Vec::new()),
+            Err(error) if left() < ATTEMPT_MIN => return Err(error),
+            Err(_) => (self.clone().with_timeout(left()).metadata(None).await?, Vec::new()),
         };
         problems.extend(cluster_problems(&metadata));
         for broker in metadata.brokers.iter().filter(|broker| !broker.fenced) {

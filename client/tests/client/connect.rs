@@ -109,6 +109,17 @@ async fn requests_to_a_silent_broker_are_retried_on_a_new_connection() {
 }
 
 #[tokio::test]
+async fn a_silent_broker_costs_a_check_of_health_one_timeout() {
+    let (broker, client) = with_topic(1).await;
+    let before = broker.requests(Api::Metadata);
+    broker.inject(Api::Metadata, Fault::Swallow);
+    let admin = client.admin().with_timeout(Duration::from_millis(300));
+    // A second question would be answered.
+    admin.health().await.unwrap_err();
+    assert!(broker.requests(Api::Metadata) <= before + 1);
+}
+
+#[tokio::test]
 async fn each_offset_has_an_outcome_in_the_order_of_the_request() {
     let (broker, client) = with_topic(2).await;
     write(&client, 10).await;
