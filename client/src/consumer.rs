@@ -346,7 +346,12 @@ impl Consumer {
                 }
                 break;
             }
-            if !taken.is_empty() || Instant::now() >= deadline {
+            if !taken.is_empty() {
+                return Ok(taken);
+            }
+            if Instant::now() >= deadline {
+                // A loop of polls that never wait would starve the readers on its thread.
+                tokio::task::coop::consume_budget().await;
                 return Ok(taken);
             }
             self.progress(Some(deadline)).await?;

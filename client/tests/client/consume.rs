@@ -304,17 +304,16 @@ async fn a_topic_that_was_created_again_is_not_read_from_the_old_position() {
 
 /// Polls for `max_wait` at a time until a poll returns something.
 async fn poll_briefly(consumer: &mut Consumer, max_wait: Duration) -> Result<u32, ConsumeError> {
-    let polling = async {
-        loop {
-            if let Some(record) = consumer.poll(max_wait).await?.first() {
-                return Ok(number(record));
-            }
-            tokio::task::yield_now().await;
+    let deadline = tokio::time::Instant::now() + WAIT;
+    loop {
+        if let Some(record) = consumer.poll(max_wait).await?.first() {
+            return Ok(number(record));
         }
-    };
-    tokio::time::timeout(WAIT, polling).await.expect("no poll returns anything")
+        assert!(tokio::time::Instant::now() < deadline, "no poll returns anything");
+    }
 }
 
+/// The runtime has one thread, so the polls have to let the reader run.
 #[tokio::test]
 async fn polls_that_do_not_wait_get_records() {
     let (_broker, client) = with_topic(1).await;
