@@ -402,11 +402,13 @@ impl<D: Disk> Segment<D> {
     /// Allocates space ahead of the writer, which has just written `recent_bytes`, on another
     /// thread. A failure is only logged: the writer will get the error if it needs the space.
     pub(crate) fn allocate_ahead(&self, file: &OpenFile<D>, recent_bytes: u64) {
-        let ahead = recent_bytes.saturating_mul(2).min(ALLOCATION_STEP_BYTES);
-        let until = (self.end() + ahead).min(self.capacity_bytes);
-        if until > file.file.len()
-            && let Err(error) = file.file.grow(until)
-        {
+        let (end, needed) = (self.end(), recent_bytes.saturating_mul(2).min(ALLOCATION_STEP_BYTES));
+        if end + needed <= file.file.len() {
+            return;
+        }
+        // As much again as the segment has: requests wait for this, so few flushes are to do it.
+        let until = end + end.clamp(needed, ALLOCATION_STEP_BYTES);
+        if let Err(error) = file.file.grow(until.min(self.capacity_bytes)) {
             tracing::debug!(%error, "cannot allocate space ahead of the writer");
         }
     }

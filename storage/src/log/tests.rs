@@ -118,6 +118,22 @@ fn hot(log: &Log<RealDisk>, offset: Offset) -> ReadOutcome {
 }
 
 #[test]
+fn few_flushes_allocate_and_the_writer_does_not() {
+    let bench = Bench { config: LogConfig::default(), ..Bench::new() };
+    let mut log = bench.create();
+    let allocated = || std::fs::metadata(bench.path(&bench.names("log")[0])).unwrap().len();
+    let mut lengths = Vec::new();
+    for _ in 0..32 {
+        log.append(&[batch(1, 100_000, 0)], 1, NOW).unwrap();
+        assert!(lengths.last().is_none_or(|before| *before == allocated()));
+        flush(&mut log);
+        lengths.push(allocated());
+    }
+    lengths.dedup();
+    assert!(lengths.len() <= 10, "{lengths:?}");
+}
+
+#[test]
 fn a_log_that_was_never_written_to_has_no_files() {
     let bench = Bench::new();
     let mut log = bench.create();
