@@ -342,7 +342,7 @@ async fn read(
     let mut decoder = FrameDecoder::new(FRAME_BYTES_MAX);
     let mut received = BytesMut::new();
     loop {
-        while let Some(frame) = decoder.decode(&mut received).map_err(io::Error::other)? {
+        while let Some(frame) = next_frame(&mut decoder, &mut received)? {
             match frame.kind {
                 FrameKind::Response => {
                     let mut answers = waiting.lock();
@@ -373,6 +373,12 @@ async fn read(
     }
 }
 
+/// For an empty buffer the decoder would reserve new memory, since the last push is still in use. By the time of the next push
+/// that one's memory is free.
+fn next_frame(decoder: &mut FrameDecoder, received: &mut BytesMut) -> io::Result<Option<Frame>> {
+    if received.is_empty() { Ok(None) } else { decoder.decode(received).map_err(io::Error::other) }
+}
+
 /// Makes room for the whole frame that has begun, and returns how much to read. A buffer that grows
 /// step by step, as that of a client does, would copy each push once more.
 ///
@@ -393,26 +399,36 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_long_frame_is_read_to_one_place() {
+    /// Reads a push of 3 MiB. Also returns how many bytes were copied to another place meanwhile.
+    fn receive(decoder: &mut FrameDecoder, received: &mut BytesMut) -> (Frame, usize) {
         let payload = vec![7; 3 << 20];
         let head = encode_head(FrameKind::Push, 0, 1, &(), payload.len()).unwrap();
         let sent = [&head[..], &payload].concat();
-        let (mut decoder, mut received) = (FrameDecoder::new(FRAME_BYTES_MAX), BytesMut::new());
         let (mut left, mut moved_bytes) = (&sent[..], 0);
-        let frame = loop {
+        loop {
             let (place, held_bytes) = (received.as_ptr(), received.len());
-            if let Some(frame) = decoder.decode(&mut received).unwrap() {
-                break frame;
+            if let Some(frame) = next_frame(decoder, received).unwrap() {
+                assert!(frame.payload == payload);
+                return (frame, moved_bytes);
             }
-            let wanted_bytes = make_room(&mut received).min(received.capacity() - received.len());
+            let wanted_bytes = make_room(received).min(received.capacity() - received.len());
             moved_bytes += if received.as_ptr() == place { 0 } else { held_bytes };
             received.extend_from_slice(
                 left.split_off(..wanted_bytes.min(left.len()).min(50_000)).unwrap(),
             );
-        };
-        assert!(frame.payload == payload);
+        }
+    }
+
+    #[test]
+    fn a_long_frame_is_read_to_one_place_and_the_next_to_the_same() {
+        let (mut decoder, mut received) = (FrameDecoder::new(FRAME_BYTES_MAX), BytesMut::new());
+        let (frame, moved_bytes) = receive(&mut decoder, &mut received);
         assert!(moved_bytes <= READ_AHEAD_BYTES, "{moved_bytes} bytes were copied");
+
+        assert!(next_frame(&mut decoder, &mut received).unwrap().is_none());
+        make_room(&mut received);
+        drop(frame);
+        assert!(received.try_reclaim(3 << 20), "the memory of the push was given up");
     }
 
     #[tokio::test(start_paused = true)]
