@@ -15,6 +15,8 @@ pub(super) struct ReadSize {
     /// The room that the last read had.
     room_bytes: usize,
     is_peer_ahead: bool,
+    /// The buffer before, for as long as the peer is ahead. New memory costs more in page faults than a read into it.
+    spare: BytesMut,
 }
 
 impl ReadSize {
@@ -25,7 +27,11 @@ impl ReadSize {
             // Twice what is read, so that the door finds room for the rest of the last request and need not copy it.
             let wanted = 2 * READ_BYTES_MAX - buffer.len();
             if !buffer.try_reclaim(wanted) && room(buffer) < READ_BYTES_MAX {
-                buffer.reserve(wanted);
+                // Requests may still wait for their shard, and refer to this one.
+                self.spare.reserve(2 * READ_BYTES_MAX);
+                self.spare.extend_from_slice(buffer);
+                std::mem::swap(buffer, &mut self.spare);
+                self.spare.clear();
             }
         }
         self.room_bytes = room(buffer);
@@ -33,6 +39,9 @@ impl ReadSize {
 
     pub(super) fn has_read(&mut self, bytes: usize) {
         self.is_peer_ahead = bytes >= self.room_bytes.clamp(AHEAD_BYTES_MIN, READ_BYTES_MAX / 2);
+        if !self.is_peer_ahead {
+            self.spare = BytesMut::new();
+        }
     }
 }
 
@@ -51,5 +60,26 @@ mod tests {
             size.make_room(&mut buffer);
             assert_eq!(buffer.capacity() >= READ_BYTES_MAX, grows, "{read} of {room}");
         }
+    }
+
+    #[test]
+    fn two_buffers_take_turns_while_requests_hold_one() {
+        let (mut size, mut buffer) = (ReadSize::default(), BytesMut::new());
+        size.has_read(READ_BYTES_MAX);
+        let (mut places, mut held) = (Vec::new(), BytesMut::new());
+        for round in 0..6 {
+            let begun = buffer.to_vec();
+            size.make_room(&mut buffer);
+            assert_eq!(buffer, begun);
+            places.push(buffer.as_ptr());
+            buffer.resize(READ_BYTES_MAX + 20, round);
+            held = buffer.split_to(READ_BYTES_MAX + 10);
+            assert!(round == 0 || size.spare.try_reclaim(2 * READ_BYTES_MAX));
+        }
+        assert_eq!(places[..4], places[2..]);
+        drop(held);
+
+        size.has_read(100);
+        assert!(!size.spare.try_reclaim(1), "a peer that is not ahead has one buffer");
     }
 }
