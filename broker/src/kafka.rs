@@ -68,7 +68,7 @@ use crate::{
     access::{Allowance, Caller, Identity, Place},
     broker::Broker,
     connection::{Begun, Door, Order, Pending, Refusal, Reply},
-    service::{self, Guarded, HIDDEN, Remembered},
+    service::{self, Guarded, HIDDEN},
 };
 
 /// Time limit for requests that carry none. It is the default of Kafka's clients.
@@ -79,9 +79,7 @@ const NOTHING: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
 
 /// One client connection in the Kafka protocol.
 pub(crate) struct KafkaDoor {
-    broker: Arc<Broker>,
-    caller: Caller,
-    remembered: Remembered,
+    broker: Guarded,
     logins: login::Logins,
     /// Whether a login may have been decided since the last request.
     may_be_known: bool,
@@ -108,15 +106,11 @@ impl KafkaDoor {
         let is_private = is_encrypted || caller.peer_ip.to_canonical().is_loopback();
         let request_bytes_max =
             usize::try_from(broker.config.max_kafka_request_bytes).unwrap_or(usize::MAX);
-        let (remembered, logins) = (Remembered::default(), login::Logins::default());
-        let may_be_known = false;
         Self {
             begun: Arc::default(),
-            broker,
-            caller,
-            remembered,
-            logins,
-            may_be_known,
+            broker: Guarded::new(broker, caller),
+            logins: login::Logins::default(),
+            may_be_known: false,
             is_private,
             request_bytes_max,
             last_request_bytes: 0,
@@ -126,7 +120,7 @@ impl KafkaDoor {
     /// Makes the client the user of a login that has been decided. That is done before each request, so one that asks for
     /// nothing will do.
     fn settle(&mut self) {
-        if !self.may_be_known || self.caller.identity != Identity::Anonymous {
+        if !self.may_be_known || self.broker.caller.identity != Identity::Anonymous {
             return;
         }
         let nothing = decode_request(&mut BytesMut::from(NOTHING), NOTHING.len());
@@ -221,18 +215,13 @@ impl KafkaDoor {
 
     /// The client cannot be told, so the log is.
     fn log_closing(&self, reason: &str) {
-        let client = self.caller.peer_ip;
+        let client = self.broker.caller.peer_ip;
         tracing::info!(%client, reason, "closed the connection of a Kafka client for its request");
-    }
-
-    /// The broker, as this client may use it.
-    fn guarded(&self) -> Guarded {
-        Guarded::new(&self.broker, &self.caller, &self.remembered)
     }
 
     fn context(&self, request: &Request) -> Context {
         Context {
-            broker: self.guarded(),
+            broker: self.broker.clone(),
             is_private: self.is_private,
             version: request.version,
             client_id: request.client_id.clone(),
@@ -347,7 +336,7 @@ impl Door for KafkaDoor {
 
     fn knows_peer(&mut self) -> bool {
         self.settle();
-        self.caller.identity != Identity::Anonymous
+        self.broker.caller.identity != Identity::Anonymous
     }
 
     fn allowance(&self) -> Allowance {
@@ -355,7 +344,7 @@ impl Door for KafkaDoor {
     }
 
     fn seat(&self, place: &Place) {
-        self.broker.seat(&self.caller, place);
+        self.broker.seat(&self.broker.caller, place);
     }
 
     fn has_subscriptions(&self) -> bool {

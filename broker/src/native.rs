@@ -38,7 +38,7 @@ use crate::{
     coordinators::markers::write_markers,
     login::Session,
     service::{
-        Guarded, Remembered,
+        Guarded,
         access::{change_access, describe_access},
         add_partitions::add_partitions,
         alter_topic::alter_topic,
@@ -79,9 +79,7 @@ const CANCELLABLE_KEPT_MAX: usize = 64;
 
 /// One client connection in the native protocol.
 pub(crate) struct NativeDoor {
-    broker: Arc<Broker>,
-    caller: Caller,
-    remembered: Remembered,
+    broker: Guarded,
     session: Session,
     decoder: FrameDecoder,
     subscriptions: Subscriptions,
@@ -118,9 +116,7 @@ impl NativeDoor {
         Self {
             subscriptions: Subscriptions::new(&broker, pushes.clone()),
             connection: broker.next_connection(),
-            broker,
-            caller,
-            remembered: Remembered::default(),
+            broker: Guarded::new(broker, caller),
             session: Session::default(),
             decoder: FrameDecoder::new(max_frame_bytes),
             cancellable: HashMap::new(),
@@ -134,7 +130,7 @@ impl NativeDoor {
 
     #[expect(clippy::too_many_lines, reason = "a line for each API, and none forgotten")]
     async fn begin_request(&mut self, frame: Frame) -> Begun {
-        self.session.settle(&mut self.caller);
+        self.settle();
         let received_at = self.broker.clock.now();
         let Some(api) = Api::from_number(frame.api) else {
             self.broker.metrics.requests().unsupported(frame.api.to_string());
@@ -149,7 +145,6 @@ impl NativeDoor {
         if let Some(refused) = refused {
             return refused;
         }
-        let broker = self.guarded();
         match api {
             Api::Produce => produce::begin(self, frame, received_at).await,
             Api::Fetch => fetch::begin(self, &frame, received_at),
@@ -177,19 +172,19 @@ impl NativeDoor {
             Api::AlterTopic => self.answer(&frame, received_at, alter_topic),
             Api::AddPartitions => self.answer(&frame, received_at, add_partitions),
             Api::Metadata => self.answer_now(&frame, received_at, |request: MetadataRequest| {
-                if broker.is_stranger() {
-                    return Err(broker.caller.refusal(Operation::Describe, CLUSTER));
+                if self.broker.is_stranger() {
+                    return Err(self.broker.caller.refusal(Operation::Describe, CLUSTER));
                 }
-                Ok(metadata(&broker, &request))
+                Ok(metadata(&self.broker, &request))
             }),
             Api::DescribeTopic => {
                 self.answer_now(&frame, received_at, |request: DescribeTopicRequest| {
-                    describe_topic(&broker, &request)
+                    describe_topic(&self.broker, &request)
                 })
             }
             Api::DescribeBroker => {
                 self.answer_now(&frame, received_at, |request: DescribeBrokerRequest| {
-                    describe_broker(&broker, request)
+                    describe_broker(&self.broker, request)
                 })
             }
             // Nodes ask the one that they take for the active controller. It does not pass the question on.
@@ -205,7 +200,7 @@ impl NativeDoor {
             Api::ReassignPartitions => self.answer(&frame, received_at, reassign_partitions),
             Api::ElectLeaders => self.answer(&frame, received_at, elect_leaders),
             Api::PlanMoves => self.answer_now(&frame, received_at, |request: PlanMovesRequest| {
-                plan_moves(&broker, &request)
+                plan_moves(&self.broker, &request)
             }),
             Api::DescribeReplicas => self.answer(&frame, received_at, describe_replicas),
             Api::InitProducerId => self.answer(&frame, received_at, init_producer_id),
@@ -220,7 +215,7 @@ impl NativeDoor {
             Api::ChangeAccess => self.answer(&frame, received_at, change_access),
             Api::DescribeAccess => {
                 self.answer_now(&frame, received_at, |request: DescribeAccessRequest| {
-                    describe_access(&broker, &request)
+                    describe_access(&self.broker, &request)
                 })
             }
             Api::Authenticate => login::authenticate(self, &frame, received_at),
@@ -238,15 +233,17 @@ impl NativeDoor {
             Api::ReplicaPositions => replicate::positions(self, frame).await,
             Api::DescribeLogDirs => {
                 self.answer_now(&frame, received_at, |_: DescribeLogDirsRequest| {
-                    describe_log_dirs(&broker)
+                    describe_log_dirs(&self.broker)
                 })
             }
         }
     }
 
-    /// The broker, as this client may use it.
-    fn guarded(&self) -> Guarded {
-        Guarded::new(&self.broker, &self.caller, &self.remembered)
+    /// Makes the client the user of a login that has been decided.
+    fn settle(&mut self) {
+        if let Some(identity) = self.session.settle() {
+            self.broker.log_in(identity);
+        }
     }
 
     /// Answers a request of another node.
@@ -279,7 +276,7 @@ impl NativeDoor {
             Ok(request) => request,
             Err(error) => return replier.refuse(&invalid_header(&error)),
         };
-        let answer = verb(self.guarded(), request);
+        let answer = verb(self.broker.clone(), request);
         let pending = async move { replier.reply::<R>(&answer.await, Vec::new()) };
         Begun::Reply {
             held_bytes: frame.wire_bytes(),
@@ -360,9 +357,9 @@ impl Door for NativeDoor {
     }
 
     fn knows_peer(&mut self) -> bool {
-        self.session.settle(&mut self.caller);
+        self.settle();
         let is_node = self.is_introduced && !self.broker.demands_certificates();
-        is_node || self.caller.identity != Identity::Anonymous
+        is_node || self.broker.caller.identity != Identity::Anonymous
     }
 
     fn allowance(&self) -> Allowance {
@@ -370,7 +367,7 @@ impl Door for NativeDoor {
     }
 
     fn seat(&self, place: &Place) {
-        self.broker.seat(&self.caller, place);
+        self.broker.seat(&self.broker.caller, place);
     }
 
     fn has_subscriptions(&self) -> bool {

@@ -34,7 +34,7 @@ pub(crate) mod transactions;
 use tidemark_controller::Answer;
 use tidemark_protocol::{ErrorCode, Failure, is_internal_topic, messages::ResourceKind};
 
-pub(crate) use self::guarded::{Guarded, HIDDEN, Remembered};
+pub(crate) use self::guarded::{Guarded, HIDDEN};
 pub(crate) use crate::node::{TIMEOUT_MS_MAX, timeout};
 use crate::{disk::watch::DiskState, node::Node};
 

@@ -55,7 +55,9 @@ pub(super) fn offered(broker: &Broker, is_private: bool) -> Vec<Sasl> {
 
 /// Takes what belongs to a login, and what the client may not ask now. Returns all else.
 pub(super) fn begin(door: &mut KafkaDoor, incoming: Incoming) -> Result<Begun, Request> {
-    door.logins.session.settle(&mut door.caller);
+    if let Some(identity) = door.logins.session.settle() {
+        door.broker.log_in(identity);
+    }
     let request = match incoming {
         Incoming::Message(message) => return Ok(take_bare(door, &message)),
         Incoming::Request(request) => request,
@@ -68,8 +70,11 @@ pub(super) fn begin(door: &mut KafkaDoor, incoming: Incoming) -> Result<Begun, R
         ApiKey::ApiVersions => Ok(()),
         ApiKey::SaslHandshake => door.broker.require_current(),
         // It waits for the metadata of the group's coordinator.
-        ApiKey::OffsetFetch => door.broker.require_rules(&door.caller.identity),
-        _ => door.broker.require_rules(&door.caller.identity).and(door.broker.require_metadata()),
+        ApiKey::OffsetFetch => door.broker.require_rules(&door.broker.caller.identity),
+        _ => door
+            .broker
+            .require_rules(&door.broker.caller.identity)
+            .and(door.broker.require_metadata()),
     };
     if known.is_err() {
         // Not every request has an error that clients retry. This way they go on as if the broker were still down.
@@ -79,7 +84,12 @@ pub(super) fn begin(door: &mut KafkaDoor, incoming: Incoming) -> Result<Begun, R
         ApiKey::SaslHandshake => Ok(shake_hands(door, request)),
         ApiKey::SaslAuthenticate => Ok(authenticate(door, request)),
         // Kafka does the same. Its clients then connect again, with another token.
-        _ if door.logins.session.has_expired(door.broker.clock.wall_ms()) => {
+        _ if door
+            .logins
+            .session
+            .until_ms()
+            .is_some_and(|end| end <= door.broker.clock.wall_ms()) =>
+        {
             Ok(door.closing("the token of its login has expired".to_owned()))
         }
         _ => Err(request),
@@ -141,7 +151,7 @@ fn authenticate(door: &mut KafkaDoor, request: Request) -> Begun {
 }
 
 fn take_bare(door: &mut KafkaDoor, message: &Bytes) -> Begun {
-    let answer = door.logins.take(&door.broker, &door.caller, message);
+    let answer = door.logins.take(&door.broker, &door.broker.caller, message);
     let answer = answer.expect("only a login in progress has bare messages");
     let reply = async move {
         let message = match answer.await {

@@ -1,6 +1,6 @@
 //! Encodes responses, counts errors and measures latency.
 
-use std::{any::Any, sync::Arc, time::Instant};
+use std::{any::Any, time::Instant};
 
 use tidemark_protocol::{
     ErrorCode, Failure,
@@ -13,11 +13,11 @@ use tidemark_protocol::{
 };
 
 use super::{Context, mistakes};
-use crate::{broker::Broker, connection::Reply};
+use crate::{connection::Reply, service::Guarded};
 
 /// Answers one request.
 pub(super) struct Replier {
-    broker: Arc<Broker>,
+    broker: Guarded,
     api: &'static apis::Api,
     counterpart: Option<Api>,
     version: i16,
@@ -26,14 +26,14 @@ pub(super) struct Replier {
 }
 
 impl Replier {
-    pub(super) fn new(broker: &Arc<Broker>, request: &Request) -> Self {
+    pub(super) fn new(broker: &Guarded, request: &Request) -> Self {
         broker.metrics.kafka().received(request.api, request.version);
         let counterpart = counterpart(request.api.key);
         if let Some(api) = counterpart {
             broker.metrics.requests().api(api).received();
         }
         Self {
-            broker: Arc::clone(broker),
+            broker: broker.clone(),
             api: request.api,
             counterpart,
             version: request.version,

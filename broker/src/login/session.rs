@@ -11,7 +11,7 @@ use super::{
     Accepted, Issuer, Login, Sasl, Step,
     host::{Logins, nonce},
 };
-use crate::access::{Caller, Identity};
+use crate::access::Identity;
 
 /// What a connection knows of its logins.
 #[derive(Debug, Default)]
@@ -59,23 +59,25 @@ impl Session {
         self.is_refused
     }
 
-    /// Whether the last login counts no longer.
-    pub(crate) fn has_expired(&self, now_ms: TimestampMs) -> bool {
-        self.done.as_ref().and_then(|(_, known)| known.until_ms).is_some_and(|end| end <= now_ms)
+    /// From when on the last login counts no longer.
+    pub(crate) fn until_ms(&self) -> Option<TimestampMs> {
+        self.done.as_ref()?.1.until_ms
     }
 
-    /// Makes the client the user of a login that has been decided. Requests that begin later are those of that user.
-    pub(crate) fn settle(&mut self, caller: &mut Caller) {
-        let Some((sasl, decision)) = &mut self.decision else { return };
+    /// The user of a login that has been decided since the last call. Requests that begin later are those of that user.
+    pub(crate) fn settle(&mut self) -> Option<Identity> {
+        let (sasl, decision) = self.decision.as_mut()?;
+        let mut identity = None;
         match decision.try_recv() {
             Ok(known) => {
-                caller.identity = known.identity.clone();
+                identity = Some(known.identity.clone());
                 self.done = Some((*sasl, known));
             }
             Err(TryRecvError::Closed) => self.is_refused = true,
-            Err(TryRecvError::Empty) => return,
+            Err(TryRecvError::Empty) => return None,
         }
         self.decision = None;
+        identity
     }
 
     /// Takes a message of the login in progress; `None` without one, and the connection is of no more use. When the last

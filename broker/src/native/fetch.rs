@@ -18,7 +18,7 @@ pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) 
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
-    let broker = door.guarded();
+    let broker = door.broker.clone();
     if let Some(bytes) = quotas::answer_bytes_max(&broker.image(), &broker.caller, "") {
         request.max_bytes = request.max_bytes.min(u32::try_from(bytes).unwrap_or(u32::MAX));
     }

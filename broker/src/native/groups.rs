@@ -16,7 +16,7 @@ pub(super) fn begin_heartbeat(door: &NativeDoor, frame: &Frame, received_at: Ins
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
-    let broker = door.guarded();
+    let broker = door.broker.clone();
     let pending = async move {
         let answer = heartbeat::heartbeat(broker, request).await;
         replier.reply::<GroupHeartbeatRequest>(&answer, Vec::new())

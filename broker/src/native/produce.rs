@@ -32,7 +32,7 @@ pub(super) async fn begin(door: &mut NativeDoor, frame: Frame, received_at: Inst
         }
         Err(failure) => return replier.refuse(&failure),
     };
-    let broker = door.guarded();
+    let broker = door.broker.clone();
     let outcomes = produce::begin(&broker, produce).await;
     let pending = async move {
         let outcomes = outcomes.await;

@@ -1,6 +1,6 @@
 //! Encodes replies, counts errors and measures latency.
 
-use std::{sync::Arc, time::Instant};
+use std::time::Instant;
 
 use serde::Serialize;
 use tidemark_protocol::{
@@ -11,26 +11,21 @@ use tidemark_protocol::{
 use tidemark_storage::disk::FileSlice;
 
 use crate::{
-    broker::Broker,
     connection::{Begun, Pending, Reply},
+    service::Guarded,
 };
 
 /// Answers one request.
 pub(super) struct Replier {
-    broker: Arc<Broker>,
+    broker: Guarded,
     api: Api,
     correlation: u32,
     received_at: Instant,
 }
 
 impl Replier {
-    pub(super) fn new(
-        broker: &Arc<Broker>,
-        api: Api,
-        correlation: u32,
-        received_at: Instant,
-    ) -> Self {
-        Self { broker: Arc::clone(broker), api, correlation, received_at }
+    pub(super) fn new(broker: &Guarded, api: Api, correlation: u32, received_at: Instant) -> Self {
+        Self { broker: broker.clone(), api, correlation, received_at }
     }
 
     /// Encodes the reply.

@@ -27,9 +27,8 @@ fn check(door: &NativeDoor, api: Api, frame: &Frame) -> Result<(), Failure> {
         // A user that is not known yet would be refused for good.
         Api::Authenticate => broker.require_current(),
         _ => {
-            broker.require_rules(&door.caller.identity)?;
-            let known = broker.require_metadata();
-            if known.is_err() && needs_metadata(api, frame) { known } else { Ok(()) }
+            broker.require_rules(&door.broker.caller.identity)?;
+            if needs_metadata(api, frame) { broker.require_metadata() } else { Ok(()) }
         }
     }
 }

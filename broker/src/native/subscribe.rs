@@ -101,7 +101,7 @@ pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) 
     }
     let credit = Arc::new(Credit::default());
     let (partitions, subscription) =
-        subscribe::subscribe(&door.guarded(), &request, Arc::clone(&credit));
+        subscribe::subscribe(&door.broker, &request, Arc::clone(&credit));
     let response =
         replier.reply::<SubscribeRequest>(&Ok(SubscribeResponse { partitions }), Vec::new());
 

@@ -30,26 +30,35 @@ pub(crate) const HIDDEN: TopicId = TopicId([0xff; 16]);
 /// Most decisions that a connection remembers.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// See the module.
+/// See the module. The requests of a connection share it, so a clone touches nothing that other connections use.
 #[derive(Clone, Debug)]
-pub(crate) struct Guarded {
+pub(crate) struct Guarded(Arc<Visit>);
+
+/// A caller at a broker.
+#[derive(Debug)]
+pub(crate) struct Visit {
     broker: Arc<Broker>,
     pub(crate) caller: Caller,
-    remembered: Remembered,
+    remembered: Mutex<Allowed>,
 }
 
-/// What a connection may do to topics, so that produce and fetch do not ask the rules for each request.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Remembered(Arc<Mutex<Allowed>>);
-
+/// What the caller may do to topics, so that produce and fetch do not ask the rules for each request.
 #[derive(Debug, Default)]
 struct Allowed {
-    /// The rules and the caller that this is true for.
-    by: Option<(Arc<Access>, Identity)>,
+    /// The rules that this is true for.
+    by: Option<Arc<Access>>,
     topics: HashSet<(TopicId, Operation)>,
 }
 
 impl Deref for Guarded {
+    type Target = Visit;
+
+    fn deref(&self) -> &Visit {
+        &self.0
+    }
+}
+
+impl Deref for Visit {
     type Target = Arc<Broker>;
 
     fn deref(&self) -> &Arc<Broker> {
@@ -58,9 +67,13 @@ impl Deref for Guarded {
 }
 
 impl Guarded {
-    pub(crate) fn new(broker: &Arc<Broker>, caller: &Caller, remembered: &Remembered) -> Self {
-        let (broker, caller) = (Arc::clone(broker), caller.clone());
-        Self { broker, caller, remembered: remembered.clone() }
+    pub(crate) fn new(broker: Arc<Broker>, caller: Caller) -> Self {
+        Self(Arc::new(Visit { broker, caller, remembered: Mutex::default() }))
+    }
+
+    /// Makes the caller somebody else. Earlier clones keep the caller that they have.
+    pub(crate) fn log_in(&mut self, identity: Identity) {
+        *self = Self::new(Arc::clone(&self.broker), Caller { identity, ..self.caller });
     }
 
     /// Refuses what no rule allows.
@@ -267,27 +280,26 @@ impl Guarded {
     }
 
     fn remembers(&self, access: &Arc<Access>, what: (TopicId, Operation)) -> bool {
-        let mut allowed = self.remembered.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !allowed.is_by(access, &self.caller) || allowed.topics.len() >= REMEMBERED_MAX {
-            allowed.by = Some((Arc::clone(access), self.caller.identity.clone()));
+        let mut allowed = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        if !allowed.is_by(access) || allowed.topics.len() >= REMEMBERED_MAX {
+            allowed.by = Some(Arc::clone(access));
             allowed.topics.clear();
         }
         allowed.topics.contains(&what)
     }
 
     fn remember(&self, access: &Arc<Access>, what: (TopicId, Operation)) {
-        let mut allowed = self.remembered.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut allowed = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         // Another request may have come with newer rules meanwhile.
-        if allowed.is_by(access, &self.caller) {
+        if allowed.is_by(access) {
             allowed.topics.insert(what);
         }
     }
 }
 
 impl Allowed {
-    fn is_by(&self, access: &Arc<Access>, caller: &Caller) -> bool {
-        let by = self.by.as_ref();
-        by.is_some_and(|(by, identity)| Arc::ptr_eq(by, access) && *identity == caller.identity)
+    fn is_by(&self, access: &Arc<Access>) -> bool {
+        self.by.as_ref().is_some_and(|by| Arc::ptr_eq(by, access))
     }
 }
 
