@@ -83,6 +83,8 @@ pub(crate) struct KafkaDoor {
     logins: login::Logins,
     /// Whether a login may have been decided since the last request.
     may_be_known: bool,
+    /// The last client id, in memory of its own.
+    client_id: StrBytes,
     /// Whether a password that it carries cannot be overheard.
     is_private: bool,
     request_bytes_max: usize,
@@ -111,6 +113,7 @@ impl KafkaDoor {
             broker: Guarded::new(broker, caller),
             logins: login::Logins::default(),
             may_be_known: false,
+            client_id: StrBytes::default(),
             is_private,
             request_bytes_max,
             last_request_bytes: 0,
@@ -289,7 +292,7 @@ impl Door for KafkaDoor {
             return message.map(|message| message.map(Incoming::Message));
         }
         let (max, last) = (self.request_bytes_max, self.last_request_bytes);
-        let request = decode_next_request(buffer, max, last).map_err(|error| {
+        let mut request = decode_next_request(buffer, max, last).map_err(|error| {
             if let RequestError::UnknownApi(key) = error {
                 self.broker.metrics.requests().unsupported(format!("kafka {key}"));
             }
@@ -297,8 +300,16 @@ impl Door for KafkaDoor {
             self.log_closing(&reason);
             Refusal(reason)
         })?;
-        match &request {
-            Some(request) => self.last_request_bytes = request.wire_bytes,
+        match &mut request {
+            Some(request) => {
+                self.last_request_bytes = request.wire_bytes;
+                if let Some(id) = &mut request.client_id {
+                    if *id != self.client_id {
+                        self.client_id = detached(id);
+                    }
+                    id.clone_from(&self.client_id);
+                }
+            }
             None if buffer.is_empty() => reserve_next(buffer, self.last_request_bytes),
             None => {}
         }
@@ -402,6 +413,12 @@ impl Context {
         });
         named.collect()
     }
+}
+
+/// A copy of text in a request. The text itself is a slice of all that was received with it: while a produce request waits
+/// for its flush, the connection would need a new buffer for each read.
+fn detached(text: &StrBytes) -> StrBytes {
+    StrBytes::from_string(text.as_str().to_owned())
 }
 
 /// The id of a topic. [`TopicId::ZERO`] belongs to no topic, so a request for an unknown name is

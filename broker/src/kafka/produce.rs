@@ -18,7 +18,7 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Context, KafkaDoor, code_by_id,
+    Context, KafkaDoor, code_by_id, detached,
     leaders::Leaders,
     message_sets,
     metadata::number,
@@ -131,7 +131,7 @@ fn read(broker: &Guarded, version: i16, topics: Vec<TopicProduceData>) -> (Asked
                 batches,
             });
         }
-        let answer = TopicProduceResponse::default().with_name(topic.name);
+        let answer = TopicProduceResponse::default().with_name(detached(&topic.name).into());
         asked.topics.push(answer.with_topic_id(topic.topic_id).with_partition_responses(answers));
     }
     (asked, shares)

@@ -1,6 +1,7 @@
 //! A whole broker on a real socket, spoken to in frames.
 
 mod access;
+mod buffers;
 mod connections;
 mod disk_faults;
 mod harness;

@@ -54,7 +54,7 @@ impl Gate {
         self.broker()?.tls.clone()
     }
 
-    fn broker(&self) -> Option<Arc<Broker>> {
+    pub(in crate::server) fn broker(&self) -> Option<Arc<Broker>> {
         self.broker.get()?.upgrade()
     }
 

@@ -5,6 +5,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     path::Path,
     process,
+    sync::Arc,
     time::Duration,
 };
 
@@ -30,6 +31,7 @@ use tokio::{
 };
 
 use crate::{
+    broker::Broker,
     config::Config,
     disk::{Disk, FaultyDisk},
     metrics::{Metrics, ScrapeDetail},
@@ -57,6 +59,7 @@ pub(super) struct TestBroker {
 pub(super) struct Starting {
     pub(super) health: Health,
     metrics: Metrics,
+    gate: Gate,
     shutdown: Shutdown,
     run: JoinHandle<Result<(), ServerError>>,
 }
@@ -74,17 +77,17 @@ impl Starting {
         let config = Config::with(&all).unwrap();
         let health = Health::starting();
         let metrics = Metrics::new(Clock::start(), health.clone());
-        let shutdown = Shutdown::new();
+        let (gate, shutdown) = (Gate::default(), Shutdown::new());
         let run = server::run_on(
             disk.into(),
             config,
             metrics.clone(),
             health.clone(),
-            Gate::default(),
+            gate.clone(),
             shutdown.clone(),
         );
         let run = Tasks::new(Shutdown::new()).spawn("broker", run);
-        Self { health, metrics, shutdown, run }
+        Self { health, metrics, gate, shutdown, run }
     }
 
     pub(super) async fn ready(mut self) -> TestBroker {
@@ -157,6 +160,11 @@ impl TestBroker {
     }
 
     /// What a scrape finds now.
+    /// What the doors of its connections get.
+    pub(super) fn inner(&self) -> Arc<Broker> {
+        self.starting.gate.broker().expect("it is ready")
+    }
+
     pub(super) fn metrics(&self) -> String {
         self.starting.metrics.render(ScrapeDetail::default())
     }

@@ -1,0 +1,82 @@
+//! What requests keep of the memory into which their connection reads.
+
+use bytes::{BufMut, BytesMut};
+use futures_util::FutureExt;
+use tidemark_protocol::{
+    frame::{FrameKind, encode_head},
+    kafka::{
+        Encodable,
+        messages::{
+            ProduceRequest, RequestHeader,
+            produce_request::{PartitionProduceData, TopicProduceData},
+        },
+    },
+    message::Api,
+    messages::Acks,
+};
+use tokio::{sync::mpsc, task::yield_now, time::timeout};
+
+use super::{
+    harness::{PATIENCE, TestBroker, produce_request, recent},
+    kafka::text,
+};
+use crate::{
+    access::{Caller, Identity},
+    connection::{Begun, Door, Pending},
+    disk::{Fault, FaultyDisk},
+    kafka::KafkaDoor,
+    native::NativeDoor,
+};
+
+const BUFFER_BYTES: usize = 512 << 10;
+
+/// Whether the connection can read into its whole buffer again while this request waits.
+async fn frees_buffer(mut door: impl Door, frame: &[&[u8]]) -> bool {
+    let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
+    buffer.put_slice(&frame.concat());
+    let request = door.decode(&mut buffer).unwrap().unwrap();
+    let Begun::Reply { pending: Pending::Waiting(mut reply), .. } = door.begin(request).await
+    else {
+        panic!("it is refused");
+    };
+    assert!((&mut reply).now_or_never().is_none(), "it does not wait for its flush");
+    // The shard may append it on another thread.
+    let freed = async {
+        while !buffer.try_reclaim(BUFFER_BYTES) {
+            yield_now().await;
+        }
+    };
+    timeout(PATIENCE, freed).await.is_ok()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_produce_request_that_waits_for_its_flush_keeps_nothing() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+    let broker = TestBroker::start_on(disk.clone(), dir.path(), &[]).await;
+    let partition = broker.connect().await.create_topic("orders", 1).await;
+    disk.set(Fault::SyncsWait("orders"));
+    let (local_address, batch) = (broker.address, recent(&["x"]));
+    let caller =
+        Caller { local_address, peer_ip: local_address.ip(), identity: Identity::Anonymous };
+
+    let request = produce_request(partition, Acks::All, &batch);
+    let head = encode_head(FrameKind::Request, Api::Produce.number(), 1, &request, batch.len());
+    let door = NativeDoor::new(broker.inner(), caller.clone(), mpsc::channel(1).0);
+    assert!(frees_buffer(door, &[&head.unwrap(), &batch]).await);
+
+    let data = PartitionProduceData::default().with_records(Some(batch));
+    let data = TopicProduceData::default()
+        .with_name(text("orders").into())
+        .with_partition_data(vec![data]);
+    let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(60_000);
+    let header =
+        RequestHeader::default().with_request_api_version(7).with_client_id(Some(text("shop")));
+    let mut body = BytesMut::new();
+    header.encode(&mut body, 1).unwrap();
+    request.with_topic_data(vec![data]).encode(&mut body, 7).unwrap();
+    let length = u32::try_from(body.len()).unwrap().to_be_bytes();
+    assert!(frees_buffer(KafkaDoor::new(broker.inner(), caller, false), &[&length, &body]).await);
+
+    disk.set(Fault::None);
+    broker.stop().await;
+}
