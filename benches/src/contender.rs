@@ -19,6 +19,8 @@ use crate::{
 #[derive(Debug)]
 pub enum Contender {
     Floor(Server),
+    /// The floor, through Kafka's protocol.
+    FloorAsKafka(Server),
     Broker(Server),
     /// A broker, through Kafka's protocol.
     BrokerAsKafka(Server),
@@ -48,6 +50,7 @@ impl Contender {
     pub fn pids(&self) -> Vec<u32> {
         match self {
             Self::Floor(server)
+            | Self::FloorAsKafka(server)
             | Self::Broker(server)
             | Self::BrokerAsKafka(server)
             | Self::Kafka(server) => vec![server.pid()],
@@ -83,6 +86,12 @@ impl Contender {
         let all_at = |server: &Server| vec![server.address; partitions as usize];
         let (leaders, ids) = match self {
             Self::Floor(server) => (all_at(server), Vec::new()),
+            Self::FloorAsKafka(server) => {
+                for index in 0..partitions {
+                    floor::create(server.address, index.into(), load, flush)?;
+                }
+                (all_at(server), Vec::new())
+            }
             Self::Broker(server) | Self::BrokerAsKafka(server) => {
                 let mut admin = Connection::open(server.address)?;
                 (all_at(server), admin.create_topic(&name, partitions, flush)?)
@@ -122,7 +131,7 @@ impl Topic<'_> {
                 Contender::Broker(_) | Contender::Replicated(_) => {
                     Connection::open(address)?.store_lane(self.ids[index], load.batch.len())
                 }
-                Contender::BrokerAsKafka(_) | Contender::Kafka(_) => {
+                Contender::FloorAsKafka(_) | Contender::BrokerAsKafka(_) | Contender::Kafka(_) => {
                     kafka::store_lane(address, name, index.try_into()?, &load.batch)?
                 }
                 Contender::Nats { .. } => {
@@ -145,7 +154,7 @@ impl Topic<'_> {
                 Contender::Broker(_) | Contender::Replicated(_) => {
                     Connection::open(address)?.read_lane(self.ids[index])?
                 }
-                Contender::BrokerAsKafka(_) | Contender::Kafka(_) => {
+                Contender::FloorAsKafka(_) | Contender::BrokerAsKafka(_) | Contender::Kafka(_) => {
                     kafka::read_lane(address, name, index.try_into()?, &load.batch)?
                 }
                 Contender::Nats { .. } => {
@@ -161,7 +170,9 @@ impl Topic<'_> {
     pub fn delete(self) -> Result<()> {
         let Self { name, leaders, .. } = &self;
         match self.contender {
-            Contender::Floor(server) => floor::delete_all(server.address)?,
+            Contender::Floor(server) | Contender::FloorAsKafka(server) => {
+                floor::delete_all(server.address)?;
+            }
             Contender::Broker(server) | Contender::BrokerAsKafka(server) => {
                 Connection::open(server.address)?.delete_topic(name)?;
             }

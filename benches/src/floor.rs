@@ -4,14 +4,18 @@
 //! them: all that has arrived with one system call each. It sends stored bytes from the page cache back. Each connection has
 //! its own partition, file and thread. It has no offsets, names, limits or recovery.
 
+mod kafka;
+
 use std::{
+    collections::HashMap,
     fs::File,
     io::{self, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
+    ops::Range,
     os::unix::fs::FileExt,
     path::Path,
     sync::{
-        Arc, Condvar, Mutex,
+        Arc, Condvar, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
@@ -27,6 +31,8 @@ use crate::load::{
 
 /// First byte of a connection that stores batches, followed by flags, partition and capacity.
 const STORE: u8 = b'S';
+/// First byte of a connection that only creates a partition, for Kafka's protocol. The same follows.
+const CREATE: u8 = b'C';
 /// First byte of a connection that reads batches, followed by flags, partition and number of bytes.
 const READ: u8 = b'R';
 /// First byte of a connection that deletes all partitions.
@@ -36,7 +42,7 @@ const FLUSH: u8 = 1;
 /// Bytes that are received at a time, unless a batch is larger. More would not stay in the processor's cache.
 const RECEIVE_BYTES: usize = 256 << 10;
 /// Most bytes in one write to a reader.
-const SEND_BYTES: usize = 1 << 20;
+const SEND_BYTES: u64 = 1 << 20;
 
 /// The first 18 bytes of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -72,6 +78,10 @@ impl Opening {
 /// A partition: a file and its length in use.
 struct Partition {
     file: File,
+    /// Whether acknowledgements wait for a flush.
+    is_flushed: bool,
+    /// Kafka's protocol needs it to find an offset.
+    first_batch: OnceLock<BatchHeader>,
     stored: AtomicU64,
     /// End of the bytes that readers may get: all stored ones or, with flushes, all flushed ones.
     readable: AtomicU64,
@@ -90,6 +100,8 @@ impl Partition {
         rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, capacity)?;
         Ok(Self {
             file,
+            is_flushed: flush,
+            first_batch: OnceLock::new(),
             stored: AtomicU64::new(0),
             readable: AtomicU64::new(0),
             closed: AtomicBool::new(false),
@@ -133,7 +145,7 @@ impl Partition {
     }
 }
 
-type Partitions = Arc<Mutex<Vec<Option<Arc<Partition>>>>>;
+type Partitions = Arc<Mutex<HashMap<u64, Arc<Partition>>>>;
 
 /// Serves until the process ends. Prints the address first.
 ///
@@ -155,31 +167,34 @@ pub fn serve(dir: &Path, listen: SocketAddr) -> io::Result<()> {
 
 fn serve_connection(mut stream: TcpStream, dir: &Path, partitions: &Partitions) -> io::Result<()> {
     stream.set_nodelay(true)?;
+    // The length of a Kafka request begins with a zero.
+    let mut first = [0];
+    if stream.peek(&mut first)? == 1 && first == [0] {
+        return kafka::serve(stream, partitions);
+    }
     let opening = Opening::read(&mut stream)?;
-    let index = usize::try_from(opening.partition).expect("64-bit");
+    if opening.verb == READ {
+        return send(&stream, &*find(partitions, opening.partition)?, opening.bytes);
+    }
+    let mut all = partitions.lock().expect("no holder panics");
     if opening.verb == DELETE {
-        partitions.lock().expect("no holder panics").clear();
+        all.drain().for_each(|(_, partition)| partition.close());
         return stream.write_all(&[DELETE]);
     }
-    if opening.verb == STORE {
-        let flush = opening.flags & FLUSH != 0;
-        let partition = Arc::new(Partition::create(dir, opening.bytes, flush)?);
-        let mut all = partitions.lock().expect("no holder panics");
-        if all.len() <= index {
-            all.resize_with(index + 1, || None);
-        }
-        all[index] = Some(Arc::clone(&partition));
-        drop(all);
-        stream.write_all(&[STORE])?;
-        return store(stream, &partition, flush);
-    }
-    let partition = partitions.lock().expect("no holder panics").get(index).cloned().flatten();
-    let partition = partition
-        .ok_or_else(|| io::Error::other("the partition does not exist; store batches first"))?;
-    send(&mut stream, &partition, opening)
+    let partition = Arc::new(Partition::create(dir, opening.bytes, opening.flags & FLUSH != 0)?);
+    all.insert(opening.partition, Arc::clone(&partition));
+    drop(all);
+    stream.write_all(&[opening.verb])?;
+    if opening.verb == STORE { store(stream, &partition) } else { Ok(()) }
 }
 
-fn store(mut stream: TcpStream, partition: &Arc<Partition>, flush: bool) -> io::Result<()> {
+fn find(partitions: &Partitions, index: u64) -> io::Result<Arc<Partition>> {
+    let partition = partitions.lock().expect("no holder panics").get(&index).cloned();
+    partition.ok_or_else(|| io::Error::other("the partition does not exist; store batches first"))
+}
+
+fn store(mut stream: TcpStream, partition: &Arc<Partition>) -> io::Result<()> {
+    let flush = partition.is_flushed;
     let flusher = flush
         .then(|| {
             let (partition, stream) = (Arc::clone(partition), stream.try_clone()?);
@@ -235,35 +250,44 @@ fn flush_and_acknowledge(partition: &Partition, mut stream: TcpStream) -> io::Re
     Ok(())
 }
 
-fn send(stream: &mut TcpStream, partition: &Partition, opening: Opening) -> io::Result<()> {
-    let wanted = usize::try_from(opening.bytes).expect("64-bit");
+fn send(stream: &TcpStream, partition: &Partition, wanted: u64) -> io::Result<()> {
     let mut sent = 0;
     while sent < wanted {
-        let ready = partition.wait_beyond(&partition.readable, sent as u64).unwrap_or(0);
-        let ready = usize::try_from(ready).expect("64-bit").min(wanted);
-        if ready <= sent {
-            return Err(io::Error::other("the reader requested more bytes than are stored"));
-        }
-        while sent < ready {
-            let mut from = sent as u64;
-            let count = SEND_BYTES.min(ready - sent);
-            sent += rustix::fs::sendfile(&*stream, &partition.file, Some(&mut from), count)?;
-        }
+        let ready = partition.wait_beyond(&partition.readable, sent);
+        let too_much = || io::Error::other("the reader requested more bytes than are stored");
+        let ready = ready.ok_or_else(too_much)?.min(wanted);
+        send_range(stream, partition, sent..ready)?;
+        sent = ready;
     }
     Ok(())
 }
 
-/// Opens a connection that stores in `partition`, a new file of `capacity` bytes.
-fn open_store(
+fn send_range(stream: &TcpStream, partition: &Partition, mut range: Range<u64>) -> io::Result<()> {
+    while !range.is_empty() {
+        let count = usize::try_from(SEND_BYTES.min(range.end - range.start)).expect("a MiB");
+        rustix::fs::sendfile(stream, &partition.file, Some(&mut range.start), count)?;
+    }
+    Ok(())
+}
+
+/// Makes `partition` a new file for this load. Returns the connection that asked for it.
+fn open_new(
     address: SocketAddr,
-    partition: u64,
-    capacity: u64,
-    flush: bool,
+    verb: u8,
+    (partition, load, flush): (u64, &Load, bool),
 ) -> io::Result<TcpStream> {
     let flags = if flush { FLUSH } else { 0 };
-    let mut stream = open(address, Opening { verb: STORE, flags, partition, bytes: capacity })?;
+    let mut stream = open(address, Opening { verb, flags, partition, bytes: load.bytes() })?;
     stream.read_exact(&mut [0])?;
     Ok(stream)
+}
+
+/// Creates a partition that gets this load through Kafka's protocol.
+///
+/// # Errors
+/// If the connection fails.
+pub fn create(address: SocketAddr, partition: u64, load: &Load, flush: bool) -> io::Result<()> {
+    open_new(address, CREATE, (partition, load, flush)).map(drop)
 }
 
 /// Deletes all partitions.
@@ -292,7 +316,7 @@ pub fn store_lane(
     flush: bool,
 ) -> io::Result<StoreLane> {
     let batch_bytes = load.batch.len();
-    let stream = open_store(address, partition, load.bytes(), flush)?;
+    let stream = open_new(address, STORE, (partition, load, flush))?;
     let head: Head = Box::new(|_| Bytes::new());
     let acknowledged: Acknowledged = Box::new(move |stream| {
         let mut end = [0; 8];

@@ -14,11 +14,11 @@ use tidemark_protocol::batch::BatchHeader;
 
 use crate::load::{Acknowledged, Head, ReadLane, Received, SCRATCH_BYTES, StoreLane};
 
-const PRODUCE: (i16, i16) = (0, 7);
+pub(crate) const PRODUCE: (i16, i16) = (0, 7);
 const FETCH: (i16, i16) = (1, 11);
 const TIMEOUT_MS: i32 = 30_000;
 /// Default of Kafka's `max.partition.fetch.bytes`.
-const FETCH_BYTES: i32 = 1 << 20;
+pub(crate) const FETCH_BYTES: i32 = 1 << 20;
 
 /// A connection that stores batches like `batch` in a partition, with `acks=all`.
 ///

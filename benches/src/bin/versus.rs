@@ -185,13 +185,19 @@ impl<'a> Contest<'a> {
             ratios.push([BROKER_AS_KAFKA, add("earlier as Kafka", as_kafka)]);
             return Ok(Self { arguments, dir, sides, ratios, rows: Vec::new() });
         }
-        let mut floor = Command::new(program.with_file_name("floor"));
-        let floor = Server::start(floor.arg("--dir").arg(dir), |line| line.parse().ok());
-        ratios.push([BROKER, add("floor", Contender::Floor(floor.context(BUILD_FIRST)?))]);
+        let start_floor = || {
+            let mut floor = Command::new(program.with_file_name("floor"));
+            Server::start(floor.arg("--dir").arg(dir), |line| line.parse().ok())
+                .context(BUILD_FIRST)
+        };
+        let floor = add("floor", Contender::Floor(start_floor()?));
+        let kafka_floor = add("Kafka floor", Contender::FloorAsKafka(start_floor()?));
+        ratios.extend([[BROKER, floor], [BROKER_AS_KAFKA, kafka_floor], [kafka_floor, floor]]);
         if !arguments.without_kafka {
             let kafka =
                 apache::start(&dir.join("kafka")).context("`--without-kafka` leaves it out")?;
-            ratios.push([BROKER_AS_KAFKA, add("Kafka", Contender::Kafka(kafka))]);
+            let kafka = add("Kafka", Contender::Kafka(kafka));
+            ratios.extend([[BROKER_AS_KAFKA, kafka], [kafka_floor, kafka]]);
         }
         if !arguments.without_nats {
             let start = |name, flush| {
