@@ -2,21 +2,72 @@
 //! terminal). A command treats all of them alike, so that a member leaves its group at once however
 //! it is stopped.
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use std::{future::pending, time::Duration};
+
+use tokio::{
+    signal::unix::{Signal, SignalKind, signal},
+    sync::mpsc,
+    time::timeout,
+};
 
 use crate::exit::{CliError, Exit};
 
-/// Watches for the signals from its creation on.
+/// How long a command may take to attend to a signal. It may be stuck at a full pipe, or at a cluster that takes nothing.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// A further signal within this time is an echo: `timeout` sends one to the process and one to its group.
+const ECHO: Duration = Duration::from_millis(500);
+
+/// Watches for the signals from its creation on. If the command does not attend to one, the next one ends the process, or
+/// [`PATIENCE`] does. That holds after this is dropped, too: the signals never get their usual effect back.
 #[derive(Debug)]
-pub(crate) struct Stop {
+pub(crate) struct Stop(mpsc::Receiver<Exit>);
+
+impl Stop {
+    #[expect(clippy::disallowed_methods, reason = "it ends with the process")]
+    pub(crate) fn new() -> Result<Self, CliError> {
+        let (sender, receiver) = mpsc::channel(1);
+        tokio::spawn(pass_on(Signals::new()?, sender));
+        Ok(Self(receiver))
+    }
+
+    /// Waits for the next signal, and returns the exit code of a command that it interrupts.
+    /// Dropping the future loses nothing.
+    pub(crate) async fn next(&mut self) -> Exit {
+        self.0.recv().await.expect("the task that sends never ends")
+    }
+}
+
+async fn pass_on(mut signals: Signals, command: mpsc::Sender<Exit>) {
+    loop {
+        let exit = signals.next().await;
+        let taken = async {
+            // There is room again when the command has taken it.
+            if command.send(exit).await.is_err() || command.reserve().await.is_err() {
+                pending::<()>().await;
+            }
+        };
+        let given_up = async {
+            // An echo is left out.
+            let _ended = timeout(ECHO, signals.next()).await;
+            let _ended = timeout(PATIENCE, signals.next()).await;
+        };
+        tokio::select! {
+            biased;
+            () = taken => {}
+            () = given_up => std::process::exit(exit as i32),
+        }
+    }
+}
+
+struct Signals {
     interrupt: Signal,
     terminate: Signal,
     /// `None` if the process ignores SIGHUP, as `nohup` has it.
     hangup: Option<Signal>,
 }
 
-impl Stop {
-    pub(crate) fn new() -> Result<Self, CliError> {
+impl Signals {
+    fn new() -> Result<Self, CliError> {
         let watch = |kind| {
             signal(kind)
                 .map_err(|error| CliError::error(format!("cannot watch for signals: {error}")))
@@ -28,13 +79,11 @@ impl Stop {
         })
     }
 
-    /// Waits for the next signal, and returns the exit code of a command that it interrupts.
-    /// Dropping the future loses nothing.
-    pub(crate) async fn next(&mut self) -> Exit {
+    async fn next(&mut self) -> Exit {
         let hung_up = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
-                None => std::future::pending().await,
+                None => pending().await,
             }
         };
         tokio::select! {
