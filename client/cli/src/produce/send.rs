@@ -81,7 +81,7 @@ async fn send(
     let mut chunks = source.start(options);
     let mut sender = Sender { producer, template, outstanding: VecDeque::new(), tally };
     let mut stop = Stop::new()?;
-    let mut stopped = None;
+    let (mut stopped, mut bad_input) = (None, None);
     let mut read_bytes = 0;
     while sender.tally.error.is_none() {
         let chunk = tokio::select! {
@@ -99,21 +99,33 @@ async fn send(
                 for remark in chunk.remarks.iter().filter(|_| !quiet) {
                     output::note(format_args!("note: {}", remark.text()));
                 }
-                if let Err(error) = sender.send(chunk.records).await {
-                    sender.tally.fail(error);
+                tokio::select! {
+                    sent = sender.send(chunk.records) => {
+                        sent.unwrap_or_else(|error| sender.tally.fail(error));
+                    }
+                    exit = stop.next() => {
+                        stopped = Some(exit);
+                        break;
+                    }
                 }
             }
-            Some(Err(error)) => sender.tally.error = Some(error),
+            Some(Err(error)) => {
+                bad_input = Some(error);
+                break;
+            }
             None => break,
         }
         sender.take_outcomes();
         progress.update(read_bytes, sender.tally.records, sender.tally.bytes);
     }
     // A second signal also ends the wait for outcomes.
-    Ok(tokio::select! {
-        () = sender.finish() => stopped,
-        exit = stop.next() => Some(exit),
-    })
+    tokio::select! {
+        () = sender.finish() => {}
+        exit = stop.next() => return Ok(Some(exit)),
+    }
+    // Its hint skips the records in front of it, which is right only if all of them are stored.
+    tally.error = tally.error.take().or(bad_input);
+    Ok(stopped)
 }
 
 impl Sender<'_> {

@@ -41,8 +41,7 @@ impl Source {
             let metadata = if is_stdin(path) {
                 std::fs::metadata("/dev/stdin").ok()
             } else {
-                let opened = File::open(path).and_then(|file| file.metadata());
-                Some(opened.map_err(|error| unreadable(path, &error))?)
+                Some(look_at(path).map_err(|error| unreadable(path, &error))?)
             };
             if metadata.as_ref().is_some_and(std::fs::Metadata::is_dir) {
                 return Err(CliError::usage(format!("{} is a directory", path.display())));
@@ -117,6 +116,15 @@ impl Reader<'_> {
         self.passed += count as u64;
         self.sender.blocking_send(Ok(chunk)).is_ok()
     }
+}
+
+/// Also tries to open the file, unless it is a named pipe: its writer would take that for its only reader.
+fn look_at(path: &Path) -> io::Result<std::fs::Metadata> {
+    let metadata = std::fs::metadata(path)?;
+    if metadata.is_file() {
+        File::open(path)?;
+    }
+    Ok(metadata)
 }
 
 fn is_stdin(path: &Path) -> bool {
