@@ -1,5 +1,7 @@
 //! CSV with a header row: each further row becomes a JSON object with the columns as fields.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
@@ -21,6 +23,8 @@ pub(super) struct Rows {
     ends: Vec<usize>,
     field_bytes: usize,
     field_count: usize,
+    /// Whether the parser has taken a byte of the current row.
+    has_begun: bool,
     /// Line ends taken so far, and the line on which the current row begins, from 1.
     line_ends: u64,
     row_line: u64,
@@ -44,6 +48,7 @@ impl Rows {
             ends: vec![0; 64],
             field_bytes: 0,
             field_count: 0,
+            has_begun: false,
             line_ends: 0,
             row_line: 1,
         }
@@ -78,14 +83,20 @@ impl Rows {
 
     /// Bytes of the row that is not complete yet.
     pub(super) fn unfinished_bytes(&self) -> usize {
-        self.field_bytes
+        self.field_bytes + self.field_count
     }
 
     /// Takes bytes from the beginning of `input`; an empty one is the end. Returns how many, and a
     /// record if they complete one. The end is reached when nothing is taken.
     pub(super) fn next(&mut self, input: &[u8]) -> Result<(usize, Option<InputRecord>), String> {
+        if input.is_empty() && self.has_begun {
+            // At the end of its input the parser would close an open quotation, with all further rows in it.
+            let (_, record) = self.next(b"\n")?;
+            let open = "the row does not end; is a quotation mark missing?";
+            return if self.has_begun { Err(open.to_owned()) } else { Ok((0, record)) };
+        }
         let mut taken = 0;
-        if self.field_bytes == 0 && self.field_count == 0 && !input.is_empty() {
+        if !self.has_begun && !input.is_empty() {
             taken = input.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
             self.line_ends += line_ends(&input[..taken]);
             self.row_line = self.line_ends + 1;
@@ -102,6 +113,7 @@ impl Rows {
             );
             self.line_ends += line_ends(&input[taken..taken + read]);
             taken += read;
+            self.has_begun |= read > 0;
             self.field_bytes += bytes;
             self.field_count += ends;
             match result {
@@ -110,7 +122,7 @@ impl Rows {
                 ReadRecordResult::OutputEndsFull => self.ends.resize(2 * self.ends.len(), 0),
                 ReadRecordResult::Record => {
                     let record = self.row();
-                    (self.field_bytes, self.field_count) = (0, 0);
+                    (self.field_bytes, self.field_count, self.has_begun) = (0, 0, false);
                     return Ok((taken, record?));
                 }
             }
@@ -120,11 +132,15 @@ impl Rows {
     /// Turns the current row into a record, or remembers it as the header.
     fn row(&mut self) -> Result<Option<InputRecord>, String> {
         let text = &self.fields[..self.field_bytes];
-        let text = std::str::from_utf8(text).map_err(|_| not_utf8(text))?;
         let ends = &self.ends[..self.field_count];
         let starts = std::iter::once(0).chain(ends.iter().copied());
-        let fields = starts.zip(ends).map(|(start, end)| from_cell(&text[start..*end]));
-        let fields: Vec<&str> = fields.collect();
+        // Each by itself: the end of one and the beginning of the next may look like a character.
+        let fields = starts.zip(ends).map(|(start, end)| {
+            std::str::from_utf8(&text[start..*end])
+                .map(from_cell)
+                .map_err(|_| not_utf8(&text[..*end]))
+        });
+        let fields = fields.collect::<Result<Vec<_>, _>>()?;
         // Spreadsheets leave rows without content, and editors lines with blanks.
         if fields.iter().all(|field| field.trim().is_empty()) {
             return Ok(None);
@@ -157,6 +173,7 @@ impl Header {
         let mut names: Vec<String> = names.iter().map(|name| name.trim().to_owned()).collect();
         let has_tail = names.last().is_some_and(String::is_empty);
         names.truncate(names.len() - usize::from(has_tail));
+        let mut known = BTreeSet::new();
         for (at, name) in names.iter().enumerate() {
             if name.is_empty() {
                 return Err(format!(
@@ -164,7 +181,7 @@ impl Header {
                     at + 1
                 ));
             }
-            if names[..at].contains(name) {
+            if !known.insert(name) {
                 return Err(format!("two columns are named `{name}`"));
             }
         }
@@ -222,11 +239,12 @@ mod tests {
 
     #[test]
     fn rows_are_objects_with_text_as_it_stands() {
-        let text = b"id,note\r\n1,\"two\nlines, \"\"quoted\"\"\"\r\n\r\n2,=1+1";
+        let text = b"id,note\r\n1,\"two\nlines, \"\"quoted\"\"\"\r\n\r\n\"\n3\",\n2,=1+1";
         for step in [1, 2, 7, 1000] {
             let rows = read(text, step, &mut Rows::new(Some(b','), Some("id"))).unwrap();
             let expected = [
                 ("1", r#"{"id":"1","note":"two\nlines, \"quoted\""}"#),
+                ("\n3", r#"{"id":"\n3","note":""}"#),
                 ("2", r#"{"id":"2","note":"=1+1"}"#),
             ];
             assert_eq!(rows, expected.map(|(key, value)| (key.to_owned(), value.to_owned())));
@@ -260,6 +278,8 @@ mod tests {
             (b"a,,c\n", "column 2 has no name"),
             (b"a,a\n", "two columns are named `a`"),
             (b"b\ncaf\xe9\n", "iconv"),
+            (b"a,b\nCAF\xc9,\x80\n", "byte 0xc9"),
+            (b"a,b\n1,\"open\n2,two\n", "is a quotation mark missing?"),
         ] {
             let error = read(text, 1000, &mut Rows::new(Some(b','), None)).unwrap_err();
             assert!(error.contains(says), "{error}");
