@@ -96,6 +96,12 @@ fn the_last_records_of_all_partitions_come_in_order_of_time() -> Result<()> {
     assert_eq!(last(&["t1", "--last", "4"]), "3t1 5t1 6t1 7t1");
     assert_eq!(last(&["t*", "--last", "3", "--grep", "T2", "-i"]), "4t2 5t2 6t2");
     assert_eq!(last(&["t1", "--last", "100"]).split(' ').count(), 6);
+    // The newest match is behind many other records, and an older one is the last of its partition.
+    let records = (10..40).map(|at| {
+        format!(r#"{{"value":"{}","timestamp_ms":{at}}}"#, if at == 10 { "t2" } else { "other" })
+    });
+    cli.pipe(&["produce", "t2", "-j", "-p", "1", "-q"], lines(records).as_bytes()).exits(0);
+    assert_eq!(last(&["t2", "--last", "1", "--grep", "t2"]), "10t2");
     cli.run(&["consume", "x*"]).exits(3).says(&["no topic matches `x*`"]);
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use tidemark_client::{Client, ConsumedRecord, Consumer, ConsumerConfig, Isolation, Position};
-use tidemark_protocol::{Offset, PartitionIndex};
+use tidemark_protocol::{Offset, PartitionIndex, TimestampMs};
 
 use super::{ConsumeArgs, POLL_WAIT, print::Printer, slices::Extents};
 use crate::exit::CliError;
@@ -16,7 +16,10 @@ pub(super) const LAST_MAX: u64 = 1_000_000;
 /// How much further back to look if some of the records do not pass the filter or were compacted.
 const GROWTH: u64 = 8;
 
-type Newest = BTreeMap<(Arc<str>, PartitionIndex), VecDeque<ConsumedRecord>>;
+type Place = (Arc<str>, PartitionIndex);
+type Newest = BTreeMap<Place, VecDeque<ConsumedRecord>>;
+/// The time of the first record that was read of each partition, whether it passes the filter or not.
+type Reached = BTreeMap<Place, TimestampMs>;
 
 /// Prints the last `count` records of these partitions that pass the printer's filter.
 pub(super) async fn print(
@@ -27,16 +30,23 @@ pub(super) async fn print(
     printer: &mut Printer,
 ) -> Result<(), CliError> {
     let mut span = count;
-    let newest = loop {
-        let newest = read(client, args.isolation(), extents, (span, count), printer).await?;
-        let found: usize = newest.values().map(VecDeque::len).sum();
-        let is_all = extents.values().all(|(start, end)| end.saturating_sub(span) <= *start);
-        if found as u64 >= count || is_all {
-            break newest;
+    let last = loop {
+        let (mut newest, reached) =
+            read(client, args.isolation(), extents, (span, count), printer).await?;
+        let last = merge(&mut newest, count);
+        let oldest_ms = last.front().map(|record| record.timestamp_ms);
+        // Further back a partition may have records that are newer than those of another.
+        let has_no_more = |(place, (start, end)): (&Place, &(Offset, Offset))| {
+            let is_passed = newest.get(place).is_some_and(|left| !left.is_empty())
+                || reached.get(place).is_some_and(|ms| Some(*ms) <= oldest_ms);
+            end.saturating_sub(span) <= *start || (last.len() as u64 >= count && is_passed)
+        };
+        if extents.iter().all(has_no_more) {
+            break last;
         }
         span = span.saturating_mul(GROWTH);
     };
-    for record in merge(newest, count) {
+    for record in last {
         printer.print_record(record, None)?;
     }
     printer.flush()
@@ -49,7 +59,7 @@ async fn read(
     extents: &Extents,
     (span, count): (u64, u64),
     printer: &Printer,
-) -> Result<Newest, CliError> {
+) -> Result<(Newest, Reached), CliError> {
     let from = |start: Offset, end: Offset| end.saturating_sub(span).max(start);
     let open: Vec<_> = extents
         .iter()
@@ -58,9 +68,9 @@ async fn read(
             (topic.clone(), *partition, Position::Offset(from(*start, *end)))
         })
         .collect();
-    let mut newest = Newest::new();
+    let (mut newest, mut reached) = (Newest::new(), Reached::new());
     if open.is_empty() {
-        return Ok(newest);
+        return Ok((newest, reached));
     }
     let mut consumer = client.consumer(ConsumerConfig { isolation, ..ConsumerConfig::default() });
     consumer.assign(open).await?;
@@ -68,7 +78,11 @@ async fn read(
         for record in consumer.poll(POLL_WAIT).await? {
             let place = (record.topic.clone(), record.partition);
             let is_new = extents.get(&place).is_none_or(|(_, end)| record.offset >= *end);
-            if is_new || !printer.wants(&record) {
+            if is_new {
+                continue;
+            }
+            reached.entry(place.clone()).or_insert(record.timestamp_ms);
+            if !printer.wants(&record) {
                 continue;
             }
             let kept = newest.entry(place).or_default();
@@ -78,7 +92,7 @@ async fn read(
             }
         }
     }
-    Ok(newest)
+    Ok((newest, reached))
 }
 
 fn is_read(consumer: &Consumer, extents: &Extents) -> bool {
@@ -87,9 +101,9 @@ fn is_read(consumer: &Consumer, extents: &Extents) -> bool {
     })
 }
 
-/// The last `count` records in order of time. Those of a partition stay in the order of their
+/// Takes out the last `count` records, in order of time. Those of a partition stay in the order of their
 /// offsets, even if their timestamps are not.
-fn merge(mut newest: Newest, count: u64) -> VecDeque<ConsumedRecord> {
+fn merge(newest: &mut Newest, count: u64) -> VecDeque<ConsumedRecord> {
     let mut merged = VecDeque::new();
     while (merged.len() as u64) < count {
         let last = newest
@@ -125,7 +139,7 @@ mod tests {
             (("t".into(), 1), [record(1, 3, 20), record(1, 4, 35)].into()),
         ]);
         let places = |count| {
-            let merged = merge(newest.clone(), count).into_iter();
+            let merged = merge(&mut newest.clone(), count).into_iter();
             merged.map(|it| (it.partition, it.offset)).collect::<Vec<_>>()
         };
         assert_eq!(places(1), [(1, 4)]);
