@@ -262,16 +262,16 @@ fn trusted(session: &Session) -> Result<Option<String>, CliError> {
     Ok(Some(certificates(&text)))
 }
 
+/// Only the certificates of a PEM text: the file of a cluster has its key, too.
 fn certificates(text: &str) -> String {
+    let blocks = text.split("-----BEGIN CERTIFICATE-----").skip(1);
+    // Up to the next mark of any kind, wherever an editor or `cat` has left it on its line.
+    let bodies = blocks.filter_map(|block| Some(block.split_once("-----")?.0));
     let mut certificates = String::new();
-    let mut is_inside = false;
-    for line in text.lines() {
-        is_inside |= line == "-----BEGIN CERTIFICATE-----";
-        if is_inside {
-            certificates.push_str(line);
-            certificates.push('\n');
-        }
-        is_inside &= line != "-----END CERTIFICATE-----";
+    for body in bodies {
+        let body = body.split_whitespace().collect::<Vec<_>>().join("\n");
+        writeln!(certificates, "-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----")
+            .expect("a String takes all");
     }
     certificates
 }
@@ -293,6 +293,11 @@ mod tests {
 
     #[test]
     fn settings_have_certificates_and_never_the_key_of_the_cluster() {
+        let key = "-----BEGIN PRIVATE KEY-----\nsecret\n-----END PRIVATE KEY-----\n";
+        for between in [" \r\n", ""] {
+            let text = format!("{}{between}{key}", certificates(PEM).trim_end());
+            assert_eq!(certificates(&text), certificates(PEM));
+        }
         let login = login("pass", Some(certificates(PEM)));
         let java = login.for_java();
         let certificate = "ssl.truststore.certificates=-----BEGIN CERTIFICATE-----\\n\\\nAAAA\\n\\\n\
