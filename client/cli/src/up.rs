@@ -129,8 +129,8 @@ impl Up {
     fn suggestions(&self) -> Vec<String> {
         let addresses: Vec<&str> = self.nodes.iter().map(|it| it.address.as_str()).collect();
         let replicas = self.nodes.len().min(3);
-        let secret = self.security_dir.iter();
-        let secret = secret.map(|dir| format!("export TIDEMARK_SECURITY_DIR={}", dir.display()));
+        let secret = self.security_dir.iter().map(|dir| node::quoted(&dir.display().to_string()));
+        let secret = secret.map(|dir| format!("export TIDEMARK_SECURITY_DIR={dir}"));
         let mut lines: Vec<String> = secret.collect();
         lines.extend([
             format!("export TIDEMARK_BROKERS={}", addresses.join(",")),
@@ -409,7 +409,7 @@ mod tests {
         let up = |count| Up {
             data_dir: "/data".into(),
             temporary: true,
-            security_dir: None,
+            security_dir: (count == 3).then(|| "/my data/secure".into()),
             nodes: nodes(count)
                 .into_iter()
                 .map(|config| Row {
@@ -429,6 +429,7 @@ mod tests {
             "3 nodes are ready\n",
             "1  127.0.0.1:9092  http://127.0.0.1:9644  4001  /data/node-1\n",
             "export TIDEMARK_BROKERS=127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094\n",
+            "export TIDEMARK_SECURITY_DIR='/my data/secure'\n",
             "--replication-factor 3\n",
             "kill -9 4001    # node 1",
             "Ctrl-C stops the cluster and deletes its data\n",

@@ -100,7 +100,7 @@ impl NodeConfig {
 }
 
 /// Quotes a word for a shell.
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@,=".contains(c);
     if !text.is_empty() && text.chars().all(plain) {
         text.to_owned()
