@@ -99,6 +99,21 @@ def text_stays_text(page):
     assert page.title() != "gone", "text of a user became a program"
 
 
+def download_whole_or_not_at_all(page):
+    page.goto(HTTP + "#/topics/videos")
+    page.locator(".row").nth(1).wait_for()
+    page.get_by_role("button", name="CSV").click()
+    page.get_by_text("record 1/0 has more than 1 MiB").wait_for()
+    partition = page.get_by_label("Partition", exact=True)
+    partition.fill("0")
+    partition.press("Tab")
+    page.locator(".row").nth(1).wait_for(state="detached")
+    page.locator(".row").first.wait_for()
+    with page.expect_download() as download:
+        page.get_by_role("button", name="CSV").click()
+    assert "ff" * 5_000 in pathlib.Path(download.value.path()).read_text("utf-8-sig")
+
+
 def write_and_follow(page):
     page.goto(HTTP + "#/topics/orders")
     page.get_by_label("live").check()
@@ -178,6 +193,7 @@ def main():
                     page = context.new_page()
                     search_and_open(page)
                     text_stays_text(page)
+                    download_whole_or_not_at_all(page)
                     set_back_and_undo(page)
                     write_and_follow(page)
                     follow_a_group_from_its_topic(page)

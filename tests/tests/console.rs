@@ -44,6 +44,12 @@ async fn fill(address: &str) -> Result<()> {
     let long = "x".repeat(1_000_000);
     let record = ProducerRecord::to("misleading").key(long.clone()).value(long.clone());
     producer.send(record.header(long.clone(), "long")).await?.await?;
+    let videos = NewTopic::new("videos").partitions(2).setting("max_batch_bytes", "4MiB");
+    client.admin().create_topic(videos).await?;
+    for (partition, bytes) in [(0, 5_000), (1, 1_100_000)] {
+        let record = ProducerRecord::to("videos").partition(partition).value(vec![0xff; bytes]);
+        producer.send(record).await?.await?;
+    }
     producer.close().await?;
     let topic = client.admin().metadata(Some(vec!["orders".to_owned()])).await?.topics.remove(0);
     let ends = [0, 1].map(|partition| ("orders", partition, OffsetSpec::Latest));

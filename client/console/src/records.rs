@@ -27,16 +27,17 @@ use self::{
 use crate::{
     Console,
     failure::{Answer, Failure, answer},
+    text::Extent,
 };
 
 /// Most records in one answer.
 const RECORDS_MAX: usize = 500;
 /// Longest time that one request reads for.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
-/// Bytes of a key, a value or a header that a list shows.
-const LIST_BYTES_MAX: usize = 2 << 10;
-/// The same for a single record, and for a list that is downloaded.
-const WHOLE_BYTES_MAX: usize = 1 << 20;
+/// How much a list shows of each text, a single record, and a list that is downloaded.
+const IN_LIST: Extent = Extent { text_bytes: 2 << 10, hex_bytes: 1 << 10 };
+const ALONE: Extent = Extent { text_bytes: 1 << 20, ..IN_LIST };
+const IN_DOWNLOAD: Extent = Extent { hex_bytes: ALONE.text_bytes, ..ALONE };
 
 /// An offset for each partition: `0:17,1:4`.
 type Cursor = BTreeMap<PartitionIndex, u64>;
@@ -113,7 +114,7 @@ pub(crate) async fn list(State(console): State<Console>, Query(query): Query<Lis
     } else {
         parse_cursor(&query.cursor)?
     };
-    let bytes_max = if query.whole { WHOLE_BYTES_MAX } else { LIST_BYTES_MAX };
+    let extent = if query.whole { IN_DOWNLOAD } else { IN_LIST };
     let mut filter = Filter::new(&query.search, &query.field);
     let limit = query.limit.unwrap_or(50).clamp(1, RECORDS_MAX);
     let mut backwards = Backwards::new(&starts, &ends, limit, filter.is_some());
@@ -123,7 +124,7 @@ pub(crate) async fn list(State(console): State<Console>, Query(query): Query<Lis
         }
         let read = read(&client, &query.topic, &windows, |record| {
             let is_match = filter.as_mut().is_none_or(|filter| filter.matches(&record));
-            backwards.take(&record, is_match.then(|| RecordView::new(&record, bytes_max)));
+            backwards.take(&record, is_match.then(|| RecordView::new(&record, extent)));
         });
         read.await?;
         backwards.loaded(&windows);
@@ -185,7 +186,7 @@ pub(crate) async fn follow(
     let mut records = Vec::new();
     let read = read(&client, &query.topic, &windows, |record| {
         if filter.as_mut().is_none_or(|filter| filter.matches(&record)) {
-            records.push(RecordView::new(&record, LIST_BYTES_MAX));
+            records.push(RecordView::new(&record, IN_LIST));
         }
     });
     read.await?;
@@ -204,7 +205,7 @@ pub(crate) async fn show(State(console): State<Console>, Query(place): Query<Pla
     let _permit = permit(&console).await?;
     let client = console.client().await?;
     let record = read_one(&client, &place.topic, place.partition, place.offset).await?;
-    answer(&RecordView::new(&record, WHOLE_BYTES_MAX))
+    answer(&RecordView::new(&record, ALONE))
 }
 
 async fn permit(console: &Console) -> Result<SemaphorePermit<'_>, Failure> {

@@ -5,8 +5,13 @@ use std::fmt::Write as _;
 
 use serde::Serialize;
 
-/// Bytes shown as digits.
-const HEX_BYTES_MAX: usize = 1 << 10;
+/// Most bytes to show of one key, value or header.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Extent {
+    pub(crate) text_bytes: usize,
+    /// Of what is no text.
+    pub(crate) hex_bytes: usize,
+}
 
 /// A key, a value or a header's value.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -23,9 +28,8 @@ pub(crate) struct TextView {
 }
 
 impl TextView {
-    /// Shows at most `bytes_max` bytes.
-    pub(crate) fn new(bytes: &[u8], bytes_max: usize) -> Self {
-        let shown = &bytes[..bytes.len().min(bytes_max)];
+    pub(crate) fn new(bytes: &[u8], extent: Extent) -> Self {
+        let shown = &bytes[..bytes.len().min(extent.text_bytes)];
         let valid = match std::str::from_utf8(shown) {
             Ok(text) => Some(text),
             // A character that the cut went through.
@@ -37,11 +41,16 @@ impl TextView {
         let (text, hex, shown) = if let Some(text) = valid {
             (Some(text.to_owned()), None, text.len())
         } else {
-            let shown = &shown[..shown.len().min(HEX_BYTES_MAX)];
+            let shown = &shown[..shown.len().min(extent.hex_bytes)];
             (None, Some(hex(shown)), shown.len())
         };
         let is_cut = shown < bytes.len();
         Self { text, hex, size: bytes.len(), is_cut }
+    }
+
+    /// Bytes of memory for what it shows.
+    pub(crate) fn shown_bytes(&self) -> usize {
+        self.text.as_ref().or(self.hex.as_ref()).map_or(0, String::len)
     }
 
     pub(crate) fn is_cut(&self) -> bool {
@@ -87,21 +96,25 @@ impl Needle {
 mod tests {
     use super::*;
 
+    fn view(bytes: &[u8], text_bytes: usize) -> TextView {
+        TextView::new(bytes, Extent { text_bytes, hex_bytes: 1_000 })
+    }
+
     #[test]
     fn text_stays_text_and_is_cut_between_characters() {
-        let whole = TextView::new("Grüße".as_bytes(), 100);
+        let whole = view("Grüße".as_bytes(), 100);
         assert_eq!((whole.text.as_deref(), whole.size, whole.is_cut), (Some("Grüße"), 7, false));
-        let cut = TextView::new("Grüße".as_bytes(), 3);
+        let cut = view("Grüße".as_bytes(), 3);
         assert_eq!((cut.text.as_deref(), cut.size, cut.is_cut), (Some("Gr"), 7, true));
     }
 
     #[test]
     fn other_bytes_are_digits() {
-        let bytes = TextView::new(&[0xff, 0, 0x1b], 100);
+        let bytes = view(&[0xff, 0, 0x1b], 100);
         assert_eq!((bytes.text, bytes.hex.as_deref()), (None, Some("ff001b")));
-        assert!(TextView::new(&[0xff; 5000], 4000).is_cut);
+        assert!(view(&[0xff; 2000], 4000).is_cut);
         // Half a character at the end of the whole is no text.
-        assert_eq!(TextView::new(&"ü".as_bytes()[..1], 100).hex.as_deref(), Some("c3"));
+        assert_eq!(view(&"ü".as_bytes()[..1], 100).hex.as_deref(), Some("c3"));
     }
 
     #[test]

@@ -100,6 +100,8 @@ async function download(topic, filter, shown, kind) {
   let cursor = '';
   while (records.length < shown) {
     const page = await api(`records?${query({ ...fields, cursor, whole: true, limit: Math.min(PAGE, shown - records.length) })}`);
+    const cut = page.records.find((it) => it.is_cut);
+    if (cut) throw new Error(`record ${placeOf(cut)} has more than 1 MiB in one text; \`tidemark consume ${topic} -e -o json\` prints it whole`);
     records.push(...page.records);
     cursor = page.cursor;
     if (page.is_end) break;

@@ -12,6 +12,12 @@ use super::{Cursor, range::Windows, view::RecordView};
 
 /// Records in the largest window of a search.
 const WINDOW_MAX: u64 = 20_000;
+/// Records in the first windows of a search, and in its largest, over all partitions. A request reads its windows to their ends.
+const FIRST_WINDOWS: u64 = 50_000;
+const WINDOWS_MAX: u64 = 500_000;
+/// Bytes of a list, and of the records that all partitions keep for it. One record of each may exceed it. The console takes
+/// them from its broker.
+const BYTES_MAX: usize = 16 << 20;
 
 /// One partition on the way back.
 #[derive(Debug)]
@@ -24,14 +30,19 @@ struct Source {
     end: u64,
     /// Loaded and not taken, in order of offset.
     records: VecDeque<RecordView>,
+    records_bytes: usize,
+    /// Whether older records of the window were dropped again.
+    has_dropped: bool,
     /// Size of the next window.
     window: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Backwards {
+    /// In order of their partitions.
     sources: Vec<Source>,
     taken: Vec<RecordView>,
+    taken_bytes: usize,
     limit: usize,
     /// Records that each partition keeps: a search for something frequent finds more than it can show.
     kept_max: usize,
@@ -43,17 +54,26 @@ impl Backwards {
     /// Lists `limit` records of the partitions in `ends`, each from its end back to its start.
     pub(super) fn new(starts: &Cursor, ends: &Cursor, limit: usize, is_search: bool) -> Self {
         let partitions = ends.len().max(1);
-        let window = (2 * limit / partitions).max(2) as u64;
+        let least = if is_search { (FIRST_WINDOWS / partitions as u64).min(1_000) } else { 0 };
+        let window = least.max((2 * limit / partitions).max(2) as u64);
         let source = |(partition, end): (&u32, &u64)| {
             let start = *starts.get(partition)?;
             let end = (*end).max(start);
-            let window = if is_search { window.max(1_000) } else { window };
-            let records = VecDeque::new();
-            Some(Source { partition: *partition, start, loaded_from: end, end, records, window })
+            Some(Source {
+                partition: *partition,
+                start,
+                loaded_from: end,
+                end,
+                records: VecDeque::new(),
+                records_bytes: 0,
+                has_dropped: false,
+                window,
+            })
         };
         Self {
             sources: ends.iter().filter_map(source).collect(),
             taken: Vec::new(),
+            taken_bytes: 0,
             limit,
             kept_max: (2 * limit / partitions).max(4),
             scanned: 0,
@@ -64,7 +84,7 @@ impl Backwards {
     /// What to read before the list can go on. `None`: it is complete.
     pub(super) fn wanted(&mut self) -> Option<Windows> {
         loop {
-            if self.taken.len() >= self.limit {
+            if self.taken.len() >= self.limit || self.taken_bytes >= BYTES_MAX {
                 return None;
             }
             let wanted: Windows = self
@@ -83,6 +103,8 @@ impl Backwards {
             let newest = self.sources.iter_mut().max_by_key(|source| place(source))?;
             let record = newest.records.pop_back()?;
             newest.end = record.offset();
+            newest.records_bytes -= record.shown_bytes();
+            self.taken_bytes += record.shown_bytes();
             self.taken.push(record);
         }
     }
@@ -92,20 +114,32 @@ impl Backwards {
         self.scanned += 1;
         let reached = self.reached_ms.map_or(record.timestamp_ms, |ms| ms.min(record.timestamp_ms));
         self.reached_ms = Some(reached);
-        let of_partition = |source: &&mut Source| source.partition == record.partition;
-        let Some(source) = self.sources.iter_mut().find(of_partition) else { return };
-        source.records.extend(view);
+        let at = self.sources.binary_search_by_key(&record.partition, |source| source.partition);
+        let (Ok(at), Some(view)) = (at, view) else { return };
+        let bytes_max = BYTES_MAX / self.sources.len();
+        let source = &mut self.sources[at];
+        source.records_bytes += view.shown_bytes();
+        source.records.push_back(view);
+        while source.records.len() > self.kept_max
+            || (source.records.len() > 1 && source.records_bytes > bytes_max)
+        {
+            source.records_bytes -= source.records.pop_front().map_or(0, |it| it.shown_bytes());
+            source.has_dropped = true;
+        }
     }
 
     /// These windows are read.
     pub(super) fn loaded(&mut self, windows: &Windows) {
+        let window_max = (WINDOWS_MAX / self.sources.len().max(1) as u64).clamp(2, WINDOW_MAX);
         for source in &mut self.sources {
             let Some(window) = windows.get(&source.partition) else { continue };
-            source.loaded_from = window.start;
-            source.window = (source.window * 4).min(WINDOW_MAX);
-            while source.records.len() > self.kept_max {
-                source.records.pop_front();
+            if std::mem::take(&mut source.has_dropped) {
                 source.loaded_from = source.records.front().map_or(window.end, RecordView::offset);
+                // More would be read and dropped again.
+                source.window = (2 * (window.end - source.loaded_from)).clamp(2, window_max);
+            } else {
+                source.loaded_from = window.start;
+                source.window = (source.window * 4).min(window_max);
             }
             // Behind the newest record that is kept there is nothing for the list.
             let newest = source.records.back().map(RecordView::offset);
@@ -137,6 +171,7 @@ mod tests {
     use tidemark_client::ConsumedRecord;
 
     use super::*;
+    use crate::records::{IN_DOWNLOAD, IN_LIST};
 
     /// Partitions whose records have these times; their offsets count from 0.
     struct Topic(Vec<Vec<i64>>);
@@ -161,8 +196,10 @@ mod tests {
                         let times = &self.0[*partition as usize];
                         let time = times[usize::try_from(offset).unwrap()];
                         let record = record(*partition, offset, time);
-                        backwards
-                            .take(&record, is_match(time).then(|| RecordView::new(&record, 9)));
+                        backwards.take(
+                            &record,
+                            is_match(time).then(|| RecordView::new(&record, IN_LIST)),
+                        );
                     }
                 }
                 backwards.loaded(&windows);
@@ -212,5 +249,30 @@ mod tests {
         }
         assert_eq!(found.len(), 301);
         assert!(found.is_sorted_by(|newer, older| newer >= older));
+    }
+
+    #[test]
+    fn a_download_of_large_records_comes_whole_and_in_parts() {
+        let value = vec![0xff; 200_000].into();
+        let large = ConsumedRecord { value: Some(value), ..record(0, 0, 0) };
+        let view =
+            |offset| RecordView::new(&ConsumedRecord { offset, ..large.clone() }, IN_DOWNLOAD);
+        let view_bytes = view(0).shown_bytes();
+        assert!(view_bytes > 400_000, "two digits for each byte");
+        let (starts, mut cursor, mut seen) = ([(0, 0)].into(), Cursor::from([(0, 50)]), Vec::new());
+        while cursor[&0] > 0 {
+            let mut backwards = Backwards::new(&starts, &cursor, 500, true);
+            while let Some(windows) = backwards.wanted() {
+                for offset in windows[&0].clone() {
+                    backwards.take(&large, Some(view(offset)));
+                    assert!(backwards.sources[0].records.len() * view_bytes <= BYTES_MAX);
+                }
+                backwards.loaded(&windows);
+            }
+            cursor = backwards.cursor();
+            assert!((backwards.taken.len() - 1) * view_bytes < BYTES_MAX);
+            seen.extend(backwards.taken.iter().map(RecordView::offset));
+        }
+        assert!(seen.into_iter().eq((0..50).rev()));
     }
 }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidemark_client::{ConsumedRecord, RecordHeader};
 
-use crate::text::{Needle, TextView};
+use crate::text::{Extent, Needle, TextView};
 
 /// One record. Long texts are cut.
 #[derive(Debug, Serialize)]
@@ -20,9 +20,9 @@ pub(crate) struct RecordView {
 }
 
 impl RecordView {
-    /// Shows at most `bytes_max` bytes of each text.
-    pub(super) fn new(record: &ConsumedRecord, bytes_max: usize) -> Self {
-        let text = |bytes: &[u8]| TextView::new(bytes, bytes_max);
+    pub(super) fn new(record: &ConsumedRecord, extent: Extent) -> Self {
+        let bytes_max = extent.text_bytes;
+        let text = |bytes: &[u8]| TextView::new(bytes, extent);
         let header = |header: &RecordHeader| {
             let name = &header.key[..header.key.floor_char_boundary(bytes_max)];
             (name.to_owned(), header.value.as_deref().map(text))
@@ -39,6 +39,15 @@ impl RecordView {
     /// Its place in a list in order of time.
     pub(super) fn place(&self) -> (i64, u32, u64) {
         (self.timestamp_ms, self.partition, self.offset)
+    }
+
+    /// About the bytes of memory that it takes.
+    pub(super) fn shown_bytes(&self) -> usize {
+        let text = |text: &Option<TextView>| {
+            size_of_val(text) + text.as_ref().map_or(0, TextView::shown_bytes)
+        };
+        let headers = self.headers.iter().map(|(name, value)| name.len() + text(value));
+        text(&self.key) + text(&self.value) + headers.sum::<usize>()
     }
 
     pub(super) fn offset(&self) -> u64 {
