@@ -65,16 +65,14 @@ pub(super) fn begin(door: &mut KafkaDoor, incoming: Incoming) -> Result<Begun, R
     if door.logins.session.is_refused() {
         return Ok(door.closing("the client goes on after a refused login".to_owned()));
     }
+    let broker = &door.broker;
     let known = match request.api.key {
         // Some clients take a connection that is closed here for a broker of an old version.
         ApiKey::ApiVersions => Ok(()),
-        ApiKey::SaslHandshake => door.broker.require_current(),
+        ApiKey::SaslHandshake => broker.require_current(),
         // It waits for the metadata of the group's coordinator.
-        ApiKey::OffsetFetch => door.broker.require_rules(&door.broker.caller.identity),
-        _ => door
-            .broker
-            .require_rules(&door.broker.caller.identity)
-            .and(door.broker.require_metadata()),
+        ApiKey::OffsetFetch => broker.require_rules(&broker.caller.identity),
+        _ => broker.require_rules(&broker.caller.identity).and(broker.require_metadata()),
     };
     if known.is_err() {
         // Not every request has an error that clients retry. This way they go on as if the broker were still down.
@@ -84,12 +82,7 @@ pub(super) fn begin(door: &mut KafkaDoor, incoming: Incoming) -> Result<Begun, R
         ApiKey::SaslHandshake => Ok(shake_hands(door, request)),
         ApiKey::SaslAuthenticate => Ok(authenticate(door, request)),
         // Kafka does the same. Its clients then connect again, with another token.
-        _ if door
-            .logins
-            .session
-            .until_ms()
-            .is_some_and(|end| end <= door.broker.clock.wall_ms()) =>
-        {
+        _ if door.logins.session.has_expired(&broker.clock) => {
             Ok(door.closing("the token of its login has expired".to_owned()))
         }
         _ => Err(request),

@@ -11,7 +11,7 @@ use super::{
     Accepted, Issuer, Login, Sasl, Step,
     host::{Logins, nonce},
 };
-use crate::access::Identity;
+use crate::{access::Identity, process::clock::Clock};
 
 /// What a connection knows of its logins.
 #[derive(Debug, Default)]
@@ -59,9 +59,10 @@ impl Session {
         self.is_refused
     }
 
-    /// From when on the last login counts no longer.
-    pub(crate) fn until_ms(&self) -> Option<TimestampMs> {
-        self.done.as_ref()?.1.until_ms
+    /// Whether the last login counts no longer.
+    pub(crate) fn has_expired(&self, clock: &Clock) -> bool {
+        let until_ms = self.done.as_ref().and_then(|(_, known)| known.until_ms);
+        until_ms.is_some_and(|end| end <= clock.wall_ms())
     }
 
     /// The user of a login that has been decided since the last call. Requests that begin later are those of that user.
