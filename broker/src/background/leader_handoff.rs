@@ -88,10 +88,31 @@ fn heirs(
     });
     let led = all.filter(|(state, id)| state.leader == Some(me) && is_given_up(*id));
     for (state, id) in led.take(PARTITIONS_MAX) {
-        let is_heir = |heir: &&BrokerId| **heir != me && image.is_eligible(**heir);
-        if let Some(heir) = state.isr.iter().find(is_heir) {
-            heirs.entry(*heir).or_default().push(id);
+        let eligible = state.isr.iter().copied().filter(|heir| image.is_eligible(*heir));
+        if let Some(heir) = next_after(me, eligible) {
+            heirs.entry(heir).or_default().push(id);
         }
     }
     heirs
+}
+
+/// The broker with the next higher id, or else the lowest. The heir may be damaged, too, and then hands over in its turn: in
+/// a ring the leadership reaches a whole replica, whereas the first two of a list would pass it back and forth for ever.
+fn next_after(me: BrokerId, brokers: impl Iterator<Item = BrokerId>) -> Option<BrokerId> {
+    brokers.filter(|broker| *broker != me).min_by_key(|broker| (*broker < me, *broker))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::successors;
+
+    use super::*;
+
+    #[test]
+    fn leadership_that_is_handed_on_reaches_each_replica_in_sync() {
+        let isr = [4, 1, 7, 2];
+        let leaders = successors(Some(4), |leader| next_after(*leader, isr.into_iter()));
+        assert_eq!(leaders.take(5).collect::<Vec<_>>(), [4, 7, 1, 2, 4]);
+        assert_eq!(next_after(4, [4].into_iter()), None);
+    }
 }
