@@ -402,6 +402,10 @@ impl Ghost {
         let truth_before = self.true_end(partition);
         if seen.led.is_some() {
             commit_immutable::advance(self, key, seen)?;
+        } else if led_before.is_some() && seen.followed.is_none() {
+            // A shard may commit and close in one step.
+            let last = Observed { led: led_before.cloned(), ..seen.clone() };
+            commit_immutable::advance(self, key, &last)?;
         }
         self.agree(key);
         log_matching::check(self, key)?;
