@@ -84,7 +84,7 @@ pub(super) fn refuse_others(
     // Administrators end transactions that no coordinator knows any more.
     if api == Api::WriteMarkers
         && door.broker.require_rules(&door.broker.caller.identity).is_ok()
-        && door.broker.clone().require(Operation::Alter, CLUSTER).is_ok()
+        && door.broker.require(Operation::Alter, CLUSTER).is_ok()
     {
         return None;
     }
