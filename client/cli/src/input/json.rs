@@ -27,15 +27,15 @@ struct JsonRecord<'a> {
     _broker: IgnoredAny,
     #[serde(default, rename = "tstype")]
     _timestamp_type: IgnoredAny,
-    #[serde(default)]
-    key: Option<Value>,
+    #[serde(borrow, default)]
+    key: Option<&'a RawValue>,
     key_base64: Option<String>,
     /// Raw, so that numbers and objects stay as they are written. `None`: the field is missing.
     #[serde(borrow, default, alias = "payload", deserialize_with = "present")]
     value: Option<&'a RawValue>,
     value_base64: Option<String>,
-    #[serde(default)]
-    headers: JsonHeaders,
+    #[serde(borrow, default, deserialize_with = "present")]
+    headers: Option<&'a RawValue>,
     #[serde(alias = "ts")]
     timestamp_ms: Option<TimestampMs>,
     timestamp: Option<JsonTime>,
@@ -53,19 +53,13 @@ enum JsonTime {
     Ms(TimestampMs),
 }
 
+/// Headers that are no object.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum JsonHeaders {
     List(Vec<JsonHeader>),
-    Map(serde_json::Map<String, Value>),
     /// Names and values in turn, as `kcat -J` writes them.
     Flat(Vec<Option<String>>),
-}
-
-impl Default for JsonHeaders {
-    fn default() -> Self {
-        Self::List(Vec::new())
-    }
 }
 
 #[derive(Deserialize)]
@@ -88,8 +82,8 @@ pub(super) fn parse(object: &[u8]) -> Result<InputRecord, String> {
     })?;
     let key = match (record.key, record.key_base64) {
         (_, Some(encoded)) => Some(decode(&encoded, "key_base64")?),
-        (None | Some(Value::Null), None) => None,
-        (Some(key), None) => Some(text_of(key)),
+        (None, None) => None,
+        (Some(key), None) => text_of(key, "key")?,
     };
     let value = match (record.value, record.value_base64) {
         (_, Some(encoded)) => Some(decode(&encoded, "value_base64")?),
@@ -114,8 +108,8 @@ pub(super) fn parse(object: &[u8]) -> Result<InputRecord, String> {
     };
     // `consume -o json` writes a missing timestamp as a negative one.
     let timestamp_ms = timestamp_ms.filter(|timestamp_ms| *timestamp_ms >= 0);
-    let (headers, partition) = (headers(record.headers)?, record.partition);
-    Ok(InputRecord { key, value, headers, timestamp_ms, partition })
+    let headers = record.headers.map_or(Ok(Vec::new()), headers)?;
+    Ok(InputRecord { key, value, headers, timestamp_ms, partition: record.partition })
 }
 
 /// Makes an object the value of a record, and one of its fields the key. `field` may lead to an
@@ -175,7 +169,14 @@ pub(super) fn not_utf8(text: &[u8]) -> String {
     )
 }
 
-fn headers(headers: JsonHeaders) -> Result<Vec<RecordHeader>, String> {
+fn headers(json: &RawValue) -> Result<Vec<RecordHeader>, String> {
+    if let Ok(map) = serde_json::from_str::<BTreeMap<String, &RawValue>>(json.get()) {
+        let header = |(key, value)| Ok(RecordHeader { key, value: text_of(value, "headers")? });
+        return map.into_iter().map(header).collect();
+    }
+    let headers = serde_json::from_str(json.get()).map_err(|_neither| {
+        "`headers` is an object, a list of objects with `key` and `value`, or a list of names and values"
+    })?;
     match headers {
         JsonHeaders::List(list) => list
             .into_iter()
@@ -187,13 +188,6 @@ fn headers(headers: JsonHeaders) -> Result<Vec<RecordHeader>, String> {
                 Ok(RecordHeader { key: header.key, value })
             })
             .collect(),
-        JsonHeaders::Map(map) => Ok(map
-            .into_iter()
-            .map(|(key, value)| RecordHeader {
-                key,
-                value: (!value.is_null()).then(|| text_of(value)),
-            })
-            .collect()),
         JsonHeaders::Flat(flat) => flat
             .chunks(2)
             .map(|pair| match pair {
@@ -206,11 +200,35 @@ fn headers(headers: JsonHeaders) -> Result<Vec<RecordHeader>, String> {
     }
 }
 
-fn text_of(value: Value) -> Bytes {
+/// The text of a string, and one spelling of anything else, so that equal keys meet in one partition. What would lose digits
+/// that way stays as it is written.
+fn text_of(json: &RawValue, field: &str) -> Result<Option<Bytes>, String> {
+    let written = json.get();
+    let value = serde_json::from_str(written).map_err(|error| {
+        format!("`{field}`: {} of its text", explain(written.as_bytes(), &error))
+    })?;
+    Ok(match value {
+        Value::Null => None,
+        Value::String(text) => Some(text.into()),
+        other if has_float(&other) && has_long_number(written) => {
+            Some(one_line(written.as_bytes()))
+        }
+        other => Some(other.to_string().into()),
+    })
+}
+
+/// Integers beyond 64 bits count, too.
+fn has_float(value: &Value) -> bool {
     match value {
-        Value::String(text) => Bytes::from(text),
-        other => Bytes::from(other.to_string()),
+        Value::Array(values) => values.iter().any(has_float),
+        Value::Object(fields) => fields.values().any(has_float),
+        other => other.is_f64(),
     }
+}
+
+fn has_long_number(json: &str) -> bool {
+    let mut numbers = json.split(|character| !matches!(character, '0'..='9' | '.'));
+    numbers.any(|number| number.bytes().filter(u8::is_ascii_digit).count() > f64::DIGITS as usize)
 }
 
 fn decode(encoded: &str, field: &str) -> Result<Bytes, String> {
@@ -244,6 +262,23 @@ mod tests {
             Some(&br#"{"b": 1.50, "a":[]}"#[..])
         );
         assert_eq!(parsed(r#"{"value":12}"#).value.as_deref(), Some(&b"12"[..]));
+    }
+
+    #[test]
+    fn long_numbers_in_keys_and_headers_keep_their_digits() {
+        for (json, text) in [
+            ("100000000000000000001", "100000000000000000001"),
+            ("0.1234567890123456789", "0.1234567890123456789"),
+            ("[100000000000000000001]", "[100000000000000000001]"),
+            // Another spelling of these would send their records to other partitions than before.
+            ("1.50", "1.5"),
+            (r#"{"b": 1234567890123456789, "a": 1}"#, r#"{"a":1,"b":1234567890123456789}"#),
+        ] {
+            let record =
+                parsed(&format!(r#"{{"key":{json},"value":"","headers":{{"h":{json}}}}}"#));
+            assert_eq!(record.key.as_deref(), Some(text.as_bytes()), "{json}");
+            assert_eq!(record.headers[0].value, record.key);
+        }
     }
 
     #[test]
