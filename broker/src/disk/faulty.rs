@@ -29,6 +29,8 @@ pub(crate) enum Fault {
     SyncsFail(&'static str),
     /// Directory listings wait until the fault changes.
     ListsWait(&'static str),
+    /// What is read past the page cache has zeros for bytes.
+    StoredIsLost(&'static str),
 }
 
 /// Clones share the fault.
@@ -225,7 +227,10 @@ impl DiskFile for FaultyFile {
     }
 
     fn read_stored(&self, range: Range<u64>) -> Result<Bytes> {
-        self.real.read_stored(range)
+        let stored = self.real.read_stored(range)?;
+        let strikes = |part| self.path.to_string_lossy().contains(part);
+        let is_lost = matches!(self.lever.lock().fault, Fault::StoredIsLost(part) if strikes(part));
+        Ok(if is_lost { vec![0; stored.len()].into() } else { stored })
     }
 
     fn sync(&self, range: Range<u64>) -> Result<()> {

@@ -52,5 +52,9 @@ fn trouble(broker: &Broker, view: &PartitionView) -> Option<String> {
         .collect();
     let damaged = (!damaged.is_empty())
         .then(|| format!("offsets {} are damaged and not served", damaged.join(", ")));
-    damaged.or_else(|| broker.disk_watch.failure().map(str::to_owned))
+    let only_in_memory = || {
+        let offset = view.reader.damaged_from()?;
+        Some(format!("the disk has damage from offset {offset} on, and only memory has it whole"))
+    };
+    damaged.or_else(only_in_memory).or_else(|| broker.disk_watch.failure().map(str::to_owned))
 }

@@ -227,7 +227,7 @@ pub struct LogDescription {
     pub segments: u32,
     /// Largest timestamp in the log, `NO_TIMESTAMP` when it is empty.
     pub max_timestamp_ms: TimestampMs,
-    /// Why the broker does not serve all of the log, if so: quarantined ranges, a failed directory.
+    /// What is wrong with the log, if anything: damaged ranges, a failed directory.
     pub trouble: Option<String>,
 }
 

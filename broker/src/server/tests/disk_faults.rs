@@ -271,6 +271,24 @@ async fn controllers_that_wait_for_their_disks_do_not_depose_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn records_that_only_memory_has_whole_are_served_and_told_of() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+    let broker = TestBroker::start_on(disk.clone(), dir.path(), &[]).await;
+    let mut client = broker.connect().await;
+    let orders = client.create_topic("orders", 1).await;
+    client.produce(orders, batch(&["kept"])).await.unwrap();
+    disk.set(Fault::StoredIsLost("orders"));
+    let scrubbed = broker.inner().find_partition(orders).unwrap().reader.scrub(0, 1 << 20);
+    assert_eq!(scrubbed.unwrap().only_in_memory, Some(0..1));
+
+    let request = DescribeTopicRequest { name: "orders".to_owned() };
+    let trouble = client.call(&request, Bytes::new()).await.0.unwrap().logs.remove(0).trouble;
+    assert!(trouble.is_some_and(|it| it.contains("offset 0") && it.contains("only memory")));
+    assert_eq!(client.read_all(orders, 0).await, ["kept"]);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn who_waits_for_a_flush_is_served_before_flushes_that_nobody_waits_for() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let settings = [("flush_interval", "10ms"), ("shard_threads", "1")];
