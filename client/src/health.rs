@@ -1,5 +1,7 @@
 //! Whether a cluster is healthy, and if not, why.
 
+mod damage;
+
 use std::time::Duration;
 
 use tidemark_protocol::{
@@ -39,7 +41,8 @@ pub struct Health {
 }
 
 impl Admin {
-    /// Asks every broker how it is, and looks for partitions without a leader or with too few replicas in sync.
+    /// Asks every broker how it is, and looks for partitions without a leader, with too few replicas in sync, or with
+    /// damaged ones only.
     ///
     /// # Errors
     /// When no broker answers. A broker that does not is a problem in the list.
@@ -65,6 +68,10 @@ impl Admin {
             }
         }
         problems.extend(quorum_state(self, &metadata).await);
+        // Any other problem may keep followers silent, or their brokers from answering.
+        if problems.is_empty() {
+            problems.extend(damage::problem(self, &metadata).await);
+        }
         Ok(Health {
             problems,
             notes: notes(&metadata),

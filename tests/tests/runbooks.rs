@@ -19,6 +19,7 @@ use tidemark_tests::{
 const TOPIC: &str = "ledger";
 /// Well below `shutdown_timeout`, after which a node ends what has not ended by itself.
 const STOPS_WITHIN: Duration = Duration::from_secs(4);
+const FIRST_SEGMENT: &str = "topics/ledger/0/00000000000000000000.log";
 /// Where in its first segment a replica is damaged: in the middle of a batch.
 const DAMAGE_AT: u64 = 30_000;
 
@@ -78,8 +79,7 @@ fn a_damaged_replica_is_told_of_and_copied_anew_from_the_others() -> Result<()> 
         cluster.await_in_sync(TOPIC)?;
         let damaged = cluster.await_leader(TOPIC, 0, None)?;
         cluster.terminate(damaged)?;
-        let log = format!("topics/{TOPIC}/0/00000000000000000000.log");
-        damage(&cluster.files(damaged)?.join(log))?;
+        damage(&cluster.files(damaged)?.join(FIRST_SEGMENT))?;
         cluster.start_all()?;
         cluster.await_in_sync(TOPIC)?;
 
@@ -109,6 +109,32 @@ fn a_damaged_replica_is_told_of_and_copied_anew_from_the_others() -> Result<()> 
         cluster.await_in_sync(TOPIC)?;
         lead(damaged);
         ensure!(cli.done(&["consume", TOPIC, "-e"]).text() == sent, "other records than sent");
+        Ok(())
+    })
+}
+
+#[test]
+fn health_names_a_partition_whose_replicas_are_all_damaged() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(3).flag("scrub-interval", "200ms"), |cluster| {
+        cluster.create_topic(NewTopic::new(TOPIC).partitions(1).replication_factor(3))?;
+        let cli = cluster.cli();
+        cli.pipe(&["produce", TOPIC, "--quiet"], "record\n".repeat(20_000).as_bytes()).exits(0);
+        cluster.await_in_sync(TOPIC)?;
+        cli.done(&["cluster", "health", "--wait", "30s"]);
+        for node in cluster.ids() {
+            damage(&cluster.files(node)?.join(FIRST_SEGMENT))?;
+        }
+        cluster.await_metadata("the leadership gone round twice", |metadata| {
+            view::partition(metadata, TOPIC, 0).is_some_and(|it| it.leader_epoch > 6)
+        })?;
+        let health = cli.run(&["cluster", "health", "-o", "json"]);
+        let problems = health.exits(6).json()["problems"].to_string();
+        ensure!(problems.contains("all replicas in sync are damaged"), "{problems}");
+        ensure!(problems.contains("ledger/0"), "{problems}");
+
+        cli.done(&["partition", "move", "ledger/0", "--to", "1", "--yes"]);
+        cli.pipe(&["produce", TOPIC, "--quiet"], b"new\n").exits(0);
+        cli.done(&["cluster", "health", "--wait", "30s"]);
         Ok(())
     })
 }

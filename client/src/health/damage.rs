@@ -1,0 +1,79 @@
+//! Finds partitions whose replicas in sync are all damaged. Their metadata looks healthy, but they commit nothing: each
+//! replica hands the leadership on, and none follows another.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    time::Duration,
+};
+
+use futures_util::{StreamExt as _, stream};
+use tidemark_protocol::{
+    BrokerId, TopicPartition,
+    messages::{MetadataResponse, PartitionReplicas},
+};
+
+use crate::{
+    admin::Admin,
+    placement::{self, Partition},
+    quantity,
+};
+
+/// Time limit for each of the two rounds of questions.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Topics that brokers are asked about at the same time.
+const QUESTIONS_IN_FLIGHT: usize = 16;
+
+/// Names such partitions, if there are any.
+pub(super) async fn problem(admin: &Admin, metadata: &MetadataResponse) -> Option<String> {
+    let admin = &admin.clone().with_timeout(TIMEOUT);
+    let suspects = with_silent_followers(admin, metadata).await;
+    let troubled = troubled_logs(admin, &suspects).await;
+    let is_stuck = |it: &&Partition| {
+        it.metadata.isr.iter().all(|broker| troubled.contains(&(*broker, it.id())))
+    };
+    let stuck: Vec<_> = suspects.iter().filter(is_stuck).collect();
+    let first = stuck.first()?;
+    Some(format!(
+        "{} refusing records with acks=all, because all replicas in sync are damaged: {}; \
+         copy the files on each broker, then keep one replica, as with `tidemark partition move {first} --to {}`",
+        quantity::counted(stuck.len() as u64, "partition"),
+        placement::named(&stuck),
+        first.metadata.isr[0],
+    ))
+}
+
+/// Partitions in which a replica in sync has not reported to the leader, as a damaged one never does. One request to each
+/// leader finds them, whereas the logs have to be asked for topic by topic.
+async fn with_silent_followers(admin: &Admin, metadata: &MetadataResponse) -> Vec<Partition> {
+    let mut partitions = placement::partitions(&metadata.topics);
+    partitions.retain(|it| it.metadata.isr.len() > 1);
+    let named: Vec<_> = partitions.iter().map(|it| (&it.topic, it.index)).collect();
+    let seen = admin.describe_replicas(&named).await.unwrap_or_default();
+    let have_reported = |seen: PartitionReplicas| {
+        seen.replicas.iter().all(|replica| !replica.in_sync || replica.log_end_offset.is_some())
+    };
+    // A leader that is handing over may not answer.
+    let silent = partitions.into_iter().zip(seen);
+    silent.filter_map(|(it, seen)| (!seen.is_ok_and(have_reported)).then_some(it)).collect()
+}
+
+/// The logs of these partitions' topics with which something is wrong.
+async fn troubled_logs(
+    admin: &Admin,
+    partitions: &[Partition],
+) -> HashSet<(BrokerId, TopicPartition)> {
+    let mut questions = BTreeSet::new();
+    for partition in partitions {
+        questions.extend(partition.metadata.isr.iter().map(|id| (partition.topic.clone(), *id)));
+    }
+    let ask = |(topic, broker): (String, BrokerId)| async move {
+        let Ok(answer) = admin.describe_topic_on(broker, &topic).await else { return Vec::new() };
+        let topic_id = answer.topic.id;
+        let troubled = answer.logs.iter().filter(|log| log.trouble.is_some());
+        troubled
+            .map(|log| (broker, TopicPartition { topic_id, partition: log.partition }))
+            .collect()
+    };
+    let answers = stream::iter(questions).map(ask).buffer_unordered(QUESTIONS_IN_FLIGHT);
+    answers.take_until(tokio::time::sleep(TIMEOUT)).flat_map(stream::iter).collect().await
+}
