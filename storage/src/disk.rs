@@ -27,7 +27,7 @@ use bytes::Bytes;
 
 pub use real::{MappedFile, RealDisk, RealLock};
 pub use sim::{FaultCounts, Faults, SimDisk, SimFile, SimLock};
-pub use slice::FileSlice;
+pub use slice::{FileSlice, Tally};
 
 // Its name in the first release.
 #[doc(hidden)]

@@ -12,7 +12,7 @@ use std::sync::{
 };
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::{Offset, TimestampMs};
+use tidemark_protocol::{Offset, TimestampMs, batch::BatchHeader};
 
 /// There is no timestamp yet. It is lower than every real one.
 pub(crate) const NO_MAX_TIMESTAMP: TimestampMs = i64::MIN;
@@ -40,7 +40,9 @@ pub(crate) struct IndexEntry {
 
 #[derive(Debug, Default)]
 struct Slot {
-    relative_offset: AtomicU64,
+    relative_offset: AtomicU32,
+    /// [`SparseIndex::batches`] at this boundary.
+    batches: AtomicU32,
     position: AtomicU32,
     chain: AtomicU32,
     max_timestamp: AtomicI64,
@@ -51,26 +53,63 @@ struct Slot {
 pub(crate) struct SparseIndex {
     base: Offset,
     len: AtomicUsize,
+    /// How many batches this process has appended.
+    batches: AtomicU32,
+    /// From this position on all batches are among these, and have a record for each offset.
+    counted_from: AtomicU64,
     chunks: [OnceLock<Box<[Slot]>>; CHUNKS],
 }
 
 impl SparseIndex {
     pub(crate) fn new(base: Offset) -> Self {
-        Self { base, len: AtomicUsize::new(0), chunks: [const { OnceLock::new() }; CHUNKS] }
+        Self {
+            base,
+            len: AtomicUsize::new(0),
+            batches: AtomicU32::new(0),
+            counted_from: AtomicU64::new(u64::MAX),
+            chunks: [const { OnceLock::new() }; CHUNKS],
+        }
+    }
+
+    /// Counts a batch that is appended at `position`, after the entry for it was added and before the next. Only the writer of
+    /// the segment may call this.
+    pub(crate) fn count(&self, position: u64, header: &BatchHeader) {
+        let batches = self.batches.load(Ordering::Relaxed);
+        // The next entry publishes both.
+        self.batches.store(batches + 1, Ordering::Relaxed);
+        if u64::from(header.record_count) != u64::from(header.last_offset_delta) + 1 {
+            self.counted_from.store(position + header.batch_bytes as u64, Ordering::Relaxed);
+        } else if batches == 0 {
+            self.counted_from.store(position, Ordering::Relaxed);
+        }
+    }
+
+    /// How many batches lie between two entries, if that is known and each of their offsets has a record.
+    pub(crate) fn batches_between(&self, from: &IndexEntry, until: &IndexEntry) -> Option<u32> {
+        let batches_at = |position| {
+            let slot = self.slot(self.count_where(|it| it.position <= position).checked_sub(1)?);
+            let is_it = u64::from(slot.position.load(Ordering::Relaxed)) == position;
+            is_it.then(|| slot.batches.load(Ordering::Relaxed))
+        };
+        let batches = batches_at(until.position)? - batches_at(from.position)?;
+        (self.counted_from.load(Ordering::Relaxed) <= from.position).then_some(batches)
     }
 
     /// Adds an entry after all others. Only the writer of the segment may call this. If the index
-    /// is full, the entry is dropped: searches then take longer, but their results stay right.
+    /// is full, or the entry too far into the segment, it is dropped: searches then take longer, but
+    /// their results stay right.
     pub(crate) fn push(&self, entry: IndexEntry) {
         let index = self.len.load(Ordering::Relaxed);
         let (chunk, slot) = locate(index);
         let Some(chunk_cell) = self.chunks.get(chunk) else { return };
         let Ok(position) = u32::try_from(entry.position) else { return };
+        let Ok(relative_offset) = u32::try_from(entry.offset - self.base) else { return };
         let slots = chunk_cell.get_or_init(|| {
             std::iter::repeat_with(Slot::default).take(FIRST_CHUNK_SLOTS << chunk).collect()
         });
         let slot = &slots[slot];
-        slot.relative_offset.store(entry.offset - self.base, Ordering::Relaxed);
+        slot.relative_offset.store(relative_offset, Ordering::Relaxed);
+        slot.batches.store(self.batches.load(Ordering::Relaxed), Ordering::Relaxed);
         slot.position.store(position, Ordering::Relaxed);
         slot.chain.store(entry.chain, Ordering::Relaxed);
         slot.max_timestamp.store(entry.max_timestamp, Ordering::Relaxed);
@@ -82,12 +121,15 @@ impl SparseIndex {
         self.len.load(Ordering::Acquire)
     }
 
-    pub(crate) fn get(&self, index: usize) -> IndexEntry {
+    fn slot(&self, index: usize) -> &Slot {
         let (chunk, slot) = locate(index);
-        let slots = self.chunks[chunk].get().expect("entries below `len` were published");
-        let slot = &slots[slot];
+        &self.chunks[chunk].get().expect("entries below `len` were published")[slot]
+    }
+
+    pub(crate) fn get(&self, index: usize) -> IndexEntry {
+        let slot = self.slot(index);
         IndexEntry {
-            offset: self.base + slot.relative_offset.load(Ordering::Relaxed),
+            offset: self.base + u64::from(slot.relative_offset.load(Ordering::Relaxed)),
             position: slot.position.load(Ordering::Relaxed).into(),
             chain: slot.chain.load(Ordering::Relaxed),
             max_timestamp: slot.max_timestamp.load(Ordering::Relaxed),
@@ -97,12 +139,16 @@ impl SparseIndex {
     /// The last entry for which `before` is true; `before` must be true for a prefix of the
     /// entries.
     pub(crate) fn last_where(&self, before: impl Fn(&IndexEntry) -> bool) -> Option<IndexEntry> {
+        self.count_where(before).checked_sub(1).map(|index| self.get(index))
+    }
+
+    fn count_where(&self, before: impl Fn(&IndexEntry) -> bool) -> usize {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
             if before(&self.get(middle)) { low = middle + 1 } else { high = middle }
         }
-        low.checked_sub(1).map(|index| self.get(index))
+        low
     }
 
     pub(crate) fn to_vec(&self) -> Vec<IndexEntry> {
@@ -149,6 +195,8 @@ impl IndexFile {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_protocol::batch::{BatchBuilder, Compression};
+
     use super::*;
 
     fn entry(index: u64) -> IndexEntry {
@@ -184,6 +232,30 @@ mod tests {
         assert_eq!(index.last_where(|e| e.offset <= 1515), Some(entry(51)));
         assert_eq!(index.last_where(|e| e.max_timestamp < 26), Some(entry(5)));
         assert_eq!(index.last_where(|_| true), Some(entry(99)));
+    }
+
+    #[test]
+    fn batches_are_counted_from_the_first_append_and_behind_the_last_compacted_one() {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.push(0, None, None, &[]);
+        let mut whole = BatchHeader::parse(&builder.build().unwrap()).unwrap();
+        whole.batch_bytes = 2048;
+        let mut compacted = whole;
+        compacted.last_offset_delta = 4;
+        let index = SparseIndex::new(1000);
+        let append = |at: u64, header| {
+            index.push(entry(at));
+            index.count(at * 4096, &whole);
+            index.count(at * 4096 + 2048, header);
+        };
+        let between = |from, until| index.batches_between(&entry(from), &entry(until));
+        // As recovery does.
+        index.push(entry(0));
+        (1..4).for_each(|at| append(at, &whole));
+        assert_eq!([between(0, 3), between(1, 3), between(2, 4)], [None, Some(4), None]);
+        append(4, &compacted);
+        (5..7).for_each(|at| append(at, &whole));
+        assert_eq!([between(4, 6), between(5, 6)], [None, Some(2)]);
     }
 
     #[test]

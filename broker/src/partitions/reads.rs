@@ -10,7 +10,10 @@ use tidemark_protocol::{
     batch::BatchHeader,
     messages::{AbortedRecords, Isolation, StablePart},
 };
-use tidemark_storage::{ReadError, ReadOutcome, Residency, disk::FileSlice};
+use tidemark_storage::{
+    ReadError, ReadOutcome, Residency,
+    disk::{FileSlice, Tally},
+};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -276,11 +279,8 @@ fn out_of_range(view: &PartitionView, offset: Offset, high_watermark: Offset) ->
 
 /// Counts batches that are sent to a consumer.
 pub(crate) fn count(view: &PartitionView, bytes: &FileSlice, protocol: Protocol) {
-    let mut flow = Flow { batches: 0, records: 0, bytes: bytes.len() as u64 };
-    for header in bytes.batch_headers() {
-        flow.batches += 1;
-        flow.records += u64::from(header.record_count);
-    }
+    let Tally { batches, records } = bytes.tally();
+    let flow = Flow { batches: batches.into(), records: records.into(), bytes: bytes.len() as u64 };
     view.metrics.consumed(protocol, flow);
 }
 

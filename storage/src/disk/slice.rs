@@ -24,12 +24,39 @@ pub struct FileSlice {
     file: Option<Arc<File>>,
     /// Where the bytes begin in the file.
     offset: u64,
+    /// Known if the reader could tell it without a look at each batch.
+    tally: Option<Tally>,
+}
+
+/// How many batches there are, and records in them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    pub batches: u32,
+    pub records: u32,
+}
+
+impl Tally {
+    /// With more batches and records. The records of one read are far below the limit, unless headers lie.
+    pub(crate) fn and(self, batches: u32, records: u64) -> Self {
+        let records = u32::try_from(u64::from(self.records) + records).unwrap_or(u32::MAX);
+        Self { batches: self.batches + batches, records }
+    }
 }
 
 impl FileSlice {
     /// `bytes` are a mapping of the file from `offset` on.
     pub(super) fn of_file(bytes: Bytes, file: Arc<File>, offset: u64) -> Self {
-        Self { bytes, file: Some(file), offset }
+        Self { bytes, file: Some(file), offset, tally: None }
+    }
+
+    pub(crate) fn with_tally(self, tally: Option<Tally>) -> Self {
+        Self { tally, ..self }
+    }
+
+    /// Counts the whole batches with which the bytes begin.
+    pub fn tally(&self) -> Tally {
+        let with = |tally: Tally, header: BatchHeader| tally.and(1, header.record_count.into());
+        self.tally.unwrap_or_else(|| self.batch_headers().fold(Tally::default(), with))
     }
 
     pub fn bytes(&self) -> &Bytes {
@@ -93,6 +120,7 @@ impl FileSlice {
     pub fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
         self.offset += count as u64;
+        self.tally = None;
     }
 }
 
@@ -106,7 +134,7 @@ impl Deref for FileSlice {
 
 impl From<Bytes> for FileSlice {
     fn from(bytes: Bytes) -> Self {
-        Self { bytes, file: None, offset: 0 }
+        Self { bytes, file: None, offset: 0, tally: None }
     }
 }
 

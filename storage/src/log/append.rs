@@ -236,6 +236,7 @@ impl<D: Disk> Log<D> {
                 tail.segment.recent.push(tail.at);
                 tail.indexed = tail.at.position;
             }
+            tail.segment.recent.count(tail.at.position, &placed.batch.header);
             let timestamp = placed.batch.header.max_timestamp;
             newest = newest.max(timestamp);
             tail.last_batch = tail.at.position;

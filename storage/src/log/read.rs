@@ -29,7 +29,7 @@ use tidemark_protocol::{
 pub use self::scrub::Scrubbed;
 use super::{Shared, external_timestamp, quarantine};
 use crate::{
-    disk::{Disk, DiskFile, FileSlice},
+    disk::{Disk, DiskFile, FileSlice, Tally},
     error::ReadError,
     index::IndexEntry,
     segment::{OpenFile, Segment},
@@ -510,13 +510,14 @@ fn has_record(bytes: &Bytes, offset: Offset) -> bool {
 fn answer<D: Disk>(
     segment: &Segment<D>,
     file: &OpenFile<D>,
-    start: Option<u64>,
-    end: u64,
+    (start, end): (Option<u64>, u64),
     next_offset: Offset,
+    tally: Option<Tally>,
 ) -> Option<ReadOutcome<FileSlice>> {
     let start = start.filter(|start| *start < end)?;
     debug_assert!(end <= segment.end());
-    Some(ReadOutcome::Batches { bytes: file.file.file_slice(start..end), next_offset })
+    let bytes = file.file.file_slice(start..end).with_tally(tally);
+    Some(ReadOutcome::Batches { bytes, next_offset })
 }
 
 /// The position in the first of these segments from which on its bytes are hot, or a position after

@@ -11,7 +11,7 @@ use tidemark_protocol::{
 };
 use tidemark_storage::{
     Checkpoint, Cleanup, CompactionBounds, Disk, Log, LogConfig, LogIdentity, LogReader,
-    ReadOutcome, Recovery, Residency, SegmentFiles, StorageError,
+    ReadOutcome, Recovery, Residency, SegmentFiles, StorageError, disk::FileSlice,
 };
 
 pub(crate) const TOPICS: &str = "data/topics";
@@ -164,8 +164,10 @@ impl Model {
             panic!("{context}: a read that may block is never cold");
         };
         if let Ok(ReadOutcome::Batches { bytes: hot, .. }) =
-            reader.read(offset, upper_bound, max_bytes, Residency::Hot)
+            reader.slice(offset, upper_bound, max_bytes, Residency::Hot)
         {
+            let walked = FileSlice::from(hot.bytes().clone()).tally();
+            assert_eq!(hot.tally(), walked, "{context}: the index counts otherwise");
             assert_eq!(hot.is_empty(), bytes.is_empty(), "{context}: hot and cold differ");
         }
         let mut expected = self.batches.iter().filter(|b| b.next > offset && b.next <= upper_bound);

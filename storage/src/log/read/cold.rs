@@ -145,7 +145,7 @@ impl<D: Disk> LogReader<D> {
         Ok(if start.is_none() && complete {
             Some(nothing(request))
         } else {
-            answer(segment, file, start, end.position, end.offset)
+            answer(segment, file, (start, end.position), end.offset, None)
         })
     }
 }

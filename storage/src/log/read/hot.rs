@@ -7,7 +7,7 @@ use tidemark_protocol::{Offset, batch::BatchHeader};
 
 use super::{AttemptError, LogReader, ReadOutcome, ReadRequest, answer, nothing};
 use crate::{
-    disk::{Disk, DiskError, DiskFile, FileSlice},
+    disk::{Disk, DiskError, DiskFile, FileSlice, Tally},
     index::IndexEntry,
     segment::{OpenFile, Segment},
     walk::{Walk, WalkError},
@@ -92,6 +92,8 @@ impl<D: Disk> LogReader<D> {
         };
         let mut start = None;
         let mut next_offset = floor.offset;
+        // The batches between the floor and the start, and those from there on.
+        let (mut skipped, mut tally) = (0, Some(Tally::default()));
         loop {
             let position = hot.walk.position();
             let header = match hot.next(next_offset)? {
@@ -127,15 +129,21 @@ impl<D: Disk> LogReader<D> {
                         entry.position <= until && entry.offset <= request.upper_bound
                     });
                     if let Some(near) = near.filter(|near| near.position > position) {
+                        let records = near.offset - header.base_offset;
+                        let batches = segment.recent.batches_between(&floor, &near);
+                        tally = batches.map(|all| Tally::default().and(all - skipped, records));
                         next_offset = near.offset;
                         hot.walk.seek(near.position);
                         continue;
                     }
                 }
+                tally = tally.map(|tally| tally.and(1, header.record_count.into()));
+            } else {
+                skipped += 1;
             }
             next_offset = header.next_offset();
             hot.walk.skip(&header);
         }
-        Ok(answer(segment, file, start, hot.walk.position(), next_offset))
+        Ok(answer(segment, file, (start, hot.walk.position()), next_offset, tally))
     }
 }
