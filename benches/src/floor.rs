@@ -41,6 +41,8 @@ const DELETE: u8 = b'D';
 const FLUSH: u8 = 1;
 /// Bytes that are received at a time, unless a batch is larger. More would not stay in the processor's cache.
 const RECEIVE_BYTES: usize = 256 << 10;
+/// Reads whose answers may share a packet.
+const READS_PER_ANSWER_MAX: u32 = 4;
 /// Most bytes in one write to a reader.
 const SEND_BYTES: u64 = 1 << 20;
 
@@ -145,6 +147,24 @@ impl Partition {
     }
 }
 
+/// Reads since the last answer.
+#[derive(Default)]
+struct Unanswered(u32);
+
+impl Unanswered {
+    /// Counts a read, and says whether to answer it now: not each time while a whole further read has arrived.
+    fn is_due(&mut self, stream: &TcpStream, read_bytes: usize) -> io::Result<bool> {
+        self.0 += 1;
+        let is_due = self.0 == READS_PER_ANSWER_MAX
+            || read_bytes < RECEIVE_BYTES / 2
+            || rustix::io::ioctl_fionread(stream)? < RECEIVE_BYTES as u64;
+        if is_due {
+            self.0 = 0;
+        }
+        Ok(is_due)
+    }
+}
+
 type Partitions = Arc<Mutex<HashMap<u64, Arc<Partition>>>>;
 
 /// Serves until the process ends. Prints the address first.
@@ -202,6 +222,7 @@ fn store(mut stream: TcpStream, partition: &Arc<Partition>) -> io::Result<()> {
         })
         .transpose()?;
     let (mut buffer, mut filled) = (vec![0; RECEIVE_BYTES], 0);
+    let mut unanswered = Unanswered::default();
     while let Ok(count @ 1..) = stream.read(&mut buffer[filled..]) {
         filled += count;
         let whole = check_batches(&buffer[..filled]);
@@ -215,7 +236,9 @@ fn store(mut stream: TcpStream, partition: &Arc<Partition>) -> io::Result<()> {
         } else {
             partition.stored.store(end, Ordering::Relaxed);
             partition.announce(&partition.readable, end);
-            stream.write_all(&end.to_be_bytes())?;
+            if unanswered.is_due(&stream, count)? {
+                stream.write_all(&end.to_be_bytes())?;
+            }
         }
         buffer.copy_within(whole..filled, 0);
         filled -= whole;

@@ -6,6 +6,7 @@
 //! API: the door decodes and begins requests and returns bytes. Every buffer has a bound, and a
 //! peer that does not read its replies is closed.
 
+mod backlog;
 mod door;
 mod in_flight;
 mod read_size;
@@ -21,6 +22,7 @@ use tokio::{
 };
 
 use self::{
+    backlog::Backlog,
     door::Unanswered,
     in_flight::{Answered, InFlight},
     read_size::ReadSize,
@@ -140,6 +142,7 @@ pub(crate) struct Connection<D: Door> {
     door: D,
     received: BytesMut,
     read_size: ReadSize,
+    backlog: Backlog,
     /// Whether `received` may hold a whole request that did not begin for lack of room.
     undecoded: bool,
     /// A request that waits for earlier ones.
@@ -174,6 +177,7 @@ impl<D: Door> Connection<D> {
             door,
             received,
             read_size: ReadSize::default(),
+            backlog: Backlog::default(),
             undecoded: true,
             waiting: None,
             in_flight: InFlight::default(),
@@ -233,7 +237,11 @@ impl<D: Door> Connection<D> {
         self.collect_replies();
         // Among them may be the last one of a login, after which an idle client sends nothing more.
         self.look_at_peer();
-        self.send_queue.send(&mut self.stream)?;
+        // Replies that have waited for a flush or for followers are late enough, and come in bunches anyway.
+        let is_answered = self.in_flight.is_empty();
+        if !self.backlog.defers(|| if is_answered { self.stream.unread_bytes() } else { 0 }) {
+            self.send_queue.send(&mut self.stream)?;
+        }
         if self.can_begin() {
             // Collecting replies made room for a request that was read already, or answered what it
             // waited for.
@@ -425,6 +433,7 @@ impl<D: Door> Connection<D> {
             return;
         }
         self.read_size.has_read(bytes);
+        self.backlog.has_read(bytes);
         self.undecoded = true;
         self.ticks.received = true;
     }

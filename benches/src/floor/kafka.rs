@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rustix::net::SendFlags;
 use tidemark_protocol::batch::{Batch, BatchHeader};
 
-use super::{Partition, Partitions, RECEIVE_BYTES, find, send_range};
+use super::{Partition, Partitions, RECEIVE_BYTES, Unanswered, find, send_range};
 use crate::kafka::{FETCH_BYTES, PRODUCE, read_frame};
 
 /// What is read of a request.
@@ -74,14 +74,18 @@ fn store(mut stream: TcpStream, partition: &Arc<Partition>, first: Request) -> i
     let (mut buffer, mut filled, mut whole) = (BytesMut::zeroed(RECEIVE_BYTES), 0, 0);
     let mut requests = vec![first];
     let mut received = buffer.freeze();
+    let (mut unanswered, mut answers) = (Unanswered::default(), Vec::new());
     loop {
         if !requests.is_empty() {
-            let (end, answers) = append(partition, &requests)?;
+            let end = append(partition, &requests, &mut answers)?;
             if partition.is_flushed {
-                unflushed.send((end, answers)).map_err(io::Error::other)?;
+                unflushed.send((end, std::mem::take(&mut answers))).map_err(io::Error::other)?;
             } else {
                 partition.announce(&partition.readable, end);
-                stream.write_all(&answers)?;
+                if unanswered.is_due(&stream, filled)? {
+                    stream.write_all(&answers)?;
+                    answers.clear();
+                }
             }
         }
         requests.clear();
@@ -101,16 +105,16 @@ fn store(mut stream: TcpStream, partition: &Arc<Partition>, first: Request) -> i
     }
 }
 
-/// Checks the batches and writes them with one system call. Returns the end of the partition, and the answers.
-fn append(partition: &Partition, requests: &[Request]) -> io::Result<(u64, Vec<u8>)> {
-    let (mut slices, mut answers) = (Vec::with_capacity(requests.len()), Vec::new());
+/// Checks the batches and writes them with one system call, and adds the answers. Returns the end of the partition.
+fn append(partition: &Partition, requests: &[Request], answers: &mut Vec<u8>) -> io::Result<u64> {
+    let mut slices = Vec::with_capacity(requests.len());
     for request in requests {
         let batch = Batch::parse(&mut request.rest.slice(4..)).map_err(io::Error::other)?;
         batch.validate_for_append(usize::MAX).map_err(io::Error::other)?;
         partition.first_batch.get_or_init(|| batch.header);
         slices.push(IoSlice::new(&request.rest[4..]));
         // Three offsets and times, and the throttle time.
-        request.answer(&mut answers, &[], &[0; 28], 0);
+        request.answer(answers, &[], &[0; 28], 0);
     }
     let (mut rest, mut end) = (&mut slices[..], partition.stored.load(Ordering::Relaxed));
     while !rest.is_empty() {
@@ -119,7 +123,7 @@ fn append(partition: &Partition, requests: &[Request]) -> io::Result<(u64, Vec<u
         end += written as u64;
     }
     partition.stored.store(end, Ordering::Relaxed);
-    Ok((end, answers))
+    Ok(end)
 }
 
 /// Group commit: one flush and one packet cover all requests that were written before the flush.

@@ -56,6 +56,12 @@ impl Stream {
         self.discard_unsent();
     }
 
+    /// Bytes that have arrived and are not read yet, as far as the kernel says.
+    pub(super) fn unread_bytes(&self) -> usize {
+        let unread = self.socket().and_then(|socket| rustix::io::ioctl_fionread(&*socket).ok());
+        unread.map_or(0, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX))
+    }
+
     /// Whether encrypted bytes wait for the socket. They may have no reply behind them, as when a
     /// peer renews its keys.
     pub(super) fn owes_bytes(&self) -> bool {

@@ -1,0 +1,58 @@
+//! When replies wait for those of the next read.
+//!
+//! A packet of replies costs the broker a tenth of what a full read does, and wakes the peer. One that has sent more than the
+//! broker can read at once is not waiting for them yet.
+
+use super::read_size::READ_BYTES_MAX;
+
+/// Further reads that a reply may wait for. Each takes some 200 µs.
+const DEFERRALS_MAX: u8 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// Whether the connection has just read as much as it reads at once.
+    is_read_full: bool,
+    deferrals: u8,
+}
+
+impl Backlog {
+    pub(super) fn has_read(&mut self, bytes: usize) {
+        self.is_read_full = bytes >= READ_BYTES_MAX;
+    }
+
+    /// Whether to read again before replies are sent. Asked once after each event, so after any other than a read they are
+    /// sent. `unread_bytes` is a system call.
+    pub(super) fn defers(&mut self, unread_bytes: impl FnOnce() -> usize) -> bool {
+        let defers = std::mem::take(&mut self.is_read_full)
+            && self.deferrals < DEFERRALS_MAX
+            && unread_bytes() >= READ_BYTES_MAX;
+        self.deferrals = if defers { self.deferrals + 1 } else { 0 };
+        defers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn defers_after(backlog: &mut Backlog, read_bytes: usize, unread_bytes: usize) -> bool {
+        backlog.has_read(read_bytes);
+        backlog.defers(|| unread_bytes)
+    }
+
+    #[test]
+    fn a_peer_that_stays_ahead_gets_its_replies_after_every_fourth_read() {
+        let mut backlog = Backlog::default();
+        let sent = (1..=9).filter(|_| !defers_after(&mut backlog, READ_BYTES_MAX, 1 << 20));
+        assert_eq!(sent.collect::<Vec<_>>(), [4, 8]);
+    }
+
+    #[test]
+    fn replies_wait_only_for_a_read_that_will_be_full() {
+        let mut backlog = Backlog::default();
+        assert!(!defers_after(&mut backlog, READ_BYTES_MAX, READ_BYTES_MAX - 1));
+        assert!(!defers_after(&mut backlog, 100, 1 << 20));
+        assert!(defers_after(&mut backlog, READ_BYTES_MAX, READ_BYTES_MAX));
+        assert!(!backlog.defers(|| 1 << 20), "the connection did not read, as during a pause");
+    }
+}
