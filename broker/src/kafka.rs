@@ -305,7 +305,8 @@ impl Door for KafkaDoor {
                 self.last_request_bytes = request.wire_bytes;
                 if let Some(id) = &mut request.client_id {
                     if *id != self.client_id {
-                        self.client_id = detached(id);
+                        // A slice would keep all that was received with it, for as long as a request waits for its flush.
+                        self.client_id = StrBytes::from_string(id.as_str().to_owned());
                     }
                     id.clone_from(&self.client_id);
                 }
@@ -413,12 +414,6 @@ impl Context {
         });
         named.collect()
     }
-}
-
-/// A copy of text in a request. The text itself is a slice of all that was received with it: while a produce request waits
-/// for its flush, the connection would need a new buffer for each read.
-fn detached(text: &StrBytes) -> StrBytes {
-    StrBytes::from_string(text.as_str().to_owned())
 }
 
 /// The id of a topic. [`TopicId::ZERO`] belongs to no topic, so a request for an unknown name is

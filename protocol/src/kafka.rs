@@ -3,8 +3,8 @@
 //!
 //! The messages are those of the `kafka-protocol` crate. This module adds framing, headers, a check
 //! of every length before memory is allocated for it ([`layout`]), fetch responses whose records are
-//! not copied ([`fetch`]), and the versions that the crate does not know: `rewrite`, and
-//! [`message_set`] for the records in them.
+//! not copied ([`fetch`]), a shorter way for [`produce`], and the versions that the crate does not
+//! know: `rewrite`, and [`message_set`] for the records in them.
 
 pub mod apis;
 mod consumer_protocol;
@@ -12,7 +12,9 @@ pub mod error;
 pub mod fetch;
 pub mod layout;
 pub mod message_set;
+pub mod produce;
 mod rewrite;
+mod writer;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub use kafka_protocol::{
@@ -153,19 +155,18 @@ fn open(mut frame: Bytes, wire_bytes: usize) -> Result<Request, RequestError> {
     };
     let correlation = i32::from_be_bytes([head[4], head[5], head[6], head[7]]);
     let is_flexible = api.key.request_header_version(version) >= 2;
-    let whole = frame.clone();
-    let (client_id, length) = layout::client_id(&whole[HEAD_BYTES..], is_flexible)
+    let (client_id, length) = layout::client_id(&frame[HEAD_BYTES..], is_flexible)
         .map_err(|error| RequestError::Header(error.to_string()))?;
+    let client_id = client_id.map(|id| {
+        let text = StrBytes::from_utf8(frame.slice_ref(id));
+        text.unwrap_or_else(|_| StrBytes::from_string(String::from_utf8_lossy(id).into_owned()))
+    });
     frame.advance(HEAD_BYTES + length);
     api.check(version, &frame).map_err(|error| RequestError::Malformed {
         api: api.key,
         version,
         reason: error.to_string(),
     })?;
-    let client_id = client_id.map(|id| {
-        let text = StrBytes::from_utf8(whole.slice_ref(id));
-        text.unwrap_or_else(|_| StrBytes::from_string(String::from_utf8_lossy(id).into_owned()))
-    });
     let (is_served, body) = (true, frame);
     Ok(Request { api, version, is_served, correlation, client_id, body, wire_bytes })
 }

@@ -8,7 +8,7 @@ use tidemark_protocol::{
     ErrorCode, TopicId,
     kafka::{
         Request, ResponseError, StrBytes,
-        fetch::{Endpoint, FetchedPartition, FetchedTopic, encode_throttled_fetch},
+        fetch::{FetchedPartition, FetchedTopic, encode_throttled_fetch},
         messages::{ApiKey, FetchRequest, FetchResponse},
     },
     messages::{self, FetchPartition, Isolation},
@@ -18,9 +18,7 @@ use tidemark_storage::disk::FileSlice;
 use super::{
     KafkaDoor, code_by_id, isolation,
     leaders::Leaders,
-    message_sets,
-    metadata::number,
-    milliseconds, partition,
+    message_sets, milliseconds, partition,
     reply::{Replier, refused},
     signed, topic_id, unsigned,
 };
@@ -99,13 +97,7 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
                 partitions: answers.by_ref().take(partitions).collect(),
             })
             .collect();
-        let endpoints = leaders.endpoints().into_iter().map(|broker| Endpoint {
-            id: number(Some(broker.id)),
-            host: broker.host,
-            port: broker.port,
-            rack: broker.rack,
-        });
-        let endpoints: Vec<_> = endpoints.collect();
+        let endpoints = leaders.endpoints();
         let pause = broker.charge(context.client(), Traffic::Consumed, read_bytes);
         let request = (version, correlation);
         let encoded = encode_throttled_fetch(request, milliseconds(pause), &topics, &endpoints);

@@ -4,8 +4,7 @@
 use std::collections::BTreeSet;
 
 use tidemark_protocol::{
-    BrokerId, TopicPartition,
-    messages::{BrokerMetadata, MetadataRequest},
+    BrokerId, TopicPartition, kafka::fetch::Endpoint, messages::MetadataRequest,
 };
 
 use super::metadata::number;
@@ -32,13 +31,18 @@ impl<'a> Leaders<'a> {
     }
 
     /// Where the clients find those leaders.
-    pub(super) fn endpoints(&self) -> Vec<BrokerMetadata> {
+    pub(super) fn endpoints(&self) -> Vec<Endpoint> {
         if self.named.is_empty() {
             return Vec::new();
         }
-        let mut brokers =
-            service::metadata::metadata(self.broker, &MetadataRequest::NO_TOPICS).brokers;
-        brokers.retain(|broker| self.named.contains(&broker.id));
-        brokers
+        let brokers = service::metadata::metadata(self.broker, &MetadataRequest::NO_TOPICS).brokers;
+        let named = brokers.into_iter().filter(|broker| self.named.contains(&broker.id));
+        let endpoints = named.map(|broker| Endpoint {
+            id: number(Some(broker.id)),
+            host: broker.host,
+            port: broker.port,
+            rack: broker.rack,
+        });
+        endpoints.collect()
     }
 }

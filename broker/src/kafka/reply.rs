@@ -2,6 +2,7 @@
 
 use std::{any::Any, time::Instant};
 
+use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure,
     kafka::{
@@ -22,7 +23,7 @@ pub(super) struct Replier {
     counterpart: Option<Api>,
     version: i16,
     correlation: i32,
-    received_at: Instant,
+    pub(super) received_at: Instant,
 }
 
 impl Replier {
@@ -47,8 +48,13 @@ impl Replier {
         response: &M,
     ) -> Reply {
         let encoded = encode_served_response(self.api, response, self.version, self.correlation);
-        let reply = self.finish(encoded.map(|whole| Reply::new(whole, Vec::new())));
+        let reply = self.whole(encoded);
         if refuses_login(response) { reply.refusing_login() } else { reply }
+    }
+
+    /// Replies with a response that is encoded in one piece.
+    pub(super) fn whole(self, encoded: Result<Bytes, String>) -> Reply {
+        self.finish(encoded.map(|whole| Reply::new(whole, Vec::new())))
     }
 
     /// Sends an encoded response, or closes the connection if encoding failed.

@@ -24,7 +24,7 @@ pub(super) async fn begin(door: &mut NativeDoor, frame: Frame, received_at: Inst
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
     let acks = request.acks;
-    let produce = match split(frame, request) {
+    let produce = match split(frame, request, received_at) {
         Ok(produce) => produce,
         Err(failure) if acks == Acks::None => {
             replier.count_failure(&failure);
@@ -33,7 +33,7 @@ pub(super) async fn begin(door: &mut NativeDoor, frame: Frame, received_at: Inst
         Err(failure) => return replier.refuse(&failure),
     };
     let broker = door.broker.clone();
-    let outcomes = produce::begin(&broker, produce).await;
+    let outcomes = produce::begin(&broker, broker.image(), produce).await;
     let pending = async move {
         let outcomes = outcomes.await;
         let bytes = charged_bytes(&outcomes, held_bytes);
@@ -53,7 +53,7 @@ pub(super) async fn begin(door: &mut NativeDoor, frame: Frame, received_at: Inst
     Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
 }
 
-fn split(frame: Frame, request: ProduceRequest) -> Result<Produce, Failure> {
+fn split(frame: Frame, request: ProduceRequest, received_at: Instant) -> Result<Produce, Failure> {
     let mut payload = frame.payload;
     let claimed: usize = request.partitions.iter().map(|part| part.batch_bytes as usize).sum();
     if claimed != payload.len() {
@@ -75,6 +75,7 @@ fn split(frame: Frame, request: ProduceRequest) -> Result<Produce, Failure> {
         protocol: Protocol::Native,
         transactional_id: request.transactional_id.map(Into::into),
         keeps_epoch: false,
+        received_at,
         shares: shares.collect(),
     })
 }

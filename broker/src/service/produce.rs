@@ -1,7 +1,11 @@
 //! Produces records: validates them on the connection's task, has the shard append them, and
 //! answers when the requested replicas have them.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use tidemark_controller::{Image, TopicConfig};
@@ -41,6 +45,8 @@ pub(crate) struct Produce {
     pub(crate) transactional_id: Option<Arc<str>>,
     /// Whether the producer's transactions share an epoch, as before KIP-890.
     pub(crate) keeps_epoch: bool,
+    /// Its time limit counts from here.
+    pub(crate) received_at: Instant,
     pub(crate) shares: Vec<Share>,
 }
 
@@ -111,13 +117,14 @@ enum Begun {
 /// they are appended together.
 pub(crate) async fn begin(
     broker: &Guarded,
+    mut image: Arc<Image>,
     produce: Produce,
 ) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
+    let mut queued_at = produce.received_at;
     if !produce.shares.iter().all(|share| broker.partitions.is_led(share.partition)) {
         await_leadership(broker, &produce.shares).await;
+        (image, queued_at) = (broker.image(), broker.clock.now());
     }
-    let image = broker.image();
-    let queued_at = broker.clock.now();
     let wait_ms = produce.timeout_ms.min(TIMEOUT_MS_MAX);
     let deadline_ms = broker.clock.monotonic_ms_at(queued_at) + u64::from(wait_ms);
     let transactional_id = produce.transactional_id;

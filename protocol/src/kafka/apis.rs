@@ -8,6 +8,7 @@ use kafka_protocol::messages::ApiKey;
 
 use super::{
     layout::{self, LayoutError},
+    produce,
     rewrite::{response_layout, rewrite},
 };
 
@@ -17,7 +18,7 @@ pub struct Api {
     pub key: ApiKey,
     pub min: i16,
     pub max: i16,
-    layout: &'static str,
+    pub(super) layout: &'static str,
 }
 
 const fn api(key: ApiKey, min: i16, max: i16, layout: &'static str) -> Api {
@@ -109,7 +110,10 @@ impl Api {
 
     /// Checks all lengths in a request's body. Returns how many bytes follow its last field.
     pub(super) fn check(&self, version: i16, body: &[u8]) -> Result<usize, LayoutError> {
-        layout::check(self.layout, version, self.is_flexible(version), body)
+        match self.key {
+            ApiKey::Produce => produce::check(body, version),
+            _ => layout::check(self.layout, version, self.is_flexible(version), body),
+        }
     }
 
     /// The body of a request in version `to`, made from that in version `from`. Texts in it are

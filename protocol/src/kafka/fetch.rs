@@ -7,7 +7,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::StrBytes;
 
-use super::{begin_response, end_response};
+pub use super::writer::Endpoint;
+use super::{end_response, writer::Writer};
 use crate::TopicId;
 
 /// Versions from which on fields are there, or look different.
@@ -20,9 +21,8 @@ const FLEXIBLE: i16 = 12;
 const WITH_TOPIC_IDS: i16 = 13;
 const WITH_ENDPOINTS: i16 = 16;
 
-/// Tags of optional fields.
+/// Tag of a partition's leader.
 const LEADER_TAG: u8 = 1;
-const ENDPOINTS_TAG: u8 = 0;
 
 /// No such offset or replica.
 const NONE: i8 = -1;
@@ -49,15 +49,6 @@ pub struct FetchedPartition {
     pub records: Bytes,
     /// The current leader and its epoch, where they explain the error.
     pub leader: Option<(i32, i32)>,
-}
-
-/// Where a leader is found that a partition of the response names.
-#[derive(Clone, Debug)]
-pub struct Endpoint {
-    pub id: i32,
-    pub host: String,
-    pub port: u16,
-    pub rack: Option<String>,
 }
 
 impl FetchedPartition {
@@ -93,9 +84,9 @@ pub fn encode_throttled_fetch(
     topics: &[FetchedTopic],
     endpoints: &[Endpoint],
 ) -> Result<Vec<Bytes>, String> {
-    let is_flexible = version >= FLEXIBLE;
-    let out = begin_response(i16::from(is_flexible), correlation);
-    let mut writer = Writer { out, done: Vec::new(), done_bytes: 0, is_flexible };
+    let mut writer = Writer::new(correlation, version >= FLEXIBLE);
+    // The slices in front of the one that is being written.
+    let mut done = Vec::new();
     if version >= WITH_THROTTLE_TIME {
         writer.out.put_i32(throttle_time_ms);
     }
@@ -113,139 +104,51 @@ pub fn encode_throttled_fetch(
         }
         writer.count(topic.partitions.len());
         for partition in &topic.partitions {
-            writer.partition(version, partition);
+            write_fields(&mut writer, version, partition);
+            if !partition.records.is_empty() {
+                done.extend([writer.out.split().freeze(), partition.records.clone()]);
+            }
+            writer.tagged_leader(LEADER_TAG, partition.leader);
         }
         writer.no_tagged_fields();
     }
-    if version >= WITH_ENDPOINTS && !endpoints.is_empty() {
-        writer.endpoints(endpoints);
-    } else {
-        writer.no_tagged_fields();
+    writer.tagged_endpoints(if version >= WITH_ENDPOINTS { endpoints } else { &[] });
+    if done.is_empty() {
+        return Ok(vec![writer.finish()?]);
     }
-    writer.finish()
+    done.push(writer.out.freeze());
+    let mut first = BytesMut::from(done[0].as_ref());
+    end_response(&mut first, done.iter().map(Bytes::len).sum())?;
+    done[0] = first.freeze();
+    Ok(done)
 }
 
-struct Writer {
-    /// The slice that is being written, behind those in `done`.
-    out: BytesMut,
-    done: Vec<Bytes>,
-    done_bytes: usize,
-    is_flexible: bool,
-}
-
-impl Writer {
-    fn partition(&mut self, version: i16, partition: &FetchedPartition) {
-        self.out.put_i32(partition.index);
-        self.out.put_i16(partition.error);
-        self.out.put_i64(partition.high_watermark);
-        if version >= WITH_TRANSACTIONS {
-            self.out.put_i64(partition.last_stable_offset);
-        }
-        if version >= WITH_LOG_START {
-            self.out.put_i64(partition.log_start_offset);
-        }
-        match &partition.aborted {
-            _ if version < WITH_TRANSACTIONS => {}
-            None if self.is_flexible => self.out.put_u8(0),
-            None => self.out.put_i32(NONE.into()),
-            Some(aborted) => {
-                self.count(aborted.len());
-                for (producer_id, first_offset) in aborted {
-                    self.out.put_i64(*producer_id);
-                    self.out.put_i64(*first_offset);
-                    self.no_tagged_fields();
-                }
+/// Writes a partition up to the length of its records.
+fn write_fields(writer: &mut Writer, version: i16, partition: &FetchedPartition) {
+    writer.out.put_i32(partition.index);
+    writer.out.put_i16(partition.error);
+    writer.out.put_i64(partition.high_watermark);
+    if version >= WITH_TRANSACTIONS {
+        writer.out.put_i64(partition.last_stable_offset);
+    }
+    if version >= WITH_LOG_START {
+        writer.out.put_i64(partition.log_start_offset);
+    }
+    match &partition.aborted {
+        _ if version < WITH_TRANSACTIONS => {}
+        None if writer.is_flexible => writer.out.put_u8(0),
+        None => writer.out.put_i32(NONE.into()),
+        Some(aborted) => {
+            writer.count(aborted.len());
+            for (producer_id, first_offset) in aborted {
+                writer.out.put_i64(*producer_id);
+                writer.out.put_i64(*first_offset);
+                writer.no_tagged_fields();
             }
         }
-        if version >= WITH_PREFERRED_REPLICA {
-            self.out.put_i32(NONE.into());
-        }
-        self.count(partition.records.len());
-        self.records(&partition.records);
-        match partition.leader {
-            Some((id, epoch)) if self.is_flexible => {
-                // One tagged field of so many bytes, which has none itself.
-                self.out.put_slice(&[1, LEADER_TAG, 9]);
-                self.out.put_i32(id);
-                self.out.put_i32(epoch);
-                self.no_tagged_fields();
-            }
-            _ => self.no_tagged_fields(),
-        }
     }
-
-    /// As the only tagged field.
-    fn endpoints(&mut self, endpoints: &[Endpoint]) {
-        let outer = std::mem::take(&mut self.out);
-        self.count(endpoints.len());
-        for endpoint in endpoints {
-            self.out.put_i32(endpoint.id);
-            self.string(&endpoint.host);
-            self.out.put_i32(endpoint.port.into());
-            match &endpoint.rack {
-                Some(rack) => self.string(rack),
-                None => self.out.put_u8(0),
-            }
-            self.no_tagged_fields();
-        }
-        let field = std::mem::replace(&mut self.out, outer);
-        self.out.put_slice(&[1, ENDPOINTS_TAG]);
-        self.unsigned(field.len());
-        self.out.put_slice(&field);
+    if version >= WITH_PREFERRED_REPLICA {
+        writer.out.put_i32(NONE.into());
     }
-
-    fn records(&mut self, records: &Bytes) {
-        if records.is_empty() {
-            return;
-        }
-        let before = self.out.split().freeze();
-        self.done_bytes += before.len() + records.len();
-        self.done.extend([before, records.clone()]);
-    }
-
-    /// The length of an array or of bytes.
-    fn count(&mut self, count: usize) {
-        if self.is_flexible {
-            return self.unsigned(count + 1);
-        }
-        self.out.put_u32(u32::try_from(count).expect("a response is far below 4 GiB"));
-    }
-
-    /// A variable integer.
-    fn unsigned(&mut self, number: usize) {
-        let mut left = u32::try_from(number).expect("a response is far below 4 GiB");
-        while left >= 0x80 {
-            self.out.put_u8(left.to_le_bytes()[0] | 0x80);
-            left >>= 7;
-        }
-        self.out.put_u8(left.to_le_bytes()[0]);
-    }
-
-    fn string(&mut self, string: &str) {
-        if self.is_flexible {
-            self.count(string.len());
-        } else {
-            self.out.put_u16(u16::try_from(string.len()).expect("it came in a request"));
-        }
-        self.out.put_slice(string.as_bytes());
-    }
-
-    fn no_tagged_fields(&mut self) {
-        if self.is_flexible {
-            self.out.put_u8(0);
-        }
-    }
-
-    fn finish(mut self) -> Result<Vec<Bytes>, String> {
-        let wire_bytes = self.done_bytes + self.out.len();
-        if self.done.is_empty() {
-            end_response(&mut self.out, wire_bytes)?;
-            return Ok(vec![self.out.freeze()]);
-        }
-        let mut first = BytesMut::from(self.done[0].as_ref());
-        end_response(&mut first, wire_bytes)?;
-        self.done[0] = first.freeze();
-        self.done.push(self.out.freeze());
-        Ok(self.done)
-    }
+    writer.count(partition.records.len());
 }

@@ -123,6 +123,10 @@ impl<'a> Cursor<'a> {
                 self.skip(ID_BYTES)?;
             }
         }
+        self.end_structure()
+    }
+
+    pub(super) fn end_structure(&mut self) -> Result<(), LayoutError> {
         if self.is_flexible { self.tagged_fields() } else { Ok(()) }
     }
 
@@ -130,10 +134,7 @@ impl<'a> Cursor<'a> {
         match field {
             Field::Fixed(bytes) => self.skip(bytes),
             Field::String | Field::Nullable | Field::Topic => self.string().map(drop),
-            Field::Bytes => {
-                let length = self.length()?;
-                self.skip_length(length)
-            }
+            Field::Bytes => self.bytes().map(drop),
             Field::Values(inner) => {
                 let (field, _, _) = next_field(inner).expect("an array has elements");
                 self.array(|cursor| cursor.field(field))
@@ -157,6 +158,18 @@ impl<'a> Cursor<'a> {
     /// How many elements the array has that begins here.
     pub(super) fn count(&mut self) -> Result<usize, LayoutError> {
         let count = self.length()?;
+        self.counted(count)
+    }
+
+    /// The same for an array that must not be null.
+    pub(super) fn required_count(&mut self) -> Result<usize, LayoutError> {
+        match self.length()? {
+            -1 => Err(self.null()),
+            count => self.counted(count),
+        }
+    }
+
+    fn counted(&mut self, count: i64) -> Result<usize, LayoutError> {
         // No element takes less than a byte.
         let count = self.bounded(count)?;
         self.elements += count;
@@ -172,6 +185,22 @@ impl<'a> Cursor<'a> {
         let (text, rest) = self.rest.split_at(self.bounded(length)?);
         self.rest = rest;
         Ok((length >= 0).then_some(text))
+    }
+
+    pub(super) fn required_string(&mut self) -> Result<&'a [u8], LayoutError> {
+        self.string()?.ok_or_else(|| self.null())
+    }
+
+    /// Null counts as no bytes.
+    pub(super) fn bytes(&mut self) -> Result<&'a [u8], LayoutError> {
+        let length = self.length()?;
+        let bytes;
+        (bytes, self.rest) = self.rest.split_at(self.bounded(length)?);
+        Ok(bytes)
+    }
+
+    fn null(&self) -> LayoutError {
+        LayoutError::Length(-1, self.rest.len())
     }
 
     pub(super) fn tagged_fields(&mut self) -> Result<(), LayoutError> {

@@ -15,7 +15,7 @@ use super::{
 use crate::TopicId;
 
 /// A request on the wire.
-fn frame(key: i16, version: i16, header_version: i16, body: &[u8]) -> BytesMut {
+pub(super) fn frame(key: i16, version: i16, header_version: i16, body: &[u8]) -> BytesMut {
     let mut frame = BytesMut::new();
     frame.put_i32(0);
     frame.put_i16(key);
