@@ -123,7 +123,7 @@ impl KafkaDoor {
     /// Makes the client the user of a login that has been decided. That is done before each request, so one that asks for
     /// nothing will do.
     fn settle(&mut self) {
-        if !self.may_be_known || self.broker.caller.identity != Identity::Anonymous {
+        if !self.may_be_known || self.broker.caller().identity != Identity::Anonymous {
             return;
         }
         let nothing = decode_request(&mut BytesMut::from(NOTHING), NOTHING.len());
@@ -218,7 +218,7 @@ impl KafkaDoor {
 
     /// The client cannot be told, so the log is.
     fn log_closing(&self, reason: &str) {
-        let client = self.broker.caller.peer_ip;
+        let client = self.broker.caller().peer_ip;
         tracing::info!(%client, reason, "closed the connection of a Kafka client for its request");
     }
 
@@ -348,7 +348,7 @@ impl Door for KafkaDoor {
 
     fn knows_peer(&mut self) -> bool {
         self.settle();
-        self.broker.caller.identity != Identity::Anonymous
+        self.broker.caller().identity != Identity::Anonymous
     }
 
     fn allowance(&self) -> Allowance {
@@ -356,7 +356,7 @@ impl Door for KafkaDoor {
     }
 
     fn seat(&self, place: &Place) {
-        self.broker.seat(&self.broker.caller, place);
+        self.broker.seat(self.broker.caller(), place);
     }
 
     fn has_subscriptions(&self) -> bool {
@@ -378,7 +378,7 @@ impl Door for KafkaDoor {
 impl Context {
     /// Whose quotas a request counts for.
     fn client(&self) -> (&Caller, &str) {
-        (&self.broker.caller, self.client_id.as_deref().unwrap_or_default())
+        (self.broker.caller(), self.client_id.as_deref().unwrap_or_default())
     }
 
     /// The brokers, and the id of the active controller.

@@ -173,7 +173,7 @@ impl NativeDoor {
             Api::AddPartitions => self.answer(&frame, received_at, add_partitions),
             Api::Metadata => self.answer_now(&frame, received_at, |request: MetadataRequest| {
                 if self.broker.is_stranger() {
-                    return Err(self.broker.caller.refusal(Operation::Describe, CLUSTER));
+                    return Err(self.broker.caller().refusal(Operation::Describe, CLUSTER));
                 }
                 Ok(metadata(&self.broker, &request))
             }),
@@ -359,7 +359,7 @@ impl Door for NativeDoor {
     fn knows_peer(&mut self) -> bool {
         self.settle();
         let is_node = self.is_introduced && !self.broker.demands_certificates();
-        is_node || self.broker.caller.identity != Identity::Anonymous
+        is_node || self.broker.caller().identity != Identity::Anonymous
     }
 
     fn allowance(&self) -> Allowance {
@@ -367,7 +367,7 @@ impl Door for NativeDoor {
     }
 
     fn seat(&self, place: &Place) {
-        self.broker.seat(&self.broker.caller, place);
+        self.broker.seat(self.broker.caller(), place);
     }
 
     fn has_subscriptions(&self) -> bool {

@@ -72,7 +72,7 @@ pub(super) async fn describe_cluster(
             .with_error_message(Some(StrBytes::from_string(message)));
     }
     if context.broker.is_stranger() {
-        let failure = context.broker.caller.refusal(Operation::Describe, CLUSTER);
+        let failure = context.broker.caller().refusal(Operation::Describe, CLUSTER);
         return DescribeClusterResponse::default()
             .with_error_code(refused(&context, ApiKey::DescribeCluster, &failure))
             .with_error_message(Some(StrBytes::from_string(failure.message)));

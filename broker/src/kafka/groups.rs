@@ -97,7 +97,7 @@ pub(super) async fn join_group(
         require_known_member: version >= JOINS_TWICE,
         instance: request.group_instance_id.as_ref().map(ToString::to_string),
         client_id: client_id.to_owned(),
-        host: context.broker.caller.peer_ip.to_string(),
+        host: context.broker.caller().peer_ip.to_string(),
         session_timeout_ms,
         rebalance_timeout_ms,
         protocol_type: request.protocol_type.to_string(),

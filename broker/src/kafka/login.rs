@@ -71,8 +71,8 @@ pub(super) fn begin(door: &mut KafkaDoor, incoming: Incoming) -> Result<Begun, R
         ApiKey::ApiVersions => Ok(()),
         ApiKey::SaslHandshake => broker.require_current(),
         // It waits for the metadata of the group's coordinator.
-        ApiKey::OffsetFetch => broker.require_rules(&broker.caller.identity),
-        _ => broker.require_rules(&broker.caller.identity).and(broker.require_metadata()),
+        ApiKey::OffsetFetch => broker.require_rules(&broker.caller().identity),
+        _ => broker.require_rules(&broker.caller().identity).and(broker.require_metadata()),
     };
     if known.is_err() {
         // Not every request has an error that clients retry. This way they go on as if the broker were still down.
@@ -120,7 +120,7 @@ fn without_logins(context: &Context, request: &SaslHandshakeRequest) -> SaslHand
 fn authenticate(door: &mut KafkaDoor, request: Request) -> Begun {
     let mut logins = std::mem::take(&mut door.logins);
     let begun = door.answer(request, |context, request: SaslAuthenticateRequest| {
-        let answer = logins.take(&context.broker, &context.broker.caller, &request.auth_bytes);
+        let answer = logins.take(&context.broker, context.broker.caller(), &request.auth_bytes);
         let has_logins = !offered(&context.broker, context.is_private).is_empty();
         async move {
             let response = SaslAuthenticateResponse::default();
@@ -144,7 +144,7 @@ fn authenticate(door: &mut KafkaDoor, request: Request) -> Begun {
 }
 
 fn take_bare(door: &mut KafkaDoor, message: &Bytes) -> Begun {
-    let answer = door.logins.take(&door.broker, &door.broker.caller, message);
+    let answer = door.logins.take(&door.broker, door.broker.caller(), message);
     let answer = answer.expect("only a login in progress has bare messages");
     let reply = async move {
         let message = match answer.await {

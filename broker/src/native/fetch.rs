@@ -19,7 +19,7 @@ pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) 
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
     let broker = door.broker.clone();
-    if let Some(bytes) = quotas::answer_bytes_max(&broker.image(), &broker.caller, "") {
+    if let Some(bytes) = quotas::answer_bytes_max(&broker.image(), broker.caller(), "") {
         request.max_bytes = request.max_bytes.min(u32::try_from(bytes).unwrap_or(u32::MAX));
     }
     let cancelled = (request.max_wait_ms > 0).then(|| door.make_cancellable(frame.correlation));
@@ -41,7 +41,7 @@ pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) 
             replier.count_failure(failure);
         }
         let read_bytes = fetched.payload.iter().map(|slice| slice.len()).sum();
-        let pause = broker.charge((&broker.caller, ""), Traffic::Consumed, read_bytes);
+        let pause = broker.charge((broker.caller(), ""), Traffic::Consumed, read_bytes);
         replier.reply::<FetchRequest>(&Ok(fetched.response), fetched.payload).with_pause(pause)
     };
     // The payload is mapped, not held in memory.

@@ -38,7 +38,7 @@ pub(super) fn authenticate(door: &mut NativeDoor, frame: &Frame, received_at: In
         door.session.begin(Sasl::Scram(request.mechanism), None);
     }
     let logins = (&door.broker.logins, &**image.access());
-    let answer = door.session.take(&request.message, door.broker.caller.peer_ip, logins);
+    let answer = door.session.take(&request.message, door.broker.caller().peer_ip, logins);
     let answer = answer.expect("a login is in progress");
     let reply = async move {
         let outcome = answer.await.map(|told| AuthenticateResponse { message: told.message });

@@ -30,7 +30,7 @@ pub(super) fn introduce(door: &mut NativeDoor, frame: &Frame) -> Begun {
             (door.is_introduced, door.was_believed) = (true, !door.broker.demands_certificates());
         }
         Ok(request) => {
-            let (node, client) = (request.node, door.broker.caller.peer_ip);
+            let (node, client) = (request.node, door.broker.caller().peer_ip);
             tracing::info!(
                 node, %client, cluster = request.cluster_id,
                 "a node of another cluster connects to this one; look for this broker's address in its `controllers`"
@@ -56,9 +56,9 @@ pub(super) fn refuse_others(
         let replier = Replier::new(&door.broker, api, frame.correlation, received_at);
         Some(replier.refuse(&Failure::new(ErrorCode::NotAuthorized, message)))
     };
-    if let Identity::Node(certified) = door.broker.caller.identity {
+    if let Identity::Node(certified) = door.broker.caller().identity {
         let named = sender(api, frame).filter(|named| *named != certified)?;
-        let client = door.broker.caller.peer_ip;
+        let client = door.broker.caller().peer_ip;
         let message = format!(
             "the certificate at {client} is that of node {certified}, and {} came from node {named}: give each node a \
              `node_id` and a `data_dir` of its own",
@@ -83,7 +83,7 @@ pub(super) fn refuse_others(
     };
     // Administrators end transactions that no coordinator knows any more.
     if api == Api::WriteMarkers
-        && door.broker.require_rules(&door.broker.caller.identity).is_ok()
+        && door.broker.require_rules(&door.broker.caller().identity).is_ok()
         && door.broker.require(Operation::Alter, CLUSTER).is_ok()
     {
         return None;

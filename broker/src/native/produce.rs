@@ -37,7 +37,7 @@ pub(super) async fn begin(door: &mut NativeDoor, frame: Frame, received_at: Inst
     let pending = async move {
         let outcomes = outcomes.await;
         let bytes = charged_bytes(&outcomes, held_bytes);
-        let pause = broker.charge((&broker.caller, ""), Traffic::Produced, bytes);
+        let pause = broker.charge((broker.caller(), ""), Traffic::Produced, bytes);
         let partitions: Vec<_> = outcomes.into_iter().map(|one| one.result).collect();
         for failure in partitions.iter().filter_map(|outcome| outcome.as_ref().err()) {
             replier.count_failure(failure);

@@ -27,7 +27,7 @@ fn check(door: &NativeDoor, api: Api, frame: &Frame) -> Result<(), Failure> {
         // A user that is not known yet would be refused for good.
         Api::Authenticate => broker.require_current(),
         _ => {
-            broker.require_rules(&broker.caller.identity)?;
+            broker.require_rules(&broker.caller().identity)?;
             if needs_metadata(api, frame) { broker.require_metadata() } else { Ok(()) }
         }
     }

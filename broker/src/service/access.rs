@@ -19,7 +19,7 @@ pub(crate) async fn change_access(
     broker.require(Operation::Alter, CLUSTER)?;
     let image = broker.image();
     if request.enforced == Some(true)
-        && !broker.caller.may(image.access(), Operation::Alter, CLUSTER)
+        && !broker.caller().may(image.access(), Operation::Alter, CLUSTER)
     {
         let message = "this would lock you out: log in as a user that may alter the cluster, or with the cluster's \
                        `security_dir` as its administrator";
@@ -64,10 +64,10 @@ pub(crate) fn describe_access(
         name: name.clone(),
         verifiers: user.verifiers.iter().map(|one| (one.mechanism, one.iterations)).collect(),
     });
-    let asked = request
-        .user
-        .as_deref()
-        .map(|user| Caller { identity: Identity::of_name(user, access), ..broker.caller.clone() });
+    let asked = request.user.as_deref().map(|user| Caller {
+        identity: Identity::of_name(user, access),
+        ..broker.caller().clone()
+    });
     let may = asked.iter().flat_map(|asked| {
         let questions = request.may.iter();
         questions.map(|(operation, kind, name)| asked.may(access, *operation, (*kind, name)))

@@ -36,9 +36,9 @@ pub(crate) struct Guarded(Arc<Visit>);
 
 /// A caller at a broker.
 #[derive(Debug)]
-pub(crate) struct Visit {
+struct Visit {
     broker: Arc<Broker>,
-    pub(crate) caller: Caller,
+    caller: Caller,
     remembered: Mutex<Allowed>,
 }
 
@@ -51,18 +51,10 @@ struct Allowed {
 }
 
 impl Deref for Guarded {
-    type Target = Visit;
-
-    fn deref(&self) -> &Visit {
-        &self.0
-    }
-}
-
-impl Deref for Visit {
     type Target = Arc<Broker>;
 
     fn deref(&self) -> &Arc<Broker> {
-        &self.broker
+        &self.0.broker
     }
 }
 
@@ -71,9 +63,13 @@ impl Guarded {
         Self(Arc::new(Visit { broker, caller, remembered: Mutex::default() }))
     }
 
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.0.caller
+    }
+
     /// Makes the caller somebody else. Earlier clones keep the caller that they have.
     pub(crate) fn log_in(&mut self, identity: Identity) {
-        *self = Self::new(Arc::clone(&self.broker), Caller { identity, ..self.caller });
+        *self = Self::new(Arc::clone(&self.0.broker), Caller { identity, ..self.0.caller });
     }
 
     /// Refuses what no rule allows.
@@ -93,19 +89,19 @@ impl Guarded {
         resource: (ResourceKind, &str),
     ) -> Result<(), Failure> {
         let access = image.access();
-        if !access.is_used() || self.caller.may(access, operation, resource) {
+        if !access.is_used() || self.caller().may(access, operation, resource) {
             return Ok(());
         }
         self.note_refusal(access.enforced, operation, resource);
-        if access.enforced { Err(self.caller.refusal(operation, resource)) } else { Ok(()) }
+        if access.enforced { Err(self.caller().refusal(operation, resource)) } else { Ok(()) }
     }
 
     fn note_refusal(&self, enforced: bool, operation: Operation, resource: (ResourceKind, &str)) {
         let now = (self.clock.now(), self.clock.wall_ms());
         self.metrics.requests().access_refused(enforced);
-        if self.refusals.add(&self.caller, operation, resource, now) {
-            let why = self.caller.refusal_for_log(operation, resource);
-            let client = self.caller.peer_ip;
+        if self.refusals.add(self.caller(), operation, resource, now) {
+            let why = self.caller().refusal_for_log(operation, resource);
+            let client = self.caller().peer_ip;
             if enforced {
                 tracing::info!(%client, "refused: {why}");
             } else {
@@ -122,7 +118,7 @@ impl Guarded {
         resource: (ResourceKind, &str),
     ) -> bool {
         let access = image.access();
-        !access.enforced || self.caller.may(access, operation, resource)
+        !access.enforced || self.caller().may(access, operation, resource)
     }
 
     /// Whether the caller may do it to the whole cluster or, if not, to this resource.
@@ -138,12 +134,12 @@ impl Guarded {
     /// Whether there can be a resource of the kind to which the caller may do it.
     pub(crate) fn may_some(&self, operation: Operation, resource: ResourceKind) -> bool {
         let image = self.image();
-        !image.access().enforced || self.caller.may_some(image.access(), operation, resource)
+        !image.access().enforced || self.caller().may_some(image.access(), operation, resource)
     }
 
     /// Whether the caller is a client that has not logged in, and no rule is made for such clients.
     pub(crate) fn is_stranger(&self) -> bool {
-        self.caller.identity == Identity::Anonymous
+        self.caller().identity == Identity::Anonymous
             && !self.may_some(Operation::Describe, ResourceKind::Topic)
     }
 
@@ -195,7 +191,7 @@ impl Guarded {
         };
         let changes = changes.clone();
         let answer = node.change_metadata(command, timeout_ms).await;
-        log_changes(&self.caller, &changes, &answer);
+        log_changes(self.caller(), &changes, &answer);
         answer
     }
 
@@ -232,7 +228,7 @@ impl Guarded {
             return Ok(());
         }
         if id == HIDDEN {
-            return Err(self.caller.refusal_of_hidden());
+            return Err(self.caller().refusal_of_hidden());
         }
         let Some(topic) = image.topic_by_id(id) else { return Ok(()) };
         self.require_by(image, operation, (ResourceKind::Topic, &topic.name))?;
@@ -257,7 +253,7 @@ impl Guarded {
         id: TopicPartition,
     ) -> Result<Arc<PartitionView>, Failure> {
         self.require_id(image, operation, id.topic_id)?;
-        self.broker.find_partition(id)
+        self.0.broker.find_partition(id)
     }
 
     /// Takes out of `asked` what the caller may not do.
@@ -280,7 +276,7 @@ impl Guarded {
     }
 
     fn remembers(&self, access: &Arc<Access>, what: (TopicId, Operation)) -> bool {
-        let mut allowed = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut allowed = self.0.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         if !allowed.is_by(access) || allowed.topics.len() >= REMEMBERED_MAX {
             allowed.by = Some(Arc::clone(access));
             allowed.topics.clear();
@@ -289,7 +285,7 @@ impl Guarded {
     }
 
     fn remember(&self, access: &Arc<Access>, what: (TopicId, Operation)) {
-        let mut allowed = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut allowed = self.0.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         // Another request may have come with newer rules meanwhile.
         if allowed.is_by(access) {
             allowed.topics.insert(what);

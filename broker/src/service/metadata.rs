@@ -22,7 +22,7 @@ pub(crate) fn metadata(broker: &Guarded, request: &MetadataRequest) -> MetadataR
         brokers.retain(|known| known.id == broker.id);
     }
     for metadata in brokers.iter_mut().filter(|metadata| metadata.id == broker.id) {
-        advertise(broker, &broker.caller, metadata);
+        advertise(broker, broker.caller(), metadata);
     }
     MetadataResponse {
         cluster_id: broker.cluster_id.clone(),

@@ -131,7 +131,7 @@ pub(crate) fn subscribe(
         outcomes.push(outcome);
         members.push(member);
     }
-    let quota_bytes = quotas::answer_bytes_max(&image, &broker.caller, "");
+    let quota_bytes = quotas::answer_bytes_max(&image, broker.caller(), "");
     let quota_bytes = quota_bytes.and_then(|bytes| u32::try_from(bytes).ok());
     let push_bytes_max = quota_bytes.map_or(PUSH_BYTES_MAX, |bytes| bytes.min(PUSH_BYTES_MAX));
     let max_push_bytes = request.max_push_bytes.clamp(1, push_bytes_max);
@@ -283,7 +283,7 @@ impl Subscription {
         };
         let read_bytes = read.bytes.len();
         pushes.push(header(id, Ok(pushed)), read.bytes).await?;
-        let pause = self.broker.charge((&self.broker.caller, ""), Traffic::Consumed, read_bytes);
+        let pause = self.broker.charge((self.broker.caller(), ""), Traffic::Consumed, read_bytes);
         if !pause.is_zero() {
             sleep(pause).await;
         }

@@ -29,7 +29,7 @@ pub(crate) async fn heartbeat(
     let waiting =
         broker.coordinators.held_heartbeats.wait(partition, &request.group, &request.member);
     let (wait_ms, is_leaving) = (request.wait_ms, request.epoch < JOIN_EPOCH);
-    let answer = beat(&broker, wanted(&broker.caller, request)).await.await?;
+    let answer = beat(&broker, wanted(broker.caller(), request)).await.await?;
     let is_news = answer.assignment.is_some();
     let mut response = told(answer);
     if is_news || is_leaving || wait_ms == 0 {
