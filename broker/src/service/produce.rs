@@ -45,7 +45,7 @@ pub(crate) struct Produce {
     pub(crate) transactional_id: Option<Arc<str>>,
     /// Whether the producer's transactions share an epoch, as before KIP-890.
     pub(crate) keeps_epoch: bool,
-    /// Its time limit counts from here.
+    /// Its time limit counts from here, or from the end of a wait for the leadership.
     pub(crate) received_at: Instant,
     pub(crate) shares: Vec<Share>,
 }
