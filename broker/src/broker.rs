@@ -6,6 +6,7 @@ use tidemark_protocol::Failure;
 
 use crate::{
     access::{Allowance, Caller, Identity, Place, Places, Refusals},
+    connection::BufferPool,
     coordinators::Coordinators,
     lag::LagWatch,
     login::{Issuer, Logins},
@@ -31,6 +32,7 @@ pub(crate) struct Broker {
     pub(crate) refusals: Refusals,
     pub(crate) logins: Arc<Logins>,
     pub(crate) places: Places,
+    pub(crate) read_buffers: BufferPool,
 }
 
 impl Deref for Broker {

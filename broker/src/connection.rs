@@ -9,7 +9,7 @@
 mod backlog;
 mod door;
 mod in_flight;
-mod read_size;
+mod read_buffer;
 mod send_queue;
 mod stream;
 
@@ -25,11 +25,12 @@ use self::{
     backlog::Backlog,
     door::Unanswered,
     in_flight::{Answered, InFlight},
-    read_size::ReadSize,
+    read_buffer::ReadBuffer,
     send_queue::SendQueue,
 };
 pub(crate) use self::{
     door::{Begun, Door, Order, Pending, Refusal, Reply},
+    read_buffer::BufferPool,
     stream::{Stream, TlsSession},
 };
 use crate::{
@@ -140,10 +141,9 @@ pub(crate) enum Closed {
 pub(crate) struct Connection<D: Door> {
     stream: Stream,
     door: D,
-    received: BytesMut,
-    read_size: ReadSize,
+    buffer: ReadBuffer,
     backlog: Backlog,
-    /// Whether `received` may hold a whole request that did not begin for lack of room.
+    /// Whether `buffer` may hold a whole request that did not begin for lack of room.
     undecoded: bool,
     /// A request that waits for earlier ones.
     waiting: Option<D::Request>,
@@ -175,8 +175,7 @@ impl<D: Door> Connection<D> {
         Self {
             stream: stream.into(),
             door,
-            received,
-            read_size: ReadSize::default(),
+            buffer: ReadBuffer::new(received),
             backlog: Backlog::default(),
             undecoded: true,
             waiting: None,
@@ -198,6 +197,12 @@ impl<D: Door> Connection<D> {
     pub(crate) fn with_place(self, place: Place) -> Self {
         let stranger = Stranger { since: Instant::now(), allowance: self.door.allowance() };
         Self { stranger: Some(stranger), place: Some(place), ..self }
+    }
+
+    /// Large reads go into buffers of this pool.
+    pub(crate) fn with_pool(mut self, pool: BufferPool) -> Self {
+        self.buffer.borrow_from(pool);
+        self
     }
 
     /// Serves until the peer or a bound ends the connection, or until `stop` completes with a reason and the last reply is
@@ -226,8 +231,8 @@ impl<D: Door> Connection<D> {
     /// Ignores what the peer still sends.
     async fn peer_closes(&mut self) {
         let (mut reader, _) = self.stream.split();
-        while matches!(reader.read_buf(&mut self.received).await, Ok(1..)) {
-            self.received.clear();
+        while matches!(self.buffer.read(&mut reader, false).await, Ok(1..)) {
+            self.buffer.received.clear();
         }
     }
 
@@ -237,9 +242,7 @@ impl<D: Door> Connection<D> {
         self.collect_replies();
         // Among them may be the last one of a login, after which an idle client sends nothing more.
         self.look_at_peer();
-        // Replies that have waited for a flush or for followers are late enough, and come in bunches anyway.
-        let is_answered = self.in_flight.is_empty();
-        if !self.backlog.defers(|| if is_answered { self.stream.unread_bytes() } else { 0 }) {
+        if !self.backlog.defers(self.in_flight.is_empty(), || self.stream.unread_bytes()) {
             self.send_queue.send(&mut self.stream)?;
         }
         if self.can_begin() {
@@ -292,7 +295,7 @@ impl<D: Door> Connection<D> {
             Some(Allowance::Reading) => READER_FRAME_BYTES_MAX,
             Some(Allowance::Writing) | None => return Ok(()),
         };
-        let claimed = self.received.first_chunk::<LENGTH_FIELD_BYTES>();
+        let claimed = self.buffer.received.first_chunk::<LENGTH_FIELD_BYTES>();
         let claimed = claimed.map_or(0, |length| u32::from_be_bytes(*length) as usize);
         if claimed <= most {
             return Ok(());
@@ -339,7 +342,7 @@ impl<D: Door> Connection<D> {
             self.check_stranger()?;
             let request = match self.waiting.take() {
                 Some(request) => request,
-                None => match self.door.decode(&mut self.received) {
+                None => match self.door.decode(&mut self.buffer.received) {
                     Ok(Some(request)) => request,
                     Ok(None) => {
                         self.undecoded = false;
@@ -395,11 +398,9 @@ impl<D: Door> Connection<D> {
 
     /// Waits for the next event.
     async fn wait(&mut self, stop: Pin<&mut impl Future<Output = Closed>>) -> Result<(), Closed> {
-        let has_place = self.waiting.is_none() || self.received.len() < READ_AHEAD_BYTES_MAX;
+        let has_place = self.waiting.is_none() || self.buffer.received.len() < READ_AHEAD_BYTES_MAX;
         let reads = self.draining.is_none() && self.takes_requests() && has_place;
-        if reads && !self.has_to_log_in() {
-            self.read_size.make_room(&mut self.received);
-        }
+        let may_borrow = !self.has_to_log_in();
         let has_room = self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX;
         // In this order: rare events first, then received bytes. Every turn collects and sends what
         // is ready anyway, while a subscription that always has a push ready could otherwise keep
@@ -417,7 +418,7 @@ impl<D: Door> Connection<D> {
             }
             _ = self.ticks.interval.tick() => self.tick()?,
             () = pause_ends, if paused_until.is_some() => self.paused_until = None,
-            read = reader.read_buf(&mut self.received), if reads => self.has_read(read?),
+            read = self.buffer.read(&mut reader, may_borrow), if reads => self.has_read(read?),
             outcome = self.in_flight.next(), if has_room => self.accept(outcome),
             Some(push) = self.pushes.recv(), if has_room => self.send_queue.push(push),
             writable = writer.writable(), if owes_bytes => writable?,
@@ -432,8 +433,7 @@ impl<D: Door> Connection<D> {
             self.draining = Some(Closed::ByPeer);
             return;
         }
-        self.read_size.has_read(bytes);
-        self.backlog.has_read(bytes);
+        self.backlog.has_read(self.buffer.received.len());
         self.undecoded = true;
         self.ticks.received = true;
     }
@@ -465,8 +465,8 @@ impl<D: Door> Connection<D> {
             && self.in_flight.is_empty()
             && !self.door.has_subscriptions();
         ticks.idle = if idle { ticks.idle + 1 } else { 0 };
-        if idle && self.received.is_empty() {
-            (self.received, self.read_size) = Default::default();
+        if idle {
+            self.buffer.release();
         }
         if ticks.idle > ticks.idle_max { Err(Closed::Idle) } else { Ok(()) }
     }

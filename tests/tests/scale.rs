@@ -1,4 +1,4 @@
-//! A thousand partitions on one broker: all usable, all cheap, and all there again after `kill -9`.
+//! A thousand partitions on one broker: all usable, all cheap, and all there again after `kill -9`. Producers are cheap, too.
 
 use std::{
     fs,
@@ -61,6 +61,25 @@ fn a_thousand_partitions_are_cheap_and_survive_a_kill() -> Result<()> {
     let each = own_memory_bytes(&broker)?.saturating_sub(memory_empty + THREADS_BYTES_MAX)
         / u64::from(PARTITIONS);
     ensure!(each < PARTITION_BYTES_MAX, "after a restart a partition costs {each} bytes of memory");
+    broker.stop()
+}
+
+#[test]
+fn producers_of_large_batches_need_no_buffer_each() -> Result<()> {
+    const PRODUCERS: u64 = 100;
+    const BATCH_BYTES: usize = 200 << 10;
+    let dir = tempfile::tempdir()?;
+    let broker = BrokerConfig::new(dir.path())?.start()?;
+    let partition = Raw::open(&broker)?.create_topic("busy", 1, &[("durability", "memory")])?[0];
+    let (memory_empty, batch) = (own_memory_bytes(&broker)?, batch(&[&vec![7; BATCH_BYTES]]));
+    let mut producers = Vec::new();
+    for _ in 0..PRODUCERS {
+        let mut producer = Raw::open(&broker)?;
+        producer.produce(partition, &batch)??;
+        producers.push(producer);
+    }
+    let each = own_memory_bytes(&broker)?.saturating_sub(memory_empty) / PRODUCERS;
+    ensure!(each < BATCH_BYTES as u64 / 2, "a producer costs {each} bytes of memory");
     broker.stop()
 }
 

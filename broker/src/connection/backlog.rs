@@ -3,7 +3,7 @@
 //! A packet of replies costs the broker a tenth of what a full read does, and wakes the peer. One that has sent more than the
 //! broker can read at once is not waiting for them yet.
 
-use super::read_size::READ_BYTES_MAX;
+use super::read_buffer::READ_BYTES_MAX;
 
 /// Further reads that a reply may wait for. Each takes some 200 µs.
 const DEFERRALS_MAX: u8 = 3;
@@ -16,14 +16,21 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    pub(super) fn has_read(&mut self, bytes: usize) {
-        self.is_read_full = bytes >= READ_BYTES_MAX;
+    /// `received_bytes` include what was left of the read before.
+    pub(super) fn has_read(&mut self, received_bytes: usize) {
+        self.is_read_full = received_bytes >= READ_BYTES_MAX;
     }
 
     /// Whether to read again before replies are sent. Asked once after each event, so after any other than a read they are
-    /// sent. `unread_bytes` is a system call.
-    pub(super) fn defers(&mut self, unread_bytes: impl FnOnce() -> usize) -> bool {
+    /// sent. So they are unless all requests are answered: replies that wait for a flush or for followers are late enough, and
+    /// come in bunches anyway. `unread_bytes` is a system call.
+    pub(super) fn defers(
+        &mut self,
+        is_answered: bool,
+        unread_bytes: impl FnOnce() -> usize,
+    ) -> bool {
         let defers = std::mem::take(&mut self.is_read_full)
+            && is_answered
             && self.deferrals < DEFERRALS_MAX
             && unread_bytes() >= READ_BYTES_MAX;
         self.deferrals = if defers { self.deferrals + 1 } else { 0 };
@@ -37,7 +44,7 @@ mod tests {
 
     fn defers_after(backlog: &mut Backlog, read_bytes: usize, unread_bytes: usize) -> bool {
         backlog.has_read(read_bytes);
-        backlog.defers(|| unread_bytes)
+        backlog.defers(true, || unread_bytes)
     }
 
     #[test]
@@ -53,6 +60,11 @@ mod tests {
         assert!(!defers_after(&mut backlog, READ_BYTES_MAX, READ_BYTES_MAX - 1));
         assert!(!defers_after(&mut backlog, 100, 1 << 20));
         assert!(defers_after(&mut backlog, READ_BYTES_MAX, READ_BYTES_MAX));
-        assert!(!backlog.defers(|| 1 << 20), "the connection did not read, as during a pause");
+        assert!(
+            !backlog.defers(true, || 1 << 20),
+            "the connection did not read, as during a pause"
+        );
+        backlog.has_read(READ_BYTES_MAX);
+        assert!(!backlog.defers(false, || 1 << 20), "a request waits for its flush");
     }
 }

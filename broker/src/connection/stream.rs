@@ -2,21 +2,28 @@
 
 mod tls;
 
-use std::{io, net::Shutdown, time::Duration};
+use std::{
+    io,
+    net::Shutdown,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use bytes::{BufMut as _, BytesMut};
 use socket2::SockRef;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt},
+    io::AsyncRead,
     net::{
         TcpStream,
         tcp::{ReadHalf, WriteHalf},
     },
 };
+use tokio_util::io::poll_read_buf;
 
 pub(super) use self::tls::ENCRYPTED_BYTES_MAX;
 pub(crate) use self::tls::TlsSession;
-use super::read_size::READ_BYTES_MAX;
+use super::read_buffer::{READ_BYTES_MAX, read_bytes_max};
 use crate::process::sandbox::Halves;
 
 /// A connected socket, plain or with TLS after its handshake.
@@ -102,12 +109,19 @@ pub(super) enum Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Appends what the peer has sent. 0: it has closed its side. Dropping the future loses nothing.
-    pub(super) async fn read_buf(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
+    /// Appends what the peer has sent. 0: it has closed its side.
+    pub(super) fn poll_read(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut BytesMut,
+    ) -> Poll<io::Result<usize>> {
         match self {
-            Self::Plain(reader) => reader.read_buf(&mut buffer.limit(READ_BYTES_MAX)).await,
-            Self::Tls(reader) => reader.read_buf(buffer).await,
-            Self::Simulated(reader) => reader.read_buf(buffer).await,
+            Self::Plain(reader) => {
+                let most = read_bytes_max(buffer.len());
+                poll_read_buf(Pin::new(reader), context, &mut buffer.limit(most))
+            }
+            Self::Tls(reader) => reader.poll_read(context, buffer),
+            Self::Simulated(reader) => poll_read_buf(Pin::new(reader), context, buffer),
         }
     }
 }

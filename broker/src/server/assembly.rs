@@ -15,6 +15,7 @@ use crate::{
     broker::Broker,
     cluster::controller::{LOCAL_CONNECTION, Runner},
     config::Config,
+    connection::BufferPool,
     coordinators::{Coordinators, HostTask},
     disk::{Disk, SegmentFiles, watch::DiskWatch},
     login::Logins,
@@ -137,7 +138,17 @@ fn broker_on(
     let transactions = HostTask::new(Arc::clone(&coordinators), transactions);
     let logins = Logins::new(&node.clock, &node.metrics, &node.tasks);
     let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
-    let places = Places::default();
-    let broker = Broker { node, coordinators, lag, sessions, quotas, refusals, logins, places };
+    let (places, read_buffers) = (Places::default(), BufferPool::default());
+    let broker = Broker {
+        node,
+        coordinators,
+        lag,
+        sessions,
+        quotas,
+        refusals,
+        logins,
+        places,
+        read_buffers,
+    };
     (Arc::new(broker), groups, transactions)
 }

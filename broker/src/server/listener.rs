@@ -188,14 +188,14 @@ pub(crate) async fn serve_requests(
         Spoken::Native => {
             let door = NativeDoor::new(Arc::clone(broker), caller, pushes_in);
             let connection = Connection::new(stream, received, door, pushes_out, limits);
-            connection.with_place(place).run(stop).await
+            connection.with_pool(broker.read_buffers.clone()).with_place(place).run(stop).await
         }
         Spoken::Kafka => {
             // Nothing is pushed to Kafka clients.
             let is_encrypted = matches!(stream, Stream::Tls(_));
             let door = KafkaDoor::new(Arc::clone(broker), caller, is_encrypted);
             let connection = Connection::new(stream, received, door, pushes_out, limits);
-            connection.with_place(place).run(stop).await
+            connection.with_pool(broker.read_buffers.clone()).with_place(place).run(stop).await
         }
     };
     if let Closed::BadFrame(_) | Closed::NeverReads = closed {

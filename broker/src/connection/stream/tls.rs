@@ -1,16 +1,18 @@
 //! A TLS session on a socket that is written without waiting, as the send queue does it.
 
-use std::io::{self, BufRead, IoSlice, Write};
+use std::{
+    io::{self, BufRead, IoSlice, Write},
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
 
 use bytes::{Buf as _, BytesMut};
 use rustls::ServerConnection;
-use tokio::{
-    io::AsyncReadExt,
-    net::{
-        TcpStream,
-        tcp::{ReadHalf, WriteHalf},
-    },
+use tokio::net::{
+    TcpStream,
+    tcp::{ReadHalf, WriteHalf},
 };
+use tokio_util::io::poll_read_buf;
 
 use super::READ_BYTES_MAX;
 
@@ -81,7 +83,11 @@ pub(in crate::connection) struct Reader<'a> {
 
 impl Reader<'_> {
     /// Like a plain socket, it gives no more than `buffer` has room for: to grow it would copy the whole request.
-    pub(super) async fn read_buf(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
+    pub(super) fn poll_read(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut BytesMut,
+    ) -> Poll<io::Result<usize>> {
         buffer.reserve(1);
         let (before, room) = (buffer.len(), buffer.capacity() - buffer.len());
         loop {
@@ -92,13 +98,13 @@ impl Reader<'_> {
                 *self.encrypted = BytesMut::new();
             }
             if buffer.len() > before || !is_open {
-                return Ok(buffer.len() - before);
+                return Poll::Ready(Ok(buffer.len() - before));
             }
-            self.socket.readable().await?;
+            ready!(self.socket.as_ref().poll_read_ready(context))?;
             let mut encrypted =
                 BytesMut::with_capacity(READ_BYTES_MAX.min(room + RECORD_BYTES_MAX));
-            if self.socket.read_buf(&mut encrypted).await? == 0 {
-                return Ok(0);
+            if ready!(poll_read_buf(Pin::new(&mut self.socket), context, &mut encrypted))? == 0 {
+                return Poll::Ready(Ok(0));
             }
             *self.encrypted = encrypted;
         }
@@ -152,7 +158,11 @@ mod tests {
     use bytes::Bytes;
     use rustls::{ClientConfig, ServerConfig};
     use tidemark_tls::{Authority, ClientAuthority, client_config};
-    use tokio::{io::AsyncWriteExt, net::TcpListener, sync::mpsc};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpListener,
+        sync::mpsc,
+    };
     use tokio_rustls::{TlsAcceptor, TlsConnector};
 
     use super::*;

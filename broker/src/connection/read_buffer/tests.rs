@@ -1,0 +1,143 @@
+//! When a connection borrows a buffer, and when it gives it back.
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
+
+use super::*;
+
+const BATCH_BYTES: usize = 64 << 10;
+
+/// The reading side of a connection, and its peer.
+struct Line {
+    buffer: ReadBuffer,
+    ours: DuplexStream,
+    peer: DuplexStream,
+}
+
+impl Line {
+    fn new(pool: &BufferPool) -> Self {
+        let (ours, peer) = duplex(4 << 20);
+        let mut buffer = ReadBuffer::default();
+        buffer.borrow_from(pool.clone());
+        Self { buffer, ours, peer }
+    }
+
+    /// One whose peer has sent a long request, which is done.
+    fn busy(pool: &BufferPool) -> Self {
+        let mut line = Self::new(pool);
+        line.request(&vec![0; BATCH_BYTES]);
+        line.wait();
+        line
+    }
+
+    fn send(&mut self, bytes: &[u8]) {
+        self.peer.write_all(bytes).now_or_never().unwrap().unwrap();
+    }
+
+    /// `None`: it has to wait.
+    fn read(&mut self, may_borrow: bool) -> Option<usize> {
+        let mut reader = Reader::Simulated(&mut self.ours);
+        self.buffer.read(&mut reader, may_borrow).now_or_never().map(Result::unwrap)
+    }
+
+    fn wait(&mut self) {
+        assert_eq!(self.read(true), None);
+    }
+
+    /// Reads a request, and makes room for it as a door does.
+    fn request(&mut self, sent: &[u8]) -> Bytes {
+        self.send(sent);
+        while self.buffer.received.len() < sent.len() {
+            self.read(true).unwrap();
+            let missing = sent.len() - self.buffer.received.len();
+            self.buffer.received.reserve(missing);
+        }
+        let request = self.buffer.received.split().freeze();
+        assert!(request == sent);
+        request
+    }
+}
+
+#[test]
+fn connections_that_wait_between_requests_share_one_buffer() {
+    let pool = BufferPool::default();
+    let mut lines: Vec<_> = (0..20).map(|_| Line::busy(&pool)).collect();
+    let place = pool.buffers()[0].as_ptr();
+    for (number, line) in (0..).zip(&mut lines) {
+        assert_eq!(line.request(&vec![number; BATCH_BYTES]).as_ptr(), place);
+        line.wait();
+        assert!(!line.buffer.received.try_reclaim(1) && !line.buffer.earlier.try_reclaim(1));
+    }
+    assert_eq!(pool.buffers().len(), 1);
+}
+
+#[test]
+fn a_connection_keeps_the_buffer_for_a_request_that_is_incomplete_or_not_done() {
+    let pool = BufferPool::default();
+    let mut line = Line::busy(&pool);
+    line.send(&vec![7; BATCH_BYTES]);
+    assert_eq!(line.read(true), Some(BATCH_BYTES));
+    line.wait();
+    assert!(pool.buffers().is_empty());
+
+    let request = line.buffer.received.split();
+    line.wait();
+    assert!(pool.buffers().is_empty());
+    drop(request);
+    line.wait();
+    assert_eq!(pool.buffers().len(), 1);
+}
+
+#[test]
+fn two_buffers_take_turns_while_requests_hold_one() {
+    let pool = BufferPool::default();
+    let mut line = Line::busy(&pool);
+    let (mut places, mut held) = (Vec::new(), BytesMut::new());
+    for round in 0..6 {
+        let begun = line.buffer.received.to_vec();
+        line.send(&vec![round; READ_BYTES_MAX + 10]);
+        line.read(true).unwrap();
+        assert_eq!(line.buffer.received[..begun.len()], begun);
+        places.push(line.buffer.received.as_ptr());
+        held = line.buffer.received.split_to(READ_BYTES_MAX + 5);
+    }
+    assert_eq!(places[..4], places[2..]);
+    assert_eq!(held[READ_BYTES_MAX], 5);
+}
+
+#[test]
+fn a_peer_that_sends_little_borrows_nothing() {
+    let pool = BufferPool::default();
+    let mut line = Line::busy(&pool);
+    for _ in 0..2 {
+        line.request(&[1; 100]);
+        line.wait();
+    }
+    let _waiting = line.request(&[2; 100]);
+    assert_eq!(pool.buffers().len(), 1);
+    assert!(line.buffer.received.capacity() < BURST_BYTES_MIN);
+}
+
+#[test]
+fn a_peer_that_has_to_log_in_borrows_nothing() {
+    let mut line = Line::busy(&BufferPool::default());
+    line.send(&vec![0; BATCH_BYTES]);
+    line.read(false).unwrap();
+    assert!(line.buffer.received.capacity() < BATCH_BYTES);
+}
+
+#[test]
+fn the_pool_keeps_few_buffers_and_no_large_one() {
+    let pool = BufferPool::default();
+    let mut line = Line::busy(&pool);
+    line.request(&vec![0; 1 << 20]);
+    line.wait();
+    assert!(pool.buffers().is_empty());
+
+    let mut lines: Vec<_> = (0..2 * POOLED_MAX).map(|_| Line::busy(&pool)).collect();
+    let requests: Vec<_> = lines.iter_mut().map(|it| it.request(&vec![0; BATCH_BYTES])).collect();
+    drop(requests);
+    lines.iter_mut().for_each(Line::wait);
+    assert_eq!(pool.buffers().len(), POOLED_MAX);
+}
