@@ -24,8 +24,9 @@ const TOPICS_IN_FLIGHT: usize = 16;
 /// Show whether the cluster is healthy, and if not, why
 ///
 /// Exits with 0 if the cluster is healthy and with 6 if it is degraded: brokers are fenced or not
-/// ready, disks are full or failed, partitions have no leader or too few replicas in sync, or
-/// controllers do not answer. Moves of replicas and draining brokers are shown, but are no problem.
+/// ready, disks are full or failed, partitions have no leader or too few replicas in sync, all
+/// replicas in sync are damaged, or controllers do not answer. Moves of replicas and draining
+/// brokers are shown, but are no problem.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
