@@ -37,7 +37,7 @@ use crate::{
     config::Config,
     disk::Disk,
     metrics::Metrics,
-    partitions::{flusher::Flusher, orphans::OrphanedLogs, reads::ColdReads},
+    partitions::{flusher::Flusher, orphans::OrphanedLogs, reads::ColdReads, shard},
     process::{
         clock::Clock,
         health::{Health, Reason},
@@ -129,6 +129,7 @@ async fn run_on(
         incarnation: IncarnationId(uuid::Uuid::new_v4().into_bytes()),
         cold_reads: ColdReads::new(config.cold_read_threads),
         open_segments_max: raise_open_files_limit(),
+        shards: config.shard_threads as usize * shard::SHARDS_PER_THREAD,
         shard_queue_max: config.shard_queue_requests as usize,
         metrics,
         health,
@@ -172,7 +173,7 @@ impl Server {
         self.stop().await
     }
 
-    /// Gives the controller, the flusher and each shard their threads.
+    /// Gives the controller, the flusher and the shards their threads.
     fn start_threads(&self, workers: Workers) -> io::Result<Hosts> {
         let Workers { controller, shards, groups, transactions } = workers;
         let Self { broker, threads, flusher, .. } = self;
@@ -181,8 +182,16 @@ impl Server {
             threads.spawn_thread("controller", move || controller.run())?;
         }
         flusher.start_threads(threads, &broker.clock, &broker.metrics)?;
+        // Neighbours get different threads, and so do the partitions of a topic.
+        let count = broker.config.shard_threads as usize;
+        let mut shares: Vec<_> = (0..count).map(|_| Vec::new()).collect();
         for (index, shard) in shards.into_iter().enumerate() {
-            threads.spawn_thread(&format!("shard-{index}"), move || shard.run())?;
+            shares[index % count].push(shard);
+        }
+        for (index, shards) in shares.into_iter().enumerate() {
+            let clock = broker.clock.clone();
+            threads
+                .spawn_thread(&format!("shard-{index}"), move || shard::serve(shards, &clock))?;
         }
         let shutdown = || broker.tasks.shutdown().clone();
         Ok(Hosts {

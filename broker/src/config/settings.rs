@@ -173,7 +173,8 @@ settings! {
     transaction_timeout_max: Time = "15m", "1s" ..= "7d";
     /// Threads that receive, decode and send.
     network_threads: Threads = "auto", "1" ..= "256";
-    /// Owners of partitions, each with a thread. Each appends to its logs, one batch after the other.
+    /// Threads of the shards, which own the partitions. Four shards share a thread. A shard appends to
+    /// its logs, one batch after the other.
     shard_threads: Threads = "auto", "1" ..= "256";
     /// Threads for reads that may have to wait for the disk.
     cold_read_threads: Count = "4", "1" ..= "256";
@@ -195,7 +196,7 @@ settings! {
     send_timeout: Time = "30s", "100ms" ..= "1h";
     /// A connection without any traffic for this long is closed.
     idle_timeout: Time = "10m", "1s" ..= "7d";
-    /// Most requests that may wait for one shard thread. Beyond it the broker stops reading from
+    /// Most requests that may wait for one shard. Beyond it the broker stops reading from
     /// connections that send more for it.
     shard_queue_requests: Count = "4096", "16" ..= "1048576";
     /// How often logs of topics with `durability=memory` are flushed in the background.

@@ -43,7 +43,7 @@ pub(crate) use self::{
     replicate::{Assigned, FollowerPosition, LeaderAnswer},
     snapshot::ReplicaFingerprint,
     verification::{Verification, Verified},
-    workplace::{PendingWork, Workplace},
+    workplace::{PendingWork, SHARDS_PER_THREAD, Workplace, serve},
 };
 use self::{closing::Closing, partition::Partition, produce::Awaiting, replicate::Incoming};
 use crate::{
@@ -315,12 +315,6 @@ impl Shard {
             closing: None,
         };
         (shard, handle)
-    }
-
-    /// Serves until it is told to close. Needs a thread of its own.
-    pub(crate) fn run(self) {
-        let workplace = Arc::clone(&self.workplace);
-        workplace.serve(self);
     }
 
     /// Handles what has arrived, without waiting. Returns whether the shard continues.

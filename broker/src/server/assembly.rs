@@ -46,6 +46,7 @@ pub(crate) struct Environment {
     pub(crate) threads: Tasks,
     pub(crate) cold_reads: ColdReads,
     pub(crate) open_segments_max: usize,
+    pub(crate) shards: usize,
     pub(crate) shard_queue_max: usize,
     pub(crate) tls: Option<Arc<Tls>>,
 }
@@ -82,7 +83,7 @@ impl Server {
             let (clock, metrics, disk_watch) = (clock.clone(), metrics.clone(), disk_watch.clone());
             Shard::new(config, clock, metrics, disk_watch, flusher.clone(), Arc::clone(&port))
         };
-        let (shards, shard_handles) = (0..config.shard_threads as usize).map(shard).unzip();
+        let (shards, shard_handles) = (0..environment.shards).map(shard).unzip();
 
         let (assigned_in, assigned) = watch::channel(0);
         let (standing_in, standing) = watch::channel(RegistrationState::default());

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use tidemark_protocol::messages::WantedState;
 use tidemark_storage::DataDir;
 use tokio::time::timeout;
@@ -94,8 +95,10 @@ impl Server {
         }
         let mut closed = shard::Closed::default();
         data_dir.begin_checkpoints();
-        for shard in &shards {
-            let Ok(mut one) = shard.ask(|reply| shard::Command::Close { reply }).await else {
+        // All at once, so that their last flushes run side by side.
+        let closing = shards.iter().map(|it| it.ask(|reply| shard::Command::Close { reply }));
+        for (shard, answer) in shards.iter().zip(join_all(closing).await) {
+            let Ok(mut one) = answer else {
                 tracing::error!(shard = shard.index, "a shard ended early");
                 closed.unclean += 1;
                 continue;

@@ -86,6 +86,7 @@ impl SimBroker {
             threads: Tasks::new(Shutdown::new()),
             cold_reads: ColdReads::inline(),
             open_segments_max: OPEN_SEGMENTS_MAX,
+            shards: settings.shard_threads as usize,
             shard_queue_max: queue_max,
             tls: None,
             clock,

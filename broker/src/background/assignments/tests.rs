@@ -18,7 +18,7 @@ use crate::{
         log_dirs::LogDirs,
         orphans::OrphanedLogs,
         registry::PartitionRegistry,
-        shard::{Command, Shard, ShardConfig},
+        shard::{Command, Shard, ShardConfig, serve},
     },
     process::{
         clock::Clock,
@@ -62,7 +62,7 @@ async fn damage_in_a_log_that_the_first_metadata_does_not_know_is_not_a_torn_end
     let port = Arc::<Kept>::default();
     let (shard, handle) =
         Shard::new(config, clock, metrics, disk_watch, flusher.clone(), port as Arc<_>);
-    drop(tasks.spawn_thread("shard-0", move || shard.run()).unwrap());
+    drop(tasks.spawn_thread("shard-0", move || serve(vec![shard], &Clock::start())).unwrap());
 
     let known = (image(history().len()), partitions);
     let (node, _senders) = testing::node(tasks.clone(), handle.clone(), known, around);

@@ -2,7 +2,8 @@
 //!
 //! Appending a batch costs less than waking another thread for it and being woken by the answer. So whichever thread sends a
 //! command does what the shard has to do, under a lock that it never waits for. The shard's own thread keeps the time, does
-//! what takes long, and takes over for a while when the disk is slow: then no other thread stands still.
+//! what takes long, and takes over for a while when the disk is slow: then no other thread stands still. Several shards share
+//! that thread.
 
 use std::{
     fmt,
@@ -15,6 +16,11 @@ use std::{
 };
 
 use super::{Command, Shard};
+use crate::process::clock::Clock;
+
+/// Shards that share a thread. The more shards there are, the rarer it is that a network thread finds another one at work. That
+/// one then copies the batches out of a foreign cache, and their connection needs a second buffer meanwhile.
+pub(crate) const SHARDS_PER_THREAD: usize = 4;
 
 /// Times that a thread which has brought work looks for more. After that the shard's thread goes on.
 const LOOKS_MAX: usize = 3;
@@ -29,6 +35,8 @@ pub(crate) struct Workplace {
     shard: Mutex<Option<Manned>>,
     /// Whether something was sent since a thread has last begun to look for it.
     has_news: AtomicBool,
+    /// Whether the shard's thread was called since it has last begun to look.
+    is_called: AtomicBool,
     thread: OnceLock<Thread>,
 }
 
@@ -136,34 +144,41 @@ impl Workplace {
     /// Leaves what was just sent to the shard's thread.
     pub(crate) fn call_thread(&self) {
         self.announce();
+        self.is_called.store(true, Ordering::SeqCst);
         if let Some(thread) = self.thread.get() {
             thread.unpark();
         }
     }
 
-    /// Keeps the shard on this thread until it is told to close.
-    pub(super) fn serve(&self, shard: Shard) {
-        let place = || self.shard.lock().expect("work on a shard does not panic");
-        self.thread.set(thread::current()).expect("a shard has one thread");
+    /// Gives the shard this thread.
+    fn man(shard: Shard) -> Arc<Self> {
+        let workplace = Arc::clone(&shard.workplace);
+        workplace.thread.set(thread::current()).expect("a shard has one thread");
         let thread_looks_at = shard.context.clock.now();
-        *place() = Some(Manned { shard, thread_looks_at, alone_until: None });
-        loop {
-            let mut place = place();
-            let Some(manned) = &mut *place else { return };
-            self.has_news.store(false, Ordering::SeqCst);
-            if !manned.shard.wake() {
-                return end(place);
-            }
-            if manned.shard.has_more() {
-                continue;
-            }
-            manned.thread_looks_at = manned.shard.wake_at();
-            let wait = manned.shard.wake_in();
-            drop(place);
-            if !self.is_announced() {
-                thread::park_timeout(wait);
-            }
+        *workplace.enter() = Some(Manned { shard, thread_looks_at, alone_until: None });
+        workplace
+    }
+
+    /// Lets the shard's thread do what there is. Returns when it has to look again, or `None` if the shard has ended.
+    fn attend(&self) -> Option<Instant> {
+        let mut place = self.enter();
+        let manned = place.as_mut()?;
+        self.has_news.store(false, Ordering::SeqCst);
+        if !manned.shard.wake() {
+            end(place);
+            return None;
         }
+        let (looks_at, is_left) = (manned.shard.wake_at(), manned.shard.has_more());
+        manned.thread_looks_at = looks_at;
+        drop(place);
+        if is_left || self.is_announced() {
+            self.call_thread();
+        }
+        Some(looks_at)
+    }
+
+    fn enter(&self) -> MutexGuard<'_, Option<Manned>> {
+        self.shard.lock().expect("work on a shard does not panic")
     }
 
     fn announce(&self) {
@@ -179,6 +194,23 @@ impl Workplace {
     }
 }
 
+/// Makes this the thread of `shards` until all are told to close. It leaves those alone that have neither called it nor a deadline.
+pub(crate) fn serve(shards: Vec<Shard>, clock: &Clock) {
+    let mut workplaces: Vec<_> =
+        shards.into_iter().map(|it| (Workplace::man(it), clock.now())).collect();
+    while let Some(next) = workplaces.iter().map(|(_, looks_at)| *looks_at).min() {
+        if !workplaces.iter().any(|(workplace, _)| workplace.is_called.load(Ordering::SeqCst)) {
+            thread::park_timeout(next.saturating_duration_since(clock.now()));
+        }
+        workplaces.retain_mut(|(workplace, looks_at)| {
+            if !workplace.is_called.swap(false, Ordering::SeqCst) && clock.now() < *looks_at {
+                return true;
+            }
+            workplace.attend().map(|next| *looks_at = next).is_some()
+        });
+    }
+}
+
 /// Takes the shard away. It goes after the lock: its partitions have handles of it.
 fn end(mut place: MutexGuard<'_, Option<Manned>>) {
     let ended = place.take();
@@ -188,6 +220,8 @@ fn end(mut place: MutexGuard<'_, Option<Manned>>) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+
     use tokio::{
         sync::{Barrier, oneshot},
         task::JoinSet,
@@ -203,7 +237,7 @@ mod tests {
             kept::Kept,
             shard::{ShardConfig, ShardHandle},
         },
-        process::{clock::Clock, health::Health},
+        process::health::Health,
     };
 
     const SENDERS: usize = 3;
@@ -219,17 +253,24 @@ mod tests {
         Shard::new(config, clock, metrics, disk_watch, Flusher::default(), Arc::<Kept>::default())
     }
 
+    /// Shards that share a thread.
+    fn served<const N: usize>() -> (thread::JoinHandle<()>, [ShardHandle; N]) {
+        let (shards, handles): (Vec<_>, Vec<_>) = (0..N).map(|_| shard()).unzip();
+        (thread::spawn(|| serve(shards, &Clock::start())), handles.try_into().unwrap())
+    }
+
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn what_is_sent_while_others_are_at_work_is_done() {
-        let (shard, handle) = shard();
-        let thread = thread::spawn(move || shard.run());
+        let (thread, handles) = served::<2>();
         // All wait for the slowest, so that none comes by who would find what was left.
         let (mut senders, round) = (JoinSet::new(), Arc::new(Barrier::new(SENDERS)));
         for sender in 0..SENDERS {
-            let (handle, round) = (handle.clone(), Arc::clone(&round));
+            let (handles, round) = (handles.clone(), Arc::clone(&round));
             senders.spawn(async move {
                 for number in 0..ROUNDS {
                     round.wait().await;
+                    // Now all at one shard, now not.
+                    let handle = &handles[(number >> sender) % 2];
                     if number % 50 == sender {
                         let asked = handle.ask(|reply| Command::OpenTransactions { reply }).await;
                         assert!(asked.unwrap().is_empty());
@@ -240,16 +281,43 @@ mod tests {
             });
         }
         timeout(Duration::from_mins(1), senders.join_all()).await.expect("each is answered");
-        handle.ask(|reply| Command::Close { reply }).await.unwrap();
+        // The second needs the thread after the first has ended.
+        for handle in handles {
+            handle.ask(|reply| Command::Close { reply }).await.unwrap();
+            assert!(handle.ask(|reply| Command::Barrier { reply }).await.is_err(), "it has ended");
+        }
         thread.join().unwrap();
-        assert!(handle.ask(|reply| Command::Barrier { reply }).await.is_err(), "it has ended");
+    }
+
+    #[tokio::test]
+    async fn the_thread_does_not_wait_for_a_shard_that_has_not_called_it() {
+        let (thread, [busy, other]) = served();
+        busy.ask(|reply| Command::OpenTransactions { reply }).await.unwrap();
+        let ask = || other.ask(|reply| Command::OpenTransactions { reply });
+        // After two answers the thread has made a whole round since it was last called to the first shard.
+        ask().await.unwrap();
+        ask().await.unwrap();
+        let ((leave, left), (entered, has_entered)) = (mpsc::channel::<()>(), oneshot::channel());
+        let workplace = Arc::clone(&busy.workplace);
+        let visitor = thread::spawn(move || {
+            let _place = workplace.enter();
+            entered.send(()).unwrap();
+            left.recv().unwrap_err();
+        });
+        has_entered.await.unwrap();
+        timeout(Duration::from_mins(1), ask()).await.expect("it is answered").unwrap();
+        drop(leave);
+        visitor.join().unwrap();
+        for handle in [busy, other] {
+            handle.ask(|reply| Command::Close { reply }).await.unwrap();
+        }
+        thread.join().unwrap();
     }
 
     /// As when the last flush ends, on a thread of the flusher.
     #[tokio::test]
     async fn a_shard_that_ends_on_another_thread_ends_its_own() {
-        let (shard, handle) = shard();
-        let thread = thread::spawn(move || shard.run());
+        let (thread, [handle]) = served();
         handle.ask(|reply| Command::OpenTransactions { reply }).await.unwrap();
         // Its thread is not called for this.
         let (reply, closed) = oneshot::channel();
