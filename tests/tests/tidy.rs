@@ -256,6 +256,24 @@ fn documents_name_files_that_exist() {
     }
 }
 
+/// An alias ends in `--`. After a second one, its program takes no option.
+#[test]
+fn commands_pass_options_straight_to_an_alias() {
+    let config = read(".cargo/config.toml");
+    let aliases = config.lines().filter(|line| line.ends_with(" --\""));
+    let wrong: Vec<_> =
+        aliases.filter_map(|line| Some(format!("cargo {} --", line.split_once(' ')?.0))).collect();
+    assert_ne!(wrong, [""; 0], "no alias was found");
+    for path in [tracked(".md"), tracked(".rs")].concat() {
+        let text = read(&path);
+        for command in &wrong {
+            let mut rests = text.split(command.as_str()).skip(1);
+            let are_options = rests.all(|rest| rest.starts_with(char::is_alphabetic));
+            assert!(are_options, "{path}: leave out the `--` of `{command}`");
+        }
+    }
+}
+
 #[test]
 fn links_between_documents_lead_somewhere() {
     for document in tracked(".md") {

@@ -18,7 +18,7 @@ use tidemark_tests::sim::{
 
 /// Runs whole clusters in one thread each, from seeds, while everything that can go wrong does.
 #[derive(Debug, Parser)]
-#[command(name = "cargo sim --")]
+#[command(bin_name = "cargo sim")]
 struct Args {
     /// Run one seed.
     #[arg(long, conflicts_with_all = ["seeds", "minutes"])]

@@ -159,5 +159,5 @@ pub fn explain(seed: u64, failed: &Failed, options: &Options) -> String {
 /// The command that replays a seed.
 pub fn replay(seed: u64, options: &Options) -> String {
     let bug = replay_prefix();
-    format!("{bug}cargo sim -- --seed {seed} --sim-seconds {}", options.seconds)
+    format!("{bug}cargo sim --seed {seed} --sim-seconds {}", options.seconds)
 }
