@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, Offset, PartitionIndex, TopicId, TopicPartition,
     message::Request,
@@ -284,7 +284,7 @@ impl Admin {
         include_settings: bool,
     ) -> Result<DescribeBrokerResponse, AdminError> {
         let request = DescribeBrokerRequest { include_settings };
-        self.read(&broker.map_or(Target::Any, Target::Broker), &request).await
+        self.read(&self.locate(broker).await?, &request).await
     }
 
     /// Describes the data directories of a broker. `None`: any broker.
@@ -293,7 +293,7 @@ impl Admin {
         broker: Option<BrokerId>,
     ) -> Result<DescribeLogDirsResponse, AdminError> {
         let request = DescribeLogDirsRequest {};
-        self.read(&broker.map_or(Target::Any, Target::Broker), &request).await
+        self.read(&self.locate(broker).await?, &request).await
     }
 
     /// Looks up offsets of partitions by position or time. The outcomes are in the order of
@@ -327,6 +327,31 @@ impl Admin {
         let deadline = self.deadline();
         let leaders = LeaderRequests { cluster: &self.cluster, retry: Retry::Idempotent, deadline };
         leaders.ask(&named, request, |answer| answer.partitions).await
+    }
+
+    /// Where to ask a broker about itself. One that waits for the cluster's metadata names no broker, not even itself, and that
+    /// is when an operator asks.
+    async fn locate(&self, broker: Option<BrokerId>) -> Result<Target, AdminError> {
+        let Some(id) = broker else { return Ok(Target::Any) };
+        if self.cluster.metadata().addresses().next().is_some() {
+            return Ok(Target::Broker(id));
+        }
+        let ask = async |address: &String| {
+            let target = Target::Address(address.as_str().into());
+            let found =
+                self.read(&target, &DescribeBrokerRequest { include_settings: false }).await;
+            found.is_ok_and(|found| found.id == id).then_some(target)
+        };
+        let mut asking: FuturesUnordered<_> =
+            self.cluster.config().bootstrap.iter().map(ask).collect();
+        while let Some(found) = asking.next().await {
+            if let Some(target) = found {
+                return Ok(target);
+            }
+        }
+        // Fails with the reason if the brokers still wait.
+        self.metadata_once().await?;
+        Ok(Target::Broker(id))
     }
 
     async fn read<R: Request>(

@@ -60,6 +60,14 @@ fn a_broker_that_starts_without_a_controller_denies_no_topic() -> Result<()> {
         }
         let health = cli.run(&["cluster", "health"]);
         ensure!(health.exits(6).text().contains("node 2 is starting"), "{}", health.text());
+        // It says why it waits, although it is not in its own metadata.
+        for words in [&["broker", "describe"][..], &["broker", "describe", "2"]] {
+            let described = cli.done(&[words, &["--output", "json"]].concat()).json();
+            ensure!(described["id"] == 2 && described["ready"] == false, "{described}");
+        }
+        cli.run(&["broker", "describe", "7", "--timeout", "1s"])
+            .exits_among(&[1, 5])
+            .says(&["node 2 is starting"]);
 
         let apis = schema::load()?;
         let mut connection = Connection::open(listen)?;
