@@ -1,13 +1,18 @@
 //! The console, in a real browser.
 
+use std::path::Path;
+
 use anyhow::{Context, Result};
+use serde_json::Value;
 use tidemark_broker::clock::Clock;
 use tidemark_client::{
     Client, ClientConfig, NewTopic, OffsetSpec, ProducerConfig, ProducerRecord,
-    protocol::TopicPartition,
+    TransactionalConfig, protocol::TopicPartition,
 };
 use tidemark_tests::{
-    process::BrokerConfig,
+    cli::Cli,
+    http,
+    process::{Broker, BrokerConfig},
     tools::{check_script, python},
 };
 
@@ -75,4 +80,59 @@ async fn people_find_their_way_in_a_browser() -> Result<()> {
     let output = tokio::task::spawn_blocking(move || script.output()).await?.context("python3")?;
     println!("{}", String::from_utf8_lossy(&output.stdout));
     check_script(&output)
+}
+
+/// A broker with two records of 40 kB in `orders`, each in a batch of its own.
+fn with_two_records(dir: &Path) -> Result<(Broker, Cli)> {
+    let broker = BrokerConfig::new(dir)?.start()?;
+    let cli = Cli::new(&broker);
+    cli.done(&["topic", "create", "orders", "--partitions", "1"]);
+    for letter in [b'a', b'b'] {
+        cli.pipe(&["produce", "orders", "--compression", "none"], &vec![letter; 40_000]).exits(0);
+    }
+    Ok((broker, cli))
+}
+
+#[test]
+fn a_list_lacks_no_record_that_the_broker_sends_late() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (broker, cli) = with_two_records(dir.path())?;
+    // The first record costs a pause of three seconds.
+    cli.done(&["quota", "set", "--user", "*", "--consume", "10000"]);
+    let answer = http::get(broker.http_address(), "/console/api/records?topic=orders")?;
+    let list: Value = serde_json::from_str(&answer.body)?;
+    assert_eq!(list["records"].as_array().map(Vec::len), Some(2), "{}", answer.status);
+    Ok(())
+}
+
+#[test]
+fn an_offset_behind_the_end_is_refused_without_a_read() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (broker, _cli) = with_two_records(dir.path())?;
+    for offset in [2, 3, u64::MAX] {
+        let path = format!("/console/api/record?topic=orders&partition=0&offset={offset}");
+        let answer = http::get(broker.http_address(), &path)?;
+        assert_eq!(answer.status, 404, "{}", answer.body);
+    }
+    let read = broker.metric(r#"tidemark_records_out_total{topic="orders",protocol="native"}"#)?;
+    assert_eq!(read, Some(0.0));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_ends_at_the_marker_of_a_transaction() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (broker, _cli) = with_two_records(dir.path())?;
+    let client = Client::connect(ClientConfig::new(broker.address())).await?;
+    let mut producer = client.transactional_producer(TransactionalConfig::new("one")).await?;
+    for value in ["c", "d"] {
+        // The second waits for the marker of the first, at offset 3.
+        producer.begin()?;
+        producer.send(ProducerRecord::to("orders").value(value)).await?.await?;
+        producer.commit().await?;
+    }
+    let path = "/console/api/records?topic=orders&partition=0&offset=3";
+    let list: Value = serde_json::from_str(&http::get(broker.http_address(), path)?.body)?;
+    assert_eq!(list["records"].as_array().map(Vec::len), Some(3), "{}", list["error"]);
+    Ok(())
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use axum::http::StatusCode;
 use tidemark_client::{
-    Client, ConsumeError, ConsumedRecord, ConsumerConfig, OutOfRange, Position, Transport,
+    Client, ConsumedRecord, ConsumerConfig, OutOfRange, Position, Transport,
     protocol::{Offset, PartitionIndex},
 };
 use tokio::time::Instant;
@@ -16,17 +16,17 @@ pub(super) type Windows = BTreeMap<PartitionIndex, Range<Offset>>;
 
 /// Longest wait for records in one request.
 const WAIT: Duration = Duration::from_millis(200);
-/// The end of a window may have no record that will ever come. A broker that has sent nothing for so long has none,
-/// rather than too much to do.
-const QUIET_MAX: Duration = Duration::from_secs(2);
+/// Longest time without progress. A quota can hold up a connection for five seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// Reads these windows and gives every record to `take`, those of one partition in their order.
+/// Reads these windows, as far as their partitions go, and gives every record to `take`, those of one partition in their order.
+/// It fails if a broker falls silent: a list that ended there would look complete.
 pub(super) async fn read(
     client: &Client,
     topic: &str,
     windows: &Windows,
     mut take: impl FnMut(ConsumedRecord),
-) -> Result<(), ConsumeError> {
+) -> Result<(), Failure> {
     if windows.is_empty() {
         return Ok(());
     }
@@ -40,30 +40,33 @@ pub(super) async fn read(
     });
     let starts = windows.iter().map(|(at, window)| (topic, *at, Position::Offset(window.start)));
     consumer.assign(starts).await?;
-    let mut open = windows.clone();
-    let mut heard_at = Instant::now();
-    while !open.is_empty() && heard_at.elapsed() < QUIET_MAX {
-        let records = consumer.poll(WAIT).await?;
-        if !records.is_empty() {
-            heard_at = Instant::now();
+    // From behind its end the consumer would go on at the start, and read the whole partition.
+    let ends = consumer.end_offsets().await?.into_iter();
+    let mut ends: BTreeMap<_, _> =
+        ends.map(|(_, at, end)| (at, end.min(windows[&at].end))).collect();
+    let (mut left_before, mut moved_at) = (0, Instant::now());
+    loop {
+        let left = |at, end: Offset| {
+            consumer.position(topic, at).map_or(0, |next| end.saturating_sub(next))
+        };
+        let read: Vec<_> = ends.extract_if(.., |at, end| left(*at, *end) == 0).collect();
+        let left_now: u64 = ends.iter().map(|(at, end)| left(*at, *end)).sum();
+        consumer.remove(read.into_iter().map(|(at, _)| (topic, at)));
+        let Some(unread) = ends.keys().next() else { return Ok(()) };
+        if std::mem::replace(&mut left_before, left_now) != left_now {
+            moved_at = Instant::now();
+        } else if moved_at.elapsed() >= SILENCE_MAX {
+            let message = format!(
+                "the leader of {topic}/{unread} has sent nothing for {SILENCE_MAX:?}; see `tidemark cluster health`, and try again"
+            );
+            return Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, message));
         }
-        for record in records {
-            if windows.get(&record.partition).is_some_and(|window| record.offset < window.end) {
+        for record in consumer.poll(WAIT).await? {
+            if ends.get(&record.partition).is_some_and(|end| record.offset < *end) {
                 take(record);
             }
         }
-        let is_read = |partition: &PartitionIndex, window: &Range<Offset>| {
-            consumer.position(topic, *partition).is_none_or(|position| position >= window.end)
-        };
-        let read: Vec<_> = open
-            .iter()
-            .filter(|(partition, window)| is_read(partition, window))
-            .map(|(partition, _)| *partition)
-            .collect();
-        open.retain(|partition, _| !read.contains(partition));
-        consumer.remove(read.into_iter().map(|partition| (topic, partition)));
     }
-    Ok(())
 }
 
 /// Reads the record with this offset.
@@ -78,7 +81,7 @@ pub(crate) async fn read_one(
     let take = |record: ConsumedRecord| found = Some(record).filter(|it| it.offset == offset);
     read(client, topic, &windows, take).await?;
     found.ok_or_else(|| {
-        let message = format!("{topic}/{partition} has no record {offset} any more");
+        let message = format!("{topic}/{partition} has no record at offset {offset}");
         Failure::new(StatusCode::NOT_FOUND, message)
     })
 }
