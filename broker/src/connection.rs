@@ -36,6 +36,7 @@ pub(crate) use self::{
 use crate::{
     access::{Allowance, Place},
     config::Config,
+    metrics::Timing,
 };
 
 /// Bytes queued for the socket beyond which the connection takes no further reply. A single reply
@@ -152,6 +153,8 @@ pub(crate) struct Connection<D: Door> {
     in_flight_bytes: usize,
     pushes: mpsc::Receiver<Reply>,
     send_queue: SendQueue,
+    /// Of the replies that this turn has queued.
+    timings: Vec<Timing>,
     /// Set once no more requests are accepted: the reason to close after the last reply.
     draining: Option<Closed>,
     limits: Limits,
@@ -184,6 +187,7 @@ impl<D: Door> Connection<D> {
             in_flight_bytes: 0,
             pushes,
             send_queue: SendQueue::default(),
+            timings: Vec::new(),
             draining: None,
             limits,
             stranger: None,
@@ -380,6 +384,10 @@ impl<D: Door> Connection<D> {
                 Err(_empty) => break,
             }
         }
+        if !self.timings.is_empty() {
+            self.door.sends(&self.timings);
+            self.timings.clear();
+        }
     }
 
     fn accept(&mut self, Answered { order, held_bytes, mut reply }: Answered) {
@@ -393,6 +401,7 @@ impl<D: Door> Connection<D> {
             let until = Instant::now() + reply.pause;
             self.paused_until = self.paused_until.max(Some(until));
         }
+        self.timings.extend(reply.timing);
         self.send_queue.push(reply);
     }
 

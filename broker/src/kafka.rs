@@ -68,6 +68,7 @@ use crate::{
     access::{Allowance, Caller, Identity, Place},
     broker::Broker,
     connection::{Begun, Door, Order, Pending, Refusal, Reply},
+    metrics::Timing,
     service::{self, Guarded, HIDDEN},
 };
 
@@ -344,6 +345,10 @@ impl Door for KafkaDoor {
             Ok(begun) => begun,
             Err(request) => self.begin_request(request).await,
         }
+    }
+
+    fn sends(&self, timings: &[Timing]) {
+        self.broker.metrics.requests().sent(timings, self.broker.clock.now());
     }
 
     fn knows_peer(&mut self) -> bool {

@@ -27,6 +27,7 @@ use std::{
 
 use tidemark_protocol::message::Api;
 
+pub(crate) use self::requests::Timing;
 use self::{
     cluster::ClusterMetrics, connections::ConnectionMetrics, groups::GroupMetrics,
     kafka::KafkaMetrics, logins::LoginMetrics, registry::Registry, traffic::Topics,

@@ -37,6 +37,7 @@ use crate::{
     connection::{Begun, Door, Order, Pending, Refusal, Reply},
     coordinators::markers::write_markers,
     login::Session,
+    metrics::Timing,
     service::{
         Guarded,
         access::{change_access, describe_access},
@@ -354,6 +355,10 @@ impl Door for NativeDoor {
 
     fn begin(&mut self, request: Frame) -> impl Future<Output = Begun> + Send {
         self.begin_request(request)
+    }
+
+    fn sends(&self, timings: &[Timing]) {
+        self.broker.metrics.requests().sent(timings, self.broker.clock.now());
     }
 
     fn knows_peer(&mut self) -> bool {

@@ -8,7 +8,10 @@ use futures_util::future::BoxFuture;
 use tidemark_storage::disk::FileSlice;
 
 use super::Closed;
-use crate::access::{Allowance, Place};
+use crate::{
+    access::{Allowance, Place},
+    metrics::Timing,
+};
 
 /// One protocol, on one connection.
 pub(crate) trait Door: Send {
@@ -24,6 +27,9 @@ pub(crate) trait Door: Send {
     /// Begins a request: does everything that must happen before the next request may begin. Waits
     /// only for room in a bounded queue. The returned future finishes the request.
     fn begin(&mut self, request: Self::Request) -> impl Future<Output = Begun> + Send;
+
+    /// Learns of timed replies that are about to be sent.
+    fn sends(&self, _timings: &[Timing]) {}
 
     /// Whether the peer has logged in, or is one that need not.
     fn knows_peer(&mut self) -> bool;
@@ -132,6 +138,8 @@ pub(crate) struct Reply {
     pub(crate) head: Bytes,
     pub(crate) payload: Vec<FileSlice>,
     pub(crate) placed: Option<Box<dyn FnOnce() + Send>>,
+    /// For [`Door::sends`].
+    pub(super) timing: Option<Timing>,
     /// Set when the connection closes after this reply: the reason.
     pub(super) closes: Option<Closed>,
     /// How long the broker reads no further request of this connection.
@@ -140,7 +148,7 @@ pub(crate) struct Reply {
 
 impl Reply {
     pub(crate) fn new(head: Bytes, payload: Vec<FileSlice>) -> Self {
-        Self { head, payload, placed: None, closes: None, pause: Duration::ZERO }
+        Self { head, payload, placed: None, timing: None, closes: None, pause: Duration::ZERO }
     }
 
     /// Closes the connection after the earlier replies, without an answer to this request or any
@@ -168,15 +176,14 @@ impl Reply {
         Self { pause, ..self }
     }
 
+    /// Also counts in the metrics of latency.
+    pub(crate) fn with_timing(self, timing: Timing) -> Self {
+        Self { timing: Some(timing), ..self }
+    }
+
     /// Also calls `placed` when the frame takes its place in the send queue.
-    pub(crate) fn when_placed(mut self, placed: impl FnOnce() + Send + 'static) -> Self {
-        self.placed = Some(match self.placed.take() {
-            None => Box::new(placed),
-            Some(earlier) => Box::new(move || {
-                earlier();
-                placed();
-            }),
-        });
-        self
+    pub(crate) fn when_placed(self, placed: impl FnOnce() + Send + 'static) -> Self {
+        assert!(self.placed.is_none(), "a reply tells only one that it is placed");
+        Self { placed: Some(Box::new(placed)), ..self }
     }
 }

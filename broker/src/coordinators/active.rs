@@ -55,7 +55,7 @@ impl Draft {
     ) -> AppendRequest {
         AppendRequest {
             partition: self.view.id,
-            batches: vec![self.batch],
+            batches: [self.batch].into(),
             leader_epoch: Some(self.leader_epoch),
             base_offset: Some(self.base_offset),
             transactional_id: None,

@@ -1,6 +1,7 @@
 //! Produce: passes the batches of each partition on unchanged.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use tidemark_controller::Image;
 use tidemark_protocol::{
     ErrorCode, Failure, TopicId, TopicPartition,
@@ -25,7 +26,7 @@ use crate::{
     metrics::{Protocol, connections::Traffic},
     service::{
         Guarded,
-        produce::{self, Outcome, Produce, Share, charged_bytes},
+        produce::{self, Outcome, PerPartition, Produce, Share, charged_bytes},
     },
 };
 
@@ -58,9 +59,9 @@ pub(super) async fn begin(door: &KafkaDoor, request: Request) -> Begun {
         received_at: replier.received_at,
         shares,
     };
-    let outcomes = produce::begin(&door.broker, image, produce).await;
+    let mut producing = produce::begin(&door.broker, image, produce).await;
     let pending = async move {
-        let mut outcomes = outcomes.await;
+        let mut outcomes = producing.outcomes().await;
         let bytes = charged_bytes(&outcomes, held_bytes);
         let pause = context.broker.charge(context.client(), Traffic::Produced, bytes);
         for (place, failure) in malformed {
@@ -72,7 +73,7 @@ pub(super) async fn begin(door: &KafkaDoor, request: Request) -> Begun {
             return unacknowledged(&context, &outcomes).with_pause(pause);
         }
         let mut leaders = Leaders::new(&context.broker);
-        let partitions = outcomes.into_iter().map(|one| answer(&context, one, &mut leaders));
+        let partitions = outcomes.drain(..).map(|one| answer(&context, one, &mut leaders));
         let answer = ProduceAnswer::new(header, &topics, partitions);
         replier.whole(answer.finish(milliseconds(pause), &leaders.endpoints())).with_pause(pause)
     };
@@ -83,7 +84,7 @@ pub(super) async fn begin(door: &KafkaDoor, request: Request) -> Begun {
 /// a new buffer for each read.
 #[derive(Default)]
 struct Asked {
-    topics: Vec<ProducedTopic>,
+    topics: SmallVec<[ProducedTopic; 1]>,
     /// Places of partitions whose message set is none, and why.
     malformed: Vec<(usize, Failure)>,
 }
@@ -92,8 +93,8 @@ fn read<'r>(
     broker: &Guarded,
     image: &Image,
     request: &'r Request,
-) -> (Terms<'r>, Asked, Vec<Share>) {
-    let (mut asked, mut shares, mut topic) = (Asked::default(), Vec::new(), TopicId::ZERO);
+) -> (Terms<'r>, Asked, PerPartition<Share>) {
+    let (mut asked, mut shares, mut topic) = (Asked::default(), PerPartition::new(), TopicId::ZERO);
     let terms = request.read_produce(|entry| match entry {
         Entry::Topic(next) => {
             topic = match &next.key {

@@ -14,7 +14,7 @@ use tidemark_protocol::{
 };
 
 use super::{Context, mistakes};
-use crate::{connection::Reply, service::Guarded};
+use crate::{connection::Reply, metrics::Timing, service::Guarded};
 
 /// Answers one request.
 pub(super) struct Replier {
@@ -72,11 +72,7 @@ impl Replier {
         };
         let Self { broker, counterpart, received_at, .. } = self;
         let Some(api) = counterpart else { return reply };
-        let answered_at = broker.clock.now();
-        reply.when_placed(move || {
-            let sent_at = broker.clock.now();
-            broker.metrics.requests().api(api).sent(received_at, answered_at, sent_at);
-        })
+        reply.with_timing(Timing { api, received_at, answered_at: broker.clock.now() })
     }
 }
 

@@ -21,9 +21,9 @@ const UNSUPPORTED_SERIES_MAX: usize = 32;
 /// A stage in the life of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// From decoding until the shard takes it up.
+    /// From decoding until the shard takes it up, with the check of its batches.
     Queue,
-    /// Validation and append.
+    /// The check of its sequence numbers, and the write.
     Append,
     /// From the append until it is as durable as requested, and committed with acks=all.
     Flush,
@@ -46,6 +46,14 @@ impl Stage {
             Self::Total => "total",
         }
     }
+}
+
+/// When a request came, and when its answer was ready.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    pub(crate) api: Api,
+    pub(crate) received_at: Instant,
+    pub(crate) answered_at: Instant,
 }
 
 /// Handles of one API.
@@ -132,6 +140,13 @@ impl RequestMetrics {
     pub fn api(&self, api: Api) -> &ApiMetrics {
         let position = Api::ALL.iter().position(|known| *known == api);
         &self.apis[position.expect("`Api::ALL` has every API")]
+    }
+
+    /// Records the last stages of answers that leave together.
+    pub(crate) fn sent(&self, timings: &[Timing], sent_at: Instant) {
+        for timing in timings {
+            self.api(timing.api).sent(timing.received_at, timing.answered_at, sent_at);
+        }
     }
 
     /// Counts something that no rule allows.

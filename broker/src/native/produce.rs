@@ -33,9 +33,9 @@ pub(super) async fn begin(door: &mut NativeDoor, frame: Frame, received_at: Inst
         Err(failure) => return replier.refuse(&failure),
     };
     let broker = door.broker.clone();
-    let outcomes = produce::begin(&broker, broker.image(), produce).await;
+    let mut producing = produce::begin(&broker, broker.image(), produce).await;
     let pending = async move {
-        let outcomes = outcomes.await;
+        let outcomes = producing.outcomes().await;
         let bytes = charged_bytes(&outcomes, held_bytes);
         let pause = broker.charge((broker.caller(), ""), Traffic::Produced, bytes);
         let partitions: Vec<_> = outcomes.into_iter().map(|one| one.result).collect();

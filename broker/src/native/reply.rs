@@ -12,6 +12,7 @@ use tidemark_storage::disk::FileSlice;
 
 use crate::{
     connection::{Begun, Pending, Reply},
+    metrics::Timing,
     service::Guarded,
 };
 
@@ -67,11 +68,7 @@ impl Replier {
 
     fn time(self, reply: Reply) -> Reply {
         let Self { broker, api, received_at, .. } = self;
-        let answered_at = broker.clock.now();
-        reply.when_placed(move || {
-            let sent_at = broker.clock.now();
-            broker.metrics.requests().api(api).sent(received_at, answered_at, sent_at);
-        })
+        reply.with_timing(Timing { api, received_at, answered_at: broker.clock.now() })
     }
 }
 

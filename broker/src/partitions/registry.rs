@@ -1,10 +1,11 @@
 //! The register of this broker's partitions, and of logs that are not open.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
 };
 
+use foldhash::HashMap;
 use tidemark_protocol::TopicPartition;
 use tidemark_storage::Checkpoint;
 
@@ -40,10 +41,9 @@ impl PartitionRegistry {
         self.views.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
     }
 
-    /// Whether this broker leads the partition.
-    pub(crate) fn is_led(&self, id: TopicPartition) -> bool {
-        let views = self.views.read().unwrap_or_else(PoisonError::into_inner);
-        views.get(&id).is_some_and(|view| view.leader_epoch(None).is_ok())
+    /// The partition, if this broker leads it.
+    pub(crate) fn led(&self, id: TopicPartition) -> Option<Arc<PartitionView>> {
+        self.get(id).filter(|view| view.leader_epoch(None).is_ok())
     }
 
     pub(crate) fn insert(&self, view: Arc<PartitionView>) {

@@ -20,11 +20,11 @@ mod workplace;
 
 use std::{
     collections::HashMap,
-    hash::{BuildHasherDefault, DefaultHasher},
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use foldhash::fast::FixedState;
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, PartitionEpoch, TopicPartition,
     messages::OpenTransaction,
@@ -39,7 +39,7 @@ pub(crate) use self::{
     markers::WriteMarker,
     partition::{log_config, storage_durability},
     port::{Moved, ReplicaPort},
-    produce::{AppendRequest, ProduceOutcome},
+    produce::{AppendRequest, Batches, ProduceOutcome},
     replicate::{Assigned, FollowerPosition, LeaderAnswer},
     snapshot::ReplicaFingerprint,
     verification::{Verification, Verified},
@@ -184,13 +184,11 @@ impl ShardHandle {
         self.mailbox.send(refused.into_inner()).await.map_err(|_closed| stopping())
     }
 
-    /// Like [`Self::send`], but returns the command at once if there is no room or the shard has
-    /// ended.
+    /// Like [`Self::send`], for a test that knows that there is room.
     #[cfg(test)]
-    pub(crate) fn try_send(&self, command: Command) -> Result<(), Command> {
-        self.mailbox.try_send(command).map_err(mpsc::error::TrySendError::into_inner)?;
+    pub(crate) fn send_now(&self, command: Command) {
+        self.mailbox.try_send(command).expect("there is room");
         self.workplace.call_thread();
-        Ok(())
     }
 
     /// Sends a command with a reply channel, and waits for the reply.
@@ -228,6 +226,8 @@ pub(crate) struct ShardConfig {
 #[derive(Debug)]
 struct ShardContext {
     clock: Clock,
+    /// When this wake began, or last wrote a producer's batches. The requests of a group share this reading of the clock.
+    now: Instant,
     /// The time of this wake, monotonic and wall.
     now_ms: u64,
     wall_ms: u64,
@@ -239,7 +239,7 @@ struct ShardContext {
     /// The batches of the leader's answer that is being processed.
     incoming: Incoming,
     /// Produce requests that wait for their acknowledgements.
-    awaiting: HashMap<Token, Awaiting>,
+    awaiting: HashMap<Token, Awaiting, FixedState>,
     next_token: Token,
     effects: Vec<tidemark_replication::Effect>,
     /// Partitions to flush at the end of this wake. May contain duplicates.
@@ -254,7 +254,7 @@ struct ShardContext {
 
 /// Partitions by id. Their order depends only on earlier events, so that a simulation can be
 /// repeated from its seed.
-type OwnedPartitions = HashMap<TopicPartition, Partition, BuildHasherDefault<DefaultHasher>>;
+type OwnedPartitions = HashMap<TopicPartition, Partition, FixedState>;
 
 /// The owner of some partitions.
 pub(crate) struct Shard {
@@ -282,9 +282,11 @@ impl Shard {
         let (sender, mailbox) = mpsc::channel(config.queue_max);
         let workplace = Arc::<Workplace>::default();
         let (flushed, flushes) = FlushedSender::new(Arc::clone(&workplace));
-        let next_background_flush = clock.now() + config.flush_interval;
+        let now = clock.now();
+        let next_background_flush = now + config.flush_interval;
         let context = ShardContext {
             clock,
+            now,
             now_ms: 0,
             wall_ms: 0,
             metrics,
@@ -293,7 +295,7 @@ impl Shard {
             flushed,
             port,
             incoming: None,
-            awaiting: HashMap::new(),
+            awaiting: HashMap::default(),
             next_token: 0,
             effects: Vec::new(),
             flush_soon: Vec::new(),
@@ -481,14 +483,14 @@ impl Shard {
         }
         if self.context.next_expiry_ms < u64::MAX {
             let in_ms = self.context.next_expiry_ms.saturating_sub(self.context.now_ms);
-            wake_at = wake_at.min(self.context.clock.now() + Duration::from_millis(in_ms));
+            wake_at = wake_at.min(self.context.now + Duration::from_millis(in_ms));
         }
         wake_at
     }
 
     /// Handles expired timers.
     fn keep_time(&mut self) {
-        let now = self.context.clock.now();
+        let now = self.context.now;
         if now >= self.next_background_flush {
             self.next_background_flush = now + self.config.flush_interval;
             for id in std::mem::take(&mut self.context.flush_later) {
@@ -545,7 +547,8 @@ impl Shard {
 
 impl ShardContext {
     fn look_at_clock(&mut self) {
-        self.now_ms = self.clock.monotonic_ms();
+        self.now = self.clock.now();
+        self.now_ms = self.clock.monotonic_ms_at(self.now);
         self.wall_ms = u64::try_from(self.clock.wall_ms()).unwrap_or(0);
     }
 }

@@ -21,6 +21,7 @@ mod quotas;
 mod replicas;
 mod rights;
 mod seen;
+mod stages;
 mod stopping;
 mod users;
 

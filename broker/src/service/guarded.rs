@@ -4,12 +4,12 @@
 //! that no handler forgets to ask for the right.
 
 use std::{
-    collections::HashSet,
     future::pending,
     ops::Deref,
     sync::{Arc, Mutex, PoisonError},
 };
 
+use foldhash::HashSet;
 use tidemark_controller::{Access, Answer, Command, Image, Topic, settings::MIN_INSYNC_REPLICAS};
 use tidemark_protocol::{
     ErrorCode, Failure, TopicId, TopicPartition,

@@ -2,12 +2,12 @@
 //! answers when the requested replicas have them.
 
 use std::{
-    future::Future,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use tidemark_controller::{Image, TopicConfig};
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TimestampMs, TopicPartition,
@@ -26,13 +26,16 @@ use crate::{
     cluster::presence::leaders_decided,
     metrics::Protocol,
     partitions::{
-        shard::{self, PendingWork, ProduceOutcome},
+        shard::{self, Batches, PendingWork, ProduceOutcome},
         view::{PartitionView, unknown_partition},
     },
 };
 
 /// Longest wait until new metadata has reached the partitions here.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Something for each partition of a request. Small requests have one partition, and allocate nothing for it.
+pub(crate) type PerPartition<T> = SmallVec<[T; 1]>;
 
 /// A produce request of either protocol.
 #[derive(Debug)]
@@ -47,7 +50,7 @@ pub(crate) struct Produce {
     pub(crate) keeps_epoch: bool,
     /// Its time limit counts from here, or from the end of a wait for the leadership.
     pub(crate) received_at: Instant,
-    pub(crate) shares: Vec<Share>,
+    pub(crate) shares: PerPartition<Share>,
 }
 
 /// The outcome for one partition.
@@ -109,38 +112,37 @@ enum Begun {
     },
 }
 
-/// Sends the batches to their shards in the order of the calls, and returns a future with the
-/// outcomes in the order of the shares. Waits only for room in the shards' mailboxes, and for a
+/// A request that is in the mailboxes of its shards. They begin when its outcomes are awaited, or when it is dropped. By then a
+/// connection has begun all requests that it has read, and they are appended together.
+pub(crate) struct Producing(PerPartition<(TopicPartition, Begun)>);
+
+/// Sends the batches to their shards in the order of the calls. Waits only for room in the shards' mailboxes, and for a
 /// leadership that is on its way here.
-///
-/// The shards begin when the future is first polled or dropped. By then a connection has begun all requests that it has read, and
-/// they are appended together.
-pub(crate) async fn begin(
-    broker: &Guarded,
-    mut image: Arc<Image>,
-    produce: Produce,
-) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
+pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Produce) -> Producing {
     let mut queued_at = produce.received_at;
-    if !produce.shares.iter().all(|share| broker.partitions.is_led(share.partition)) {
+    let led = produce.shares.iter().map(|share| broker.partitions.led(share.partition));
+    let led: PerPartition<_> = led.collect();
+    if led.iter().any(Option::is_none) {
         await_leadership(broker, &produce.shares).await;
         (image, queued_at) = (broker.image(), broker.clock.now());
     }
     let wait_ms = produce.timeout_ms.min(TIMEOUT_MS_MAX);
     let deadline_ms = broker.clock.monotonic_ms_at(queued_at) + u64::from(wait_ms);
     let transactional_id = produce.transactional_id;
-    let mut begun = Vec::with_capacity(produce.shares.len());
-    for share in produce.shares {
+    let mut begun = PerPartition::with_capacity(produce.shares.len());
+    for (share, led) in produce.shares.iter().zip(led) {
         let id = share.partition;
-        let (view, batches) =
-            match admit(broker, &image, &share, transactional_id.as_ref(), produce.protocol) {
-                Ok(admitted) => admitted,
-                Err(refusal) => {
-                    let records = claimed_records(&share.batches);
-                    broker.metrics.requests().records_rejected(refusal.failure.code, records);
-                    begun.push((id, Begun::Refused(refusal)));
-                    continue;
-                }
-            };
+        let admitted =
+            admit(broker, &image, share, led, transactional_id.as_ref(), produce.protocol);
+        let (view, batches) = match admitted {
+            Ok(admitted) => admitted,
+            Err(refusal) => {
+                let records = claimed_records(&share.batches);
+                broker.metrics.requests().records_rejected(refusal.failure.code, records);
+                begun.push((id, Begun::Refused(refusal)));
+                continue;
+            }
+        };
         let (reply, outcome) = oneshot::channel();
         let is_part = |batch: &Batch| batch.header.is_transactional();
         let transactional_id = transactional_id.clone().filter(|_| batches.iter().any(is_part));
@@ -167,7 +169,7 @@ pub(crate) async fn begin(
         };
         begun.push((id, queued));
     }
-    outcomes(begun)
+    Producing(begun)
 }
 
 /// Waits until this broker leads what it is about to lead. A client may have heard of it from
@@ -187,32 +189,27 @@ async fn await_leadership(broker: &Broker, shares: &[Share]) {
     timeout(LEADERSHIP_TIMEOUT, applied).await.ok();
 }
 
-/// Lets all shards begin before it waits for any.
-async fn outcomes(mut begun: Vec<(TopicPartition, Begun)>) -> Vec<Outcome> {
-    for (_, one) in &mut begun {
-        if let Begun::Queued { work, .. } = one {
-            drop(work.take());
+impl Producing {
+    /// Takes the outcomes, in the order of the shares. It borrows, so that the request's future has no second copy of `self`.
+    pub(crate) async fn outcomes(&mut self) -> PerPartition<Outcome> {
+        // All shards begin before it waits for any.
+        for (_, one) in &mut self.0 {
+            if let Begun::Queued { work, .. } = one {
+                drop(work.take());
+            }
         }
-    }
-    let mut outcomes = Vec::with_capacity(begun.len());
-    for (partition, one) in begun {
-        outcomes.push(outcome(partition, one).await);
-    }
-    outcomes
-}
-
-async fn outcome(partition: TopicPartition, begun: Begun) -> Outcome {
-    match begun {
-        Begun::Refused(Refusal { failure, records }) => Outcome {
-            partition,
-            result: Err(failure),
-            refused_records: records,
-            append_time_ms: None,
-        },
-        Begun::Queued { outcome, append_time_ms, .. } => {
-            let result = outcome.await.unwrap_or_else(|_dropped| Err(unknown()));
-            Outcome { partition, result, refused_records: Vec::new(), append_time_ms }
+        let mut outcomes = PerPartition::with_capacity(self.0.len());
+        for (partition, one) in self.0.drain(..) {
+            let (result, refused_records, append_time_ms) = match one {
+                Begun::Refused(Refusal { failure, records }) => (Err(failure), records, None),
+                Begun::Queued { outcome, append_time_ms, .. } => {
+                    let result = outcome.await.unwrap_or_else(|_dropped| Err(unknown()));
+                    (result, Vec::new(), append_time_ms)
+                }
+            };
+            outcomes.push(Outcome { partition, result, refused_records, append_time_ms });
         }
+        outcomes
     }
 }
 
@@ -223,19 +220,20 @@ fn unknown() -> Failure {
     )
 }
 
-/// Checks everything that does not need the partition's owner.
+/// Checks everything that does not need the partition's owner. `led`: the partition, if it was found led here.
 fn admit(
     broker: &Guarded,
     image: &Image,
     share: &Share,
+    led: Option<Arc<PartitionView>>,
     transactional_id: Option<&Arc<str>>,
     protocol: Protocol,
-) -> Result<(Arc<PartitionView>, Vec<Batch>), Refusal> {
+) -> Result<(Arc<PartitionView>, Batches), Refusal> {
     let id = share.partition;
     broker.require_id(image, Operation::Write, id.topic_id)?;
     let topic = image.topic_by_id(id.topic_id).ok_or_else(|| unknown_partition(id))?;
     refuse_internal(&topic.name, "produced to")?;
-    if let Some(leader) = image.partition(id).and_then(|partition| partition.leader)
+    if let Some(leader) = topic.partition(id.partition).and_then(|partition| partition.leader)
         && leader != broker.id
     {
         // Checked before the state of this broker: a full disk here does not matter when another
@@ -243,7 +241,7 @@ fn admit(
         let message = format!("broker {leader} leads {}/{}", topic.name, id.partition);
         return Err(Failure::new(ErrorCode::NotLeader, message).into());
     }
-    let view = broker.find_partition(image, Operation::Write, id)?;
+    let view = led.map_or_else(|| broker.find_partition(image, Operation::Write, id), Ok)?;
     let batches = validate(&share.batches, &topic.config, protocol, broker.clock.wall_ms())?;
     let transactional = batches.iter().filter(|batch| batch.header.is_transactional());
     let mut producers = transactional.map(|it| (it.header.producer_id, it.header.producer_epoch));
@@ -264,18 +262,18 @@ fn admit(
 }
 
 /// Parses the batches that arrive at `now_ms`, if a topic with these settings accepts all of them.
-pub(crate) fn validate(
+fn validate(
     bytes: &Bytes,
     config: &TopicConfig,
     protocol: Protocol,
     now_ms: TimestampMs,
-) -> Result<Vec<Batch>, Refusal> {
+) -> Result<Batches, Refusal> {
     if bytes.is_empty() {
         let message = "there is no batch to append";
         return Err(Failure::new(ErrorCode::InvalidBatch, message).into());
     }
     let times = Times::accepted(config, protocol, now_ms);
-    let mut found = Vec::with_capacity(1);
+    let mut found = Batches::new();
     let mut records_before = 0;
     for (index, batch) in batches(bytes.clone()).enumerate() {
         let max_bytes = config.max_batch_bytes as usize;

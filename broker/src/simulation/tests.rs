@@ -136,7 +136,7 @@ impl Process {
         let (reply, outcome) = oneshot::channel();
         let request = AppendRequest {
             partition: ID,
-            batches: vec![Batch::parse(&mut batch.build().unwrap()).unwrap()],
+            batches: [Batch::parse(&mut batch.build().unwrap()).unwrap()].into(),
             leader_epoch: None,
             base_offset: None,
             transactional_id: None,
@@ -148,7 +148,7 @@ impl Process {
             queued_at: self.sim.broker.clock.now(),
             reply,
         };
-        assert!(self.sim.broker.shards[0].try_send(Command::Produce(request)).is_ok());
+        self.sim.broker.shards[0].send_now(Command::Produce(request));
         finish(&mut self.sim, outcome).unwrap().unwrap();
     }
 

@@ -79,9 +79,8 @@ impl Partition {
         };
         match self.write(&batches, epoch, context) {
             Ok(mut offset) => {
-                let times = (began, context.clock.now());
                 for request in group.drain(..) {
-                    offset = self.appended(request, offset, times, context);
+                    offset = self.appended(request, offset, began, context);
                 }
             }
             Err(failure) => group.drain(..).for_each(|one| one.refuse(failure.clone(), context)),

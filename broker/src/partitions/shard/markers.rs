@@ -40,7 +40,7 @@ impl Shard {
             Ok(event) => {
                 let token = self.context.next_token;
                 self.context.next_token += 1;
-                let awaiting = Awaiting::new(write.reply, self.context.clock.now());
+                let awaiting = Awaiting::new(write.reply, self.context.now);
                 self.context.awaiting.insert(token, awaiting);
                 partition.step(event(token), &mut self.context);
             }

@@ -2,6 +2,7 @@
 
 use std::{ops::Range, sync::Arc, time::Instant};
 
+use smallvec::SmallVec;
 use tidemark_coordinator::producer_state::Guard;
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition,
@@ -26,12 +27,15 @@ use crate::{
 /// The outcome of a produce request for one partition.
 pub(crate) type ProduceOutcome = Result<ProduceReceipt, Failure>;
 
+/// The batches of a request for one partition. Kafka's clients send one.
+pub(crate) type Batches = SmallVec<[Batch; 1]>;
+
 /// Validated batches for one partition, and the channel for the outcome.
 #[derive(Debug)]
 pub(crate) struct AppendRequest {
     pub(crate) partition: TopicPartition,
     /// Never empty.
-    pub(crate) batches: Vec<Batch>,
+    pub(crate) batches: Batches,
     pub(crate) leader_epoch: Option<LeaderEpoch>,
     /// Required offset of the first record, for a coordinator: it is the only writer of its
     /// partition and counts offsets itself.
@@ -84,7 +88,7 @@ impl Awaiting {
     ) {
         let outcome = match outcome {
             Ok(receipt) => {
-                let waited = context.clock.since(self.appended_at);
+                let waited = context.now.saturating_duration_since(self.appended_at);
                 context.metrics.requests().api(Api::Produce).took(Stage::Flush, waited);
                 context.metrics.cluster().produce_committed(waited);
                 Ok(ProduceReceipt {
@@ -143,7 +147,7 @@ impl Partition {
         let began = context.clock.now();
         match self.append(&produce, guard, context) {
             Ok(Taken::Appended(base_offset)) => {
-                self.appended(produce, base_offset, (began, context.clock.now()), context);
+                self.appended(produce, base_offset, began, context);
             }
             Ok(Taken::Repeated(offsets)) => {
                 context.metrics.transactions().repeated(produce.batches.len() as u64);
@@ -155,24 +159,24 @@ impl Partition {
         None
     }
 
-    /// Tells the replica of a request whose batches are in the log. Returns the offset behind them.
+    /// Tells the replica of a request whose batches were just written. Returns the offset behind them.
     pub(super) fn appended(
         &mut self,
         produce: AppendRequest,
         base_offset: Offset,
-        (began, appended_at): (Instant, Instant),
+        began: Instant,
         context: &mut ShardContext,
     ) -> Offset {
         let api = context.metrics.requests().api(Api::Produce);
         api.took(Stage::Queue, began.duration_since(produce.queued_at));
-        api.took(Stage::Append, appended_at.duration_since(began));
+        api.took(Stage::Append, context.now.duration_since(began));
         let records =
             produce.batches.iter().map(|batch| u64::from(batch.header.last_offset_delta) + 1).sum();
         let flow = Flow { batches: produce.batches.len() as u64, records, bytes: produce.bytes() };
         self.view.metrics.produced(produce.protocol, flow);
         self.dirtied(context);
         let offsets = base_offset..base_offset + records;
-        let produced = self.await_acks(produce, offsets, appended_at, context);
+        let produced = self.await_acks(produce, offsets, context);
         self.step(Event::Produced(produced), context);
         base_offset + records
     }
@@ -185,8 +189,7 @@ impl Partition {
         offsets: Range<Offset>,
         context: &mut ShardContext,
     ) {
-        let now = context.clock.now();
-        let produced = self.await_acks(produce, offsets, now, context);
+        let produced = self.await_acks(produce, offsets, context);
         self.step(Event::Repeated(produced), context);
     }
 
@@ -195,7 +198,6 @@ impl Partition {
         &self,
         produce: AppendRequest,
         offsets: Range<Offset>,
-        appended_at: Instant,
         context: &mut ShardContext,
     ) -> Produced {
         let token = context.next_token;
@@ -203,7 +205,7 @@ impl Partition {
         if produce.acks == Acks::None {
             drop(produce.reply.send(Ok(unacknowledged(self, &offsets))));
         } else {
-            context.awaiting.insert(token, Awaiting { reply: produce.reply, appended_at });
+            context.awaiting.insert(token, Awaiting::new(produce.reply, context.now));
         }
         Produced {
             token,
@@ -247,6 +249,7 @@ impl Partition {
         context: &mut ShardContext,
     ) -> Result<Offset, Failure> {
         let appended = self.log.append(batches, epoch, context.wall_ms);
+        context.now = context.clock.now();
         let base_offset = appended.map_err(|error| self.not_appended(&error, context))?.base_offset;
         self.producers_wrote(|producers| producers.appended(batches, base_offset));
         Ok(base_offset)

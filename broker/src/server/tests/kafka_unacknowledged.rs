@@ -10,11 +10,11 @@ use super::{
     kafka::{Kafka, text},
 };
 
-const TOPIC: &str = "clicks";
-const PRODUCE: i16 = 9;
+pub(super) const TOPIC: &str = "clicks";
+pub(super) const PRODUCE: i16 = 9;
 
 /// One batch for each of these partitions.
-fn produce(acks: i16, partitions: &[i32]) -> ProduceRequest {
+pub(super) fn produce(acks: i16, partitions: &[i32]) -> ProduceRequest {
     let data = partitions.iter().map(|index| {
         PartitionProduceData::default().with_index(*index).with_records(Some(recent(&["a"])))
     });

@@ -141,7 +141,7 @@ impl Bench {
     }
 
     fn tell(&mut self, command: Command) {
-        assert!(self.shard_handle.try_send(command).is_ok(), "there is room");
+        self.shard_handle.send_now(command);
         self.work();
     }
 

@@ -154,7 +154,7 @@ impl Node {
     }
 
     pub(super) fn tell(&self, command: Command) {
-        assert!(self.handle.try_send(command).is_ok(), "there is room");
+        self.handle.send_now(command);
     }
 
     pub(super) fn ask<T>(&mut self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> T {
