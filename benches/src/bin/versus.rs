@@ -8,14 +8,17 @@
 
 use std::{
     fs::{self, File},
+    ops::Range,
     path::{Path, PathBuf},
     process::Command,
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use nix::time::ClockId;
+use serde::Serialize;
 use tidemark_benches::{
     apache,
     broker::Server,
@@ -91,6 +94,9 @@ struct Arguments {
     /// Also write the results to this file, as JSON.
     #[arg(long)]
     json: Option<PathBuf>,
+    /// Write to this file, as JSON, when each server had which load. The scripts in `benches/perf` need it.
+    #[arg(long)]
+    turns: Option<PathBuf>,
 }
 
 /// The parameters of one load.
@@ -110,6 +116,21 @@ struct Row {
     sides: Vec<Vec<f64>>,
 }
 
+/// The time in which one side had one load.
+#[derive(Serialize)]
+struct Turn {
+    load: String,
+    side: &'static str,
+    pids: Vec<u32>,
+    batches: u64,
+    batch_bytes: usize,
+    /// Of the monotonic clock.
+    seconds: Range<f64>,
+}
+
+/// The figures of a turn, and when it was.
+type Measured = (Vec<f64>, Range<f64>);
+
 /// The running servers, and what was measured so far.
 struct Contest<'a> {
     arguments: &'a Arguments,
@@ -118,6 +139,7 @@ struct Contest<'a> {
     /// Places in `sides`: the first is divided by the second.
     ratios: Vec<[usize; 2]>,
     rows: Vec<Row>,
+    turns: Vec<Turn>,
 }
 
 fn main() -> Result<()> {
@@ -140,6 +162,9 @@ fn main() -> Result<()> {
         let of_pair = |&pair| contest.rows.iter().map(move |row| row.compare(pair));
         let comparisons: Vec<_> = contest.ratios.iter().flat_map(of_pair).collect();
         fs::write(path, serde_json::to_vec_pretty(&comparisons)?)?;
+    }
+    if let Some(path) = &arguments.turns {
+        fs::write(path, serde_json::to_vec_pretty(&contest.turns)?)?;
     }
     Ok(())
 }
@@ -183,7 +208,7 @@ impl<'a> Contest<'a> {
             ratios.push([BROKER, add("earlier", Contender::Broker(broker(earlier, "earlier")?))]);
             let as_kafka = Contender::BrokerAsKafka(broker(earlier, "earlier-as-kafka")?);
             ratios.push([BROKER_AS_KAFKA, add("earlier as Kafka", as_kafka)]);
-            return Ok(Self { arguments, dir, sides, ratios, rows: Vec::new() });
+            return Ok(Self { arguments, dir, sides, ratios, rows: Vec::new(), turns: Vec::new() });
         }
         let start_floor = || {
             let mut floor = Command::new(program.with_file_name("floor"));
@@ -210,7 +235,7 @@ impl<'a> Contest<'a> {
             let cluster = Cluster::start(&program, dir, 3)?;
             ratios.push([add("3 replicas", Contender::Replicated(cluster)), BROKER]);
         }
-        Ok(Self { arguments, dir, sides, ratios, rows: Vec::new() })
+        Ok(Self { arguments, dir, sides, ratios, rows: Vec::new(), turns: Vec::new() })
     }
 
     /// Large batches, and small ones until Java has compiled what each request runs through.
@@ -231,36 +256,45 @@ impl<'a> Contest<'a> {
         Ok(())
     }
 
-    /// Gives each side a new topic in each round. `turn` returns a figure for each of `figures`.
+    /// Gives each side a new topic in each round. `visit` has a turn for each of `names`, and returns a figure for each of `figures`.
     fn measure(
         &mut self,
+        names: &[String],
         figures: Vec<(String, &'static str)>,
         (load, partitions, flush): (&Load, u32, bool),
-        turn: impl Fn(&Contender, &Topic<'_>) -> Result<Vec<f64>>,
+        visit: impl Fn(&Contender, &Topic<'_>) -> Result<Vec<Measured>>,
     ) -> Result<()> {
         let row = |(load, unit)| Row { load, unit, sides: vec![Vec::new(); self.sides.len()] };
         let mut rows: Vec<_> = figures.into_iter().map(row).collect();
-        let mut turns: Vec<_> = self.sides.iter().enumerate().collect();
+        let mut order: Vec<_> = self.sides.iter().enumerate().collect();
         let mut kept = Vec::new();
         for round in 0..self.arguments.rounds {
-            for &(place, (name, contender)) in &turns {
+            for &(place, (name, contender)) in &order {
                 let topic = format!("versus-{}-{round}", self.rows.len());
                 let topic = contender.create(topic, partitions, flush, load)?;
                 self.await_quiet()?;
                 let bytes = load.bytes() * u64::from(partitions) * contender.replicas();
                 warm_page_cache(self.dir, bytes)?;
-                let measured = turn(contender, &topic);
-                let measured = measured.with_context(|| format!("{name}: {}", rows[0].load))?;
-                for (row, figure) in rows.iter_mut().zip(measured) {
-                    row.sides[place].push(figure);
+                let measured = visit(contender, &topic);
+                let measured = measured.with_context(|| format!("{name}: {}", names[0]))?;
+                for (row, figure) in rows.iter_mut().zip(measured.iter().flat_map(|one| &one.0)) {
+                    row.sides[place].push(*figure);
                 }
+                self.turns.extend(names.iter().zip(measured).map(|(turn, (_, seconds))| Turn {
+                    load: turn.clone(),
+                    side: name,
+                    pids: contender.pids(),
+                    batches: load.batches * u64::from(partitions),
+                    batch_bytes: load.batch.len(),
+                    seconds,
+                }));
                 // Some disks flush blocks several times faster that were written a moment ago.
                 if flush { kept.push(topic) } else { topic.delete()? }
             }
-            turns.reverse();
+            order.reverse();
         }
         kept.into_iter().try_for_each(Topic::delete)?;
-        eprintln!("measured: {}", rows[0].load);
+        eprintln!("measured: {}", names[0]);
         self.rows.append(&mut rows);
         Ok(())
     }
@@ -301,19 +335,19 @@ impl<'a> Contest<'a> {
         let how = if single { ", one a request" } else { flushed(flush) };
         let reads = !flush && !single;
         let verbs = if reads { &["produce", "consume"][..] } else { &["produce"] };
-        let named =
-            |verb| units.map(|unit| (format!("{verb} {record_bytes} B x {partitions}{how}"), unit));
-        let figures = verbs.iter().flat_map(named).collect();
-        self.measure(figures, (&load, partitions, flush), |contender, topic| {
+        let named = |verb| format!("{verb} {record_bytes} B x {partitions}{how}");
+        let names: Vec<_> = verbs.iter().map(named).collect();
+        let figures = names.iter().flat_map(|name| units.map(|unit| (name.clone(), unit)));
+        self.measure(&names, figures.collect(), (&load, partitions, flush), |contender, topic| {
             let cost = |work: &dyn Fn() -> Result<Duration>| {
-                let (began, before) = (Instant::now(), contender.cpu_seconds()?);
+                let (began, before) = (monotonic_seconds()?, contender.cpu_seconds()?);
                 work()?;
-                let (took, used) = (began.elapsed(), contender.cpu_seconds()? - before);
-                anyhow::Ok(vec![amount / took.as_secs_f64(), used * 1e3 / amount])
+                let (ended, used) = (monotonic_seconds()?, contender.cpu_seconds()? - before);
+                anyhow::Ok((vec![amount / (ended - began), used * 1e3 / amount], began..ended))
             };
-            let mut figures = cost(&|| Ok(load::store(topic.store_lanes()?, &load)?))?;
+            let mut figures = vec![cost(&|| Ok(load::store(topic.store_lanes()?, &load)?))?];
             if reads {
-                figures.extend(cost(&|| Ok(load::read(topic.read_lanes()?, load.bytes())?))?);
+                figures.push(cost(&|| Ok(load::read(topic.read_lanes()?, load.bytes())?))?);
             }
             Ok(figures)
         })
@@ -324,10 +358,12 @@ impl<'a> Contest<'a> {
         let load = latency::load(mb * 1_000_000 * latency_seconds);
         let name = |quantile| format!("end to end {quantile} at {mb} MB/s{}", flushed(flush));
         let figures = latency::QUANTILES.map(|(quantile, _)| (name(quantile), "µs"));
-        self.measure(figures.into(), (&load, 1, flush), |_, topic| {
+        let names = [format!("end to end at {mb} MB/s{}", flushed(flush))];
+        self.measure(&names, figures.into(), (&load, 1, flush), |_, topic| {
             let (store, read) = (topic.store_lanes()?.remove(0), topic.read_lanes()?.remove(0));
+            let began = monotonic_seconds()?;
             let latencies = latency::end_to_end(store, read, &load, mb * 1_000_000)?;
-            Ok(latency::micros(&latencies).into())
+            Ok(vec![(latency::micros(&latencies).into(), began..monotonic_seconds()?)])
         })
     }
 
@@ -370,4 +406,9 @@ impl Row {
 
 fn flushed(flush: bool) -> &'static str {
     if flush { ", flushed" } else { "" }
+}
+
+/// The clock that `perf record --clockid monotonic` uses, too.
+fn monotonic_seconds() -> Result<f64> {
+    Ok(Duration::from(ClockId::CLOCK_MONOTONIC.now()?).as_secs_f64())
 }
