@@ -27,9 +27,9 @@ pub enum Stage {
     Append,
     /// From the append until it is as durable as requested, and committed with acks=all.
     Flush,
-    /// From the answer until the socket has it.
+    /// From the answer until its connection has queued it for the socket.
     Send,
-    /// From decoding until the socket has the answer.
+    /// From decoding until the end of `Send`.
     Total,
 }
 
