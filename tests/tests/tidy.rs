@@ -194,10 +194,13 @@ fn code_that_the_simulator_runs_selects_in_a_fixed_order() {
     let simulated = [
         "background",
         "cluster",
+        "connection",
         "coordinators",
+        "kafka",
+        "native",
+        "partitions",
         "replicas",
-        "service/cluster",
-        "service/transactions",
+        "service",
         "simulation",
     ];
     for path in tracked(".rs") {

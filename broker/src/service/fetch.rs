@@ -92,11 +92,13 @@ pub(crate) async fn fetch_from(
         if found.bytes >= min_bytes || found.any_failed {
             return found.hand_over(&views, protocol);
         }
+        // The deadline comes before changes, so that a busy partition cannot postpone it.
         tokio::select! {
-            _slots = waiter.changed() => {}
+            biased;
             () = broker.rules_changed(&image), if image.access().is_used() => {}
             () = tokio::time::sleep_until(deadline) => return found.hand_over(&views, protocol),
             () = broker.tasks.shutdown().started() => return found.hand_over(&views, protocol),
+            _slots = waiter.changed() => {}
         }
     }
 }
