@@ -7,6 +7,7 @@
 
 mod command;
 mod file;
+mod memory_limit;
 pub mod settings;
 #[cfg(test)]
 mod tests;
@@ -23,7 +24,7 @@ use tidemark_protocol::messages::SettingValue;
 
 pub use self::command::{Invocation, UsageError, command};
 use self::{
-    settings::{SETTINGS, Setting, Values},
+    settings::{AddedValues, SETTINGS, Setting, Values},
     value::Kind,
 };
 
@@ -157,10 +158,12 @@ impl Written {
             None => known(name).default,
         };
         let mut complaints = Vec::new();
-        let values = Values::resolve(text_of, |name, why| {
+        let mut complain = |name, why| {
             let source = texts.get(name).map_or(&Source::Default, |(_, source)| source);
             complaints.push(format!("`{name}` {why} ({})", source.place(known(name))));
-        });
+        };
+        let values = Values::resolve(text_of, &mut complain);
+        let added = AddedValues::resolve(text_of, &mut complain);
         self.problems.append(&mut complaints);
         if let Some(values) = &values {
             check_together(values, &mut self.problems);
@@ -172,11 +175,11 @@ impl Written {
                 ));
             }
         }
-        match values {
-            Some(values) if self.problems.is_empty() => {
+        match values.zip(added) {
+            Some((values, added)) if self.problems.is_empty() => {
                 let sources =
                     self.texts.into_iter().map(|(name, (_, source))| (name, source)).collect();
-                Ok(Config { values, sources, warnings: self.warnings })
+                Ok(Config { values, added, sources, warnings: self.warnings })
             }
             _ => Err(ConfigError { problems: self.problems }),
         }
@@ -209,6 +212,8 @@ fn check_together(values: &Values, problems: &mut Vec<String>) {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     values: Values,
+    /// The settings that [`Values`] does not have.
+    pub added: AddedValues,
     sources: BTreeMap<&'static str, Source>,
     /// Warnings for the operator that do not keep the broker from starting.
     pub warnings: Vec<String>,
@@ -249,7 +254,7 @@ impl Config {
 
     /// Every setting with its value, default, source and documentation.
     pub fn settings(&self) -> Vec<SettingValue> {
-        let values = self.values.render();
+        let values = self.values.render().into_iter().chain(self.added.render());
         let describe = |(setting, value): (&Setting, String)| SettingValue {
             name: setting.name.to_owned(),
             value,

@@ -7,9 +7,12 @@
 use std::{
     collections::BTreeMap,
     fmt::Debug,
+    net::IpAddr,
     path::{self, PathBuf},
     time::Duration,
 };
+
+use super::memory_limit;
 
 /// A kind of value. `Value` is what the program uses; the text is what people write.
 pub trait Kind {
@@ -60,6 +63,28 @@ impl Kind for Bytes {
             }
         }
         format!("{value}B")
+    }
+}
+
+/// An amount of memory, or `auto` for a share of what the process may use. The value is resolved when it is read.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Memory;
+
+impl Kind for Memory {
+    type Value = u64;
+    const PLACEHOLDER: &'static str = "SIZE";
+
+    fn parse(text: &str) -> Result<u64, String> {
+        if text == "auto" {
+            return Ok(memory_limit::default_budget_bytes());
+        }
+        scaled(text, BYTE_UNITS)
+            .ok_or_else(|| format!("must be `auto` or a size such as 512MiB, not `{text}`"))
+    }
+
+    fn render(value: &u64) -> String {
+        Bytes::render(value)
     }
 }
 
@@ -245,6 +270,37 @@ impl Kind for OptionalAddress {
 
     fn render(value: &Option<String>) -> String {
         value.clone().unwrap_or_default()
+    }
+}
+
+/// DNS names and IP addresses, separated by commas. Names are converted to lower case.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Hosts;
+
+impl Kind for Hosts {
+    type Value = Vec<String>;
+    const PLACEHOLDER: &'static str = "HOST,...";
+
+    fn parse(text: &str) -> Result<Vec<String>, String> {
+        let is_label = |label: &str| {
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+            (1..=63).contains(&label.len()) && label.chars().all(is_allowed)
+        };
+        let host = |text: &str| match text.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(address) => Ok(address.to_string()),
+            Err(_) if text.len() <= 253 && text.split('.').all(is_label) => {
+                Ok(text.to_ascii_lowercase())
+            }
+            Err(_) => Err(format!(
+                "must list DNS names or IP addresses without a scheme, port or wildcard, not `{text}`"
+            )),
+        };
+        text.split(',').map(str::trim).filter(|text| !text.is_empty()).map(host).collect()
+    }
+
+    fn render(value: &Vec<String>) -> String {
+        value.join(",")
     }
 }
 
@@ -483,6 +539,15 @@ mod tests {
         assert_eq!(Controllers::parse(""), Ok(BTreeMap::new()));
         for text in ["a:9092", "0@a:9092", "1@a", "1@a:1,1@b:1", "x@a:1"] {
             assert!(Controllers::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn hosts_are_names_and_addresses() {
+        let hosts = Hosts::parse("Kafka.example.com, 10.0.0.7,[0::1]").unwrap();
+        assert_eq!(Hosts::render(&hosts), "kafka.example.com,10.0.0.7,::1");
+        for text in ["host:9092", "https://host", "*.example.com", "a..b", "a b"] {
+            assert!(Hosts::parse(text).is_err(), "{text}");
         }
     }
 
