@@ -10,6 +10,7 @@ use tidemark_protocol::{
 
 use crate::{
     definitions::PRODUCER_IDS_END,
+    feature_level::FeatureLevel,
     image::{Broker, Image, Partition, Topic},
     record::{MetadataRecord, PartitionChange},
     settings::{self, TopicConfig},
@@ -34,9 +35,29 @@ impl Image {
             return Err(ApplyError::Gap { expected: self.metadata_index, found: index });
         }
         for record in records {
-            self.apply_record(index, record)?;
+            match record.raised_level() {
+                Some(level) => self.apply_level(index, level)?,
+                None => self.apply_record(index, record)?,
+            }
+            // Level 2 has no record of its own: it begins with the first record that needs it.
+            if self.feature_level == FeatureLevel::V1 {
+                self.feature_level = record.required_level().min(FeatureLevel::V2);
+            }
         }
         self.metadata_index = index + 1;
+        Ok(())
+    }
+
+    fn apply_level(&mut self, index: u64, level: FeatureLevel) -> Result<(), ApplyError> {
+        let (current, latest) = (self.feature_level, FeatureLevel::LATEST);
+        if level <= current || level > latest {
+            let problem = format!(
+                "changes the feature level from {current} to {level}; this build supports up to \
+                 {latest}"
+            );
+            return Err(contradiction(index, problem));
+        }
+        self.feature_level = level;
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 pub mod admin;
 pub mod broker;
 pub mod partitions;
+mod submission;
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
@@ -25,6 +26,7 @@ pub use partitions::{
     AlterPartition, AlterPartitions, ElectLeaders, Elected, Election, IsrMember, PartitionState,
     Reassign, ReassignPartition,
 };
+pub use submission::Submission;
 
 /// A request to change the metadata. [`crate::Image::decide`] turns it into records or refuses it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

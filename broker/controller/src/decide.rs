@@ -42,6 +42,12 @@ impl Image {
     /// image only.
     pub fn decide(&self, command: &Command) -> Result<Decision, Failure> {
         self.check_upgraded(None, command)?;
+        let (mut records, answer) = self.dispatch(command)?;
+        self.raise_level_for(&mut records);
+        Ok((records, answer))
+    }
+
+    fn dispatch(&self, command: &Command) -> Result<Decision, Failure> {
         match command {
             Command::RegisterBroker(command) => register_broker::decide(self, command),
             Command::FenceBroker(run) => broker_state::fence(self, *run),

@@ -1,6 +1,10 @@
-//! An identity and limits that records, commands and images share. Imports no other module.
+//! Identities and limits that records, commands and images share. Imports no other module.
 
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::TopicId;
+
+/// Reserved id of the metadata log.
+pub const METADATA_TOPIC_ID: TopicId = TopicId([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
 
 /// Most replicas of one partition. During a reassignment it may have twice as many: the present
 /// ones and the target ones.

@@ -18,6 +18,7 @@ pub use crate::definitions::REPLICAS_MAX;
 use crate::{
     access::Access,
     definitions::IncarnationId,
+    feature_level::{Feature, FeatureLevel},
     names::{SUGGESTION_CANDIDATES_MAX, did_you_mean, quote},
     settings::TopicConfig,
     shared_map::SharedMap,
@@ -111,12 +112,23 @@ pub struct Image {
     /// Lowest producer id that is not allocated to a broker yet.
     pub(crate) next_producer_id: u64,
     pub(crate) access: Arc<Access>,
+    pub(crate) feature_level: FeatureLevel,
 }
 
 impl Image {
     /// Number of entries applied, which is the index of the next one.
     pub fn metadata_index(&self) -> u64 {
         self.metadata_index
+    }
+
+    /// The level that every node must support. It never falls.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.feature_level
+    }
+
+    /// Whether the cluster's level allows the feature.
+    pub fn has_feature(&self, feature: &Feature) -> bool {
+        self.feature_level >= feature.level()
     }
 
     pub fn broker(&self, id: BrokerId) -> Option<&Broker> {

@@ -9,7 +9,7 @@
 //! what a node runs.
 //!
 //! Reading order: [`record`], [`image`], [`apply`], [`command`], [`decide`], [`plan`],
-//! [`settings`], [`snapshot`], [`quorum`], [`machine`].
+//! [`settings`], [`feature_level`], [`snapshot`], [`quorum`], [`machine`].
 
 pub mod access;
 pub mod apply;
@@ -17,6 +17,7 @@ mod assignment;
 pub mod command;
 pub mod decide;
 mod definitions;
+pub mod feature_level;
 mod first_release;
 pub mod image;
 pub mod machine;
@@ -33,13 +34,14 @@ pub use apply::ApplyError;
 pub use command::{
     AddPartitions, AlterPartition, AlterPartitions, AlterTopic, Answer, BrokerRun, Command,
     CreateTopic, DeleteTopic, ElectLeaders, Elected, Election, IsrMember, PartitionState, Reassign,
-    ReassignPartition, RegisterBroker, SetDraining, UnregisterBroker,
+    ReassignPartition, RegisterBroker, SetDraining, Submission, UnregisterBroker,
 };
 pub use decide::Decision;
 pub use definitions::{CLUSTER_PARTITIONS_MAX, IncarnationId, REPLICAS_MAX};
+pub use feature_level::{Feature, FeatureLevel};
 pub use image::{Broker, Image, Partition, Topic};
 pub use machine::{
-    ControllerMachine,
+    ControllerMachine, NodeSupport,
     event::{
         CommittedAnswer, ConnectionId, ControllerConfig, ControllerEffect, ControllerEvent, Token,
         UncleanElection,

@@ -7,11 +7,13 @@
 //! that it may not know every committed entry. Time, messages and requests are arguments; the only
 //! I/O is that of the quorum, on its disk.
 //!
-//! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `upkeep`, [`refusal`].
+//! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `levels`, `upkeep`,
+//! [`refusal`].
 
 mod audit;
 pub mod event;
 mod heartbeat;
+mod levels;
 mod pending;
 pub mod refusal;
 mod sessions;
@@ -21,9 +23,11 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use tidemark_protocol::{ErrorCode, Failure, NodeId};
 
+pub use self::levels::NodeSupport;
 use self::{
     audit::unclean_elections,
     event::{CommittedAnswer, ControllerConfig, ControllerEffect, ControllerEvent, Token},
+    levels::ControllerReports,
     pending::{Pending, PendingAnswer},
     refusal::{not_controller, not_proposed},
     sessions::Sessions,
@@ -31,9 +35,10 @@ use self::{
 };
 use crate::{
     command::{Answer, Command, RegisterBroker},
-    decide::upgrade::{newer_than_first_release, runs_earlier_version},
+    feature_level::FeatureLevel,
     image::Image,
     quorum::{Committed, EntryId, Quorum, QuorumAction, QuorumEvent},
+    record::MetadataRecord,
 };
 
 /// Most commands and heartbeats that wait for a commit; further ones are refused as overloaded.
@@ -43,6 +48,8 @@ pub const WAITING_MAX: usize = 8_192;
 pub struct ControllerMachine<Q> {
     quorum: Q,
     config: ControllerConfig,
+    /// The highest feature level that this node supports.
+    supported_level: FeatureLevel,
     committed: Arc<Image>,
     term: u64,
     leader: Option<NodeId>,
@@ -66,6 +73,7 @@ struct Active {
     image: Image,
     pending: Pending,
     sessions: Sessions,
+    reports: ControllerReports,
     upkeep: Upkeep,
 }
 
@@ -84,6 +92,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         Self {
             quorum,
             config,
+            supported_level: FeatureLevel::LATEST,
             committed: Arc::new(image),
             term: 0,
             leader: None,
@@ -122,21 +131,38 @@ impl<Q: Quorum> ControllerMachine<Q> {
         self.wants_flush
     }
 
-    /// Handles one event and appends the effects that it requires, in order.
+    /// Handles one event and appends the effects that it requires, in order. The event counts as
+    /// coming from a node of this build.
     pub fn step(
         &mut self,
         now_ms: u64,
         event: ControllerEvent,
         effects: &mut Vec<ControllerEffect>,
     ) {
+        self.step_from(now_ms, self.supported_level, event, effects);
+    }
+
+    /// Like [`Self::step`], for an event from a node that supports feature levels up to `sender`.
+    pub fn step_from(
+        &mut self,
+        now_ms: u64,
+        sender: FeatureLevel,
+        event: ControllerEvent,
+        effects: &mut Vec<ControllerEffect>,
+    ) {
         self.extend_sessions_after_stall(now_ms);
+        if let ControllerEvent::Quorum(QuorumEvent::Received { from, .. }) = event
+            && !self.admit_controller(now_ms, from, sender)
+        {
+            return;
+        }
         match event {
             ControllerEvent::Quorum(event) => self.step_quorum(now_ms, event, effects),
             ControllerEvent::Command { token, command } => {
-                self.take_command(now_ms, token, &command, effects);
+                self.take_command(now_ms, token, &command, sender, effects);
             }
             ControllerEvent::Heartbeat { token, connection, request } => {
-                self.take_heartbeat(now_ms, (token, connection), &request, effects);
+                self.take_heartbeat(now_ms, (token, connection), &request, sender, effects);
             }
             ControllerEvent::ConnectionClosed { connection } => {
                 if let Some(active) = &mut self.active {
@@ -171,20 +197,28 @@ impl<Q: Quorum> ControllerMachine<Q> {
         now_ms: u64,
         token: Token,
         command: &Command,
+        sender: FeatureLevel,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        let outcome = self.check_command(now_ms, command).and_then(|()| self.decide(command));
+        let outcome =
+            self.check_command(now_ms, command, sender).and_then(|()| self.decide(command));
         if let (Command::RegisterBroker(run), Ok(Answer::BrokerRegistered { broker_epoch })) =
             (command, &outcome)
             && let Some(active) = &mut self.active
         {
-            active.sessions.renew(run.broker_id, *broker_epoch, now_ms);
+            let session = active.sessions.renew(run.broker_id, *broker_epoch, now_ms);
+            session.supported_level = Some(levels::reported(sender, run.supports_access));
         }
         self.answer_when_committed(PendingAnswer::Command { token, outcome }, effects);
     }
 
     /// Checks that need more than the image.
-    fn check_command(&self, now_ms: u64, command: &Command) -> Result<(), Failure> {
+    fn check_command(
+        &self,
+        now_ms: u64,
+        command: &Command,
+        sender: FeatureLevel,
+    ) -> Result<(), Failure> {
         let active = self.require_active()?;
         if command.is_internal() {
             let message = "brokers are fenced and unfenced by their heartbeats";
@@ -196,21 +230,11 @@ impl<Q: Quorum> ControllerMachine<Q> {
             );
             return Err(Failure::new(ErrorCode::Overloaded, message));
         }
-        match command {
-            Command::RegisterBroker(command) => check_other_run(active, now_ms, command),
-            _ => self.check_voters(command),
+        if let Command::RegisterBroker(command) = command {
+            levels::admit_broker(active, command, sender)?;
+            check_other_run(active, now_ms, command)?;
         }
-    }
-
-    /// Like [`Image::check_upgraded`], for controllers that are no brokers. Those that elected this one
-    /// have all sent it something, and they are enough to commit.
-    fn check_voters(&self, command: &Command) -> Result<(), Failure> {
-        let Some(what) = newer_than_first_release(command) else { return Ok(()) };
-        let voters = self.quorum.status().voters;
-        let old = voters.iter().find(|voter| !voter.supports_access);
-        old.map_or(Ok(()), |old| {
-            Err(runs_earlier_version(&format!("controller {}", old.id.node), &what))
-        })
+        command.required_feature().map_or(Ok(()), |feature| self.check_support(now_ms, &feature))
     }
 
     fn require_active(&self) -> Result<&Active, Failure> {
@@ -223,13 +247,21 @@ impl<Q: Quorum> ControllerMachine<Q> {
 
     /// Decides a command on all earlier decisions, and proposes the records to the quorum.
     fn decide(&mut self, command: &Command) -> Result<Answer, Failure> {
-        self.require_active()?;
-        let active = self.active.as_mut().expect("just required");
-        let (records, mut answer) = active.image.decide(command)?;
+        let (records, mut answer) = self.require_active()?.image.decide(command)?;
         if records.is_empty() {
             return Ok(answer);
         }
-        let proposed = self.quorum.propose(&records);
+        let id = self.propose(&records)?;
+        if let Answer::BrokerRegistered { broker_epoch } = &mut answer {
+            *broker_epoch = id.index;
+        }
+        Ok(answer)
+    }
+
+    /// Proposes records that were decided on the active controller's image, and applies them to it.
+    fn propose(&mut self, records: &[MetadataRecord]) -> Result<EntryId, Failure> {
+        let active = self.active.as_mut().expect("only the active controller decides");
+        let proposed = self.quorum.propose(records);
         let id = proposed.map_err(|error| not_proposed(&error, self.leader))?;
         assert_eq!(id.term, self.term, "a deposed leader has left the active state");
         // The quorum may have added entries of its own, such as changes of voters.
@@ -239,14 +271,14 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
         active
             .image
-            .apply(id.index, &records)
+            .apply(id.index, records)
             .expect("a decision applies to the image it was made on");
-        if let Answer::BrokerRegistered { broker_epoch } = &mut answer {
-            *broker_epoch = id.index;
+        if let Some(level) = records.iter().find_map(MetadataRecord::raised_level) {
+            tracing::info!(%level, "raising the feature level; nodes below it can no longer join");
         }
         active.pending.push(id);
         self.wants_flush = true;
-        Ok(answer)
+        Ok(id)
     }
 
     /// Decides a command of the controller itself. If that fails, the next tick tries again.
@@ -358,6 +390,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
                 }
                 if let Some(active) = &mut self.active {
                     active.sessions.shorten(*node, now_ms);
+                    active.reports.forget(*node);
                 }
             }
             QuorumEvent::Received { from, .. } => {
@@ -449,6 +482,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             image: Image::clone(&self.committed),
             pending: Pending::default(),
             sessions,
+            reports: ControllerReports::new(now_ms),
             upkeep: Upkeep::new(now_ms, &self.config),
         });
     }

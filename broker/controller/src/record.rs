@@ -4,6 +4,9 @@
 //! array. Records evolve by optional fields added at the end. An older build stops at a kind of
 //! record that it does not know: if it skipped the record, its metadata would diverge from that of
 //! the other nodes.
+//!
+//! The version of an entry is 1, unless it raises the feature level. Then it is that level, so that
+//! builds which do not support the level stop at this entry.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
@@ -13,10 +16,17 @@ use tidemark_protocol::{
 };
 
 pub use crate::definitions::IncarnationId;
-use crate::{access::AccessChange, definitions::CLUSTER_PARTITIONS_MAX, image::Partition};
+use crate::{
+    access::AccessChange,
+    definitions::{CLUSTER_PARTITIONS_MAX, METADATA_TOPIC_ID},
+    feature_level::FeatureLevel,
+    image::Partition,
+};
 
-/// Version byte at the start of every entry.
+/// Version byte at the start of an entry that does not raise the feature level.
 const ENTRY_VERSION: u8 = 1;
+/// The setting of the metadata log that holds the cluster's feature level.
+const LEVEL_SETTING: &str = "feature_level";
 /// Longest list in a record, and most records in an entry: every partition of the cluster.
 const LIST_ELEMENTS_MAX: usize = CLUSTER_PARTITIONS_MAX as usize;
 
@@ -72,7 +82,8 @@ pub enum MetadataRecord {
     },
     /// Partitions of one topic, after a change.
     PartitionsChanged { topic_id: TopicId, changes: Vec<PartitionChange> },
-    /// All settings of a topic that differ from their default, after a change.
+    /// All settings of a topic that differ from their default, after a change. The metadata log
+    /// itself has one setting: see [`MetadataRecord::raised_level`].
     TopicSettingsChanged {
         topic_id: TopicId,
         settings: TopicSettings,
@@ -90,6 +101,25 @@ pub enum MetadataRecord {
     AccessChanged { changes: Vec<AccessChange> },
 }
 
+impl MetadataRecord {
+    /// The record that raises the cluster's feature level.
+    pub(crate) fn raising_level(level: FeatureLevel) -> Self {
+        let settings = TopicSettings::from([(LEVEL_SETTING.to_owned(), level.to_string())]);
+        Self::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, given: None }
+    }
+
+    /// The level to which this record raises the cluster, if it does. The level is a setting of the
+    /// metadata log.
+    pub fn raised_level(&self) -> Option<FeatureLevel> {
+        match self {
+            Self::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, .. } => {
+                FeatureLevel::new(settings.get(LEVEL_SETTING)?.parse().ok()?)
+            }
+            _ => None,
+        }
+    }
+}
+
 /// One partition after a change. The change applies to the state with the previous partition epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionChange {
@@ -103,8 +133,9 @@ pub struct PartitionChange {
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     #[error(
-        "the entry has version {found}, but this build reads version {ENTRY_VERSION}; start a \
-         newer build"
+        "the entry needs feature level {found}, but this build supports up to {}; start a newer \
+         build",
+        FeatureLevel::LATEST
     )]
     Version { found: u8 },
     #[error("the entry cannot be decoded: {0}")]
@@ -116,16 +147,20 @@ pub fn encode_entry(records: &[MetadataRecord]) -> Vec<u8> {
     if records.is_empty() {
         return Vec::new();
     }
-    let mut bytes = vec![ENTRY_VERSION];
+    let raised = records.iter().find_map(MetadataRecord::raised_level);
+    let mut bytes = vec![raised.map_or(ENTRY_VERSION, FeatureLevel::number)];
     messagepack::encode(&records, &mut bytes).expect("plain data encodes into a vector");
     bytes
 }
 
 /// Decodes what [`encode_entry`] wrote; refuses any other bytes.
 pub fn decode_entry(bytes: &[u8]) -> Result<Vec<MetadataRecord>, RecordError> {
+    let versions = ENTRY_VERSION..=FeatureLevel::LATEST.number();
     match bytes.split_first() {
         None => Ok(Vec::new()),
-        Some((&ENTRY_VERSION, body)) => Ok(messagepack::decode(body, LIST_ELEMENTS_MAX)?),
+        Some((version, body)) if versions.contains(version) => {
+            Ok(messagepack::decode(body, LIST_ELEMENTS_MAX)?)
+        }
         Some((&found, _)) => Err(RecordError::Version { found }),
     }
 }

@@ -1,7 +1,7 @@
 //! The image as bytes, so that a restart need not replay the whole log. The quorum stores them.
 //!
 //! `"TDMI" | u16 version | u32 payload bytes | payload (MessagePack) | u32 CRC-32`, big-endian. The
-//! CRC covers everything before it.
+//! CRC covers everything before it. The version is the cluster's feature level.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -14,17 +14,15 @@ use tidemark_protocol::{
 
 use crate::{
     access::Access,
+    decide::upgrade::level_of_settings,
     definitions::CLUSTER_PARTITIONS_MAX,
+    feature_level::FeatureLevel,
     image::{Broker, Image, Partition, Topic},
     settings::{self, TopicConfig},
     shared_map::SharedMap,
 };
 
 const MAGIC: [u8; 4] = *b"TDMI";
-/// The newest version that this build reads.
-const VERSION: u16 = 2;
-/// Written as long as there are neither users nor rules, which builds of version 1 would drop unread.
-const VERSION_WITHOUT_ACCESS: u16 = 1;
 const HEAD_BYTES: usize = 10;
 const CRC_BYTES: usize = 4;
 /// Longest list in a snapshot: neither a topic nor the cluster has more partitions.
@@ -36,7 +34,8 @@ pub enum SnapshotError {
     #[error("it is damaged: {0}")]
     Damaged(&'static str),
     #[error(
-        "it has format version {found}, but this build reads up to {VERSION}; start a newer build"
+        "it needs feature level {found}, but this build supports up to {}; start a newer build",
+        FeatureLevel::LATEST
     )]
     Newer { found: u16 },
     #[error("it cannot be decoded: {0}")]
@@ -83,17 +82,22 @@ impl Image {
             next_producer_id: self.next_producer_id,
             access: has_access.then_some(Cow::Borrowed(&*self.access)),
         };
-        encode(&snapshot, if has_access { VERSION } else { VERSION_WITHOUT_ACCESS })
+        encode(&snapshot, self.feature_level)
     }
 
     /// Decodes what [`Image::to_snapshot`] wrote; refuses any other bytes.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
-        let snapshot: Snapshot<'_> = messagepack::decode(payload(bytes)?, LIST_ELEMENTS_MAX)?;
+        let (mut feature_level, payload) = payload(bytes)?;
+        let snapshot: Snapshot<'_> = messagepack::decode(payload, LIST_ELEMENTS_MAX)?;
         let mut names = SharedMap::default();
         let mut topics = SharedMap::default();
         let mut partition_count = 0_u32;
         for topic in snapshot.topics {
             let topic = topic.restore()?;
+            if feature_level == FeatureLevel::V1 {
+                // Builds of level 2 chose the version by users, ACLs and quotas alone.
+                feature_level = level_of_settings(&topic.given).min(FeatureLevel::V2);
+            }
             let id = topic.id;
             let refuse = |problem| SnapshotError::Contradiction { topic: id, problem };
             partition_count = partition_count
@@ -116,6 +120,7 @@ impl Image {
             replication_throttle: snapshot.replication_throttle,
             next_producer_id: snapshot.next_producer_id,
             access: Arc::new(snapshot.access.unwrap_or_default().into_owned()),
+            feature_level,
         })
     }
 }
@@ -153,14 +158,14 @@ impl<'a> SnapshotTopic<'a> {
     }
 }
 
-fn encode(snapshot: &impl Serialize, version: u16) -> Vec<u8> {
+fn encode(snapshot: &impl Serialize, level: FeatureLevel) -> Vec<u8> {
     let mut payload = Vec::new();
     messagepack::encode(snapshot, &mut payload).expect("plain data encodes into a vector");
     let length =
         u32::try_from(payload.len()).expect("the number of partitions bounds it far below 4 GiB");
     let mut bytes = Vec::with_capacity(HEAD_BYTES + payload.len() + CRC_BYTES);
     bytes.extend_from_slice(&MAGIC);
-    bytes.extend_from_slice(&version.to_be_bytes());
+    bytes.extend_from_slice(&u16::from(level.number()).to_be_bytes());
     bytes.extend_from_slice(&length.to_be_bytes());
     bytes.append(&mut payload);
     let crc = crc32fast::hash(&bytes);
@@ -168,7 +173,7 @@ fn encode(snapshot: &impl Serialize, version: u16) -> Vec<u8> {
     bytes
 }
 
-fn payload(bytes: &[u8]) -> Result<&[u8], SnapshotError> {
+fn payload(bytes: &[u8]) -> Result<(FeatureLevel, &[u8]), SnapshotError> {
     let damaged = SnapshotError::Damaged;
     let (checked, crc) = bytes.split_last_chunk::<CRC_BYTES>().ok_or(damaged("it is too short"))?;
     let (head, payload) =
@@ -183,13 +188,14 @@ fn payload(bytes: &[u8]) -> Result<&[u8], SnapshotError> {
     // The version counts only if the checksum matches: otherwise a damaged file could pass for a
     // newer one.
     let found = u16::from_be_bytes([v0, v1]);
-    if !(VERSION_WITHOUT_ACCESS..=VERSION).contains(&found) {
+    let level = u8::try_from(found).ok().and_then(FeatureLevel::new);
+    let Some(level) = level.filter(|level| *level <= FeatureLevel::LATEST) else {
         return Err(SnapshotError::Newer { found });
-    }
+    };
     if usize::try_from(u32::from_be_bytes([l0, l1, l2, l3])) != Ok(payload.len()) {
         return Err(damaged("its length does not match"));
     }
-    Ok(payload)
+    Ok((level, payload))
 }
 
 #[cfg(test)]
@@ -238,14 +244,14 @@ mod tests {
             replication_throttle: None,
             next_producer_id: 1,
         };
-        let image = Image::from_snapshot(&encode(&first, VERSION_WITHOUT_ACCESS)).unwrap();
+        let image = Image::from_snapshot(&encode(&first, FeatureLevel::V1)).unwrap();
         let topic = image.topic("orders").unwrap();
         assert_eq!(topic.settings, TopicSettings::from(settings));
         assert_eq!(topic.given, TopicSettings::from([owned(("retention_ms", "unlimited"))]));
         assert_eq!((topic.config.min_insync_replicas, topic.config.retention_ms), (2, None));
 
         let now = image.to_snapshot();
-        let read: First = messagepack::decode(payload(&now).unwrap(), LIST_ELEMENTS_MAX).unwrap();
+        let read: First = messagepack::decode(payload(&now).unwrap().1, LIST_ELEMENTS_MAX).unwrap();
         assert_eq!(read, first);
         assert_eq!(Image::from_snapshot(&now).unwrap(), image);
     }

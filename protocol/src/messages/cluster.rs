@@ -45,6 +45,28 @@ impl Request for IntroduceRequest {
     type Response = ();
 }
 
+/// An [`IntroduceRequest`] with the feature level that the node supports.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Introduction {
+    pub node: NodeId,
+    pub cluster_id: String,
+    /// The highest level that the node supports. Nodes of level 2 leave it out.
+    #[serde(default)]
+    pub feature_level: Option<u8>,
+}
+
+impl Introduction {
+    pub fn new(node: NodeId, cluster_id: String, feature_level: u8) -> Self {
+        Self { node, cluster_id, feature_level: Some(feature_level) }
+    }
+}
+
+impl Request for Introduction {
+    const API: Api = Api::Introduce;
+    type Response = ();
+}
+
 /// Asks a controller for its identity, when a cluster starts for the first time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuorumHelloRequest {

@@ -1,12 +1,86 @@
-//! What has to wait until no node of the first release is left: such a node would lose it without a
-//! word, or stop at it.
+//! Which commands and records need which [feature level](crate::feature_level), and the record that
+//! raises it. Whether all nodes support a level is checked in `machine/levels.rs`.
 
-use tidemark_protocol::{BrokerId, ErrorCode, Failure};
+use tidemark_protocol::{BrokerId, Failure, messages::TopicSettings};
 
 use super::alter_topic;
-use crate::{command::Command, image::Image, settings};
+use crate::{
+    access::AccessChange,
+    command::Command,
+    feature_level::{Feature, FeatureLevel},
+    image::Image,
+    record::MetadataRecord,
+    settings,
+};
+
+const ACCESS_CONTROL: Feature = Feature::new(FeatureLevel::V2, "users, ACLs and quotas");
+
+/// The feature that a change of users, ACLs or quotas needs.
+fn of_access_change(_change: &AccessChange) -> Feature {
+    ACCESS_CONTROL
+}
+
+/// The feature that a topic setting needs. Takes its canonical name and value.
+fn of_setting(setting: (String, String)) -> Option<Feature> {
+    settings::newer_than_first_release(setting).map(|name| Feature::setting(FeatureLevel::V2, name))
+}
+
+fn highest(features: impl IntoIterator<Item = Feature>) -> Option<Feature> {
+    features.into_iter().max_by_key(Feature::level)
+}
+
+/// The level that a topic's settings need.
+pub(crate) fn level_of_settings(given: &TopicSettings) -> FeatureLevel {
+    let features = given.clone().into_iter().filter_map(of_setting);
+    features.map(|feature| feature.level()).max().unwrap_or_default()
+}
+
+impl Command {
+    /// The feature with the highest level among those that the command uses.
+    pub fn required_feature(&self) -> Option<Feature> {
+        match self {
+            Self::ChangeAccess { changes } => {
+                highest(changes.iter().map(of_access_change)).or(Some(ACCESS_CONTROL))
+            }
+            Self::CreateTopic(command) => {
+                let given =
+                    settings::canonical(command.given.as_ref().unwrap_or(&command.settings));
+                highest(given.ok()?.into_iter().filter_map(of_setting))
+            }
+            Self::AlterTopic(command) => {
+                let changes = alter_topic::changes(command).ok()?.into_iter();
+                highest(changes.filter_map(|(name, value)| of_setting((name, value?))))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl MetadataRecord {
+    /// The lowest level at which every node understands the record.
+    pub(crate) fn required_level(&self) -> FeatureLevel {
+        match self {
+            Self::AccessChanged { changes } => {
+                highest(changes.iter().map(of_access_change)).unwrap_or(ACCESS_CONTROL).level()
+            }
+            Self::TopicCreated { given: Some(given), .. }
+            | Self::TopicSettingsChanged { given: Some(given), .. } => level_of_settings(given),
+            _ => FeatureLevel::V1,
+        }
+    }
+}
 
 impl Image {
+    /// Puts a raise of the level in front of records that need one. It is derived from the records,
+    /// so a command that is refused or changes nothing leaves the level alone.
+    pub(super) fn raise_level_for(&self, records: &mut Vec<MetadataRecord>) {
+        let required = records.iter().map(MetadataRecord::required_level).max().unwrap_or_default();
+        // Level 2 has no record of its own: its nodes could not read one.
+        if required > self.feature_level.max(FeatureLevel::V2) {
+            records.insert(0, MetadataRecord::raising_level(required));
+        }
+    }
+
     /// A broker of the first release, as far as the metadata says. A controller of that release takes
     /// each broker that registers for one.
     pub fn first_release_broker(&self) -> Option<BrokerId> {
@@ -16,39 +90,14 @@ impl Image {
     /// Refuses what a node of the first release does not know. The active controller checks it, and
     /// before that the broker that asks it, `me`: that controller may be of the first release itself.
     pub fn check_upgraded(&self, me: Option<BrokerId>, command: &Command) -> Result<(), Failure> {
-        let Some(what) = newer_than_first_release(command) else { return Ok(()) };
+        let Some(feature) = command.required_feature() else { return Ok(()) };
         let Some(broker) = self.first_release_broker() else { return Ok(()) };
         let is_mistaken = me.and_then(|me| self.broker(me)).is_some_and(|me| !me.supports_access);
-        let who = if is_mistaken {
+        let node = if is_mistaken {
             "the active controller".to_owned()
         } else {
             format!("broker {broker}")
         };
-        Err(runs_earlier_version(&who, &what))
-    }
-}
-
-pub(crate) fn runs_earlier_version(who: &str, what: &str) -> Failure {
-    let message = format!(
-        "{who} runs an earlier version, which does not know {what}; upgrade all nodes first, and remove those that are \
-         gone for good"
-    );
-    Failure::new(ErrorCode::InvalidRequest, message)
-}
-
-/// What of a command the first release does not know, in words.
-pub(crate) fn newer_than_first_release(command: &Command) -> Option<String> {
-    match command {
-        Command::ChangeAccess { .. } => Some("users, rules and quotas".to_owned()),
-        Command::CreateTopic(command) => {
-            let given = settings::canonical(command.given.as_ref().unwrap_or(&command.settings));
-            given.ok()?.into_iter().find_map(settings::newer_than_first_release)
-        }
-        Command::AlterTopic(command) => {
-            let changes = alter_topic::changes(command).ok()?.into_iter();
-            let mut set = changes.filter_map(|(name, value)| Some((name, value?)));
-            set.find_map(settings::newer_than_first_release)
-        }
-        _ => None,
+        Err(feature.unsupported_by(&node))
     }
 }

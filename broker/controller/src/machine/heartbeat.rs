@@ -8,11 +8,13 @@ use tidemark_protocol::{
 use super::{
     ControllerMachine,
     event::{ConnectionId, ControllerEffect, Token},
+    levels,
     pending::PendingAnswer,
     refusal::not_controller,
 };
 use crate::{
     command::{BrokerRun, Command},
+    feature_level::FeatureLevel,
     image::Broker,
     quorum::Quorum,
 };
@@ -23,9 +25,10 @@ impl<Q: Quorum> ControllerMachine<Q> {
         now_ms: u64,
         (token, connection): (Token, ConnectionId),
         request: &HeartbeatRequest,
+        sender: FeatureLevel,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        match self.process_heartbeat(now_ms, connection, request) {
+        match self.process_heartbeat(now_ms, connection, request, sender) {
             // Answered when the change is committed.
             Ok(true) => {
                 let broker_id = request.broker_id;
@@ -47,6 +50,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         now_ms: u64,
         connection: ConnectionId,
         request: &HeartbeatRequest,
+        sender: FeatureLevel,
     ) -> Result<bool, Failure> {
         let HeartbeatRequest { broker_id, broker_epoch, metadata_index, wanted, supports_access } =
             *request;
@@ -61,6 +65,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let next_index = active.image.metadata_index();
         let run = (broker_id, broker_epoch);
         let session = active.sessions.heartbeat(run, now_ms, connection, metadata_index);
+        session.supported_level = Some(levels::reported(sender, supports_access));
         session.is_full = wanted == WantedState::Full;
         if wanted == WantedState::ShutDown && command.is_none() {
             // An earlier controller has decided it, or the broker was fenced before.

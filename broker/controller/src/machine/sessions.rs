@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 use tidemark_protocol::{BrokerEpoch, BrokerId};
 
 use super::event::ConnectionId;
-use crate::image::{Broker, Image};
+use crate::{
+    feature_level::FeatureLevel,
+    image::{Broker, Image},
+};
 
 /// Length of the session of a broker whose node disconnected before this controller became active.
 const LOST_PEER_GRACE_MS: u64 = 100;
@@ -33,6 +36,8 @@ pub(super) struct Session {
     pub(super) shutdown_index: Option<u64>,
     /// Its last heartbeat reported a full disk.
     pub(super) is_full: bool,
+    /// The highest feature level that this run supports. `None`: it has not reported yet.
+    pub(super) supported_level: Option<FeatureLevel>,
 }
 
 impl Session {
@@ -45,6 +50,7 @@ impl Session {
             metadata_index: 0,
             shutdown_index: None,
             is_full: false,
+            supported_level: None,
         }
     }
 }

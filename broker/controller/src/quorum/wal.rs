@@ -13,7 +13,7 @@ use std::{collections::VecDeque, path::Path};
 use bytes::{Bytes, BytesMut};
 use raft::eraftpb::Entry;
 use tidemark_protocol::{
-    LeaderEpoch, TimestampMs, TopicId, TopicPartition,
+    LeaderEpoch, TimestampMs, TopicPartition,
     batch::{Batch, BatchBuilder, batches, stamp},
     compression::Compression,
     limits::BATCH_BYTES_MAX,
@@ -28,9 +28,7 @@ use super::{
     Boxed,
     entry::{self, metadata_index},
 };
-
-/// Reserved id of the metadata log.
-pub const METADATA_TOPIC_ID: TopicId = TopicId([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
+pub use crate::definitions::METADATA_TOPIC_ID;
 
 /// Largest payload of an entry, in bytes. Leaves room for the header and framing of its batch.
 pub(super) const ENTRY_BYTES_MAX: usize = BATCH_BYTES_MAX / 2;

@@ -4,6 +4,7 @@
 
 mod brokers;
 mod commands;
+mod levels;
 mod rig;
 mod three_nodes;
 mod upkeep;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use tidemark_controller::{
     AlterPartition, AlterPartitions, Answer, Command, CommittedAnswer, ControllerConfig,
-    ControllerEffect, ControllerEvent, ControllerMachine, CreateTopic, Image, IncarnationId,
-    IsrMember, Partition, QuorumEvent, RegisterBroker, Token,
+    ControllerEffect, ControllerEvent, ControllerMachine, CreateTopic, FeatureLevel, Image,
+    IncarnationId, IsrMember, Partition, QuorumEvent, RegisterBroker, Token,
     quorum::testing::{Control, InstantQuorum},
 };
 use tidemark_protocol::{
@@ -27,6 +27,8 @@ pub(crate) struct Rig {
     pub(crate) effects: Vec<ControllerEffect>,
     /// An image built from the published entries.
     pub(crate) followed: Image,
+    /// The feature level that the sender of the next events supports.
+    pub(crate) sender: FeatureLevel,
     tokens: Token,
     pub(crate) epochs: BTreeMap<BrokerId, BrokerEpoch>,
 }
@@ -54,6 +56,7 @@ impl Rig {
             now_ms: 1_000_000,
             effects: Vec::new(),
             followed: Image::default(),
+            sender: FeatureLevel::LATEST,
             tokens: 0,
             epochs: BTreeMap::new(),
         }
@@ -71,7 +74,7 @@ impl Rig {
 
     pub(crate) fn event(&mut self, event: ControllerEvent) {
         let before = self.effects.len();
-        self.machine.step(self.now_ms, event, &mut self.effects);
+        self.machine.step_from(self.now_ms, self.sender, event, &mut self.effects);
         for effect in &self.effects[before..] {
             let ControllerEffect::Published { image, entries } = effect else { continue };
             for entry in entries {

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, path::Path};
 use bytes::Bytes;
 use tidemark_controller::{
     AccessChange, Answer, Command, ControllerConfig, ControllerEffect, ControllerEvent,
-    ControllerMachine, Quorum, QuorumConfig, QuorumEvent, RaftQuorum, Token,
+    ControllerMachine, Feature, FeatureLevel, Quorum, QuorumConfig, QuorumEvent, RaftQuorum, Token,
 };
 use tidemark_protocol::{
     BrokerEpoch, DirectoryId, ErrorCode, Failure, NodeId,
@@ -28,6 +28,8 @@ type Machine = ControllerMachine<RaftQuorum<SimDisk>>;
 struct Cluster {
     /// A node whose messages are those of the first release.
     old: Option<NodeId>,
+    /// A node that supports feature level 2 at most.
+    of_level_2: Option<NodeId>,
     disks: BTreeMap<NodeId, SimDisk>,
     nodes: BTreeMap<NodeId, Machine>,
     /// Brokers on the same nodes, with the epochs of their registrations.
@@ -57,6 +59,7 @@ impl Cluster {
     fn new() -> Self {
         let mut cluster = Self {
             old: None,
+            of_level_2: None,
             disks: BTreeMap::new(),
             nodes: BTreeMap::new(),
             epochs: BTreeMap::new(),
@@ -99,7 +102,15 @@ impl Cluster {
         while let Some((node, event)) = waiting.pop() {
             let Some(machine) = self.nodes.get_mut(&node) else { continue };
             let mut effects = Vec::new();
-            machine.step(self.now_ms, event, &mut effects);
+            let sender = match &event {
+                ControllerEvent::Quorum(QuorumEvent::Received { from, .. })
+                    if self.of_level_2 == Some(from.node) =>
+                {
+                    FeatureLevel::V2
+                }
+                _ => FeatureLevel::LATEST,
+            };
+            machine.step_from(self.now_ms, sender, event, &mut effects);
             if machine.wants_flush() {
                 let flush = ControllerEvent::Quorum(QuorumEvent::Flush);
                 machine.step(self.now_ms, flush, &mut effects);
@@ -319,4 +330,49 @@ fn users_and_rules_wait_for_the_upgrade_of_controllers() {
     cluster.start(active);
     cluster.until(|cluster| cluster.active().is_some());
     cluster.run(enforce(false)).unwrap();
+}
+
+#[test]
+fn the_feature_level_waits_for_controllers_that_are_no_brokers() {
+    let feature = Feature::new(FeatureLevel::V3, "tests");
+    let mut cluster = Cluster::new();
+    cluster.until(|cluster| cluster.active().is_some());
+    let active = cluster.active().unwrap();
+    let other = NODES.into_iter().find(|node| *node != active).unwrap();
+    let raise = |cluster: &mut Cluster| {
+        cluster.nodes.get_mut(&active).unwrap().raise_feature_level(cluster.now_ms, &feature)
+    };
+    let until_reported = |cluster: &mut Cluster, level| {
+        cluster.until(|cluster| {
+            let nodes = cluster.nodes[&active].feature_support(cluster.now_ms).unwrap();
+            let expected = |node| if node == other { level } else { Some(FeatureLevel::LATEST) };
+            nodes.iter().all(|one| one.level == expected(one.node))
+        })
+    };
+
+    cluster.of_level_2 = Some(other);
+    until_reported(&mut cluster, Some(FeatureLevel::V2));
+    let refused = raise(&mut cluster).unwrap_err().message;
+    assert!(refused.contains(&format!("controller {other} runs an earlier version")), "{refused}");
+
+    cluster.of_level_2 = None;
+    until_reported(&mut cluster, Some(FeatureLevel::LATEST));
+    cluster.kill(other);
+    let refused = raise(&mut cluster).unwrap_err().message;
+    assert!(refused.contains(&format!("controller {other} is down")), "{refused}");
+
+    cluster.start(other);
+    until_reported(&mut cluster, Some(FeatureLevel::LATEST));
+    raise(&mut cluster).unwrap();
+    cluster.until(|cluster| cluster.nodes.values().all(|node| node.image().has_feature(&feature)));
+
+    // The level survives restarts, and a controller below it no longer counts as alive.
+    cluster.kill(other);
+    cluster.start(other);
+    cluster.of_level_2 = Some(other);
+    cluster.until(|cluster| {
+        let voters = cluster.nodes[&active].quorum().status().voters;
+        voters.iter().all(|voter| voter.is_alive == (voter.id.node != other))
+    });
+    assert!(cluster.nodes[&other].image().has_feature(&feature));
 }

@@ -1,0 +1,90 @@
+//! What a node submits to the active controller, in an encoding that an older controller either
+//! understands completely or refuses.
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::{
+    limits::REQUEST_PARTITIONS_MAX,
+    messagepack::{self, MessageError},
+};
+
+use super::{Command, encode};
+use crate::feature_level::{Feature, FeatureLevel};
+
+/// A request to the active controller. Requests that are new in level 3 or later are variants here.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Submission {
+    Command(Command),
+    /// See [`ControllerMachine::raise_feature_level`](crate::ControllerMachine::raise_feature_level).
+    RaiseFeatureLevel(Feature),
+}
+
+/// A submission that needs level 3 or later, on the wire. Controllers of lower levels cannot decode it.
+#[derive(Serialize, Deserialize)]
+struct Envelope<S> {
+    level: FeatureLevel,
+    submission: S,
+}
+
+impl Submission {
+    /// The feature of level 3 or later that the submission needs, if any.
+    pub fn gated_feature(&self) -> Option<Feature> {
+        match self {
+            Self::Command(command) => {
+                command.required_feature().filter(|feature| feature.level() > FeatureLevel::V2)
+            }
+            Self::RaiseFeatureLevel(feature) => Some(feature.clone()),
+        }
+    }
+
+    /// Encodes the submission for other nodes: as a plain [`Command`] if level 2 suffices for it.
+    pub fn encode(&self) -> Vec<u8> {
+        match (self, self.gated_feature()) {
+            (Self::Command(command), None) => command.encode(),
+            (submission, feature) => {
+                let level = feature.map_or(FeatureLevel::V3, |feature| feature.level());
+                encode(&Envelope { level, submission })
+            }
+        }
+    }
+
+    /// Decodes what [`Submission::encode`] wrote; refuses any other bytes, and a submission that
+    /// needs a level which this build does not support.
+    pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
+        let as_command = Command::decode(bytes);
+        let Err(error) = as_command else { return as_command.map(Self::Command) };
+        match messagepack::decode(bytes, REQUEST_PARTITIONS_MAX) {
+            Ok(Envelope { level, submission }) if level <= FeatureLevel::LATEST => Ok(submission),
+            Ok(Envelope { level, .. }) => {
+                Err(MessageError::Malformed(format!("it needs feature level {level}")))
+            }
+            Err(_also) => Err(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn raise(number: u8) -> Submission {
+        Submission::RaiseFeatureLevel(Feature::new(FeatureLevel::new(number).unwrap(), "tests"))
+    }
+
+    #[test]
+    fn older_controllers_read_what_needs_no_new_level() {
+        let command = Command::ChangeAccess { changes: Vec::new() };
+        let submission = Submission::Command(command.clone());
+        assert_eq!(Command::decode(&submission.encode()), Ok(command));
+        assert_eq!(Submission::decode(&submission.encode()), Ok(submission));
+    }
+
+    #[test]
+    fn older_controllers_refuse_what_needs_a_new_level() {
+        let latest = raise(FeatureLevel::LATEST.number());
+        Command::decode(&latest.encode()).unwrap_err();
+        assert_eq!(Submission::decode(&latest.encode()), Ok(latest));
+        let refused = Submission::decode(&raise(200).encode()).unwrap_err();
+        assert_eq!(refused.to_string(), "it needs feature level 200");
+    }
+}
