@@ -3,6 +3,7 @@
 //! Requests that carry payload, or that last longer than their reply, have a file each. All others
 //! are a row in [`NativeDoor::begin_request`]. Nothing here decides anything about topics or logs.
 
+mod act_for;
 mod cluster;
 mod fetch;
 mod groups;
@@ -21,7 +22,7 @@ use bytes::BytesMut;
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::{Frame, FrameDecoder, FrameKind},
-    message::{Api, Request},
+    message::{AddedApi, Api, Request},
     messages::{
         CreditHeader, DescribeAccessRequest, DescribeBrokerRequest, DescribeLogDirsRequest,
         DescribeTopicRequest, MetadataRequest, Operation, PlanMovesRequest,
@@ -134,8 +135,7 @@ impl NativeDoor {
         self.settle();
         let received_at = self.broker.clock.now();
         let Some(api) = Api::from_number(frame.api) else {
-            self.broker.metrics.requests().unsupported(frame.api.to_string());
-            return refuse_unknown(&frame);
+            return self.begin_added(&frame);
         };
         self.broker.metrics.requests().api(api).received();
         let refused = if members::is_for_nodes(api) {
@@ -238,6 +238,15 @@ impl NativeDoor {
                 })
             }
         }
+    }
+
+    /// Begins a request whose number is not one of [`Api`].
+    fn begin_added(&mut self, frame: &Frame) -> Begun {
+        if AddedApi::from_number(frame.api) == Some(AddedApi::ActFor) {
+            return act_for::begin(self, frame);
+        }
+        self.broker.metrics.requests().unsupported(frame.api.to_string());
+        refuse_unknown(frame)
     }
 
     /// Makes the client the user of a login that has been decided.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tidemark_protocol::messages::ActForRequest;
+
 use crate::{
     admin::Admin,
     cluster::Cluster,
@@ -57,7 +59,7 @@ impl Client {
         config: ClientConfig,
         security: Security,
     ) -> Result<Self, ConnectError> {
-        let settings = Settings { config, security, login: None };
+        let settings = Settings { config, security, ..Settings::default() };
         Ok(Self { cluster: Arc::new(Cluster::connect(settings).await?) })
     }
 
@@ -73,7 +75,24 @@ impl Client {
         password: impl Into<String>,
     ) -> Result<Self, ConnectError> {
         let login = Some(Arc::new(Login::new(user.into(), password.into())));
-        let settings = Settings { config, security, login };
+        let settings = Settings { config, security, login, ..Settings::default() };
+        Ok(Self { cluster: Arc::new(Cluster::connect(settings).await?) })
+    }
+
+    /// Connects on behalf of a user whom the caller has authenticated, as a gateway does: the user's ACLs and quotas apply to
+    /// every request. `security` must be [`Security::administrator`]. Drop the client when the user's credentials expire or
+    /// change.
+    ///
+    /// # Errors
+    /// [`ConnectError::LoginRefused`], now or with any later request: a broker does not know the user, or is of a release that
+    /// cannot act for users. No request is sent to that broker.
+    pub async fn connect_for(
+        config: ClientConfig,
+        security: Security,
+        user: ActForRequest,
+    ) -> Result<Self, ConnectError> {
+        let act_for = Some(Arc::new(user));
+        let settings = Settings { config, security, act_for, ..Settings::default() };
         Ok(Self { cluster: Arc::new(Cluster::connect(settings).await?) })
     }
 

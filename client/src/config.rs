@@ -2,6 +2,8 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
+use tidemark_protocol::messages::ActForRequest;
+
 use crate::{login::Login, security::Security};
 
 /// Settings of a [`crate::Client`].
@@ -60,6 +62,7 @@ pub(crate) struct Settings {
     pub(crate) config: ClientConfig,
     pub(crate) security: Security,
     pub(crate) login: Option<Arc<Login>>,
+    pub(crate) act_for: Option<Arc<ActForRequest>>,
 }
 
 impl Deref for Settings {

@@ -24,10 +24,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
 use tidemark_protocol::{
     Failure,
     frame::{Frame, FrameKind, encode_head},
-    message::{Api, Request},
+    message::{AddedRequest, Api, Request},
     messages::CreditHeader,
 };
 use tokio::{
@@ -49,6 +50,19 @@ use writer::Outgoing;
 const CONTROL_FRAMES_QUEUED_MAX: usize = 64;
 /// Pushes that may wait for a subscriber before the reader stops reading.
 const PUSHES_QUEUED_MAX: usize = 64;
+
+/// The number and name of an API from either of the protocol's tables.
+#[derive(Clone, Copy)]
+struct ApiId {
+    number: u16,
+    name: &'static str,
+}
+
+impl ApiId {
+    const fn of<R: Request>() -> Self {
+        Self { number: R::API.number(), name: R::API.name() }
+    }
+}
 
 /// An established connection, until it is lost.
 pub(crate) struct Connection {
@@ -103,15 +117,38 @@ impl Connection {
         broker_wait: Duration,
         deadline: Instant,
     ) -> Result<(R::Response, Bytes), RequestError> {
+        self.exchange(ApiId::of::<R>(), request, payload, broker_wait, deadline).await
+    }
+
+    /// Like [`Self::request`], for a request without payload or wait.
+    pub(crate) async fn added_request<R: AddedRequest>(
+        &self,
+        request: &R,
+        deadline: Instant,
+    ) -> Result<R::Response, RequestError> {
+        let api = ApiId { number: R::API.number(), name: R::API.name() };
+        Ok(self.exchange(api, request, Vec::new(), Duration::ZERO, deadline).await?.0)
+    }
+
+    async fn exchange<T: DeserializeOwned>(
+        &self,
+        api: ApiId,
+        request: &impl Serialize,
+        payload: Vec<Bytes>,
+        broker_wait: Duration,
+        deadline: Instant,
+    ) -> Result<(T, Bytes), RequestError> {
         let begun = Instant::now();
-        let timed_out = |sent| self.timed_out::<R>(begun, sent);
-        let submitted = timeout_at(deadline, self.submit(request, payload, broker_wait)).await;
+        let timed_out = |sent| self.timed_out(api, begun, sent);
+        let correlation = self.correlation();
+        let frame = Self::request_frame(api, correlation, request, payload)?;
+        let submitted = timeout_at(deadline, self.enqueue(frame, correlation, broker_wait)).await;
         let answer = submitted.map_err(|_| timed_out(false))??;
         let frame = timeout_at(deadline, self.receive(answer)).await.map_err(|_| {
             self.pending.abandon();
             timed_out(true)
         })?;
-        self.decode::<R>(frame?)
+        self.decode(api, frame?)
     }
 
     /// Sends a request that has no answer. Returns when the kernel has all of it: from then on it
@@ -123,12 +160,12 @@ impl Connection {
         payload: Vec<Bytes>,
         deadline: Instant,
     ) -> Result<(), RequestError> {
-        let correlation = self.correlation();
-        let mut frame = Self::request_frame(correlation, request, payload)?;
+        let (api, correlation) = (ApiId::of::<R>(), self.correlation());
+        let mut frame = Self::request_frame(api, correlation, request, payload)?;
         let (written, is_written) = oneshot::channel();
         frame.written = Some(written);
         let begun = Instant::now();
-        let timed_out = |sent| self.timed_out::<R>(begun, sent);
+        let timed_out = |sent| self.timed_out(api, begun, sent);
         let queued = timeout_at(deadline, self.outgoing.send(frame)).await;
         queued.map_err(|_| timed_out(false))?.map_err(|_closed| self.pending.loss(false))?;
         let written = timeout_at(deadline, is_written).await;
@@ -152,9 +189,9 @@ impl Connection {
         let subscription =
             Subscription { connection: self.clone(), correlation, api: R::API, pushes };
         let asking = async {
-            let frame = Self::request_frame(correlation, request, Vec::new())?;
+            let frame = Self::request_frame(ApiId::of::<R>(), correlation, request, Vec::new())?;
             let answer = self.enqueue(frame, correlation, Duration::ZERO).await?;
-            self.decode::<R>(self.receive(answer).await?)
+            self.decode(ApiId::of::<R>(), self.receive(answer).await?)
         };
         match timeout_at(deadline, asking).await {
             Ok(answered) => answered.map(|(response, _)| (response, subscription)),
@@ -165,17 +202,6 @@ impl Connection {
                 sent: true,
             }),
         }
-    }
-
-    async fn submit<R: Request>(
-        &self,
-        request: &R,
-        payload: Vec<Bytes>,
-        broker_wait: Duration,
-    ) -> Result<oneshot::Receiver<Answer>, RequestError> {
-        let correlation = self.correlation();
-        let frame = Self::request_frame(correlation, request, payload)?;
-        self.enqueue(frame, correlation, broker_wait).await
     }
 
     async fn enqueue(
@@ -201,31 +227,36 @@ impl Connection {
         }
     }
 
-    fn decode<R: Request>(&self, frame: Frame) -> Result<(R::Response, Bytes), RequestError> {
-        if frame.api != R::API.number() {
-            let detail = format!("answered {} with api {}", R::API.name(), frame.api);
+    fn decode<T: DeserializeOwned>(
+        &self,
+        api: ApiId,
+        frame: Frame,
+    ) -> Result<(T, Bytes), RequestError> {
+        if frame.api != api.number {
+            let detail = format!("answered {} with api {}", api.name, frame.api);
             return Err(self.protocol_error(&detail));
         }
-        let outcome: Result<R::Response, Failure> =
+        let outcome: Result<T, Failure> =
             frame.message().map_err(|error| self.protocol_error(&error.to_string()))?;
         Ok((outcome.map_err(RequestError::Refused)?, frame.payload))
     }
 
-    fn request_frame<R: Request>(
+    fn request_frame(
+        api: ApiId,
         correlation: u32,
-        request: &R,
+        request: &impl Serialize,
         payload: Vec<Bytes>,
     ) -> Result<Outgoing, RequestError> {
         let payload_bytes = payload.iter().map(Bytes::len).sum();
         let kind = FrameKind::Request;
-        let head = encode_head(kind, R::API.number(), correlation, request, payload_bytes)
+        let head = encode_head(kind, api.number, correlation, request, payload_bytes)
             .map_err(|error| RequestError::Unsendable { detail: error.to_string().into() })?;
         Ok(Outgoing { head, payload, ..Outgoing::default() })
     }
 
-    fn timed_out<R: Request>(&self, begun: Instant, sent: bool) -> RequestError {
+    fn timed_out(&self, api: ApiId, begun: Instant, sent: bool) -> RequestError {
         let (address, after) = (self.address.clone(), begun.elapsed());
-        RequestError::TimedOut { address, api: R::API.name(), after, sent }
+        RequestError::TimedOut { address, api: api.name, after, sent }
     }
 
     fn correlation(&self) -> u32 {

@@ -41,6 +41,7 @@
 //!
 //! The crate never prints, and retries by itself only what cannot do harm.
 
+mod act_for;
 mod admin;
 mod client;
 mod cluster;

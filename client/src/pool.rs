@@ -10,7 +10,9 @@ use std::{
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::{config::Settings, connection::Connection, error::ConnectError, tasks};
+use crate::{
+    act_for::act_for, config::Settings, connection::Connection, error::ConnectError, tasks,
+};
 
 /// Connections for one purpose. Dropping it closes those that are not in use elsewhere.
 #[derive(Debug)]
@@ -82,6 +84,9 @@ impl Pool {
         let connection = Connection::open(address, &self.config).await?;
         if let Some(login) = &self.config.login {
             login.log_in(&connection, address, self.config.connect_timeout).await?;
+        }
+        if let Some(user) = &self.config.act_for {
+            act_for(user, &connection, address, self.config.connect_timeout).await?;
         }
         Ok(connection)
     }

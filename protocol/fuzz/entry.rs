@@ -8,24 +8,25 @@ use tidemark_protocol::{
     batch::{BatchHeader, batches, crc32c},
     frame::{Frame, FrameDecoder, FrameKind},
     limits,
-    message::{Api, Request},
+    message::{AddedApi, AddedRequest, Api, Request},
     messagepack,
     messages::{
-        AbortTransactionRequest, AddPartitionsRequest, AlterTopicRequest, AuthenticateRequest,
-        ChangeAccessRequest, ChangeBrokerRequest, ChangeQuorumRequest, CheckedPushHeader,
-        CommitOffsetsRequest, CommitTransactionalOffsetsRequest, ControllerCommandRequest,
-        CreateTopicRequest, CreditHeader, DeleteGroupRequest, DeleteOffsetsRequest,
-        DeleteRecordsRequest, DeleteTopicRequest, DescribeAccessRequest, DescribeBrokerRequest,
-        DescribeGroupRequest, DescribeLagRequest, DescribeLogDirsRequest, DescribeQuorumRequest,
-        DescribeReplicasRequest, DescribeTopicRequest, DescribeTransactionRequest,
-        ElectLeadersRequest, EndTransactionRequest, FetchMetadataRequest, FetchOffsetsRequest,
-        FetchRequest, FindCoordinatorRequest, GroupHeartbeatRequest, HeartbeatRequest,
-        InitProducerIdRequest, IntroduceRequest, JoinTransactionRequest, ListGroupsRequest,
-        ListOffsetsRequest, ListOpenTransactionsRequest, ListTransactionsRequest,
-        MeasureLagRequest, MetadataRequest, PlanMovesRequest, ProduceRequest, PushHeader,
-        QuorumHelloRequest, QuorumMessageRequest, ReassignPartitionsRequest, RemoveMemberRequest,
-        ReplicaPositionsRequest, ReplicateRequest, SeekGroupRequest, SeekHistoryRequest,
-        SubscribeRequest, UndoSeekRequest, WriteMarkersRequest,
+        AbortTransactionRequest, ActForRequest, AddPartitionsRequest, AlterTopicRequest,
+        AuthenticateRequest, ChangeAccessRequest, ChangeBrokerRequest, ChangeQuorumRequest,
+        CheckedPushHeader, CommitOffsetsRequest, CommitTransactionalOffsetsRequest,
+        ControllerCommandRequest, CreateTopicRequest, CreditHeader, DeleteGroupRequest,
+        DeleteOffsetsRequest, DeleteRecordsRequest, DeleteTopicRequest, DescribeAccessRequest,
+        DescribeBrokerRequest, DescribeGroupRequest, DescribeLagRequest, DescribeLogDirsRequest,
+        DescribeQuorumRequest, DescribeReplicasRequest, DescribeTopicRequest,
+        DescribeTransactionRequest, ElectLeadersRequest, EndTransactionRequest,
+        FetchMetadataRequest, FetchOffsetsRequest, FetchRequest, FindCoordinatorRequest,
+        GroupHeartbeatRequest, HeartbeatRequest, InitProducerIdRequest, IntroduceRequest,
+        JoinTransactionRequest, ListGroupsRequest, ListOffsetsRequest, ListOpenTransactionsRequest,
+        ListTransactionsRequest, MeasureLagRequest, MetadataRequest, PlanMovesRequest,
+        ProduceRequest, PushHeader, QuorumHelloRequest, QuorumMessageRequest,
+        ReassignPartitionsRequest, RemoveMemberRequest, ReplicaPositionsRequest, ReplicateRequest,
+        SeekGroupRequest, SeekHistoryRequest, SubscribeRequest, UndoSeekRequest,
+        WriteMarkersRequest,
     },
 };
 
@@ -37,7 +38,7 @@ pub fn frame(data: &[u8]) {
     let pieces = frames_of(stream, usize::from(piece_bytes) + 1);
     assert_eq!(whole, pieces, "a frame depends on how its bytes arrive");
     for frame in whole {
-        read_message(Api::from_number(frame.api), frame.kind, &frame.header);
+        read_message(frame.api, frame.kind, &frame.header);
     }
 }
 
@@ -96,11 +97,14 @@ pub fn message(data: &[u8]) {
     let Some((&[api, kind], header)) = data.split_first_chunk() else { return };
     let kind = FrameKind::ALL.iter().find(|known| known.number() == kind);
     let Some(kind) = kind else { return };
-    read_message(Api::from_number(api.into()), *kind, header);
+    read_message(api.into(), *kind, header);
 }
 
-fn read_message(api: Option<Api>, kind: FrameKind, header: &[u8]) {
-    let Some(api) = api else { return };
+fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
+    if AddedApi::from_number(api) == Some(AddedApi::ActFor) {
+        added_request_or_response::<ActForRequest>(kind, header);
+    }
+    let Some(api) = Api::from_number(api) else { return };
     match kind {
         FrameKind::Push if api == Api::Replicate => survives::<CheckedPushHeader>(header),
         FrameKind::Push => survives::<PushHeader>(header),
@@ -171,6 +175,14 @@ fn read_by_api(api: Api, kind: FrameKind, header: &[u8]) {
 }
 
 fn request_or_response<R: Request>(kind: FrameKind, header: &[u8]) {
+    if kind == FrameKind::Request {
+        survives::<R>(header);
+    } else {
+        survives::<Result<R::Response, Failure>>(header);
+    }
+}
+
+fn added_request_or_response<R: AddedRequest>(kind: FrameKind, header: &[u8]) {
     if kind == FrameKind::Request {
         survives::<R>(header);
     } else {

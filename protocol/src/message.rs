@@ -10,13 +10,24 @@ pub trait Request: Serialize + DeserializeOwned + Send + 'static {
     type Response: Serialize + DeserializeOwned + Send + 'static;
 }
 
-macro_rules! apis {
-    ($($(#[doc = $doc:literal])+ $name:ident = $number:literal, $label:literal;)+) => {
-        /// Every API of the native protocol. Numbers never change their meaning.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum Api { $($(#[doc = $doc])+ $name,)+ }
+/// Like [`Request`], for an [`AddedApi`].
+pub trait AddedRequest: Serialize + DeserializeOwned + Send + 'static {
+    /// Number of the API in the frame.
+    const API: AddedApi;
+    /// What a successful response carries.
+    type Response: Serialize + DeserializeOwned + Send + 'static;
+}
 
-        impl Api {
+macro_rules! apis {
+    (
+        $(#[$attribute:meta])+ pub enum $table:ident;
+        $($(#[doc = $doc:literal])+ $name:ident = $number:literal, $label:literal;)+
+    ) => {
+        $(#[$attribute])+
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum $table { $($(#[doc = $doc])+ $name,)+ }
+
+        impl $table {
             /// Every API, in numeric order.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
@@ -35,6 +46,10 @@ macro_rules! apis {
 }
 
 apis! {
+    /// The APIs of the native protocol. Numbers never change their meaning. The enum is exhaustive and
+    /// released, so new APIs go into [`AddedApi`].
+    pub enum Api;
+
     /// Append record batches: [`crate::messages::ProduceRequest`].
     Produce = 1, "produce";
     /// Read record batches, waiting if asked: [`crate::messages::FetchRequest`].
@@ -150,4 +165,26 @@ apis! {
     JoinTransaction = 83, "join_transaction";
     /// Write the end of a transaction into partitions: [`crate::messages::WriteMarkersRequest`].
     WriteMarkers = 84, "write_markers";
+}
+
+apis! {
+    /// Further APIs, which share the number space of [`Api`]. A node that predates one answers
+    /// [`crate::ErrorCode::UnsupportedApi`].
+    #[non_exhaustive]
+    pub enum AddedApi;
+
+    /// Make the connection that of a user: [`crate::messages::ActForRequest`].
+    ActFor = 90, "act_for";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_two_tables_share_no_number() {
+        for added in AddedApi::ALL {
+            assert_eq!(Api::from_number(added.number()), None, "{added:?}");
+        }
+    }
 }

@@ -24,7 +24,7 @@ use tidemark_protocol::{
     batch::batches,
     frame::{Frame, FrameDecoder, FrameKind, Preface, encode_head},
     limits,
-    message::{Api, Request},
+    message::{AddedApi, Api, Request},
     messagepack,
     messages::*,
     partitioner::{murmur2, partition_for_key},
@@ -156,12 +156,15 @@ fn the_tables_of_apis_and_kinds_are_complete() {
     let (for_clients, between_nodes) = (page("protocol.md"), page("node-protocol.md"));
     let head = "| number | name | request | response |";
     let apis = [table(&for_clients, head), table(&between_nodes, head)].concat();
-    assert_eq!(apis.len(), Api::ALL.len());
+    let mut known: Vec<_> = Api::ALL.iter().map(|api| (api.number(), api.name())).collect();
+    known.extend(AddedApi::ALL.iter().map(|api| (api.number(), api.name())));
+    known.sort_unstable();
+    assert_eq!(apis.len(), known.len());
     let answered: Vec<_> = samples::all().into_iter().map(|sample| sample.structure).collect();
-    for (row, api) in apis.iter().zip(Api::ALL) {
+    for (row, (number, name)) in apis.iter().zip(known) {
         let structure = row[1].split('_').map(capitalized).collect::<String>();
-        assert_eq!(row[0], api.number().to_string(), "{row:?}");
-        assert_eq!(row[1], api.name(), "{row:?}");
+        assert_eq!(row[0], number.to_string(), "{row:?}");
+        assert_eq!(row[1], name, "{row:?}");
         let link = format!("[`{structure}Request`](#{}request)", structure.to_lowercase());
         assert_eq!(row[2], link, "{row:?}");
         let response = format!("{structure}Response");
@@ -335,7 +338,7 @@ fn every_sample_is_a_seed_of_the_fuzzer() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/message");
     for sample in samples::all() {
         let Some((api, kind, header)) = sample.header else { continue };
-        let seed = [&[u8::try_from(api.number()).unwrap(), kind.number()][..], &header].concat();
+        let seed = [&[u8::try_from(api).unwrap(), kind.number()][..], &header].concat();
         let path = corpus.join(&sample.structure);
         if std::env::var_os("UPDATE_DOCS").is_some() {
             fs::write(&path, &seed).unwrap();

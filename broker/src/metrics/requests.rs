@@ -11,7 +11,10 @@ use std::{
 };
 
 use metrics::Counter;
-use tidemark_protocol::{ErrorCode, message::Api};
+use tidemark_protocol::{
+    ErrorCode,
+    message::{AddedApi, Api},
+};
 
 use super::{histogram::Histogram, registry::Registry, table};
 
@@ -140,6 +143,14 @@ impl RequestMetrics {
     pub fn api(&self, api: Api) -> &ApiMetrics {
         let position = Api::ALL.iter().position(|known| *known == api);
         &self.apis[position.expect("`Api::ALL` has every API")]
+    }
+
+    /// Counts a request of an added API, and its error. These are rare, so they look their series up.
+    pub(crate) fn added(&self, api: AddedApi, error: Option<ErrorCode>) {
+        self.registry.counter(&table::REQUESTS, &[api.name()]).increment(1);
+        if let Some(error) = error {
+            self.registry.counter(&table::REQUEST_ERRORS, &[api.name(), error.name()]).increment(1);
+        }
     }
 
     /// Records the last stages of answers that leave together.

@@ -5,6 +5,7 @@
 
 use std::{
     future::pending,
+    net::IpAddr,
     ops::Deref,
     sync::{Arc, Mutex, PoisonError},
 };
@@ -70,6 +71,12 @@ impl Guarded {
     /// Makes the caller somebody else. Earlier clones keep the caller that they have.
     pub(crate) fn log_in(&mut self, identity: Identity) {
         *self = Self::new(Arc::clone(&self.0.broker), Caller { identity, ..self.0.caller });
+    }
+
+    /// Like [`Guarded::log_in`], for a user that connects from `peer_ip` through a gateway.
+    pub(crate) fn act_for(&mut self, identity: Identity, peer_ip: IpAddr) {
+        let caller = Caller { identity, peer_ip, ..self.0.caller };
+        *self = Self::new(Arc::clone(&self.0.broker), caller);
     }
 
     /// Refuses what no rule allows.

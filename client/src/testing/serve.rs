@@ -135,7 +135,10 @@ impl Connection {
     }
 
     async fn request(&mut self, frame: Frame) -> io::Result<()> {
-        let api = Api::from_number(frame.api).ok_or_else(|| io::Error::other("unknown API"))?;
+        let Some(api) = Api::from_number(frame.api) else {
+            let refusal: Result<(), _> = Err(Failure::new(ErrorCode::UnsupportedApi, "not faked"));
+            return self.answer(&frame, &refusal, Bytes::new()).await;
+        };
         let mut refused = None;
         let mut broken = false;
         self.state.wait_unpaused().await;

@@ -1,9 +1,11 @@
 //! Logging in.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 
 use super::Mechanism;
-use crate::message::{Api, Request};
+use crate::message::{AddedApi, AddedRequest, Api, Request};
 
 /// A message of a login. The first one chooses the mechanism. After the second one, the connection
 /// is that of the user, or the login is refused.
@@ -25,4 +27,39 @@ pub struct AuthenticateResponse {
 impl Request for AuthenticateRequest {
     const API: Api = Api::Authenticate;
     type Response = AuthenticateResponse;
+}
+
+/// Makes the connection that of a user whom the sender has authenticated, so that the user's ACLs and
+/// quotas apply to all later requests. It needs the cluster's certificate, and cannot be undone.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ActForRequest {
+    /// The user's name in ACLs.
+    pub user: String,
+    /// The IP address that the user connects from, for ACLs that name hosts.
+    pub address: String,
+    /// Whether a certificate or a token identified the user. If not, it must be a user of the cluster.
+    pub is_external: bool,
+}
+
+impl ActForRequest {
+    /// For a user of the cluster, who has a password.
+    pub fn user(name: impl Into<String>, address: IpAddr) -> Self {
+        Self { user: name.into(), address: address.to_string(), is_external: false }
+    }
+
+    /// For a user that a certificate or a token identifies.
+    pub fn external(name: impl Into<String>, address: IpAddr) -> Self {
+        Self { is_external: true, ..Self::user(name, address) }
+    }
+}
+
+/// The connection is now that of the user.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ActForResponse {}
+
+impl AddedRequest for ActForRequest {
+    const API: AddedApi = AddedApi::ActFor;
+    type Response = ActForResponse;
 }

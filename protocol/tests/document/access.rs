@@ -2,7 +2,7 @@
 
 use tidemark_protocol::messages::*;
 
-use crate::samples::{Sample, api, failure, part};
+use crate::samples::{Sample, added_api, api, failure, part};
 
 pub(crate) fn all(all: &mut Vec<Sample>) {
     let rule = Rule {
@@ -76,4 +76,6 @@ pub(crate) fn all(all: &mut Vec<Sample>) {
     let message = b"n,,n=shop,r=rOprNGfwEbeRWgbNEkqO".to_vec();
     let login = AuthenticateRequest { mechanism: Mechanism::ScramSha256, message };
     api(all, &login, AuthenticateResponse { message: b"r=,s=,i=4096".to_vec() });
+    let user = ActForRequest::user("shop", [10, 0, 0, 1].into());
+    added_api(all, &user, ActForResponse::default());
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use tidemark_protocol::{
     ErrorCode, Failure, TopicId, TopicPartition,
     frame::FrameKind,
-    message::{Api, Request},
+    message::{AddedRequest, Api, Request},
     messagepack,
     messages::*,
 };
@@ -17,7 +17,7 @@ use crate::{access, cluster, groups, transactions};
 pub(crate) struct Sample {
     pub(crate) structure: String,
     pub(crate) fields: Vec<String>,
-    pub(crate) header: Option<(Api, FrameKind, Vec<u8>)>,
+    pub(crate) header: Option<(u16, FrameKind, Vec<u8>)>,
 }
 
 pub(crate) const TOPIC: TopicId = TopicId([
@@ -70,7 +70,7 @@ pub(crate) fn header<T: Debug + Serialize>(
 ) {
     part(all, value);
     if let Some(sample) = all.last_mut() {
-        sample.header = Some((api, kind, encoded(value)));
+        sample.header = Some((api.number(), kind, encoded(value)));
     }
 }
 
@@ -78,12 +78,27 @@ pub(crate) fn api<R: Request + Debug>(all: &mut Vec<Sample>, request: &R, respon
 where
     R::Response: Debug,
 {
-    header(all, R::API, FrameKind::Request, request);
+    exchange(all, R::API.number(), request, response);
+}
+
+pub(crate) fn added_api<R>(all: &mut Vec<Sample>, request: &R, response: R::Response)
+where
+    R: AddedRequest<Response: Debug> + Debug,
+{
+    exchange(all, R::API.number(), request, response);
+}
+
+fn exchange(
+    all: &mut Vec<Sample>,
+    api: u16,
+    request: &(impl Debug + Serialize),
+    response: impl Debug + Serialize,
+) {
+    part(all, request);
+    all.last_mut().unwrap().header = Some((api, FrameKind::Request, encoded(request)));
     part(all, &response);
-    if let Some(sample) = all.last_mut() {
-        let answer: Result<R::Response, Failure> = Ok(response);
-        sample.header = Some((R::API, FrameKind::Response, encoded(&answer)));
-    }
+    let answer = encoded(&Ok::<_, Failure>(response));
+    all.last_mut().unwrap().header = Some((api, FrameKind::Response, answer));
 }
 
 pub(crate) fn failure() -> Failure {

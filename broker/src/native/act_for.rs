@@ -1,0 +1,70 @@
+//! `act_for`: a holder of the cluster's certificate trades its rights for those of a user.
+
+use std::net::IpAddr;
+
+use tidemark_controller::access::{ANONYMOUS, ANY};
+use tidemark_protocol::{
+    ErrorCode, Failure,
+    frame::{Frame, FrameKind, encode_head},
+    message::AddedApi,
+    messages::{ActForRequest, ActForResponse},
+};
+
+use super::{NativeDoor, invalid_header};
+use crate::{
+    access::Identity,
+    connection::{Begun, Pending, Reply},
+    service::Guarded,
+};
+
+/// Longest user name, in bytes. It leaves room for the subjects of certificates.
+const NAME_BYTES_MAX: usize = 16 << 10;
+
+pub(super) fn begin(door: &mut NativeDoor, frame: &Frame) -> Begun {
+    let outcome = match user(&door.broker, frame) {
+        Ok((identity, address)) => {
+            door.broker.act_for(identity, address);
+            Ok(ActForResponse::default())
+        }
+        Err(failure) => {
+            // Requests that were pipelined behind this one must not run as the administrator.
+            door.broker.log_in(Identity::Anonymous);
+            Err(failure)
+        }
+    };
+    let error = outcome.as_ref().err().map(|failure| failure.code);
+    door.broker.metrics.requests().added(AddedApi::ActFor, error);
+    let head = encode_head(FrameKind::Response, frame.api, frame.correlation, &outcome, 0);
+    let reply = Reply::new(head.expect("the response is far below every limit"), Vec::new());
+    let reply = if outcome.is_ok() { reply } else { reply.refusing_login() };
+    Begun::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
+}
+
+/// The user that the request names and its address, if the caller may act for it.
+fn user(broker: &Guarded, frame: &Frame) -> Result<(Identity, IpAddr), Failure> {
+    // No ACL grants this, and it does not depend on whether ACLs are enforced.
+    if !matches!(broker.caller().identity, Identity::Administrator | Identity::Node(_)) {
+        let message = "only a connection with the cluster's certificate may act for a user, once";
+        return Err(Failure::new(ErrorCode::NotAuthorized, message));
+    }
+    let request: ActForRequest = frame.message().map_err(|error| invalid_header(&error))?;
+    let invalid = |message| Failure::new(ErrorCode::InvalidRequest, message);
+    let address: IpAddr =
+        request.address.parse().map_err(|_| invalid("`address` is not an IP address"))?;
+    let name = request.user.as_str();
+    if ["", ANY, ANONYMOUS].contains(&name) || name.len() > NAME_BYTES_MAX {
+        return Err(invalid("`user` is not the name of a user"));
+    }
+    // A user that this node has not heard of yet would be refused for good.
+    broker.require_current()?;
+    let identity = if request.is_external {
+        Identity::External(name.into())
+    } else {
+        let known = Identity::of_name(name, broker.image().access());
+        if !matches!(known, Identity::User(..)) {
+            return Err(Failure::new(ErrorCode::NotAuthenticated, "the user does not exist"));
+        }
+        known
+    };
+    Ok((identity, address.to_canonical()))
+}
