@@ -2,8 +2,8 @@
 //!
 //! Commands arrive through a bounded mailbox, the outcomes of flushes through a second channel.
 //! Each wake handles everything that has arrived and then begins the flushes, so that one flush
-//! covers all of it. It never waits for a socket, and for the disk only as long as an
-//! append or a deletion takes.
+//! covers all of it. It never waits for a socket. Truncations, deletions and whatever else syncs
+//! files run on the shard's own thread.
 
 mod closing;
 mod effects;
@@ -226,6 +226,8 @@ pub(crate) struct ShardConfig {
 #[derive(Debug)]
 struct ShardContext {
     clock: Clock,
+    /// Whether the shard's own thread is at work. Any other must not wait for an fsync.
+    may_block: bool,
     /// When this wake began, or last wrote a producer's batches. The requests of a group share this reading of the clock.
     now: Instant,
     /// The time of this wake, monotonic and wall.
@@ -260,6 +262,8 @@ type OwnedPartitions = HashMap<TopicPartition, Partition, FixedState>;
 pub(crate) struct Shard {
     config: ShardConfig,
     mailbox: mpsc::Receiver<Command>,
+    /// A command that a visitor has left to the shard's thread. It comes before the mailbox.
+    deferred: Option<Command>,
     flushes: mpsc::UnboundedReceiver<Flushed>,
     workplace: Arc<Workplace>,
     partitions: OwnedPartitions,
@@ -286,6 +290,7 @@ impl Shard {
         let next_background_flush = now + config.flush_interval;
         let context = ShardContext {
             clock,
+            may_block: false,
             now,
             now_ms: 0,
             wall_ms: 0,
@@ -308,6 +313,7 @@ impl Shard {
         let shard = Self {
             config,
             mailbox,
+            deferred: None,
             flushes,
             workplace,
             partitions: OwnedPartitions::default(),
@@ -319,14 +325,36 @@ impl Shard {
         (shard, handle)
     }
 
-    /// Handles what has arrived, without waiting. Returns whether the shard continues.
+    /// Handles what has arrived and the expired timers, on the shard's own thread. Returns whether
+    /// the shard continues.
     pub(crate) fn wake(&mut self) -> bool {
+        self.context.may_block = true;
+        self.handle_arrived();
+        if self.closing.is_some() {
+            return !self.end_if_flushed();
+        }
+        self.keep_time();
+        self.begin_flushes();
+        true
+    }
+
+    /// Handles what has arrived, on any thread, up to the first command that may block. Timers and
+    /// closing may block too, and are left to [`Self::wake`].
+    pub(crate) fn visit(&mut self) {
+        if self.closing.is_none() {
+            self.context.may_block = false;
+            self.handle_arrived();
+            self.begin_flushes();
+        }
+    }
+
+    fn handle_arrived(&mut self) {
         self.context.look_at_clock();
         for _ in 0..COMMANDS_PER_WAKE_MAX {
             let Ok(flushed) = self.flushes.try_recv() else { break };
             self.flushed(flushed);
         }
-        let (mut handled, mut behind) = (0, None);
+        let (mut handled, mut behind) = (0, self.deferred.take());
         // A group leaves room for the command behind it, so none is left over.
         while handled < COMMANDS_PER_WAKE_MAX {
             let Some(command) = behind.take().or_else(|| self.mailbox.try_recv().ok()) else {
@@ -342,21 +370,14 @@ impl Shard {
                     handled += group.len() - 1;
                     self.produce_group(group);
                 }
+                command if !self.context.may_block && self.may_block(&command) => {
+                    self.deferred = Some(command);
+                    break;
+                }
                 command => self.handle(command),
             }
         }
         assert!(behind.is_none(), "a command that was taken from the mailbox is carried out");
-        if self.closing.is_some() {
-            return !self.end_if_flushed();
-        }
-        self.keep_time();
-        self.begin_flushes();
-        true
-    }
-
-    /// Whether something has arrived that the last wake has left.
-    fn has_more(&self) -> bool {
-        !self.mailbox.is_empty() || !self.flushes.is_empty()
     }
 
     /// How long the shard can sleep if nothing arrives.

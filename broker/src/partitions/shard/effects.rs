@@ -12,6 +12,10 @@ pub(super) fn run(partition: &mut Partition, context: &mut ShardContext) -> Opti
     let mut outcome = None;
     let id = partition.view.id;
     for effect in effects.drain(..) {
+        assert!(
+            context.may_block || !blocks(&effect, partition),
+            "{effect:?} of {id} is for the shard's own thread"
+        );
         match effect {
             Effect::SetHighWatermark { offset } => {
                 let last_stable = partition.producers.last_stable_offset(offset);
@@ -47,4 +51,14 @@ pub(super) fn run(partition: &mut Partition, context: &mut ShardContext) -> Opti
     }
     context.effects = effects;
     outcome
+}
+
+/// Whether the effect waits for an fsync.
+fn blocks(effect: &Effect, partition: &Partition) -> bool {
+    match *effect {
+        Effect::Truncate { .. } | Effect::StartAt { .. } => true,
+        Effect::SetLogStart { offset } => offset > partition.log.log_start_offset(),
+        Effect::Append { removals_end, .. } => removals_end > partition.log.log_end_offset(),
+        _ => false,
+    }
 }

@@ -18,7 +18,7 @@ use super::{
     Shard, ShardContext,
     partition::{Partition, log_config, replica_settings},
 };
-use crate::disk::watch::DiskState;
+use crate::disk::{Log, watch::DiskState};
 
 /// A replica's assignment and settings, from one metadata image.
 #[derive(Debug)]
@@ -68,6 +68,19 @@ impl LeaderAnswer {
 
     pub(crate) fn partition(&self) -> TopicPartition {
         self.push.partition
+    }
+
+    /// Whether it may make the follower do more to `log` than append: truncate, start over, record
+    /// removals or delete segments. Each of these waits for an fsync.
+    pub(super) fn may_block(&self, log: &Log) -> bool {
+        let ReplicaPush { refusal, removals_end, log_start_offset, .. } = self.push;
+        match refusal {
+            Some(ReplicaRefusal::Diverging { .. } | ReplicaRefusal::OutOfRange { .. }) => true,
+            Some(ReplicaRefusal::Error { .. }) => false,
+            None => {
+                removals_end > log.log_end_offset() || log_start_offset > log.log_start_offset()
+            }
+        }
     }
 }
 

@@ -1,19 +1,26 @@
 //! Where the work of a shard is done: on the thread that brings it, if no other thread is at it.
 //!
 //! Appending a batch costs less than waking another thread for it and being woken by the answer. So whichever thread sends a
-//! command does what the shard has to do, under a lock that it never waits for. The shard's own thread keeps the time, does
-//! what takes long, and takes over for a while when the disk is slow: then no other thread stands still. Several shards share
-//! that thread.
+//! command visits the shard, under a lock that it never waits for. A visitor stops at the first command that may block on the
+//! disk. The shard's own thread handles that command and all timers, and takes over for a while when appends are slow. Several
+//! shards share that thread.
 
-use std::{
-    fmt,
-    sync::{
-        Arc, Mutex, MutexGuard, OnceLock, TryLockError,
-        atomic::{AtomicBool, Ordering, fence},
-    },
-    thread::{self, Thread},
-    time::{Duration, Instant},
-};
+#[cfg(test)]
+mod model;
+mod protocol;
+
+/// What `protocol` synchronizes with.
+mod sync {
+    pub(super) use std::{
+        sync::{
+            Mutex, MutexGuard,
+            atomic::{AtomicBool, fence},
+        },
+        thread::{Thread, current, park_timeout},
+    };
+}
+
+use std::{sync::Arc, time::Instant};
 
 use super::{Command, Shard};
 use crate::process::clock::Clock;
@@ -22,41 +29,12 @@ use crate::process::clock::Clock;
 /// one then copies the batches out of a foreign cache, and their connection needs a second buffer meanwhile.
 pub(crate) const SHARDS_PER_THREAD: usize = 4;
 
-/// Times that a thread which has brought work looks for more. After that the shard's thread goes on.
-const LOOKS_MAX: usize = 3;
-/// Work that takes longer means that the disk is slow.
-const SLOW: Duration = Duration::from_millis(20);
-/// How long the shard's thread then works alone.
-const ALONE: Duration = Duration::from_secs(1);
-
-#[derive(Default)]
-pub(crate) struct Workplace {
-    /// Empty before the shard has its thread, once it has ended, and in a simulation.
-    shard: Mutex<Option<Manned>>,
-    /// Whether something was sent since a thread has last begun to look for it.
-    has_news: AtomicBool,
-    /// Whether the shard's thread was called since it has last begun to look.
-    is_called: AtomicBool,
-    thread: OnceLock<Thread>,
-}
-
-/// A shard that has a thread.
-struct Manned {
-    shard: Shard,
-    /// When the thread looks again, if it is not called before.
-    thread_looks_at: Instant,
-    /// Until when no other thread works here.
-    alone_until: Option<Instant>,
-}
-
-impl fmt::Debug for Workplace {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Workplace").finish_non_exhaustive()
-    }
-}
+pub(crate) type Workplace = protocol::Workplace<Shard>;
+pub(crate) type PendingWork = protocol::PendingWork<Shard>;
 
 impl Command {
-    /// Whether any thread may do it. Others open or delete files.
+    /// Whether its sender visits the shard. The others open, sync or delete files, or touch every
+    /// partition. Some `LeaderAnswer`s block too, but only the shard can tell which.
     pub(super) fn is_quick(&self) -> bool {
         match self {
             Self::Produce(_)
@@ -84,143 +62,50 @@ impl Command {
     }
 }
 
-/// Something was sent to a shard, and is done when this is dropped, unless a thread has come by before.
-#[derive(Debug)]
-pub(crate) struct PendingWork(Arc<Workplace>);
-
-impl Drop for PendingWork {
-    fn drop(&mut self) {
-        if self.0.is_announced() {
-            self.0.work();
+impl Shard {
+    /// Whether only the shard's own thread may handle the command.
+    pub(super) fn may_block(&self, command: &Command) -> bool {
+        match command {
+            Command::LeaderAnswer(answer) => {
+                let partition = self.partitions.get(&answer.partition());
+                partition.is_some_and(|partition| answer.may_block(&partition.log))
+            }
+            command => !command.is_quick(),
         }
     }
 }
 
-impl Workplace {
-    pub(super) fn work_later(self: &Arc<Self>) -> PendingWork {
-        self.announce();
-        PendingWork(Arc::clone(self))
+impl protocol::Work for Shard {
+    fn now(&self) -> Instant {
+        self.context.clock.now()
     }
 
-    /// Does what was just sent to the shard, unless another thread is there: that one looks again before it leaves.
-    pub(crate) fn work(&self) {
-        self.announce();
-        for _ in 0..LOOKS_MAX {
-            let mut place = match self.shard.try_lock() {
-                Ok(place) => place,
-                Err(TryLockError::WouldBlock) => return,
-                // The shard's thread meets the same, and ends with it.
-                Err(TryLockError::Poisoned(_)) => return self.call_thread(),
-            };
-            let Some(manned) = &mut *place else { return };
-            let began = manned.shard.context.clock.now();
-            if manned.alone_until.is_some_and(|until| began < until) {
-                drop(place);
-                return self.call_thread();
-            }
-            manned.alone_until = None;
-            self.has_news.store(false, Ordering::SeqCst);
-            if !manned.shard.wake() {
-                end(place);
-                return self.call_thread();
-            }
-            let ended = manned.shard.context.clock.now();
-            if ended.duration_since(began) > SLOW {
-                manned.alone_until = Some(ended + ALONE);
-            }
-            let is_thread_late = manned.shard.wake_at() < manned.thread_looks_at;
-            let is_left = manned.shard.has_more();
-            drop(place);
-            if is_thread_late || is_left {
-                return self.call_thread();
-            }
-            if !self.is_announced() {
-                return;
-            }
-        }
-        self.call_thread();
+    fn visit(&mut self) {
+        Self::visit(self);
     }
 
-    /// Leaves what was just sent to the shard's thread.
-    pub(crate) fn call_thread(&self) {
-        self.announce();
-        self.is_called.store(true, Ordering::SeqCst);
-        if let Some(thread) = self.thread.get() {
-            thread.unpark();
-        }
+    fn wake(&mut self) -> bool {
+        Self::wake(self)
     }
 
-    /// Gives the shard this thread.
-    fn man(shard: Shard) -> Arc<Self> {
-        let workplace = Arc::clone(&shard.workplace);
-        workplace.thread.set(thread::current()).expect("a shard has one thread");
-        let thread_looks_at = shard.context.clock.now();
-        *workplace.enter() = Some(Manned { shard, thread_looks_at, alone_until: None });
-        workplace
+    fn has_more(&self) -> bool {
+        self.deferred.is_some() || !self.mailbox.is_empty() || !self.flushes.is_empty()
     }
 
-    /// Lets the shard's thread do what there is. Returns when it has to look again, or `None` if the shard has ended.
-    fn attend(&self) -> Option<Instant> {
-        let mut place = self.enter();
-        let manned = place.as_mut()?;
-        self.has_news.store(false, Ordering::SeqCst);
-        if !manned.shard.wake() {
-            end(place);
-            return None;
-        }
-        let (looks_at, is_left) = (manned.shard.wake_at(), manned.shard.has_more());
-        manned.thread_looks_at = looks_at;
-        drop(place);
-        if is_left || self.is_announced() {
-            self.call_thread();
-        }
-        Some(looks_at)
-    }
-
-    fn enter(&self) -> MutexGuard<'_, Option<Manned>> {
-        self.shard.lock().expect("work on a shard does not panic")
-    }
-
-    fn announce(&self) {
-        self.has_news.store(true, Ordering::SeqCst);
-        // Before the look at the lock: either this thread gets it, or the one that has it sees the news.
-        fence(Ordering::SeqCst);
-    }
-
-    /// Called after the lock was given back.
-    fn is_announced(&self) -> bool {
-        fence(Ordering::SeqCst);
-        self.has_news.load(Ordering::SeqCst)
+    fn wake_at(&self) -> Instant {
+        Self::wake_at(self)
     }
 }
 
-/// Makes this the thread of `shards` until all are told to close. It leaves those alone that have neither called it nor a deadline.
+/// Makes this the thread of `shards` until all are told to close.
 pub(crate) fn serve(shards: Vec<Shard>, clock: &Clock) {
-    let mut workplaces: Vec<_> =
-        shards.into_iter().map(|it| (Workplace::man(it), clock.now())).collect();
-    while let Some(next) = workplaces.iter().map(|(_, looks_at)| *looks_at).min() {
-        if !workplaces.iter().any(|(workplace, _)| workplace.is_called.load(Ordering::SeqCst)) {
-            thread::park_timeout(next.saturating_duration_since(clock.now()));
-        }
-        workplaces.retain_mut(|(workplace, looks_at)| {
-            if !workplace.is_called.swap(false, Ordering::SeqCst) && clock.now() < *looks_at {
-                return true;
-            }
-            workplace.attend().map(|next| *looks_at = next).is_some()
-        });
-    }
-}
-
-/// Takes the shard away. It goes after the lock: its partitions have handles of it.
-fn end(mut place: MutexGuard<'_, Option<Manned>>) {
-    let ended = place.take();
-    drop(place);
-    drop(ended);
+    let shards = shards.into_iter().map(|shard| (Arc::clone(&shard.workplace), shard));
+    protocol::serve(shards.collect(), || clock.now());
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
+    use std::{sync::mpsc, thread, time::Duration};
 
     use tokio::{
         sync::{Barrier, oneshot},
@@ -314,9 +199,8 @@ mod tests {
         thread.join().unwrap();
     }
 
-    /// As when the last flush ends, on a thread of the flusher.
     #[tokio::test]
-    async fn a_shard_that_ends_on_another_thread_ends_its_own() {
+    async fn a_visitor_calls_the_thread_for_a_command_that_it_may_not_handle() {
         let (thread, [handle]) = served();
         handle.ask(|reply| Command::OpenTransactions { reply }).await.unwrap();
         // Its thread is not called for this.

@@ -169,9 +169,19 @@ impl Node {
         self.shard.wake();
     }
 
+    /// Takes the turn of a network thread, which must not sync anything.
+    pub(super) fn visit(&mut self) {
+        let before = self.disk.operations();
+        self.shard.visit();
+        let count = usize::try_from(self.disk.operations() - before).unwrap();
+        let done: Vec<_> = self.disk.trace().into_iter().rev().take(count).collect();
+        assert!(!done.iter().any(|line| line.contains("sync")), "a visitor blocks: {done:#?}");
+    }
+
     /// Does everything there is to do, flushes included.
     pub(super) fn work(&mut self) {
         loop {
+            self.visit();
             self.shard.wake();
             let flushes = self.flusher.take_waiting();
             if flushes.is_empty() {
@@ -448,6 +458,14 @@ impl Pair {
         let pool = ColdReads::inline();
         let read = read_for_replica(&pool, view, leader_epoch, offset, BATCH_BYTES_MAX, metrics);
         read.now_or_never().expect("an inline read never waits")
+    }
+
+    /// Delivers what one replica has to say. The other has yet to handle it.
+    pub(super) fn deliver_from(&mut self, id: BrokerId) {
+        self[id].work();
+        for effect in self[id].port.take() {
+            self.carry(id, &effect);
+        }
     }
 
     fn carry(&mut self, from: BrokerId, effect: &PortEffect) {
