@@ -27,6 +27,7 @@ use bytes::Bytes;
 
 pub use real::{MappedFile, RealDisk, RealLock};
 pub use sim::{FaultCounts, Faults, SimDisk, SimFile, SimLock};
+pub(crate) use slice::{BatchStart, Verifier};
 pub use slice::{FileSlice, Tally};
 
 // Its name in the first release.

@@ -4,12 +4,13 @@
 //! may touch only published bytes: those below [`Segment::end`]. A `Segment` never becomes shorter:
 //! a truncation replaces it in the list by another `Segment` for the same file.
 
+mod open_file;
+
 use std::{
     fmt,
-    ops::Range,
     path::{Path, PathBuf},
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, Mutex, OnceLock, PoisonError, Weak,
         atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
 };
@@ -17,11 +18,11 @@ use std::{
 use arc_swap::ArcSwapOption;
 use tidemark_protocol::{Offset, TimestampMs, batch::BatchHeader};
 
+pub(crate) use self::open_file::OpenFile;
 use crate::{
-    checked::Checked,
     disk::{Disk, DiskError, DiskFile, Operation},
     index::{IndexEntry, IndexFile, NO_MAX_TIMESTAMP, SparseIndex},
-    segment_files::{Closable, OpenTicket, SegmentFiles},
+    segment_files::{Closable, SegmentFiles},
     state_file::{self, Kind},
     walk::{Walk, WalkError},
 };
@@ -56,24 +57,6 @@ pub(crate) fn chain(previous: u32, header: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// A segment's open file. Dropping the last handle closes it.
-#[derive(Debug)]
-pub(crate) struct OpenFile<D: Disk> {
-    pub file: D::File,
-    pub checked: Checked,
-    _ticket: OpenTicket,
-}
-
-impl<D: Disk> OpenFile<D> {
-    /// Reads bytes into memory, so that a read error is an error and not a signal.
-    pub(crate) fn load(&self, range: Range<u64>) -> Result<(), DiskError> {
-        if !self.file.is_resident(range.clone()) {
-            self.checked.forget();
-        }
-        self.file.populate_read(range)
-    }
-}
-
 pub(crate) struct Segment<D: Disk> {
     pub base: Offset,
     path: PathBuf,
@@ -87,8 +70,8 @@ pub(crate) struct Segment<D: Disk> {
     pub recent_from: IndexEntry,
     pub recent: SparseIndex,
     pub older: ArcSwapOption<Vec<IndexEntry>>,
-    /// Bytes from here on were written, or read and verified, by this process.
-    pub verified_from: u64,
+    /// The boundary at `end`. Its checksum covers the headers after the last index entry.
+    last: Mutex<IndexEntry>,
     /// Where the segment ends, once it takes no more batches.
     sealed: OnceLock<IndexEntry>,
     /// The running checksum of an empty segment.
@@ -118,7 +101,6 @@ pub(crate) struct SegmentStart {
     /// Published bytes.
     pub end: u64,
     pub max_timestamp: TimestampMs,
-    pub verified_from: u64,
     pub salt: u32,
     pub capacity_bytes: u64,
 }
@@ -130,7 +112,6 @@ impl SegmentStart {
             recent_from: first_entry(base, salt),
             end: 0,
             max_timestamp: NO_MAX_TIMESTAMP,
-            verified_from: 0,
             salt,
             capacity_bytes,
         }
@@ -145,6 +126,7 @@ pub(crate) fn first_entry(base: Offset, salt: u32) -> IndexEntry {
 impl<D: Disk> Segment<D> {
     /// Describes an existing file, without opening it.
     pub(crate) fn new(files: &SegmentFiles<D>, dir: &Path, base: Offset, at: SegmentStart) -> Self {
+        assert_eq!(at.end, at.recent_from.position, "a segment begins without recent batches");
         Self {
             base,
             path: log_path(dir, base),
@@ -155,7 +137,7 @@ impl<D: Disk> Segment<D> {
             recent_from: at.recent_from,
             recent: SparseIndex::new(base),
             older: ArcSwapOption::empty(),
-            verified_from: at.verified_from,
+            last: Mutex::new(at.recent_from),
             sealed: OnceLock::new(),
             salt: at.salt,
             file: ArcSwapOption::empty(),
@@ -194,9 +176,16 @@ impl<D: Disk> Segment<D> {
     }
 
     /// Makes batches visible to readers. Their bytes must have been written.
-    pub(crate) fn publish(&self, end: u64, max_timestamp: TimestampMs) {
-        self.max_timestamp.store(max_timestamp, Ordering::Relaxed);
-        self.end.store(end, Ordering::Release);
+    pub(crate) fn publish(&self, end: IndexEntry) {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        *last = end;
+        self.max_timestamp.store(end.max_timestamp, Ordering::Relaxed);
+        self.end.store(end.position, Ordering::Release);
+    }
+
+    /// The boundary after the last published batch.
+    pub(crate) fn last(&self) -> IndexEntry {
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn max_timestamp(&self) -> TimestampMs {
@@ -254,8 +243,7 @@ impl<D: Disk> Segment<D> {
     pub(crate) fn install(self: &Arc<Self>, file: D::File) -> Arc<OpenFile<D>> {
         let holder: Weak<Self> = Arc::downgrade(self);
         self.used.store(true, Ordering::Relaxed);
-        let checked = Checked::new(self.end());
-        let file = Arc::new(OpenFile { file, checked, _ticket: self.files.admit(holder) });
+        let file = Arc::new(OpenFile::new(file, self.files.admit(holder)));
         self.file.store(Some(Arc::clone(&file)));
         file
     }
@@ -312,8 +300,12 @@ impl<D: Disk> Segment<D> {
             .or_else(|| recent().find(|entry| entry.position > position))
     }
 
-    /// The index entry for the boundary at `position`, if there is one.
-    pub(crate) fn entry_at(&self, position: u64) -> Option<IndexEntry> {
+    /// What is known of the boundary at `position`: an index entry, or `last`, which
+    /// [`Self::last`] returned.
+    pub(crate) fn entry_at(&self, position: u64, last: IndexEntry) -> Option<IndexEntry> {
+        if position == last.position {
+            return Some(last);
+        }
         if position >= self.recent_from.position {
             let entry = self.recent.last_where(|entry| entry.position <= position);
             return Some(entry.unwrap_or(self.recent_from)).filter(|it| it.position == position);

@@ -5,15 +5,15 @@
 //! recently used ones are closed, but never a file with unflushed data: the kernel reports a failed
 //! write-back only to descriptors that were open when the data was written.
 //!
-//! Files with unflushed data may therefore exceed the limit. Slices that readers still hold are not
-//! counted.
+//! Files with unflushed data may therefore exceed the limit, and so may files that a response is
+//! still being sent from.
 
 use std::{
     collections::VecDeque,
     fmt,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -44,6 +44,8 @@ struct OpenFiles {
     limit: usize,
     count: AtomicUsize,
     clock: Mutex<Clock>,
+    /// See [`SegmentFiles::set_time`].
+    now_ms: AtomicU64,
 }
 
 /// Most holders that are asked to close their file each time a file is opened. It bounds the work
@@ -69,6 +71,7 @@ impl<D: Disk> SegmentFiles<D> {
             limit: open_files_max.max(1),
             count: AtomicUsize::new(0),
             clock: Mutex::default(),
+            now_ms: AtomicU64::new(0),
         };
         Self { disk, open: Arc::new(open), directories: Arc::default() }
     }
@@ -76,6 +79,13 @@ impl<D: Disk> SegmentFiles<D> {
     /// The disk the files are on.
     pub fn disk(&self) -> &D {
         &self.disk
+    }
+
+    /// Tells the logs the time, in milliseconds of a clock that never goes back. Call it every few
+    /// seconds: batches are served without verification for 30 seconds after they were written or
+    /// verified. If it is never called, that lasts until a read finds them evicted.
+    pub fn set_time(&self, now_ms: u64) {
+        self.open.now_ms.store(now_ms, Ordering::Relaxed);
     }
 
     /// Segment files open now.
@@ -118,6 +128,13 @@ impl<D: Disk> SegmentFiles<D> {
 /// Counts one open file until it is dropped with it.
 pub(crate) struct OpenTicket {
     open: Arc<OpenFiles>,
+}
+
+impl OpenTicket {
+    /// The time that [`SegmentFiles::set_time`] was last given.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.open.now_ms.load(Ordering::Relaxed)
+    }
 }
 
 impl fmt::Debug for OpenTicket {

@@ -66,7 +66,7 @@ impl<D: Disk> Walk<D> {
         if self.position >= self.end {
             return Ok(None);
         }
-        let header = BatchHeader::parse(self.bytes(BatchHeader::BYTES)?)
+        let header = BatchHeader::parse(&self.header_bytes()?)
             .map_err(|_: BatchError| WalkError::NoBatch)?;
         if self.position + header.batch_bytes as u64 > self.end {
             return Err(WalkError::NoBatch);
@@ -96,14 +96,15 @@ impl<D: Disk> Walk<D> {
         Ok(IndexEntry {
             offset: header.next_offset(),
             position: at.position + header.batch_bytes as u64,
-            chain: segment::chain(at.chain, self.header_bytes()?),
+            chain: segment::chain(at.chain, &self.header_bytes()?),
             max_timestamp: at.max_timestamp.max(header.max_timestamp),
         })
     }
 
-    /// The header of the batch at the current position, as stored.
-    fn header_bytes(&mut self) -> Result<&[u8], WalkError> {
-        self.bytes(BatchHeader::BYTES)
+    /// A copy of the header at the current position. A truncation may be overwriting the original,
+    /// and a field must not change after it was checked.
+    fn header_bytes(&mut self) -> Result<[u8; BatchHeader::BYTES], WalkError> {
+        self.bytes(BatchHeader::BYTES)?.first_chunk().copied().ok_or(WalkError::NoBatch)
     }
 
     /// The whole batch of this header, which [`Self::peek`] returned.

@@ -1,10 +1,17 @@
 //! Bytes of a file that can be used in two ways: read in memory, or sent from the file without a
 //! copy.
 
-use std::{fs::File, io, ops::Deref, os::unix::fs::FileExt, sync::Arc};
+use std::{
+    fmt,
+    fs::File,
+    io,
+    ops::{Deref, Range},
+    os::unix::fs::FileExt,
+    sync::Arc,
+};
 
 use bytes::{Buf, Bytes};
-use tidemark_protocol::batch::BatchHeader;
+use tidemark_protocol::{Offset, batch::BatchHeader};
 
 /// Behind a batch of this length, the next header is read from the file. Linux maps 64 KiB at a page
 /// fault, which costs as much as several reads, and is wasted on bytes that only a socket takes.
@@ -26,6 +33,22 @@ pub struct FileSlice {
     offset: u64,
     /// Known if the reader could tell it without a look at each batch.
     tally: Option<Tally>,
+    /// For batches of a log: their file, and a batch that begins at or before `offset`.
+    origin: Option<(Arc<dyn Verifier>, BatchStart)>,
+}
+
+/// Where a batch begins in its file, and its base offset.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchStart {
+    pub position: u64,
+    pub offset: Offset,
+}
+
+/// A file whose batches can be verified again.
+pub(crate) trait Verifier: fmt::Debug + Send + Sync {
+    /// Makes sure that the bytes of `range` are in memory and intact. `from` is at or before the
+    /// range. Returns the last such boundary that is known now.
+    fn verify(self: Arc<Self>, from: BatchStart, range: Range<u64>) -> io::Result<BatchStart>;
 }
 
 /// How many batches there are, and records in them.
@@ -46,11 +69,32 @@ impl Tally {
 impl FileSlice {
     /// `bytes` are a mapping of the file from `offset` on.
     pub(super) fn of_file(bytes: Bytes, file: Arc<File>, offset: u64) -> Self {
-        Self { bytes, file: Some(file), offset, tally: None }
+        Self { bytes, file: Some(file), offset, tally: None, origin: None }
     }
 
-    pub(crate) fn with_tally(self, tally: Option<Tally>) -> Self {
-        Self { tally, ..self }
+    /// Marks the bytes as whole batches of `file` that begin at `start`.
+    pub(crate) fn of_batches(
+        self,
+        file: &Arc<impl Verifier + 'static>,
+        start: BatchStart,
+        tally: Option<Tally>,
+    ) -> Self {
+        // A copy in memory cannot be evicted.
+        let origin = self.file.is_some().then(|| (Arc::clone(file) as Arc<dyn Verifier>, start));
+        Self { tally, origin, ..self }
+    }
+
+    /// For a slice that has waited to be sent: if its first `len` bytes were evicted meanwhile, or
+    /// were verified long ago, reads them and verifies their batches. Only then it blocks.
+    ///
+    /// # Errors
+    /// If they cannot be read or are corrupt. They must not be sent then.
+    pub fn verify_front(&mut self, len: usize) -> io::Result<()> {
+        let range = self.offset..self.offset + len.min(self.bytes.len()) as u64;
+        if let Some((file, start)) = &mut self.origin {
+            *start = Arc::clone(file).verify(*start, range)?;
+        }
+        Ok(())
     }
 
     /// Counts the whole batches with which the bytes begin.
@@ -81,6 +125,7 @@ impl FileSlice {
         hasher.finalize()
     }
 
+    /// Each header is copied before it is parsed: a truncation may be overwriting it.
     fn stored_headers(&self) -> impl Iterator<Item = (BatchHeader, [u8; BatchHeader::BYTES])> {
         let (mut at, mut skipped_bytes) = (0, 0);
         std::iter::from_fn(move || {
@@ -134,7 +179,7 @@ impl Deref for FileSlice {
 
 impl From<Bytes> for FileSlice {
     fn from(bytes: Bytes) -> Self {
-        Self { bytes, file: None, offset: 0, tally: None }
+        Self { bytes, file: None, offset: 0, tally: None, origin: None }
     }
 }
 

@@ -108,7 +108,7 @@ impl<D: Disk> Log<D> {
         let tail = self.tail.as_ref().expect("`tail_for` leaves a tail");
         let (segment, start) = (Arc::clone(&tail.segment), tail.at.position);
         segment.allocate(&file, start + bytes)?;
-        if let Err(error) = copy(&file, start, placed) {
+        if let Err(error) = copy(&file, start, placed, now_ms) {
             // Whole batches may have been written after the log end, where a recovery would accept
             // them.
             if file.file.zero(start..start + bytes).is_err() {
@@ -116,6 +116,7 @@ impl<D: Disk> Log<D> {
             }
             return Err(error.into());
         }
+        file.mark_verified(start..start + bytes);
         self.note_dirty(&segment, file, start);
         let max_timestamp = self.index(placed);
         for placed in placed {
@@ -123,7 +124,7 @@ impl<D: Disk> Log<D> {
         }
         let tail = self.tail.as_mut().expect("it was there");
         tail.created_ms.get_or_insert(now_ms);
-        segment.publish(tail.at.position, tail.at.max_timestamp);
+        segment.publish(tail.at);
         self.shared.log_end.store(next_offset, Ordering::Release);
         Ok(AppendOutcome {
             base_offset: first.base,
@@ -277,9 +278,10 @@ fn copy<D: Disk>(
     file: &OpenFile<D>,
     start: u64,
     placed: &[PlacedBatch<'_>],
+    now_ms: u64,
 ) -> Result<(), DiskError> {
     let headers: Vec<_> = placed.iter().map(PlacedBatch::header).collect();
     let payloads = placed.iter().map(|placed| &placed.batch.bytes()[BatchHeader::BYTES..]);
     let parts = headers.iter().zip(payloads).flat_map(|(header, payload)| [header, payload]);
-    file.file.append_at(start, &parts.collect::<Vec<_>>())
+    file.append(start, &parts.collect::<Vec<_>>(), now_ms)
 }

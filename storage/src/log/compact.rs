@@ -243,7 +243,6 @@ impl<D: Disk> CompactionJob<D> {
             recent_from: end,
             end: end.position,
             max_timestamp: end.max_timestamp,
-            verified_from: 0,
             salt: first.salt,
             capacity_bytes: file_bytes,
         };

@@ -122,7 +122,7 @@ impl<D: Disk> FlushJob<D> {
     fn make_durable(&self) -> Result<(), DiskError> {
         let (disk, dir) = (self.shared.disk(), &self.shared.dir);
         for part in self.parts.iter().filter(|part| !part.range.is_empty()) {
-            part.file.file.sync(part.range.clone())?;
+            part.file.sync(part.range.clone())?;
         }
         let mut sync_names = self.sync_names;
         if let Some(meta) = &self.meta {
@@ -351,7 +351,6 @@ impl<D: Disk> Log<D> {
                 recent_from: seal,
                 end: seal.position,
                 max_timestamp: seal.max_timestamp,
-                verified_from: old.verified_from,
                 salt: old.salt,
                 capacity_bytes: seal.position,
             },

@@ -1,14 +1,14 @@
 //! Reading: whole batches, as slices of the mapped file.
 //!
-//! A reader never takes a lock that the owner needs. It loads the log end first and the segment
+//! A reader holds no lock while it waits for the disk. It loads the log end first and the segment
 //! list second, so that the list covers the end. If a truncation happens in between, the segment is
 //! no longer in the list, and the read starts again.
 //!
-//! Bytes are *hot* if they are in memory and this process has written or verified them since they
-//! were: they are served after checking only a few headers. All other bytes are *cold*: they are
-//! first read into memory, so that a read error is an error and not a signal, and are verified (CRC,
-//! contiguity, checksum chain) before they are served. Damaged bytes are quarantined: recorded, refused from
-//! then on, and never deleted by a read.
+//! Bytes are *hot* if this process has recently written or verified them and the kernel says that
+//! they are in memory: they are served after checking only a few headers. All other bytes are
+//! *cold*: they are first read into memory, so that a read error is an error and not a signal, and
+//! are verified (CRC, contiguity, checksum chain) before they are served. Corrupt bytes are
+//! quarantined: recorded, refused from then on, and never deleted by a read.
 
 mod cold;
 mod hot;
@@ -29,15 +29,13 @@ use tidemark_protocol::{
 pub use self::scrub::Scrubbed;
 use super::{Shared, external_timestamp, quarantine};
 use crate::{
-    disk::{Disk, DiskFile, FileSlice, Tally},
+    disk::{BatchStart, Disk, DiskFile, FileSlice, Tally},
     error::ReadError,
     index::IndexEntry,
     segment::{OpenFile, Segment},
     walk::{Walk, WalkError},
 };
 
-/// The last bytes of the log, which count as certainly in memory.
-const HOT_BYTES: u64 = 64 << 20;
 /// A concurrent truncation or deletion makes a read start again. After this many attempts it fails.
 const ATTEMPTS_MAX: usize = 8;
 /// Segments without records that one read for a consumer skips.
@@ -235,6 +233,17 @@ impl<D: Disk> LogReader<D> {
         Ok(outcome)
     }
 
+    /// Makes the next read at `offset` verify its batches even if they are in memory. For batches
+    /// that a receiver has found corrupt.
+    pub fn verify_again(&self, offset: Offset) {
+        let segments = self.shared.segments.load();
+        let following = segments.partition_point(|segment| segment.base <= offset);
+        let segment = following.checked_sub(1).map(|index| &segments[index]);
+        if let Some(file) = segment.and_then(|segment| segment.open_file()) {
+            file.forget(0..u64::MAX);
+        }
+    }
+
     /// The offset and timestamp of the first record below `upper_bound` whose timestamp is at least
     /// `timestamp`. May read from disk.
     pub fn offset_for_timestamp(
@@ -282,8 +291,7 @@ impl<D: Disk> LogReader<D> {
         let mut request = request;
         let segments = self.shared.segments.load_full();
         let first = segments.partition_point(|segment| segment.base <= request.offset);
-        for index in first.saturating_sub(1)..segments.len() {
-            let segment = &segments[index];
+        for segment in &segments[first.saturating_sub(1)..] {
             if segment.base >= upper_bound {
                 break;
             }
@@ -291,8 +299,7 @@ impl<D: Disk> LogReader<D> {
             // segment.
             request.offset = request.offset.max(segment.base);
             request.upper_bound = self.sound_until(request.offset)?.min(upper_bound);
-            let hot_from = hot_from(&segments[index..]);
-            if let Some(outcome) = self.read_segment(segment, request, hot_from)? {
+            if let Some(outcome) = self.read_segment(segment, request)? {
                 return Ok(outcome);
             }
         }
@@ -304,20 +311,19 @@ impl<D: Disk> LogReader<D> {
         &self,
         segment: &Arc<Segment<D>>,
         request: ReadRequest,
-        hot_from: u64,
     ) -> Result<Option<ReadOutcome<FileSlice>>, AttemptError> {
         let before = |entry: &IndexEntry| entry.offset <= request.offset;
         if request.residency == Residency::Hot {
             let Some(file) = segment.open_file() else { return Ok(Some(ReadOutcome::Cold)) };
             let Some(floor) = segment.floor(before) else { return Ok(Some(ReadOutcome::Cold)) };
-            return self.read_hot(segment, &file, floor, hot_from, request);
+            return Ok(hot::read(segment, &file, floor, request)?);
         }
         let floor = match segment.floor(before) {
             Some(floor) => floor,
             None => self.load_and_floor(segment, before)?,
         };
         let file = self.open(segment)?;
-        match self.read_hot(segment, &file, floor, hot_from, request)? {
+        match hot::read(segment, &file, floor, request)? {
             Some(ReadOutcome::Cold) => self.read_cold(segment, &file, floor, request),
             found => Ok(found),
         }
@@ -507,29 +513,16 @@ fn has_record(bytes: &Bytes, offset: Offset) -> bool {
     })
 }
 
+/// The batches from `start` to the position `end`, if there are any.
 fn answer<D: Disk>(
     segment: &Segment<D>,
-    file: &OpenFile<D>,
-    (start, end): (Option<u64>, u64),
+    file: &Arc<OpenFile<D>>,
+    (start, end): (Option<BatchStart>, u64),
     next_offset: Offset,
     tally: Option<Tally>,
 ) -> Option<ReadOutcome<FileSlice>> {
-    let start = start.filter(|start| *start < end)?;
+    let start = start.filter(|start| start.position < end)?;
     debug_assert!(end <= segment.end());
-    let bytes = file.file.file_slice(start..end).with_tally(tally);
+    let bytes = file.file.file_slice(start.position..end).of_batches(file, start, tally);
     Some(ReadOutcome::Batches { bytes, next_offset })
-}
-
-/// The position in the first of these segments from which on its bytes are hot, or a position after
-/// its end if none are. The segments must reach to the log end.
-fn hot_from<D: Disk>(segments: &[Arc<Segment<D>>]) -> u64 {
-    let mut behind = 0;
-    for later in &segments[1..] {
-        behind += later.end();
-        if behind >= HOT_BYTES {
-            return u64::MAX;
-        }
-    }
-    let segment = &segments[0];
-    segment.verified_from.max(segment.end().saturating_sub(HOT_BYTES - behind))
 }

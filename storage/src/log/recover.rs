@@ -188,7 +188,6 @@ impl<D: Disk> Opening<D> {
                 recent_from: end,
                 end: end.position,
                 max_timestamp: end.max_timestamp,
-                verified_from: u64::MAX,
                 salt: self.log.meta.salt(base),
                 capacity_bytes: end.position,
             };
@@ -214,7 +213,6 @@ impl<D: Disk> Opening<D> {
             recent_from: from.at,
             end,
             max_timestamp: from.at.max_timestamp,
-            verified_from: from.at.position,
             salt: self.log.meta.salt(from.segment_base),
             capacity_bytes: self.log.config.segment_limit().max(APPEND_BYTES_MAX),
         };
@@ -353,7 +351,7 @@ impl<D: Disk> Opening<D> {
         let at = scan.at();
         write_again(file, from..at.position)?;
         self.report.scanned_bytes += at.position - from;
-        segment.publish(at.position, at.max_timestamp);
+        segment.publish(at);
         let epochs = scan.take_epochs();
         if epochs != self.log.epochs {
             self.log.epochs = epochs;

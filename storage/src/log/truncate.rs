@@ -3,8 +3,15 @@
 //! A recovery would accept whole batches after the new end, so they are overwritten with zeros.
 //! Because this takes several steps, a durable mark is written first. An open that finds the mark
 //! completes the truncation before it reads anything.
+//!
+//! Committed batches are never overwritten, because a response may still be sending them from the
+//! page cache. Their file is replaced by a copy that has the zeros, so a crash leaves the same
+//! states either way.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+};
 
 use tidemark_protocol::Offset;
 
@@ -21,14 +28,36 @@ use crate::{
     walk::{Walk, WalkError},
 };
 
+/// Bytes that are copied at a time.
+const COPY_BYTES: u64 = 1 << 20;
+
+/// How the removed batches leave the segment that becomes the last one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Removal {
+    Overwrite,
+    ReplaceFile,
+}
+
 impl<D: Disk> Log<D> {
     /// Removes everything from `offset` on, including the whole batch that contains `offset`. Also
     /// removes leader epochs that start there or later, even if `offset` is at or after the log
     /// end. Durable when it returns `Ok`. An error half-way fences the log, and the next open
     /// completes the truncation.
     ///
-    /// From now on the caller must not let readers use offsets at or above `offset`.
+    /// From now on the caller must not let readers use offsets at or above `offset`. Slices of the
+    /// removed batches change their content; see [`Self::truncate_committed`].
     pub fn truncate(&mut self, offset: Offset) -> Result<(), StorageError> {
+        self.truncate_by(offset, Removal::Overwrite)
+    }
+
+    /// Like [`Self::truncate`], for batches that consumers may have been given: slices of them, and
+    /// sockets that they were sent to, keep their content. It copies what remains of the segment
+    /// with `offset`. If there is no space for a second such file, nothing changes.
+    pub fn truncate_committed(&mut self, offset: Offset) -> Result<(), StorageError> {
+        self.truncate_by(offset, Removal::ReplaceFile)
+    }
+
+    fn truncate_by(&mut self, offset: Offset, removal: Removal) -> Result<(), StorageError> {
         if self.shared.is_fenced() {
             return Err(StorageError::Fenced);
         }
@@ -53,10 +82,59 @@ impl<D: Disk> Log<D> {
         // then knows ends of segments here that are none any more.
         let compacted = self.replaced.iter().any(|entry| entry.base == last.base);
         let known_end = if compacted { last.base } else { at.offset };
-        self.write_mark(|truncations| truncations.begin(at.offset, known_end))?;
+        let copy = (removal == Removal::ReplaceFile).then(|| self.copy_until(last, at));
+        let marked = copy.transpose().and_then(|copy| {
+            self.write_mark(|truncations| truncations.begin(at.offset, known_end))?;
+            Ok(copy)
+        });
+        if marked.is_err() && removal == Removal::ReplaceFile {
+            self.discard_copy(last);
+        }
+        let copy = marked?;
         self.forget_epochs(offset);
-        self.carry_out_truncation(last, gone, at, last_batch)
+        self.carry_out_truncation(last, gone, (at, last_batch), copy)
             .map_err(|error| self.fence_interrupted(error))
+    }
+
+    /// Writes a durable copy of a segment's file under a temporary name, with zeros from `at` on.
+    /// The length stays the same, since recovery tells compacted files by it.
+    fn copy_until(
+        &self,
+        segment: &Arc<Segment<D>>,
+        at: IndexEntry,
+    ) -> Result<D::File, StorageError> {
+        let file = segment.file()?;
+        if let Some(dirty) = self.dirty.iter().find(|dirty| dirty.segment.base == segment.base) {
+            // After a failed write-back, the page cache may not have what was written.
+            let synced = dirty.file.sync(dirty.from..segment.end());
+            synced.map_err(|error| self.fence_interrupted(error.into()))?;
+        }
+        // Consumers may still be reading the file, and the copy loads its pages unverified.
+        file.forget(0..u64::MAX);
+        let (path, capacity_bytes) = (copy_path(segment), self.capacity_after(segment, at));
+        let copy = self.shared.disk().create(&path, file.file.len(), capacity_bytes)?;
+        let mut buffer = Vec::new();
+        let mut position = 0;
+        while position < at.position {
+            // At most `COPY_BYTES`, so the cast is safe.
+            buffer.resize((at.position - position).min(COPY_BYTES) as usize, 0);
+            file.file.read_at(position, &mut buffer)?;
+            copy.write_at(position, &buffer)?;
+            position += buffer.len() as u64;
+        }
+        // A failed sync is final for the whole disk, whichever file it hits.
+        copy.sync(0..copy.len()).map_err(|error| self.fence_interrupted(error.into()))?;
+        Ok(copy)
+    }
+
+    /// Deletes an unused copy. If that fails, the next open does it.
+    fn discard_copy(&self, segment: &Segment<D>) {
+        match self.shared.disk().unlink(&copy_path(segment)) {
+            Err(error) if !error.is_not_found() => {
+                tracing::warn!(%error, "cannot delete the copy of a segment");
+            }
+            _ => {}
+        }
     }
 
     /// Fences the log after an error in a change whose mark is written, and returns the error for
@@ -112,18 +190,28 @@ impl<D: Disk> Log<D> {
         &mut self,
         last: &Arc<Segment<D>>,
         gone: &[Arc<Segment<D>>],
-        at: IndexEntry,
-        last_batch: u64,
+        (at, last_batch): (IndexEntry, u64),
+        copy: Option<D::File>,
     ) -> Result<(), StorageError> {
         // Lower the offsets first, so that no reader finds the batches that are about to be zeroed.
         let end = at.offset.max(self.log_start_offset());
         self.shared.log_end.store(end, Ordering::Release);
         self.shared.flushed.fetch_min(end, Ordering::Release);
-        let file = last.file()?;
         let rest = Arc::new(self.shortened(last, at));
-        if rest.capacity_bytes() == last.capacity_bytes() {
-            rest.adopt(Arc::clone(&file));
-        }
+        let is_copied = copy.is_some();
+        let file = if let Some(copy) = copy {
+            // The file must stay open: it cannot be opened again until it has its final name.
+            rest.set_pinned(true);
+            rest.install(copy)
+        } else {
+            let file = last.file()?;
+            // Zeroing reads the first page from disk if it was evicted.
+            file.forget(0..u64::MAX);
+            if rest.capacity_bytes() == last.capacity_bytes() {
+                rest.adopt(Arc::clone(&file));
+            }
+            file
+        };
         self.segments_with(|list| {
             list.retain(|segment| segment.base < last.base);
             list.push(Arc::clone(&rest));
@@ -132,8 +220,14 @@ impl<D: Disk> Log<D> {
         let unflushed = unflushed.map(|dirty| dirty.from).filter(|from| *from < at.position);
         self.dirty.retain(|dirty| dirty.segment.base < last.base);
 
-        file.file.zero(at.position..file.file.len())?;
-        file.file.sync(at.position..file.file.len())?;
+        if is_copied {
+            last.retire();
+            self.shared.disk().rename(&copy_path(last), last.path())?;
+            rest.set_pinned(false);
+        } else {
+            file.file.zero(at.position..file.file.len())?;
+            file.sync(at.position..file.file.len())?;
+        }
         for gone in gone {
             self.unlink(gone)?;
         }
@@ -197,25 +291,33 @@ impl<D: Disk> Log<D> {
         state_file::write(self.shared.disk(), &path, Kind::Compacted, &self.replaced)
     }
 
-    /// A new [`Segment`] for the same file that ends at an earlier boundary.
-    fn shortened(&self, last: &Segment<D>, at: IndexEntry) -> Segment<D> {
+    /// How far the file of a segment may grow after a truncation to `at`.
+    fn capacity_after(&self, last: &Segment<D>, at: IndexEntry) -> u64 {
         // A sealed segment is mapped only up to its old end, and is rolled when it reaches that
         // again. An empty one must take batches of any size, like a new segment.
-        let capacity_bytes = if at.position == 0 {
+        if at.position == 0 {
             self.config.segment_limit().max(APPEND_BYTES_MAX).max(last.capacity_bytes())
         } else {
             last.capacity_bytes()
-        };
+        }
+    }
+
+    /// A new [`Segment`] with the same name that ends at an earlier boundary.
+    fn shortened(&self, last: &Segment<D>, at: IndexEntry) -> Segment<D> {
         let start = SegmentStart {
             recent_from: at,
             end: at.position,
             max_timestamp: at.max_timestamp,
-            verified_from: at.position,
             salt: last.salt,
-            capacity_bytes,
+            capacity_bytes: self.capacity_after(last, at),
         };
         Segment::new(&self.shared.files, &self.shared.dir, last.base, start)
     }
+}
+
+/// The temporary name of a segment's copy. An open deletes such files.
+fn copy_path<D: Disk>(segment: &Segment<D>) -> PathBuf {
+    segment.path().with_extension("log.tmp")
 }
 
 /// The last boundary in a segment at or below `offset`, and the position of the batch before it.

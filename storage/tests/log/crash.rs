@@ -85,11 +85,11 @@ impl Workload {
         self.log.roll_if_due(self.now_ms);
     }
 
-    fn truncate(&mut self, offset: Offset) -> Result<(), Stopped> {
+    fn truncate(&mut self, offset: Offset, is_committed: bool) -> Result<(), Stopped> {
         let boundary = self.promise.model.boundary(offset);
         // Once the truncation has begun, the log may have any end from the boundary on.
         self.promise.flushed = self.promise.flushed.min(boundary);
-        self.log.truncate(offset)?;
+        if is_committed { self.log.truncate_committed(offset) } else { self.log.truncate(offset) }?;
         self.promise.model.truncate(offset);
         // A truncation is durable when it returns, and so are the batches that are left.
         self.promise.flushed = self.log.flushed_offset();
@@ -134,12 +134,15 @@ impl Workload {
         self.flush()?;
         self.append(2, 1500)?;
         let end = self.promise.model.log_end;
-        self.truncate(end - 3)?;
+        self.truncate(end - 3, false)?;
         self.new_epoch();
         self.append(2, 200)?;
         self.flush()?;
         self.checkpoint();
-        self.truncate(self.promise.model.log_end / 2)?;
+        self.append(1, 100)?;
+        self.truncate(self.promise.model.log_end - 3, true)?;
+        self.truncate(self.promise.model.log_end * 3 / 4, true)?;
+        self.truncate(self.promise.model.log_end - 3, false)?;
         self.append(5, 400)?;
         self.flush()?;
         self.trim(6)?;

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use tidemark_protocol::{Offset, batch::Compression};
 use tidemark_storage::{
     AppendError, Checkpoint, Log, LogConfig, ReadError, ReadOutcome, Residency, StorageError,
-    disk::{Disk, PAGE_BYTES},
+    disk::{Disk, DiskFile, PAGE_BYTES},
+    log_dir_owner,
     testing::{Faults, SimDisk},
 };
 
-use crate::model::{Model, Place, batch, flush, small_config};
+use crate::model::{Model, Place, batch, flush, identity, small_config};
 
 struct Filled {
     disk: SimDisk,
@@ -186,8 +187,9 @@ fn saved_epochs_make_partition_meta_durable() {
         log.truncate(1).unwrap();
         drop(log);
         disk.power_loss();
-        let (log, _) = place.open(&small_config(), None).unwrap();
-        assert!(log.log_end_offset() <= 1, "seed {seed}");
+        let owner = log_dir_owner(&disk, &place.dir).unwrap();
+        assert_eq!(owner, Some(identity().partition), "seed {seed}");
+        place.open(&small_config(), None).unwrap();
     }
 }
 
@@ -382,7 +384,8 @@ fn a_cold_read_skips_no_batch_with_a_damaged_header() {
     }
 }
 
-/// The same for hot bytes, which are not verified because this process has just written them.
+/// The same for hot bytes, which are not verified because this process has just written them. A
+/// hot read leaves the verdict to one that may block.
 #[test]
 fn a_hot_read_skips_no_batch_with_a_damaged_header() {
     let header_bytes = (0..12).chain(23..27);
@@ -402,8 +405,10 @@ fn a_hot_read_skips_no_batch_with_a_damaged_header() {
             ReadOutcome::Cold => panic!("it was just written"),
         };
         disk.bit_rot(&path, 4 * size + byte, bit);
+        // Another process reads the page, so that it is in memory.
+        disk.open(&path, 0).unwrap().populate_read(0..PAGE_BYTES).unwrap();
         for end in [10, log.log_end_offset()] {
-            match reader.read(8, end, 1, Residency::Hot) {
+            match reader.read(8, end, 1, Residency::Any) {
                 Ok(ReadOutcome::Batches { next_offset, .. }) => {
                     assert_eq!(next_offset, 10, "byte {byte}, bit {bit}, up to {end}");
                 }

@@ -2,10 +2,12 @@
 //! failed syncs, flipped bits, compaction.
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+mod committed;
 mod compaction;
 mod compaction_times;
 mod crash;
 mod emptied;
+mod eviction;
 mod faults;
 mod foreign;
 mod hostile;

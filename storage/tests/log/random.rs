@@ -263,7 +263,8 @@ impl<D: Crashable> Run<D> {
 
     fn truncate(&mut self, at: u64) {
         let offset = self.offset_at(at);
-        self.log().truncate(offset).unwrap();
+        let truncate = if at.is_multiple_of(2) { Log::truncate } else { Log::truncate_committed };
+        truncate(self.log(), offset).unwrap();
         self.model.truncate(offset);
     }
 

@@ -5,9 +5,14 @@
 //! - The file never becomes shorter while it is mapped. Within the process `RealDisk::shrink`
 //!   ensures this, between processes the lock of the data directory.
 //! - The bytes of a slice are not written again while the slice lives. A log only writes after the
-//!   bytes that it has published. The exception is a truncation, which overwrites batches that a
-//!   reply may still hold. Only the kernel reads such a reply, and its receiver checks it: see
-//!   `docs/design/page-cache-to-socket.md`.
+//!   bytes that it has published, and replaces the file to truncate committed batches.
+//!
+//! The second has one exception, which is a data race. A leader that was just replaced zeroes and
+//! overwrites its uncommitted batches in place, while another thread may still be reading them for
+//! a follower. That thread can see any mixture of old and new bytes. It copies each header before
+//! parsing it and checks each length against the slice, and its result is discarded, because the
+//! leader epoch is checked after the read. Later only the kernel reads the bytes, and the follower
+//! verifies them. See `docs/design/page-cache-to-socket.md`.
 #![expect(unsafe_code, reason = "a mapping is memory that the compiler knows nothing about")]
 
 use std::{
@@ -131,6 +136,7 @@ impl AsRef<[u8]> for MappedSlice {
         // SAFETY: the range was checked against the allocated length when the slice was made. That
         // length never becomes smaller while the mapping lives, and `self` keeps the mapping alive.
         // The bytes are not written meanwhile: `DiskFile::write_at` forbids this to its callers.
+        // The exception is the race on uncommitted batches that the module describes.
         unsafe { slice::from_raw_parts(self.mapping.map.as_ptr().add(self.start), self.len) }
     }
 }

@@ -16,6 +16,9 @@ use bytes::Bytes;
 use super::{InodeId, SimDisk, State};
 use crate::disk::{DiskError, DiskFile, Operation, PAGE_BYTES, Result};
 
+/// What a read brings into the page cache beyond its range: the default of Linux.
+const READAHEAD_BYTES: u64 = 128 << 10;
+
 /// An open file of a [`SimDisk`]. After a crash every operation fails.
 #[derive(Debug)]
 pub struct SimFile {
@@ -157,7 +160,8 @@ impl DiskFile for SimFile {
     fn populate_read(&self, range: Range<u64>) -> Result<()> {
         let mut state = self.handle.disk.lock_state();
         self.check_read(&state, &range)?;
-        state.image.load(self.handle.inode, range);
+        let end = (range.end + READAHEAD_BYTES).min(state.image.len(self.handle.inode));
+        state.image.load(self.handle.inode, range.start..end);
         Ok(())
     }
 

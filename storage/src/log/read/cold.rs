@@ -2,13 +2,13 @@
 //!
 //! The CRC of a batch does not cover its offset, length and leader epoch. The checksum chain
 //! between two index entries does. So a read continues to the next index entry after the batches
-//! that it serves.
+//! that it serves, or to the end of the segment, where the chain is known as well.
 
 use std::sync::Arc;
 
 use super::{AttemptError, LogReader, ReadOutcome, ReadRequest, answer, nothing};
 use crate::{
-    disk::{Disk, DiskError, FileSlice},
+    disk::{BatchStart, Disk, DiskError, FileSlice},
     index::IndexEntry,
     segment::{OpenFile, Segment},
     walk::{Walk, WalkError},
@@ -21,6 +21,8 @@ pub(super) struct VerifyingWalk<'a, D: Disk> {
     at: IndexEntry,
     /// The last boundary that matches an entry of the index.
     confirmed: IndexEntry,
+    /// Where the segment ended when the walk began.
+    last: IndexEntry,
 }
 
 /// What is at the position of the walk.
@@ -36,8 +38,9 @@ enum NextBatch {
 
 impl<'a, D: Disk> VerifyingWalk<'a, D> {
     pub(super) fn new(segment: &'a Segment<D>, file: &Arc<OpenFile<D>>, from: IndexEntry) -> Self {
-        let walk = Walk::new(Arc::clone(file), from.position, segment.end(), true);
-        Self { segment, walk, at: from, confirmed: from }
+        let last = segment.last();
+        let walk = Walk::new(Arc::clone(file), from.position, last.position, true);
+        Self { segment, walk, at: from, confirmed: from, last }
     }
 
     /// The boundary at or after `position`, if all batches up to there are sound.
@@ -76,7 +79,7 @@ impl<'a, D: Disk> VerifyingWalk<'a, D> {
         if check_crc(&next) && self.walk.batch(&header)?.verify_crc().is_err() {
             return Ok(NextBatch::Damage);
         }
-        if let Some(entry) = self.segment.entry_at(next.position) {
+        if let Some(entry) = self.segment.entry_at(next.position, self.last) {
             if entry.chain != next.chain || entry.offset != next.offset {
                 return Ok(NextBatch::BrokenChain(entry));
             }
@@ -102,13 +105,13 @@ impl<D: Disk> LogReader<D> {
         request: ReadRequest,
     ) -> Result<Option<ReadOutcome<FileSlice>>, AttemptError> {
         let mut verified = VerifyingWalk::new(segment, file, floor);
-        let mut start = None;
+        let mut start: Option<BatchStart> = None;
         let mut end = floor;
         let mut complete = false;
         while !(complete && verified.is_confirmed()) {
-            let position = verified.at.position;
+            let IndexEntry { position, offset, .. } = verified.at;
             let fits = |next: &IndexEntry| {
-                let size = next.position - start.unwrap_or(position);
+                let size = next.position - start.map_or(position, |start| start.position);
                 next.offset <= request.upper_bound && (start.is_none() || size <= request.max_bytes)
             };
             let holds = |next: &IndexEntry| !complete && next.offset > request.offset;
@@ -116,10 +119,14 @@ impl<D: Disk> LogReader<D> {
             // The CRC is also checked for a batch that has the requested offset but reaches beyond
             // the upper bound. The empty result claims that it does, and the header that says so
             // may be damaged.
-            match verified.next(|next| serves(next) || start.is_none() && holds(next))? {
+            let claims = |next: &IndexEntry| start.is_none() && holds(next);
+            // A quarantined batch ends the walk, so that its header does not break the chain for
+            // those before it.
+            let is_quarantined = || start.is_some() && self.sound_until(offset).is_err();
+            match verified.next(|next| serves(next) || claims(next) || is_quarantined())? {
                 NextBatch::End => break,
                 NextBatch::Batch(next) if serves(&next) => {
-                    start.get_or_insert(position);
+                    start.get_or_insert(BatchStart { position, offset });
                     end = next;
                 }
                 NextBatch::Batch(next) => complete |= next.offset > request.offset,
@@ -127,11 +134,11 @@ impl<D: Disk> LogReader<D> {
                 NextBatch::Damage if complete => break,
                 NextBatch::Damage if start.is_some() => break,
                 NextBatch::Damage => {
-                    return self.damage(segment, file, position, verified.at.offset);
+                    return self.damage(segment, file, position, offset);
                 }
                 NextBatch::BrokenChain(entry) => {
                     let good = verified.confirmed;
-                    if start.is_some_and(|start| start < good.position) {
+                    if start.is_some_and(|start| start.position < good.position) {
                         end = good;
                         break;
                     }
@@ -140,7 +147,7 @@ impl<D: Disk> LogReader<D> {
             }
         }
         if let Some(start) = start {
-            file.checked.add(start..end.position);
+            file.mark_verified(start.position..end.position);
         }
         Ok(if start.is_none() && complete {
             Some(nothing(request))

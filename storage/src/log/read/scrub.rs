@@ -11,7 +11,7 @@ use tidemark_protocol::{
 
 use super::{AttemptError, LogReader, cold::VerifyingWalk, quarantine};
 use crate::{
-    disk::{Disk, DiskFile},
+    disk::Disk,
     error::ReadError,
     index::IndexEntry,
     segment::{self, OpenFile, Segment},
@@ -70,12 +70,14 @@ impl<D: Disk> LogReader<D> {
             return Ok(step(flushed, 0));
         };
         let floor = self.load_and_floor(segment, |entry| entry.offset <= offset)?;
-        let (file, end) = (self.open(segment)?, segment.end());
+        let (file, last) = (self.open(segment)?, segment.last());
+        let end = last.position;
         let mut until = end.min(floor.position.saturating_add(max_bytes));
         loop {
-            let bytes = file.file.read_stored(floor.position..until)?;
+            let bytes = file.read_stored(floor.position..until)?;
             let read_bytes = bytes.len() as u64;
-            let (damaged, refused) = match verify(segment, floor, &bytes, offset..upper_bound) {
+            let (damaged, refused) = match verify(segment, floor..last, &bytes, offset..upper_bound)
+            {
                 Stored::Cut(at, more) if at.offset <= offset => {
                     until = more;
                     continue;
@@ -125,20 +127,20 @@ impl<D: Disk> LogReader<D> {
 /// verified before, or are known to be damaged.
 fn verify<D: Disk>(
     segment: &Segment<D>,
-    floor: IndexEntry,
+    Range { start: floor, end: last }: Range<IndexEntry>,
     bytes: &Bytes,
     wanted: Range<Offset>,
 ) -> Stored {
     let (mut at, mut confirmed) = (floor, floor);
     let read_until = floor.position + bytes.len() as u64;
-    while at.position < segment.end() && at.offset < wanted.end {
+    while at.position < last.position && at.offset < wanted.end {
         let from = usize::try_from(at.position - floor.position).expect("it is in memory");
         let mut rest = bytes.slice(from..);
         let header = match BatchHeader::parse(&rest) {
             Ok(header) if header.base_offset == at.offset => header,
-            Err(BatchError::Truncated { .. }) if read_until < segment.end() => {
+            Err(BatchError::Truncated { .. }) if read_until < last.position => {
                 let header_end = at.position + BatchHeader::BYTES as u64;
-                return Stored::Cut(at, header_end.min(segment.end()));
+                return Stored::Cut(at, header_end.min(last.position));
             }
             _ => return Stored::Damaged(at),
         };
@@ -148,7 +150,7 @@ fn verify<D: Disk>(
             chain: segment::chain(at.chain, &rest),
             max_timestamp: at.max_timestamp.max(header.max_timestamp),
         };
-        if next.position > segment.end() {
+        if next.position > last.position {
             return Stored::Damaged(at);
         }
         if next.position > read_until {
@@ -158,7 +160,7 @@ fn verify<D: Disk>(
         if next.offset > wanted.start && !Batch::parse(&mut rest).is_ok_and(is_sound) {
             return Stored::Damaged(at);
         }
-        if let Some(entry) = segment.entry_at(next.position) {
+        if let Some(entry) = segment.entry_at(next.position, last) {
             if (entry.chain, entry.offset) != (next.chain, next.offset) {
                 return Stored::BrokenChain(confirmed, entry);
             }
