@@ -166,6 +166,12 @@ impl Wire {
 
 /// Encodes a message of the library; as several if its entries do not fit into one. Returns none
 /// for kinds that are not used.
+///
+/// # Panics
+/// If the entries do not follow `message.index`. The receiver derives their indexes from it, and
+/// would store them at wrong positions. With `batch_append`, `raft` 0.7 adds entries to a queued
+/// empty append without comparing indexes. That is safe only while each received message is
+/// followed by a `Ready`, which empties the queue.
 pub(super) fn encode(message: &Message) -> Vec<Bytes> {
     let Some(kind) = number_of(message.get_msg_type()) else { return Vec::new() };
     let mut wire = Wire {
@@ -180,7 +186,9 @@ pub(super) fn encode(message: &Message) -> Vec<Bytes> {
     };
     let mut encoded = Vec::new();
     let mut bytes = 0;
-    for entry in message.get_entries() {
+    for (entry, place) in message.get_entries().iter().zip(1..) {
+        let expected = message.index.wrapping_add(place);
+        assert_eq!(entry.index, expected, "the entries of an append follow its index");
         let (kind, payload) = entry::payload(entry);
         let is_full = bytes + payload.len() > ENTRIES_BYTES || wire.entries.len() == ENTRIES_MAX;
         if is_full && !wire.entries.is_empty() {
@@ -295,6 +303,14 @@ mod tests {
         });
         let places: Vec<_> = places.collect();
         assert_eq!(places, [(10, 2, 2), (12, 3, 1), (13, 4, 1), (14, 4, 1)]);
+    }
+
+    #[test]
+    #[should_panic(expected = "the entries of an append follow its index")]
+    fn entries_that_were_batched_into_an_append_for_another_index_are_not_sent() {
+        let mut message = append(&[0, 0]);
+        message.index -= 1;
+        encode(&message);
     }
 
     #[test]
