@@ -3,6 +3,7 @@
 pub(crate) mod assignments;
 pub(crate) mod compactor;
 pub(crate) mod deleted_files;
+pub(crate) mod directory_version;
 pub(crate) mod janitor;
 pub(crate) mod leader_handoff;
 pub(crate) mod readiness;

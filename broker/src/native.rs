@@ -19,6 +19,7 @@ mod subscribe;
 use std::{collections::HashMap, future::Future, sync::Arc, time::Instant};
 
 use bytes::BytesMut;
+use tidemark_controller::FeatureLevel;
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::{Frame, FrameDecoder, FrameKind},
@@ -45,7 +46,7 @@ use crate::{
         add_partitions::add_partitions,
         alter_topic::alter_topic,
         change_broker::change_broker,
-        cluster::{controller_command, quorum_hello},
+        cluster::quorum_hello,
         create_topic::create_topic,
         delete_records::delete_records,
         delete_topic::delete_topic,
@@ -61,7 +62,8 @@ use crate::{
         metadata::metadata,
         plan_moves::plan_moves,
         quorum::{
-            change_quorum, change_quorum_anywhere, describe_quorum, describe_quorum_anywhere,
+            change_quorum, change_quorum_anywhere, describe_with_levels,
+            describe_with_levels_anywhere,
         },
         reassign_partitions::reassign_partitions,
         transactions::{
@@ -97,6 +99,8 @@ pub(crate) struct NativeDoor {
     is_introduced: bool,
     /// Whether it did so before nodes needed certificates.
     was_believed: bool,
+    /// The highest feature level that the client supports, if it is a node.
+    peer_level: FeatureLevel,
     /// Whether a broker sends its heartbeats over this connection.
     has_heartbeats: bool,
 }
@@ -126,6 +130,7 @@ impl NativeDoor {
             stream: None,
             is_introduced: false,
             was_believed: false,
+            peer_level: FeatureLevel::V1,
             has_heartbeats: false,
         }
     }
@@ -190,9 +195,9 @@ impl NativeDoor {
             }
             // Nodes ask the one that they take for the active controller. It does not pass the question on.
             Api::DescribeQuorum if self.is_introduced => {
-                self.answer(&frame, received_at, describe_quorum)
+                self.answer(&frame, received_at, describe_with_levels)
             }
-            Api::DescribeQuorum => self.answer(&frame, received_at, describe_quorum_anywhere),
+            Api::DescribeQuorum => self.answer(&frame, received_at, describe_with_levels_anywhere),
             Api::ChangeQuorum if self.is_introduced => {
                 self.answer(&frame, received_at, change_quorum)
             }
@@ -226,7 +231,7 @@ impl NativeDoor {
             }),
             Api::QuorumMessage => cluster::quorum_message(self, &frame),
             Api::QuorumHello => self.answer_node(&frame, received_at, quorum_hello),
-            Api::ControllerCommand => self.answer_node(&frame, received_at, controller_command),
+            Api::ControllerCommand => cluster::controller_command(self, &frame, received_at),
             Api::Heartbeat => cluster::heartbeat(self, &frame, received_at),
             Api::FetchMetadata => cluster::fetch_metadata(self, &frame, received_at),
             Api::Introduce => members::introduce(self, &frame),

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidemark_controller::{Answer, Command, Image, IncarnationId};
+use tidemark_controller::{Answer, Command, Feature, Image, IncarnationId};
 use tidemark_protocol::{
     BrokerEpoch, BrokerId, DirectoryId, ErrorCode, Failure, NodeId, TopicId, TopicPartition,
     frame::Frame, messages::WantedState,
@@ -207,6 +207,16 @@ impl Node {
             let message = format!("not done within {timeout_ms} ms; it may still happen");
             Err(Failure::new(ErrorCode::Timeout, message))
         })
+    }
+
+    /// Returns once the feature may be used: raises the cluster's feature level if necessary, which
+    /// cannot be undone. Fails, naming the node, if one is down or runs an earlier version.
+    pub(crate) async fn require_feature(
+        &self,
+        feature: &Feature,
+        timeout_ms: u32,
+    ) -> Result<(), Failure> {
+        self.control.raise_feature_level(feature, self.images.clone(), timeout(timeout_ms)).await
     }
 
     /// Whether this broker should hold partitions of the topic whose logs are not open yet.

@@ -19,7 +19,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tidemark_controller::{Image, VoterChange};
+use tidemark_controller::{Feature, Image, VoterChange};
 use tidemark_protocol::{TimestampMs, TopicPartition};
 use tokio::sync::{mpsc, watch};
 
@@ -162,6 +162,16 @@ impl SimBroker {
     pub fn change_voters(&mut self, change: VoterChange) {
         let Some(local) = self.broker.control.local().cloned() else { return };
         self.broker.tasks.spawn("operator", async move { local.change_voters(change).await.ok() });
+    }
+
+    /// Asks for a feature as code does that is about to write a new format. The outcome shows in
+    /// the metadata.
+    pub fn require_feature(&mut self, feature: Feature, timeout_ms: u32) {
+        let (node, shutdown) =
+            (Arc::clone(&self.broker.node), self.broker.tasks.shutdown().clone());
+        self.broker.tasks.spawn("operator", async move {
+            shutdown.or_stop(node.require_feature(&feature, timeout_ms)).await;
+        });
     }
 
     fn run_controller(&mut self) {

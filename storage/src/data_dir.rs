@@ -24,6 +24,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{BrokerEpoch, BrokerId, TopicPartition};
 
+pub use crate::state_file::DIRECTORY_VERSION_MAX;
 use crate::{
     checkpoint::Checkpoint,
     disk::{Disk, DiskError, Space},
@@ -288,6 +289,18 @@ impl<D: Disk> DataDir<D> {
 
     pub fn identity(&self) -> &DataDirIdentity {
         &self.identity
+    }
+
+    /// Raises the format version of the directory, so that programs which read only lower versions
+    /// refuse it. Durable when it returns `Ok`. It never lowers the version.
+    pub fn raise_version(&self, version: u16) -> Result<(), DiskError> {
+        assert!(version <= DIRECTORY_VERSION_MAX, "this program could not open version {version}");
+        let path = self.root.join(FORMAT_FILE);
+        let stored = self.disk.read_file(&path, SMALL_FILE_BYTES_MAX)?;
+        if stored.as_deref().and_then(state_file::version_of) >= Some(version) {
+            return Ok(());
+        }
+        self.disk.write_file(&path, &state_file::encode_as(Kind::Format, version, &self.identity))
     }
 
     /// The directory of a partition's log. `topic` must be a valid topic name, which is also a

@@ -37,8 +37,18 @@ pub(crate) enum Kind {
     Removals = 13,
 }
 
-/// The version that this program writes. It reads every version up to this one.
+/// The version that this program writes, unless it raises that of a data directory.
 const VERSION: u16 = 1;
+/// The newest version of a data directory that this program opens. From 3 on, the version is the
+/// feature level of the directory's cluster.
+pub const DIRECTORY_VERSION_MAX: u16 = 3;
+
+impl Kind {
+    /// This program reads every version up to this one.
+    fn version_max(self) -> u16 {
+        if self == Self::Format { DIRECTORY_VERSION_MAX } else { VERSION }
+    }
+}
 
 /// Why bytes are not a state file of the expected kind.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -51,17 +61,27 @@ pub(crate) enum StateFileError {
 
 /// Encodes a value as a complete state file.
 pub(crate) fn encode<T: Serialize>(kind: Kind, value: &T) -> Vec<u8> {
+    encode_as(kind, VERSION, value)
+}
+
+/// Like [`encode`], with another format version.
+pub(crate) fn encode_as<T: Serialize>(kind: Kind, version: u16, value: &T) -> Vec<u8> {
     let payload = rmp_serde::to_vec(value).expect("plain structs of numbers always serialise");
     let length = u32::try_from(payload.len()).expect("state files are far below 4 GiB");
     let mut bytes = Vec::with_capacity(HEAD_BYTES + payload.len() + CRC_BYTES);
     bytes.extend_from_slice(&MAGIC);
-    bytes.extend_from_slice(&VERSION.to_be_bytes());
+    bytes.extend_from_slice(&version.to_be_bytes());
     bytes.extend_from_slice(&(kind as u16).to_be_bytes());
     bytes.extend_from_slice(&length.to_be_bytes());
     bytes.extend_from_slice(&payload);
     let crc = crc32fast::hash(&bytes);
     bytes.extend_from_slice(&crc.to_be_bytes());
     bytes
+}
+
+/// The format version of a state file, without any check.
+pub(crate) fn version_of(bytes: &[u8]) -> Option<u16> {
+    bytes.first_chunk::<HEAD_BYTES>().map(|head| u16::from_be_bytes([head[4], head[5]]))
 }
 
 /// Decodes what [`encode`] wrote.
@@ -82,7 +102,7 @@ pub(crate) fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T,
     // The version is believed only if the checksum is right. Otherwise the file is damaged, not
     // newer.
     let version = u16::from_be_bytes([head[4], head[5]]);
-    if version > VERSION {
+    if version > kind.version_max() {
         return Err(StateFileError::Newer(version));
     }
     if u16::from_be_bytes([head[6], head[7]]) != kind as u16 {
@@ -116,7 +136,7 @@ pub(crate) fn read<D: Disk, T: DeserializeOwned>(
     decode(kind, &bytes).map(Some).map_err(|error| match error {
         StateFileError::Damaged(reason) => OpenError::Damaged { path: path.to_owned(), reason },
         StateFileError::Newer(found) => {
-            OpenError::NewerFormat { path: path.to_owned(), found, supported: VERSION }
+            OpenError::NewerFormat { path: path.to_owned(), found, supported: kind.version_max() }
         }
     })
 }

@@ -16,7 +16,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use tidemark_controller::{Answer, Command, Image, QuorumStatus, VoterChange};
+use tidemark_controller::{
+    Answer, Command, Feature, FeatureLevel, Image, NodeSupport, QuorumStatus, VoterChange,
+};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     messages::{HeartbeatRequest, HeartbeatResponse, VoterId},
@@ -53,13 +55,19 @@ pub(crate) fn publish(images: &watch::Sender<Arc<Image>>, image: Arc<Image>) {
     });
 }
 
-/// A message for the thread.
+/// A message for the thread. `sender` is the highest feature level that the sending node supports.
 pub(super) enum Message {
     Command {
+        sender: FeatureLevel,
         command: Command,
         reply: oneshot::Sender<Result<Committed, Failure>>,
     },
+    RaiseFeatureLevel {
+        feature: Feature,
+        reply: oneshot::Sender<Result<(), Failure>>,
+    },
     Heartbeat {
+        sender: FeatureLevel,
         connection: u64,
         request: HeartbeatRequest,
         reply: oneshot::Sender<Result<HeartbeatResponse, Failure>>,
@@ -68,6 +76,7 @@ pub(super) enum Message {
         connection: u64,
     },
     FromPeer {
+        sender: FeatureLevel,
         from: VoterId,
         message: Bytes,
     },
@@ -81,6 +90,9 @@ pub(super) enum Message {
     },
     Status {
         reply: oneshot::Sender<QuorumStatus>,
+    },
+    FeatureSupport {
+        reply: oneshot::Sender<Result<Vec<NodeSupport>, Failure>>,
     },
     ChangeVoters {
         change: VoterChange,
@@ -121,17 +133,27 @@ impl ControllerHandle {
     }
 
     /// Executes a command, if this is the active controller.
-    pub(crate) async fn command(&self, command: Command) -> Result<Committed, Failure> {
-        self.ask(|reply| Message::Command { command, reply }).await?
+    pub(crate) async fn command(
+        &self,
+        sender: FeatureLevel,
+        command: Command,
+    ) -> Result<Committed, Failure> {
+        self.ask(|reply| Message::Command { sender, command, reply }).await?
+    }
+
+    /// Proposes the level of `feature`, if this is the active controller. Does not wait for the commit.
+    pub(crate) async fn raise_feature_level(&self, feature: Feature) -> Result<(), Failure> {
+        self.ask(|reply| Message::RaiseFeatureLevel { feature, reply }).await?
     }
 
     /// Handles a broker's heartbeat, which arrived on `connection`.
     pub(crate) async fn heartbeat(
         &self,
+        sender: FeatureLevel,
         connection: u64,
         request: HeartbeatRequest,
     ) -> Result<HeartbeatResponse, Failure> {
-        self.ask(|reply| Message::Heartbeat { connection, request, reply }).await?
+        self.ask(|reply| Message::Heartbeat { sender, connection, request, reply }).await?
     }
 
     /// Reports that a connection with heartbeats has closed.
@@ -140,8 +162,8 @@ impl ControllerHandle {
     }
 
     /// Handles a message from another controller.
-    pub(crate) fn quorum_message(&self, from: VoterId, message: Bytes) {
-        self.tell(Message::FromPeer { from, message });
+    pub(crate) fn quorum_message(&self, sender: FeatureLevel, from: VoterId, message: Bytes) {
+        self.tell(Message::FromPeer { sender, from, message });
     }
 
     /// Reports that the connection to a node was lost.
@@ -160,6 +182,11 @@ impl ControllerHandle {
 
     pub(crate) async fn status(&self) -> Result<QuorumStatus, Failure> {
         self.ask(|reply| Message::Status { reply }).await
+    }
+
+    /// The feature level that each node supports, if this is the active controller.
+    pub(crate) async fn feature_support(&self) -> Result<Vec<NodeSupport>, Failure> {
+        self.ask(|reply| Message::FeatureSupport { reply }).await?
     }
 
     /// Begins a change of the quorum. [`ControllerHandle::status`] shows its progress.
@@ -218,7 +245,7 @@ pub(crate) mod testing {
     impl Inbox {
         pub(crate) fn next(&self) -> (Command, oneshot::Sender<Result<Committed, Failure>>) {
             match *self.0.recv().unwrap() {
-                Message::Command { command, reply } => (command, reply),
+                Message::Command { command, reply, .. } => (command, reply),
                 _ => panic!("not a command"),
             }
         }

@@ -4,9 +4,9 @@
 //! The first attempt may have succeeded, so every command has the same result whether it is
 //! executed once or twice.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
-use tidemark_controller::{Answer, Command};
+use tidemark_controller::{Answer, Command, Feature, FeatureLevel, Image, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     messages::{ControllerCommandRequest, ControllerCommandResponse},
@@ -18,9 +18,12 @@ use tokio::{
 
 use crate::cluster::{
     controller::{Committed, ControllerHandle},
-    peers::Peers,
-    pending_command::PendingCommand,
+    peers::{Peers, pause},
+    pending_command::{ATTEMPT_TIMEOUT_MS, PendingCommand, is_worth_another_try},
 };
+
+/// How a controller of any version begins its error for a submission that it does not know.
+pub(crate) const UNDECODABLE: &str = "the command cannot be decoded";
 
 /// The client of the active controller. Cheap to clone.
 #[derive(Clone)]
@@ -96,12 +99,55 @@ impl ControllerClient {
         }
     }
 
+    /// Raises the cluster's level to that of `feature`, and waits until `images` has it.
+    pub(crate) async fn raise_feature_level(
+        &self,
+        feature: &Feature,
+        mut images: watch::Receiver<Arc<Image>>,
+        wait: Duration,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + wait;
+        let mut failures = 0;
+        while !images.borrow().has_feature(feature) {
+            let leader = self.known_leader(deadline).await?;
+            let attempt = async {
+                self.propose_level(leader, feature, wait).await?;
+                let raised = images.wait_for(|image| image.has_feature(feature)).await;
+                raised.map(drop).map_err(|_closed| stopping())
+            };
+            let limit = deadline.min(Instant::now() + Duration::from_millis(ATTEMPT_TIMEOUT_MS));
+            let outcome = timeout_at(limit, attempt).await.unwrap_or_else(|_| Err(undecided()));
+            if let Err(failure) = outcome {
+                failures += 1;
+                if !is_worth_another_try(failure.code)
+                    || Instant::now() + pause(failures) >= deadline
+                {
+                    return Err(failure);
+                }
+                sleep(pause(failures)).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn propose_level(
+        &self,
+        leader: NodeId,
+        feature: &Feature,
+        wait: Duration,
+    ) -> Result<(), Failure> {
+        if let Some(local) = self.local.as_ref().filter(|_| leader == self.me) {
+            return local.raise_feature_level(feature.clone()).await;
+        }
+        self.submit(leader, &Submission::RaiseFeatureLevel(feature.clone()), wait).await.map(drop)
+    }
+
     async fn known_leader(&self, deadline: Instant) -> Result<NodeId, Failure> {
         let mut leader = self.leader_changes();
         let known = timeout_at(deadline, leader.wait_for(Option::is_some)).await;
         match known {
             Ok(Ok(leader)) => Ok(leader.expect("waited for")),
-            Ok(Err(_closed)) => Err(Failure::new(ErrorCode::NotReady, "the broker is stopping")),
+            Ok(Err(_closed)) => Err(stopping()),
             Err(_elapsed) => {
                 let message = "no active controller: no majority of controllers is reachable";
                 Err(Failure::new(ErrorCode::NotController, message))
@@ -119,15 +165,10 @@ impl ControllerClient {
         if leader == self.me
             && let Some(local) = &self.local
         {
-            return timeout(wait, local.command(command.clone())).await.unwrap_or_else(
-                |_elapsed| {
-                    Err(Failure::new(ErrorCode::Timeout, "the controller has not decided in time"))
-                },
-            );
+            let deciding = local.command(FeatureLevel::LATEST, command.clone());
+            return timeout(wait, deciding).await.unwrap_or_else(|_elapsed| Err(undecided()));
         }
-        let timeout_ms = u32::try_from(timeout_ms).unwrap_or(u32::MAX);
-        let request = ControllerCommandRequest { command: command.encode(), timeout_ms };
-        let (response, _payload) = self.peers.ask(leader, &request, wait).await?;
+        let response = self.submit(leader, &Submission::Command(command.clone()), wait).await?;
         let ControllerCommandResponse { answer, metadata_index } = response;
         let answer = Answer::decode(&answer).map_err(|error| {
             let message = format!("the controller's answer cannot be decoded: {error}");
@@ -135,6 +176,34 @@ impl ControllerClient {
         })?;
         Ok(Committed { answer, metadata_index })
     }
+
+    /// Sends a submission to the active controller on another node.
+    async fn submit(
+        &self,
+        leader: NodeId,
+        submission: &Submission,
+        wait: Duration,
+    ) -> Result<ControllerCommandResponse, Failure> {
+        let timeout_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+        let request = ControllerCommandRequest { command: submission.encode(), timeout_ms };
+        match self.peers.ask(leader, &request, wait).await {
+            Ok((response, _payload)) => Ok(response),
+            Err(failure) => Err(match submission.gated_feature() {
+                Some(feature) if failure.message.contains(UNDECODABLE) => {
+                    feature.unsupported_by(&format!("controller {leader}"))
+                }
+                _ => failure,
+            }),
+        }
+    }
+}
+
+fn stopping() -> Failure {
+    Failure::new(ErrorCode::NotReady, "the broker is stopping")
+}
+
+fn undecided() -> Failure {
+    Failure::new(ErrorCode::Timeout, "the controller has not decided in time")
 }
 
 #[cfg(test)]

@@ -18,12 +18,12 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidemark_controller::Image;
+use tidemark_controller::{FeatureLevel, Image};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     frame::Frame,
     message::{Api, Request},
-    messages::{IntroduceRequest, MetadataRequest},
+    messages::{Introduction, MetadataRequest},
 };
 use tokio::{
     net::lookup_host,
@@ -61,7 +61,7 @@ pub(crate) struct Addresses {
     /// `None`: connections are plain.
     tls: Option<Arc<Tls>>,
     /// Who this node is, for those that it connects to.
-    introduction: Option<IntroduceRequest>,
+    introduction: Option<Introduction>,
 }
 
 impl Addresses {
@@ -79,7 +79,8 @@ impl Addresses {
 
     /// Has this node introduce itself on each connection.
     pub(crate) fn introducing(self, node: NodeId, cluster_id: &str) -> Self {
-        let introduction = IntroduceRequest { node, cluster_id: cluster_id.to_owned() };
+        let introduction =
+            Introduction::new(node, cluster_id.to_owned(), FeatureLevel::LATEST.number());
         Self { introduction: Some(introduction), ..self }
     }
 

@@ -7,7 +7,7 @@ use tidemark_protocol::{ErrorCode, Failure};
 use super::peers::pause;
 
 /// How long one node may take before the next attempt.
-const ATTEMPT_TIMEOUT_MS: u64 = 2_000;
+pub(super) const ATTEMPT_TIMEOUT_MS: u64 = 2_000;
 
 /// A command that is tried until it is carried out or its time is over.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ impl PendingCommand {
 
 /// Whether the next attempt may end otherwise, because another node is asked or the same one is
 /// further by then.
-fn is_worth_another_try(code: ErrorCode) -> bool {
+pub(super) fn is_worth_another_try(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::NotController

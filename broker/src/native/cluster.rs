@@ -19,10 +19,18 @@ use crate::{
 /// repeats it.
 pub(super) fn quorum_message(door: &NativeDoor, frame: &Frame) -> Begun {
     match frame.message::<QuorumMessageRequest>() {
-        Ok(request) => cluster::quorum_message(&door.broker, &request, frame.payload.clone()),
+        Ok(request) => {
+            cluster::quorum_message(&door.broker, door.peer_level, &request, frame.payload.clone());
+        }
         Err(error) => tracing::warn!(%error, "a message of the quorum cannot be decoded"),
     }
     Begun::Silent
+}
+
+pub(super) fn controller_command(door: &NativeDoor, frame: &Frame, received_at: Instant) -> Begun {
+    door.answer_node(frame, received_at, |broker, request| {
+        cluster::controller_command(broker, door.peer_level, request)
+    })
 }
 
 /// From now on the broker that sent this heartbeat is fenced when the connection closes.
@@ -33,9 +41,9 @@ pub(super) fn heartbeat(door: &mut NativeDoor, frame: &Frame, received_at: Insta
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
-    let (broker, connection) = (Arc::clone(&door.broker), door.connection);
+    let (broker, connection, level) = (Arc::clone(&door.broker), door.connection, door.peer_level);
     let pending = async move {
-        let answer = cluster::heartbeat(&broker, connection, request).await;
+        let answer = cluster::heartbeat(&broker, level, connection, request).await;
         replier.reply::<HeartbeatRequest>(&answer, Vec::new())
     };
     Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }

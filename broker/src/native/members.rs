@@ -5,14 +5,14 @@
 
 use std::time::Instant;
 
-use tidemark_controller::Command;
+use tidemark_controller::{Command, FeatureLevel};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     frame::Frame,
     message::Api,
     messages::{
-        ControllerCommandRequest, FetchMetadataRequest, HeartbeatRequest, IntroduceRequest,
-        Operation, QuorumHelloRequest, ReplicateRequest,
+        ControllerCommandRequest, FetchMetadataRequest, HeartbeatRequest, Introduction, Operation,
+        QuorumHelloRequest, ReplicateRequest,
     },
 };
 
@@ -23,9 +23,13 @@ use crate::{
     node::Node,
 };
 
-/// Notes that the client is a node of this cluster, if it is.
+/// Notes that the client is a node of this cluster, if it is, and which feature level it supports.
 pub(super) fn introduce(door: &mut NativeDoor, frame: &Frame) -> Begun {
-    match frame.message::<IntroduceRequest>() {
+    let introduction = frame.message::<Introduction>();
+    if let Ok(Introduction { feature_level, .. }) = &introduction {
+        door.peer_level = feature_level.and_then(FeatureLevel::new).unwrap_or(FeatureLevel::V2);
+    }
+    match introduction {
         Ok(request) if request.cluster_id == door.broker.cluster_id => {
             (door.is_introduced, door.was_believed) = (true, !door.broker.demands_certificates());
         }

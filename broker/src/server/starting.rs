@@ -12,7 +12,7 @@ use super::Server;
 use crate::{
     background::{
         assignments::AssignmentsTask,
-        compactor, deleted_files,
+        compactor, deleted_files, directory_version,
         janitor::{self, Janitor},
         leader_handoff, readiness,
         registration::RegistrationTask,
@@ -135,6 +135,8 @@ impl Server {
         tasks.spawn("disk-watch", watching);
         tasks.spawn("janitor", self.janitor().run(shutdown()));
         tasks.spawn("deleted-files", deleted_files::run(disk, shutdown()));
+        let data_dir = Arc::clone(&self.data_dir);
+        tasks.spawn("directory-version", directory_version::run(node(), data_dir, shutdown()));
         tasks.spawn("lag", lag::watch::run(Arc::clone(&broker.lag), coordinators(), shutdown()));
         tasks.spawn("coordinator-watch", coordinators::watch::run(coordinators(), shutdown()));
         tasks.spawn("copying", copying::run(Arc::clone(&broker.sessions), node(), shutdown()));

@@ -1,10 +1,10 @@
 //! Requests between nodes: quorum messages, heartbeats, commands for the active controller,
-//! committed metadata.
+//! committed metadata. `sender` is the highest feature level that the sending node supports.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidemark_controller::Command;
+use tidemark_controller::{Command, FeatureLevel, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
@@ -16,17 +16,25 @@ use tidemark_protocol::{
 use tokio::time::{Instant, timeout_at};
 
 use super::timeout;
-use crate::{broker::Broker, cluster::controller::ControllerHandle};
+use crate::{
+    broker::Broker,
+    cluster::{controller::ControllerHandle, controller_client::UNDECODABLE},
+};
 
 /// Passes a quorum message to the controller of this node, or drops it.
-pub(crate) fn quorum_message(broker: &Broker, request: &QuorumMessageRequest, message: Bytes) {
+pub(crate) fn quorum_message(
+    broker: &Broker,
+    sender: FeatureLevel,
+    request: &QuorumMessageRequest,
+    message: Bytes,
+) {
     let me = voter(broker);
     if request.cluster_id != broker.cluster_id || request.to != me {
         tracing::debug!(from = ?request.from, to = ?request.to, "dropped a quorum message for another node");
         return;
     }
     if let Some(local) = broker.control.local() {
-        local.quorum_message(request.from, message);
+        local.quorum_message(sender, request.from, message);
     }
 }
 
@@ -59,29 +67,58 @@ pub(crate) async fn quorum_hello(
 
 pub(crate) async fn heartbeat(
     broker: &Broker,
+    sender: FeatureLevel,
     connection: u64,
     request: HeartbeatRequest,
 ) -> Result<HeartbeatResponse, Failure> {
-    local(broker)?.heartbeat(connection, request).await
+    local(broker)?.heartbeat(sender, connection, request).await
 }
 
-/// Executes a command if the active controller is on this node.
+/// Executes a submission if the active controller is on this node.
 pub(crate) async fn controller_command(
     broker: Arc<Broker>,
+    sender: FeatureLevel,
     request: ControllerCommandRequest,
 ) -> Result<ControllerCommandResponse, Failure> {
-    let command = Command::decode(&request.command).map_err(|error| {
-        Failure::new(ErrorCode::InvalidRequest, format!("the command cannot be decoded: {error}"))
+    let submission = Submission::decode(&request.command).map_err(|error| {
+        Failure::new(ErrorCode::InvalidRequest, format!("{UNDECODABLE}: {error}"))
     })?;
+    let deciding = async {
+        match submission {
+            Submission::Command(command) => execute(&broker, sender, command).await,
+            Submission::RaiseFeatureLevel(feature) => {
+                local(&broker)?.raise_feature_level(feature).await?;
+                let metadata_index = broker.image().metadata_index();
+                Ok(ControllerCommandResponse { answer: Vec::new(), metadata_index })
+            }
+            other => {
+                let message = format!("the controller does not handle {other:?}");
+                Err(Failure::new(ErrorCode::InvalidRequest, message))
+            }
+        }
+    };
+    let deadline = Instant::now() + timeout(request.timeout_ms);
+    timeout_at(deadline, deciding).await.map_err(|_elapsed| {
+        Failure::new(ErrorCode::Timeout, "the controller has not decided in time")
+    })?
+}
+
+async fn execute(
+    broker: &Broker,
+    sender: FeatureLevel,
+    command: Command,
+) -> Result<ControllerCommandResponse, Failure> {
     if command.is_internal() {
         let message = "only the controller itself decides that";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
-    let deciding = local(&broker)?.command(command);
-    let deadline = Instant::now() + timeout(request.timeout_ms);
-    let committed = timeout_at(deadline, deciding).await.map_err(|_elapsed| {
-        Failure::new(ErrorCode::Timeout, "the controller has not decided in time")
-    })??;
+    let is_registration = matches!(command, Command::RegisterBroker(_));
+    let committed = local(broker)?.command(sender, command).await.inspect_err(|failure| {
+        // A broker of an earlier version does not log why it is refused.
+        if is_registration && failure.code == ErrorCode::InvalidRequest {
+            tracing::warn!(reason = failure.message, "refused to register a broker");
+        }
+    })?;
     Ok(ControllerCommandResponse {
         answer: committed.answer.encode(),
         metadata_index: committed.metadata_index,

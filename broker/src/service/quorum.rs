@@ -1,15 +1,16 @@
 //! The quorum of controllers: describes its members, adds one, removes one. Only the active
 //! controller can, and other nodes ask it.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use tidemark_controller::{QuorumStatus, VoterChange, VoterStatus};
+use tidemark_controller::{FeatureLevel, QuorumStatus, VoterChange, VoterStatus};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     message::Request,
     messages::{
         ChangeQuorumRequest, ChangeQuorumResponse, DescribeQuorumRequest, DescribeQuorumResponse,
-        Operation, QuorumHelloRequest, QuorumMember, VoterId,
+        FeatureLevels, NodeLevel, Operation, QuorumHelloRequest, QuorumMember,
+        QuorumWithLevelsRequest, QuorumWithLevelsResponse, VoterId,
     },
 };
 use tokio::time::{Instant, sleep_until};
@@ -48,6 +49,14 @@ pub(crate) async fn describe_quorum_anywhere(
     ask_active(broker, request, (Operation::Describe, ANSWER_TIMEOUT), describe_quorum).await
 }
 
+/// [`describe_with_levels`] by the active controller, wherever it is.
+pub(crate) async fn describe_with_levels_anywhere(
+    broker: Guarded,
+    request: QuorumWithLevelsRequest,
+) -> Result<QuorumWithLevelsResponse, Failure> {
+    ask_active(broker, request, (Operation::Describe, ANSWER_TIMEOUT), describe_with_levels).await
+}
+
 /// [`change_quorum`] by the active controller, wherever it is.
 pub(crate) async fn change_quorum_anywhere(
     broker: Guarded,
@@ -82,6 +91,42 @@ pub(crate) async fn describe_quorum(
     })
 }
 
+/// Describes the quorum and, if asked, the feature levels of the cluster and its nodes.
+pub(crate) async fn describe_with_levels(
+    broker: Guarded,
+    request: QuorumWithLevelsRequest,
+) -> Result<QuorumWithLevelsResponse, Failure> {
+    let quorum = describe_quorum(broker.clone(), DescribeQuorumRequest {}).await?;
+    let levels = if request.include_levels { Some(levels(&broker).await?) } else { None };
+    Ok(QuorumWithLevelsResponse::new(quorum, levels))
+}
+
+async fn levels(broker: &Broker) -> Result<FeatureLevels, Failure> {
+    let mut by_node = BTreeMap::new();
+    for support in active(broker)?.feature_support().await? {
+        // A node with both roles is listed twice, and must have reported in both.
+        let level = by_node.entry(support.node).or_insert(support.level);
+        *level = support.level.min(*level);
+    }
+    let nodes = by_node.into_iter();
+    let nodes = nodes.map(|(node, level)| NodeLevel::new(node, level.map(FeatureLevel::number)));
+    Ok(FeatureLevels::new(broker.image().feature_level().number(), nodes.collect()))
+}
+
+/// Refuses to wait for a learner below the cluster's feature level: it cannot read the log.
+async fn check_learner(broker: &Broker, node: NodeId) -> Result<(), Failure> {
+    let required = broker.image().feature_level();
+    // A controller that has just been elected does not know yet.
+    let nodes = active(broker)?.feature_support().await.unwrap_or_default();
+    let level = nodes.iter().find(|one| one.node == node && !one.is_broker).and_then(|it| it.level);
+    let Some(level) = level.filter(|level| *level < required) else { return Ok(()) };
+    let message = format!(
+        "node {node} supports feature level {level}, but the cluster is at level {required}; \
+         upgrade the node, or take it back with `tidemark cluster remove-controller {node}`"
+    );
+    Err(Failure::new(ErrorCode::InvalidRequest, message))
+}
+
 /// Answers when the change is complete. Until then it retries what the controller cannot do yet,
 /// because it has just been elected or another change is in progress. A controller that removes
 /// itself hands leadership over first; the next one completes the change, and the client asks it
@@ -107,6 +152,9 @@ pub(crate) async fn change_quorum(
             let message =
                 "the controllers are led by another node now, which carries the change out";
             return Err(Failure::new(ErrorCode::NotController, message));
+        }
+        if let VoterChange::Add(learner) = change {
+            check_learner(&broker, learner.node).await?;
         }
         let next = Instant::now() + LOOK_INTERVAL;
         if next >= deadline {

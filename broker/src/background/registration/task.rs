@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_controller::{Answer, Command, RegisterBroker};
+use tidemark_controller::{Answer, Command, FeatureLevel, RegisterBroker};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     messages::{HeartbeatRequest, HeartbeatResponse, WantedState},
@@ -143,7 +143,7 @@ impl RegistrationTask {
             let local = node.control.local().ok_or_else(|| {
                 Failure::new(ErrorCode::NotController, "the active controller is not here")
             })?;
-            let answer = local.heartbeat(LOCAL_CONNECTION, request);
+            let answer = local.heartbeat(FeatureLevel::LATEST, LOCAL_CONNECTION, request);
             return timeout(wait, answer).await.unwrap_or_else(|_elapsed| {
                 Err(Failure::new(ErrorCode::Timeout, "the controller here does not answer"))
             });

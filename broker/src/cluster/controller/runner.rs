@@ -14,8 +14,8 @@ use std::{
 
 use bytes::Bytes;
 use tidemark_controller::{
-    ControllerConfig, ControllerEffect, ControllerEvent, ControllerMachine, Image, Quorum,
-    QuorumConfig, QuorumError, QuorumEvent, RaftQuorum, UncleanElection,
+    ControllerConfig, ControllerEffect, ControllerEvent, ControllerMachine, FeatureLevel, Image,
+    Quorum, QuorumConfig, QuorumError, QuorumEvent, RaftQuorum, UncleanElection,
 };
 use tidemark_protocol::{
     Failure, NodeId,
@@ -237,21 +237,26 @@ impl Runner {
 
     fn take_in(&mut self, message: Message) {
         match message {
-            Message::Command { command, reply } => {
+            Message::Command { sender, command, reply } => {
                 let token = self.token();
                 self.commands.insert(token, (self.clock.now(), reply));
-                self.step(ControllerEvent::Command { token, command });
+                self.step_from(sender, ControllerEvent::Command { token, command });
             }
-            Message::Heartbeat { connection, request, reply } => {
+            Message::RaiseFeatureLevel { feature, reply } => {
+                let now_ms = self.clock.monotonic_ms();
+                drop(reply.send(self.machine.raise_feature_level(now_ms, &feature)));
+            }
+            Message::Heartbeat { sender, connection, request, reply } => {
                 let token = self.token();
                 self.heartbeats.insert(token, reply);
-                self.step(ControllerEvent::Heartbeat { token, connection, request });
+                self.step_from(sender, ControllerEvent::Heartbeat { token, connection, request });
             }
             Message::ConnectionClosed { connection } => {
                 self.step(ControllerEvent::ConnectionClosed { connection });
             }
-            Message::FromPeer { from, message } => {
-                self.step(ControllerEvent::Quorum(QuorumEvent::Received { from, message }));
+            Message::FromPeer { sender, from, message } => {
+                let event = QuorumEvent::Received { from, message };
+                self.step_from(sender, ControllerEvent::Quorum(event));
             }
             Message::PeerLost { node } => {
                 self.step(ControllerEvent::Quorum(QuorumEvent::PeerLost { node }));
@@ -266,6 +271,9 @@ impl Runner {
                 )));
             }
             Message::Status { reply } => drop(reply.send(self.machine.quorum().status())),
+            Message::FeatureSupport { reply } => {
+                drop(reply.send(self.machine.feature_support(self.clock.monotonic_ms())));
+            }
             Message::ChangeVoters { change, reply } => {
                 self.step(ControllerEvent::Quorum(QuorumEvent::ChangeVoters(change)));
                 reply.send(()).ok();
@@ -285,9 +293,13 @@ impl Runner {
     }
 
     fn step(&mut self, event: ControllerEvent) {
+        self.step_from(FeatureLevel::LATEST, event);
+    }
+
+    fn step_from(&mut self, sender: FeatureLevel, event: ControllerEvent) {
         let now_ms = self.clock.monotonic_ms();
         let mut effects = std::mem::take(&mut self.effects);
-        self.machine.step(now_ms, event, &mut effects);
+        self.machine.step_from(now_ms, sender, event, &mut effects);
         for effect in effects.drain(..) {
             self.carry_out(effect);
         }
