@@ -8,8 +8,9 @@ use tidemark_protocol::{
     messages::{
         BrokerChange, ChangeBrokerRequest, ChangeBrokerResponse, ChangeQuorumRequest,
         DescribeQuorumRequest, DescribeQuorumResponse, DescribeReplicasRequest,
-        ElectLeadersRequest, Election, PartitionMove, PartitionReplicas, PlanMovesRequest,
-        PlanMovesResponse, ReassignPartitionsRequest, VoterId,
+        ElectLeadersRequest, Election, FeatureLevels, PartitionMove, PartitionReplicas,
+        PlanMovesRequest, PlanMovesResponse, QuorumWithLevelsRequest, ReassignPartitionsRequest,
+        VoterId,
     },
 };
 
@@ -37,6 +38,12 @@ impl Admin {
     /// Describes the controllers and how far each has replicated the metadata log.
     pub async fn describe_quorum(&self) -> Result<DescribeQuorumResponse, AdminError> {
         self.read(&Target::Controller, &DescribeQuorumRequest {}).await
+    }
+
+    /// The cluster's feature level, and the highest level that each node supports. `None`: the
+    /// active controller, or the broker that relays the request, is too old to report them.
+    pub async fn feature_levels(&self) -> Result<Option<FeatureLevels>, AdminError> {
+        Ok(self.read(&Target::Controller, &QuorumWithLevelsRequest::new(true)).await?.levels)
     }
 
     /// Adds the running node at `address` (`host:port`) to the controllers. Returns the voters

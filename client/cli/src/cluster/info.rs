@@ -1,8 +1,10 @@
-//! `tidemark cluster info`: the cluster's brokers, controller and size.
+//! `tidemark cluster info`: the cluster's brokers, controller, feature level and size.
+
+use std::{collections::BTreeMap, time::Duration};
 
 use clap::Args;
 use serde::Serialize;
-use tidemark_protocol::BrokerId;
+use tidemark_protocol::{BrokerId, NodeId, messages::FeatureLevels};
 
 use crate::{
     broker,
@@ -12,7 +14,10 @@ use crate::{
     session::Session,
 };
 
-/// Show the brokers, the controller, and the number of topics
+/// Time limit for the feature levels: without a majority of controllers nobody reports them.
+const LEVELS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Show the brokers, the controller, the feature level, and the number of topics
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -28,6 +33,41 @@ struct Info {
     topics: usize,
     partitions: usize,
     brokers: Vec<Broker>,
+    /// `None`: the active controller did not report it.
+    feature_level: Option<u8>,
+    /// Brokers and controllers.
+    supported_levels: Vec<SupportedLevel>,
+}
+
+#[derive(Serialize)]
+struct SupportedLevel {
+    node: NodeId,
+    /// `None`: the node is down.
+    level: Option<u8>,
+}
+
+impl Info {
+    /// The cluster's level, then each group of nodes that supports the same level.
+    fn level_summary(&self) -> String {
+        let Some(cluster) = self.feature_level else {
+            return "unknown (the active controller is unreachable or runs an earlier version)"
+                .to_owned();
+        };
+        let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for one in &self.supported_levels {
+            groups.entry(one.level).or_default().push(one.node.to_string());
+        }
+        let groups = groups.into_iter().rev().map(|(level, nodes)| {
+            let (list, is_one) = (nodes.join(", "), nodes.len() == 1);
+            match level {
+                Some(level) if is_one => format!("node {list} supports {level}"),
+                Some(level) => format!("nodes {list} support {level}"),
+                None if is_one => format!("node {list} is down"),
+                None => format!("nodes {list} are down"),
+            }
+        });
+        format!("{cluster} ({})", groups.collect::<Vec<_>>().join("; "))
+    }
 }
 
 #[derive(Serialize)]
@@ -50,6 +90,7 @@ impl Report for Info {
         let controller = self.controller_id.map_or("none".to_owned(), |id| id.to_string());
         page.fields(&[
             ("version", self.version.clone()),
+            ("feature level", self.level_summary()),
             ("controller", controller),
             ("topics", quantity::count(self.topics as u64)),
             ("partitions", quantity::count(self.partitions as u64)),
@@ -81,6 +122,12 @@ pub(super) async fn run(session: &Session, InfoArgs {}: &InfoArgs) -> Result<Exi
     let metadata = admin.metadata(None).await?;
     let version = admin.describe_broker(None, false).await?.version;
     let controller_id = metadata.controller_id;
+    let levels = match controller_id {
+        Some(_) => admin.with_timeout(LEVELS_TIMEOUT).feature_levels().await.unwrap_or_default(),
+        None => None,
+    };
+    let nodes = levels.iter().flat_map(|FeatureLevels { nodes, .. }| nodes);
+    let supported = nodes.map(|one| SupportedLevel { node: one.node, level: one.supported });
     let brokers = metadata.brokers.into_iter().map(|broker| Broker {
         controller: Some(broker.id) == controller_id,
         state: broker::state(&broker),
@@ -97,6 +144,33 @@ pub(super) async fn run(session: &Session, InfoArgs {}: &InfoArgs) -> Result<Exi
         topics: metadata.topics.len(),
         partitions: metadata.topics.iter().map(|topic| topic.partitions.len()).sum(),
         brokers: brokers.collect(),
+        feature_level: levels.as_ref().map(|levels| levels.cluster),
+        supported_levels: supported.collect(),
     })?;
     Ok(Exit::Success)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_grouped_by_the_level_that_they_support() {
+        let levels = [Some(3), Some(2), None, Some(3)];
+        let info = Info {
+            cluster_id: String::new(),
+            controller_id: Some(1),
+            version: String::new(),
+            topics: 0,
+            partitions: 0,
+            brokers: Vec::new(),
+            feature_level: Some(2),
+            supported_levels: (1..)
+                .zip(levels)
+                .map(|(node, level)| SupportedLevel { node, level })
+                .collect(),
+        };
+        let expected = "2 (nodes 1, 4 support 3; node 2 supports 2; node 3 is down)";
+        assert_eq!(info.level_summary(), expected);
+    }
 }
