@@ -11,6 +11,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use tidemark_coordinator::producer_state::AbortedTransaction;
@@ -22,6 +23,8 @@ use crate::{disk::Reader, metrics::TopicMetrics, partitions::shard::ShardHandle}
 
 /// Value of `PartitionView::leadership` while this broker does not lead the partition.
 const NOT_LEADING: u64 = 0;
+/// Longest wait of a request for the fsync of acknowledged records.
+const ACKNOWLEDGED_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// One partition of this broker, as readers see it.
 #[derive(Debug)]
@@ -35,6 +38,9 @@ pub(crate) struct PartitionView {
     high_watermark: AtomicU64,
     /// At most the high watermark.
     last_stable: AtomicU64,
+    /// End of the records that were acknowledged in this leader epoch, before their fsync, by the only
+    /// in-sync replica.
+    acknowledged: AtomicU64,
     /// Aborted transactions, ordered by their end. Most partitions never have any.
     aborted: RwLock<VecDeque<AbortedTransaction>>,
     has_aborted: AtomicBool,
@@ -66,6 +72,7 @@ impl PartitionView {
             shard,
             high_watermark: AtomicU64::new(0),
             last_stable: AtomicU64::new(0),
+            acknowledged: AtomicU64::new(0),
             aborted: RwLock::default(),
             has_aborted: AtomicBool::new(false),
             leadership: AtomicU64::new(NOT_LEADING),
@@ -90,6 +97,37 @@ impl PartitionView {
     /// Exclusive end for consumers of committed transactions: no transaction below it is open.
     pub(crate) fn last_stable_offset(&self) -> Offset {
         self.last_stable.load(Ordering::Acquire)
+    }
+
+    /// Whether records at or above `offset` were acknowledged without waiting for the high watermark.
+    pub(crate) fn has_acknowledged_from(&self, offset: Offset) -> bool {
+        self.acknowledged.load(Ordering::Acquire) > offset
+    }
+
+    /// Waits until the records that are acknowledged by now are committed.
+    ///
+    /// With one in-sync replica, Kafka commits a record before it acknowledges it, so clients read
+    /// their own writes with `acks=1`. Here the high watermark waits for the fsync. Readers wait for it
+    /// too, so that producers need not.
+    pub(crate) async fn await_acknowledged(self: &Arc<Self>) {
+        let end = self.acknowledged.load(Ordering::Acquire);
+        // A change of leadership resets `acknowledged`.
+        let is_pending = || {
+            let high_watermark = self.high_watermark();
+            high_watermark < end && self.has_acknowledged_from(high_watermark) && !self.is_deleted()
+        };
+        if !is_pending() {
+            return;
+        }
+        let waiter = Arc::new(Waiter::default());
+        let _watching = self.watch(&waiter, 0);
+        let committed = async {
+            while is_pending() {
+                waiter.changed().await;
+            }
+        };
+        // If the disk stalls, the request gets what is committed.
+        tokio::time::timeout(ACKNOWLEDGED_WAIT_MAX, committed).await.ok();
     }
 
     /// Aborted transactions with records in the range.
@@ -184,6 +222,11 @@ impl PartitionView {
         self.waiters.wake();
     }
 
+    /// Only for the shard, before it sends the acknowledgement.
+    pub(crate) fn set_acknowledged(&self, end: Offset) {
+        self.acknowledged.fetch_max(end, Ordering::Release);
+    }
+
     /// Replaces the list of aborted transactions. Only for the shard, before the last stable offset
     /// moves past them.
     pub(crate) fn set_aborted(&self, all: &VecDeque<AbortedTransaction>) {
@@ -219,7 +262,9 @@ impl PartitionView {
     /// Only for the shard.
     pub(crate) fn set_leader_epoch(&self, epoch: Option<LeaderEpoch>) {
         let leadership = epoch.map_or(NOT_LEADING, |epoch| u64::from(epoch) + 1);
-        self.leadership.store(leadership, Ordering::Release);
+        if self.leadership.swap(leadership, Ordering::Release) != leadership {
+            self.acknowledged.store(0, Ordering::Release);
+        }
         self.waiters.wake();
     }
 

@@ -32,5 +32,6 @@ async fn delete_from_one(
     let view = broker.find_partition(&broker.image(), Operation::Delete, partition)?;
     refuse_internal(&view.topic, "trimmed")?;
     view.leader_epoch(None)?;
+    view.await_acknowledged().await;
     view.shard.ask(|reply| Command::Trim { partition, before, reply }).await?
 }

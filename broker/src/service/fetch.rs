@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use tidemark_protocol::{
     ErrorCode, Failure,
-    messages::{FetchRequest, FetchResponse, FetchedPartition, Operation},
+    messages::{FetchRequest, FetchResponse, FetchedPartition, Isolation, Operation, StablePart},
 };
 use tidemark_storage::disk::FileSlice;
 use tokio::time::Instant;
@@ -42,15 +43,24 @@ struct Look {
     fetched: Fetched,
     bytes: usize,
     any_failed: bool,
+    /// Whether a partition was read to its high watermark and has acknowledged records above it.
+    lacks_acknowledged: bool,
 }
 
 /// Answers when enough can be read, when a partition fails, when the request's longest wait is
 /// over, or when the broker stops.
 pub(crate) async fn fetch(broker: &Guarded, request: &FetchRequest, protocol: Protocol) -> Fetched {
-    fetch_from(Source::Leader, broker, request, protocol).await
+    let mut fetched = fetch_from(Source::Leader, broker, request, protocol).await;
+    if request.isolation == Isolation::ReadUncommitted {
+        for partition in fetched.response.partitions.iter_mut().flatten() {
+            partition.stable = None;
+        }
+    }
+    fetched
 }
 
-/// Like [`fetch`], from this kind of replica.
+/// Like [`fetch`], from this kind of replica, and with the last stable offset at either isolation
+/// level.
 pub(crate) async fn fetch_from(
     source: Source,
     broker: &Guarded,
@@ -65,7 +75,11 @@ pub(crate) async fn fetch_from(
     }
     // Waiting for more than an answer may hold would never end.
     let min_bytes = (request.min_bytes as usize).min(max_bytes(request));
-    let first = look(source, broker, request, &views).await;
+    let mut first = look(source, broker, request, &views).await;
+    if first.lacks_acknowledged {
+        join_all(views.iter().flatten().map(PartitionView::await_acknowledged)).await;
+        first = look(source, broker, request, &views).await;
+    }
     if first.bytes >= min_bytes || first.any_failed || request.max_wait_ms == 0 {
         return first.hand_over(&views, protocol);
     }
@@ -121,6 +135,7 @@ async fn look(
         },
         bytes: 0,
         any_failed: false,
+        lacks_acknowledged: false,
     };
     for (wanted, view) in request.partitions.iter().zip(views) {
         let room = max_bytes.saturating_sub(look.bytes).min(wanted.max_bytes as usize);
@@ -137,7 +152,8 @@ async fn look(
             Err(failure) => Err(failure.clone()),
         };
         match read {
-            Ok((partition, bytes)) => {
+            Ok(PartitionRead { partition, bytes, lacks_acknowledged }) => {
+                look.lacks_acknowledged |= lacks_acknowledged;
                 look.bytes += bytes.len();
                 look.fetched.response.partitions.push(Ok(partition));
                 look.fetched.payload.push(bytes);
@@ -152,13 +168,19 @@ async fn look(
     look
 }
 
+struct PartitionRead {
+    partition: FetchedPartition,
+    bytes: FileSlice,
+    lacks_acknowledged: bool,
+}
+
 async fn read_one(
     source: Source,
     broker: &Broker,
     view: &Arc<PartitionView>,
     wanted: Wanted,
     is_first: bool,
-) -> Result<(FetchedPartition, FileSlice), Failure> {
+) -> Result<PartitionRead, Failure> {
     let leader_epoch = match source {
         Source::Leader => view.leader_epoch(wanted.leader_epoch)?,
         Source::AnyReplica => {
@@ -169,6 +191,8 @@ async fn read_one(
                 .leader_epoch
         }
     };
+    // Before the read loads the high watermark, so that it is not above it.
+    let last_stable_offset = view.last_stable_offset();
     let mut read =
         reads::read_replica(&broker.cold_reads, view, leader_epoch, wanted, &broker.metrics)
             .await?;
@@ -185,9 +209,11 @@ async fn read_one(
         log_start_offset: read.log_start_offset,
         leader_epoch: read.leader_epoch,
         batch_bytes,
-        stable: read.stable,
+        stable: read.stable.or(Some(StablePart { last_stable_offset, aborted: Vec::new() })),
     };
-    Ok((partition, read.bytes))
+    let lacks_acknowledged =
+        read.next_offset >= read.high_watermark && view.has_acknowledged_from(read.high_watermark);
+    Ok(PartitionRead { partition, bytes: read.bytes, lacks_acknowledged })
 }
 
 impl Look {

@@ -27,6 +27,9 @@ async fn list_one(
     isolation: Isolation,
 ) -> Result<ListedOffset, Failure> {
     let view = broker.find_partition(&broker.image(), Operation::Describe, query.partition)?;
+    if query.query != OffsetQuery::Earliest {
+        view.await_acknowledged().await;
+    }
     let leader_epoch = view.leader_epoch(query.leader_epoch)?;
     let position = |offset| ListedOffset { offset, timestamp_ms: NO_TIMESTAMP, leader_epoch };
     let readable_end = || match isolation {

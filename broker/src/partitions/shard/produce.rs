@@ -202,6 +202,9 @@ impl Partition {
     ) -> Produced {
         let token = context.next_token;
         context.next_token += 1;
+        if produce.acks != Acks::All && matches!(self.replica.in_sync(), Some((1, ..=1))) {
+            self.view.set_acknowledged(offsets.end);
+        }
         if produce.acks == Acks::None {
             drop(produce.reply.send(Ok(unacknowledged(self, &offsets))));
         } else {
