@@ -69,6 +69,17 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
         start: Start<'_, Self>,
     ) -> Result<(Self, DecisionOf<Self>), LoadError>;
 
+    /// Whether the request waits for a coordinator that is loading, instead of being refused at once.
+    fn waits_until_ready(_request: &Self::Request) -> bool {
+        false
+    }
+
+    /// Whether `excerpt` has everything that such a request names. If not, the coordinator gets
+    /// pending metadata changes before the request.
+    fn is_covered(_request: &Self::Request, _excerpt: &Self::Excerpt) -> bool {
+        true
+    }
+
     /// Whether a record of the host's has to be committed before the request is answered, to show
     /// that this coordinator has not been replaced. If so, the machine has left room for it. The
     /// last record was written `age_ms` ago.

@@ -46,6 +46,23 @@ impl Coordinator for GroupCoordinator {
         )
     }
 
+    /// Sarama repeats a failed commit only with its next one, and a program that exits has none.
+    fn waits_until_ready(request: &GroupRequest) -> bool {
+        matches!(
+            request,
+            GroupRequest::CommitOffsets(_) | GroupRequest::CommitTransactionalOffsets(_)
+        )
+    }
+
+    fn is_covered(request: &GroupRequest, topics: &Arc<Topics>) -> bool {
+        let offsets = match request {
+            GroupRequest::CommitOffsets(commit) => &commit.offsets,
+            GroupRequest::CommitTransactionalOffsets(commit) => &commit.offsets,
+            _ => return true,
+        };
+        offsets.iter().all(|one| topics.contains(&one.partition))
+    }
+
     fn reserve_proof(&mut self, request: &GroupRequest, age_ms: u64) -> bool {
         self.reserve_proof(request, age_ms)
     }
@@ -70,13 +87,18 @@ impl CarryOut for GroupCoordinator {
         }
         let config = &node.config;
         let retention_ms = ms(config.group_offset_retention);
+        let defaults = GroupConfig::default();
+        let (_, session_max_ms) = defaults.classic_session_timeout_ms;
+        let session_min_ms = u32::try_from(ms(config.added.group_session_timeout_min));
+        let session_min_ms = session_min_ms.unwrap_or(u32::MAX).min(session_max_ms);
         GroupConfig {
+            classic_session_timeout_ms: (session_min_ms, session_max_ms),
             session_timeout_ms: ms(config.group_session_timeout),
             heartbeat_interval_ms: ms(config.group_heartbeat_interval),
             members_max: config.group_members_max as usize,
             initial_rebalance_delay_ms: ms(config.group_initial_rebalance_delay),
             offset_retention_ms: (retention_ms > 0).then_some(retention_ms),
-            ..GroupConfig::default()
+            ..defaults
         }
     }
 

@@ -5,12 +5,15 @@
 //! request, a change in a partition, a log that was read, the outcome of an append) and says what
 //! is to be done ([`Action`]). `task.rs` drives it.
 
-use std::sync::Arc;
+mod parked;
+
+use std::{collections::VecDeque, sync::Arc};
 
 use tidemark_controller::Image;
 use tidemark_coordinator::Now;
 use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, PartitionIndex, TopicPartition};
 
+use self::parked::Parked;
 use super::{
     Coordinator, Reply,
     active::{ActiveCoordinator, Draft},
@@ -86,6 +89,8 @@ struct Slot<C: Coordinator> {
     instance: u64,
     /// Coordinators that failed in a row. Only the first failure is logged.
     failures: u32,
+    /// Requests that wait until the coordinator is ready, oldest first.
+    parked: VecDeque<Parked<C>>,
 }
 
 enum State<C: Coordinator> {
@@ -156,7 +161,13 @@ impl<C: Coordinator> Host<C> {
         request: C::Request,
         reply: Reply<C>,
     ) {
+        if C::waits_until_ready(&request) {
+            return self.request_when_ready(now, partition, request, reply);
+        }
+        let has_parked = self.has_parked(partition);
         match self.serving(partition) {
+            // It must not overtake them. They go on in this turn.
+            Ok(_) if has_parked => self.park(now, partition, request, reply),
             Ok(active) => active.request(now, request, reply),
             // An error: the request was given up.
             Err(failure) => drop(reply.send(Err(failure))),
@@ -191,7 +202,7 @@ impl<C: Coordinator> Host<C> {
                 loading(&format!("is not served for the moment: it has {why}"))
             }
             State::Broken { why, .. } if is_given_up => {
-                loading(&format!("is about to be active by another broker: {why}"))
+                loading(&format!("is about to be led by another broker: {why}"))
             }
             State::Broken { why, .. } => {
                 let message = format!("{}/{partition} cannot be read: {why}", C::TOPIC);
@@ -224,6 +235,7 @@ impl<C: Coordinator> Host<C> {
             {
                 active.on_timer(now);
             }
+            self.unpark(now, at);
             self.append(now, at);
         }
     }
@@ -238,13 +250,17 @@ impl<C: Coordinator> Host<C> {
             | State::TooFewInSync { .. }
             | State::Broken { .. } => None,
         });
-        due_ms.chain(self.excerpt_due_ms).fold(self.next_look_ms, u64::min)
+        let parked = self.slots.iter().filter_map(|slot| Some(slot.parked.front()?.until_ms));
+        due_ms.chain(parked).chain(self.excerpt_due_ms).fold(self.next_look_ms, u64::min)
     }
 
     /// Ends all coordinators; their clients get `why`.
     pub(crate) fn end_all(&mut self, why: &Failure) {
         for at in 0..self.slots.len() {
             self.end(at, State::Away, why);
+            for parked in self.slots[at].parked.drain(..) {
+                parked.refuse(why);
+            }
         }
     }
 
@@ -267,7 +283,13 @@ impl<C: Coordinator> Host<C> {
     fn look(&mut self, now: Now, around: Surroundings<'_>) {
         let Some(topic) = around.image.topic(C::TOPIC) else { return };
         while self.slots.len() < topic.partition_count() as usize {
-            self.slots.push(Slot { partition: None, state: State::Away, instance: 0, failures: 0 });
+            self.slots.push(Slot {
+                partition: None,
+                state: State::Away,
+                instance: 0,
+                failures: 0,
+                parked: VecDeque::new(),
+            });
         }
         for (at, partition) in (0..self.slots.len()).zip(0..) {
             let view = around.partitions.get(TopicPartition { topic_id: topic.id, partition });

@@ -11,7 +11,10 @@ use tidemark_protocol::{
 };
 
 use self::bench::{Bench, ID, ME, rot};
-use super::{RELOAD_PAUSE_MAX_MS, State, Ticket};
+use super::{
+    RELOAD_PAUSE_MAX_MS, State, Ticket,
+    parked::{PARKED_MAX, PARKED_MAX_MS},
+};
 use crate::process::tasks::Shutdown;
 
 const BOTH: &[u32] = &[1, 2];
@@ -32,6 +35,51 @@ fn a_request_before_the_log_is_read_says_which_partition_it_waits_for() {
     bench.settle();
     // The opening came first.
     assert_eq!(answer.try_recv().unwrap().unwrap(), 1);
+}
+
+#[test]
+fn parked_requests_are_handled_in_order_unless_their_client_is_gone() {
+    let mut bench = Bench::new();
+    bench.lead(1);
+    bench.turn();
+    let [mut first, gone, mut last] = [(); 3].map(|()| bench.ask_patiently());
+    drop(gone);
+    bench.settle();
+    assert_eq!([first.try_recv().unwrap(), last.try_recv().unwrap()], [Ok(1), Ok(2)]);
+}
+
+#[test]
+fn a_request_does_not_overtake_one_that_waits_for_metadata() {
+    let mut bench = Bench::new();
+    bench.lead(1);
+    bench.settle();
+    let now = bench.now();
+    bench.host().excerpt = None;
+    bench.host().metadata_changed(now);
+    let (mut first, mut second) = (bench.ask_patiently(), bench.ask());
+    bench.settle();
+    assert_eq!([first.try_recv().unwrap(), second.try_recv().unwrap()], [Ok(1), Ok(2)]);
+}
+
+#[test]
+fn parked_requests_are_bounded_and_end_with_the_leadership() {
+    let mut bench = Bench::new();
+    bench.assign(ME, 1, (&[ME], 2));
+    bench.settle();
+    let mut parked: Vec<_> = (0..PARKED_MAX).map(|_| bench.ask_patiently()).collect();
+    let too_many = bench.ask_patiently().try_recv().unwrap();
+    assert_eq!(too_many.unwrap_err().code, ErrorCode::CoordinatorLoading);
+    bench.settle();
+    assert!(parked[0].try_recv().is_err(), "it still waits");
+    bench.pass(Duration::from_millis(PARKED_MAX_MS));
+    bench.turn();
+    for one in &mut parked {
+        assert_eq!(one.try_recv().unwrap().unwrap_err().code, ErrorCode::CoordinatorLoading);
+    }
+    let mut last = bench.ask_patiently();
+    bench.follow(2);
+    bench.settle();
+    assert_eq!(last.try_recv().unwrap().unwrap_err().code, ErrorCode::NotCoordinator);
 }
 
 #[test]
@@ -115,6 +163,7 @@ fn requests_wait_while_a_damaged_log_is_handed_over() {
     bench.settle();
     let refused = bench.refusal();
     assert_eq!(refused.code, ErrorCode::CoordinatorLoading, "{refused}");
+    assert!(refused.message.contains("about to be led by another broker"), "{refused}");
     // The other replica is not in sync any more: no broker can take over.
     bench.assign(ME, 3, (&[ME], 1));
     bench.settle();

@@ -218,6 +218,13 @@ impl Bench {
         answer
     }
 
+    /// Sends a request that waits for a coordinator that is loading.
+    pub(super) fn ask_patiently(&mut self) -> Answer {
+        let (now, (reply, answer)) = (self.now(), oneshot::channel());
+        self.host().request_when_ready(now, ID.partition, (), reply);
+        answer
+    }
+
     /// Why a request is refused at once.
     pub(super) fn refusal(&mut self) -> Failure {
         self.ask().try_recv().expect("it is answered at once").unwrap_err()
