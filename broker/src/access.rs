@@ -37,6 +37,16 @@ pub(crate) fn network(client: IpAddr) -> IpAddr {
     }
 }
 
+/// The error code for a denied resource of this kind.
+pub(crate) fn not_authorized(resource: ResourceKind) -> ErrorCode {
+    match resource {
+        ResourceKind::Cluster => ErrorCode::NotAuthorized,
+        ResourceKind::Topic => ErrorCode::TopicNotAuthorized,
+        ResourceKind::Group => ErrorCode::GroupNotAuthorized,
+        ResourceKind::TransactionalId => ErrorCode::TransactionNotAuthorized,
+    }
+}
+
 /// The client that sent a request, as far as an answer depends on it. A request keeps the caller with which it began,
 /// also when the connection logs in again.
 #[derive(Clone, Debug)]
@@ -150,17 +160,11 @@ impl Caller {
             let message = "log in first: this cluster serves only users that it knows";
             return Failure::new(ErrorCode::NotAuthenticated, message);
         };
-        let code = match resource {
-            ResourceKind::Cluster => ErrorCode::NotAuthorized,
-            ResourceKind::Topic => ErrorCode::TopicNotAuthorized,
-            ResourceKind::Group => ErrorCode::GroupNotAuthorized,
-            ResourceKind::TransactionalId => ErrorCode::TransactionNotAuthorized,
-        };
         let asked = in_words(operation, (resource, name));
         let message = format!(
             "no rule allows user {user} to {asked:?}; an administrator can, with `tidemark user grant`"
         );
-        Failure::new(code, message)
+        Failure::new(not_authorized(resource), message)
     }
 
     /// The same for the log, whose reader can make a user for a client that has none.

@@ -15,6 +15,7 @@ mod consumer_group;
 mod coordinator;
 mod create_topics;
 mod credentials;
+mod divergence;
 mod elections;
 mod features;
 mod fetch;
@@ -26,6 +27,7 @@ mod login;
 mod message_sets;
 mod metadata;
 mod mistakes;
+mod negative_offsets;
 mod offsets;
 mod older;
 mod produce;
@@ -38,15 +40,13 @@ mod topic_admin;
 mod topic_configs;
 mod topic_partitions;
 mod transaction_admin;
+mod transaction_partitions;
 mod transactions;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::{Future, ready},
-    sync::{
-        Arc,
-        atomic::{self, AtomicU64},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -91,8 +91,6 @@ pub(crate) struct KafkaDoor {
     request_bytes_max: usize,
     /// Length of the last request.
     last_request_bytes: usize,
-    /// How many requests have begun.
-    begun: Arc<AtomicU64>,
 }
 
 /// What a handler receives besides its request.
@@ -110,8 +108,7 @@ impl KafkaDoor {
         let request_bytes_max =
             usize::try_from(broker.config.max_kafka_request_bytes).unwrap_or(usize::MAX);
         Self {
-            begun: Arc::default(),
-            broker: Guarded::new(broker, caller),
+            broker: Guarded::naming_resources(broker, caller),
             logins: login::Logins::default(),
             may_be_known: false,
             client_id: StrBytes::default(),
@@ -134,13 +131,12 @@ impl KafkaDoor {
     }
 
     async fn begin_request(&self, request: Request) -> Begun {
-        self.begun.fetch_add(1, atomic::Ordering::Relaxed);
         match request.api.key {
             ApiKey::Produce => produce::begin(self, request).await,
             ApiKey::Fetch => fetch::begin(self, request),
             ApiKey::ListOffsets => self.answer(request, list_offsets::list_offsets),
             ApiKey::Metadata => self.answer(request, metadata::metadata),
-            ApiKey::OffsetCommit => self.commit_offsets(request).await,
+            ApiKey::OffsetCommit => self.answer_in_line(request, offsets::commit_offsets).await,
             ApiKey::OffsetFetch => self.answer(request, offsets::fetch_offsets),
             ApiKey::FindCoordinator => self.answer(request, coordinator::find_coordinators),
             ApiKey::JoinGroup => self.answer_in_line(request, groups::join_group).await,
@@ -163,7 +159,7 @@ impl KafkaDoor {
             ApiKey::ConsumerGroupHeartbeat => {
                 self.answer_in_line(request, consumer_group::heartbeat).await
             }
-            ApiKey::AddPartitionsToTxn => self.answer(request, transactions::add_partitions),
+            ApiKey::AddPartitionsToTxn => self.answer(request, transaction_partitions::add),
             ApiKey::AddOffsetsToTxn => self.answer(request, transactions::add_offsets),
             ApiKey::EndTxn => self.answer(request, transactions::end_transaction),
             ApiKey::TxnOffsetCommit => self.answer(request, transactions::commit_offsets),
@@ -263,12 +259,6 @@ impl KafkaDoor {
             Ok(message) => pending(replier, held_bytes, handler(context, message).await),
             Err(error) => self.closing(error.to_string()),
         }
-    }
-
-    async fn commit_offsets(&self, request: Request) -> Begun {
-        let begun = Arc::clone(&self.begun);
-        let commit = move |context, message| offsets::commit_offsets(context, message, begun);
-        self.answer_in_line(request, commit).await
     }
 
     fn open(&self, request: &Request) -> (Replier, Context, usize) {
@@ -460,6 +450,12 @@ fn isolation(level: i8) -> Isolation {
 /// A time or count in a Kafka request. Negative numbers mean none.
 fn unsigned(number: i32) -> u32 {
     u32::try_from(number).unwrap_or(0)
+}
+
+/// The timeout of a request that changes something. Clients that send zero or less expect the change
+/// all the same, so they get the default, and the result.
+fn timeout_ms(asked: i32) -> u32 {
+    if asked > 0 { unsigned(asked) } else { TIMEOUT_MS }
 }
 
 /// A time in a Kafka response.

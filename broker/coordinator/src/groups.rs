@@ -17,6 +17,7 @@ mod reconcile;
 pub mod record;
 pub mod request;
 mod seek;
+pub mod signed_offset;
 pub mod state;
 mod subscription;
 mod target;

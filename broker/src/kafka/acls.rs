@@ -111,12 +111,12 @@ pub(super) async fn describe(
             .with_resource_name(text(name))
             .with_acls(acls)
     });
-    response.with_resources(resources.collect())
+    response.with_error_message(None).with_resources(resources.collect())
 }
 
 pub(super) async fn create(context: Context, request: CreateAclsRequest) -> CreateAclsResponse {
     let result = |outcome: Result<(), Failure>| match outcome {
-        Ok(()) => AclCreationResult::default(),
+        Ok(()) => AclCreationResult::default().with_error_message(None),
         Err(failure) => AclCreationResult::default()
             .with_error_code(refused(&context, ApiKey::CreateAcls, &failure))
             .with_error_message(Some(text(failure.message))),
@@ -183,7 +183,7 @@ pub(super) async fn delete(context: Context, request: DeleteAclsRequest) -> Dele
     let mut results = Vec::with_capacity(request.filters.len());
     for filter in &request.filters {
         let filter = read(filter);
-        let result = DeleteAclsFilterResult::default();
+        let result = DeleteAclsFilterResult::default().with_error_message(None);
         if let Err(failure) = &may_delete {
             results.push(
                 result

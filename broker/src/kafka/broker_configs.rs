@@ -49,6 +49,9 @@ const NAMES: &[Row] = &[
         ms(it.group_session_timeout)
     }),
     ("group.max.size", "group_members_max", |it| it.group_members_max.to_string()),
+    ("group.min.session.timeout.ms", "group_session_timeout_min", |it| {
+        ms(it.added.group_session_timeout_min)
+    }),
     ("listeners", "listen", |it| format!("PLAINTEXT://{}", it.listen)),
     ("log.dir", "data_dir", |it| it.data_dir.display().to_string()),
     ("log.dirs", "data_dir", |it| it.data_dir.display().to_string()),

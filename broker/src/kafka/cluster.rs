@@ -41,7 +41,7 @@ use super::{
     create_topics::is_of_placement,
     metadata::{controller, number},
     reply::refused,
-    security, signed, unsigned,
+    security, signed, timeout_ms,
 };
 use crate::access::CLUSTER;
 use crate::service::{
@@ -72,7 +72,7 @@ pub(super) async fn describe_cluster(
             .with_error_message(Some(StrBytes::from_string(message)));
     }
     if context.broker.is_stranger() {
-        let failure = context.broker.caller().refusal(Operation::Describe, CLUSTER);
+        let failure = context.broker.denial(Operation::Describe, CLUSTER);
         return DescribeClusterResponse::default()
             .with_error_code(refused(&context, ApiKey::DescribeCluster, &failure))
             .with_error_message(Some(StrBytes::from_string(failure.message)));
@@ -117,7 +117,7 @@ pub(super) async fn unregister(
         timeout_ms: TIMEOUT_MS,
     };
     match change_broker(context.broker.clone(), change).await {
-        Ok(_) => UnregisterBrokerResponse::default(),
+        Ok(_) => UnregisterBrokerResponse::default().with_error_message(None),
         Err(failure) => UnregisterBrokerResponse::default()
             .with_error_code(refused(&context, ApiKey::UnregisterBroker, &failure))
             .with_error_message(Some(StrBytes::from_string(failure.message))),
@@ -226,7 +226,7 @@ pub(super) async fn reassign(
         moves,
         throttle_bytes_per_second: None,
         validate_only: false,
-        timeout_ms: unsigned(request.timeout_ms),
+        timeout_ms: timeout_ms(request.timeout_ms),
     };
     let moves = match reassign_partitions::reassign(
         context.broker.clone(),
@@ -250,7 +250,7 @@ pub(super) async fn reassign(
             let answer =
                 ReassignablePartitionResponse::default().with_partition_index(one.partition_index);
             match outcome {
-                Ok(()) => answer,
+                Ok(()) => answer.with_error_message(None),
                 Err(failure) => answer
                     .with_error_code(move_refused(&context, one, may_change_count, &failure))
                     .with_error_message(Some(StrBytes::from_string(failure.message))),
@@ -261,6 +261,7 @@ pub(super) async fn reassign(
     });
     AlterPartitionReassignmentsResponse::default()
         .with_allow_replication_factor_change(may_change_count)
+        .with_error_message(None)
         .with_responses(topics.collect())
 }
 
@@ -315,5 +316,7 @@ pub(super) async fn reassignments(
         let shown = OngoingTopicReassignment::default().with_name(name);
         (!moving.is_empty()).then(|| shown.with_partitions(moving))
     });
-    ListPartitionReassignmentsResponse::default().with_topics(topics.collect())
+    ListPartitionReassignmentsResponse::default()
+        .with_error_message(None)
+        .with_topics(topics.collect())
 }

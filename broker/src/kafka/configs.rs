@@ -206,7 +206,7 @@ pub(super) async fn alter_incrementally(
             .with_resource_type(kind)
             .with_resource_name(name.clone());
         responses.push(match altered.await {
-            Ok(()) => answer,
+            Ok(()) => answer.with_error_message(None),
             Err(failure) => answer
                 .with_error_code(refused(&context, ApiKey::IncrementalAlterConfigs, &failure))
                 .with_error_message(Some(StrBytes::from_string(failure.message))),
@@ -265,7 +265,7 @@ pub(super) async fn alter_configs(
             .with_resource_type(kind)
             .with_resource_name(name);
         responses.push(match altered {
-            Ok(()) => answer,
+            Ok(()) => answer.with_error_message(None),
             Err(failure) => answer
                 .with_error_code(refused(&context, ApiKey::AlterConfigs, &failure))
                 .with_error_message(Some(StrBytes::from_string(failure.message))),

@@ -46,6 +46,7 @@ async fn find(context: &Context, key: StrBytes, kind: i8) -> Coordinator {
     let answer = Coordinator::default().with_key(key.clone());
     match locate(context, &key, kind).await {
         Ok(broker) => answer
+            .with_error_message(None)
             .with_node_id(number(Some(broker.id)).into())
             .with_host(StrBytes::from_string(broker.host))
             .with_port(broker.port.into()),

@@ -20,8 +20,8 @@ use uuid::Uuid;
 use super::{
     Context,
     reply::refused,
+    timeout_ms,
     topic_configs::{self, Owned},
-    unsigned,
 };
 use crate::service::{
     self,
@@ -43,8 +43,9 @@ pub(super) async fn create_topics(
     let mut results = Vec::with_capacity(request.topics.len());
     let twice = named_twice(request.topics.iter().map(|topic| &topic.name));
     for topic in request.topics.iter().filter(|topic| !twice.contains(&topic.name)) {
-        let made = create(&context, topic, request.validate_only, unsigned(request.timeout_ms));
-        let result = CreatableTopicResult::default().with_name(topic.name.clone());
+        let made = create(&context, topic, request.validate_only, timeout_ms(request.timeout_ms));
+        let result =
+            CreatableTopicResult::default().with_name(topic.name.clone()).with_error_message(None);
         results.push(match made.await {
             Ok(created) => show(&context, result, topic, &created),
             Err(failure) => result

@@ -68,7 +68,7 @@ pub(super) async fn describe(
 }
 
 fn described(access: &Access, name: StrBytes, times: u32) -> DescribeUserScramCredentialsResult {
-    let result = DescribeUserScramCredentialsResult::default();
+    let result = DescribeUserScramCredentialsResult::default().with_error_message(None);
     let failed = |code: ResponseError, reason| {
         let result = DescribeUserScramCredentialsResult::default().with_error_code(code.code());
         result.with_error_message(Some(StrBytes::from_static_str(reason)))
@@ -97,7 +97,7 @@ pub(super) async fn alter(
     let results = outcomes.into_iter().map(|(user, outcome)| {
         let result = AlterUserScramCredentialsResult::default().with_user(user);
         match outcome {
-            Ok(()) => result,
+            Ok(()) => result.with_error_message(None),
             Err((code, reason)) => result
                 .with_error_code(code.code())
                 .with_error_message(Some(StrBytes::from_string(reason))),
@@ -179,7 +179,6 @@ fn code_of(context: &Context, failure: Failure) -> Reason {
     refused(context, ApiKey::AlterUserScramCredentials, &failure);
     let code = match failure.code {
         ErrorCode::InvalidRequest => ResponseError::UnacceptableCredential,
-        ErrorCode::NotAuthenticated => ResponseError::ClusterAuthorizationFailed,
         code => to_kafka(code),
     };
     (code, failure.message)

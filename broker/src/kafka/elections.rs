@@ -16,7 +16,7 @@ use tidemark_protocol::{
     messages::{self, Election, Operation},
 };
 
-use super::{Context, reply::refused, unsigned};
+use super::{Context, reply::refused};
 use crate::{access::CLUSTER, service::elect_leaders::elect_leaders};
 
 /// First version with a kind of election.
@@ -90,7 +90,7 @@ async fn ask(
         election,
         partitions: wanted.into_iter().flatten().collect(),
         to: None,
-        timeout_ms: unsigned(timeout_ms),
+        timeout_ms: super::timeout_ms(timeout_ms),
     };
     let elected = elect_leaders(context.broker.clone(), request).await?;
     Ok(elected.partitions.into_iter().collect())
@@ -158,7 +158,7 @@ fn refusal(context: &Context, election: Election, failure: &Failure) -> Refusal 
 fn answer(index: i32, outcome: Result<(), Refusal>) -> PartitionResult {
     let result = PartitionResult::default().with_partition_id(index);
     match outcome {
-        Ok(()) => result,
+        Ok(()) => result.with_error_message(None),
         Err((code, message)) => result
             .with_error_code(code.code())
             .with_error_message(Some(StrBytes::from_string(message))),

@@ -63,8 +63,10 @@ pub(super) async fn update(
             .with_error_message(Some(StrBytes::from_string(reason)));
     }
     let updated = request.feature_updates.into_iter().filter(|_| context.version <= WITH_RESULTS);
-    let updated = updated.map(|one| UpdatableFeatureResult::default().with_feature(one.feature));
-    UpdateFeaturesResponse::default().with_results(updated.collect())
+    let updated = updated.map(|one| {
+        UpdatableFeatureResult::default().with_feature(one.feature).with_error_message(None)
+    });
+    UpdateFeaturesResponse::default().with_error_message(None).with_results(updated.collect())
 }
 
 fn refusal(update: &FeatureUpdateKey) -> Option<String> {

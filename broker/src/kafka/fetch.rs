@@ -8,7 +8,7 @@ use tidemark_protocol::{
     ErrorCode, TopicId,
     kafka::{
         Request, ResponseError, StrBytes,
-        fetch::{FetchedPartition, FetchedTopic, encode_throttled_fetch},
+        fetch::{FetchedPartition, FetchedTopic, encode_diverging_fetch},
         messages::{ApiKey, FetchRequest, FetchResponse},
     },
     messages::{self, FetchPartition, Isolation},
@@ -16,7 +16,7 @@ use tidemark_protocol::{
 use tidemark_storage::disk::FileSlice;
 
 use super::{
-    KafkaDoor, code_by_id, isolation,
+    KafkaDoor, code_by_id, divergence, isolation,
     leaders::Leaders,
     message_sets, milliseconds, partition,
     reply::{Replier, refused},
@@ -54,6 +54,7 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
         return Begun::Reply { held_bytes, pending: Pending::Ready(reply) };
     }
     let source = source(&request);
+    let last_epochs = divergence::last_fetched_epochs(&request);
     let (topics, mut wanted) = read(&context.broker, version, request);
     let (caller, client_id) = context.client();
     if let Some(bytes) = quotas::answer_bytes_max(&context.broker.image(), caller, client_id) {
@@ -61,10 +62,14 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
     }
     let pending = async move {
         let broker = &context.broker;
-        let fetched = match message_sets::magic_of_fetch(version) {
+        let diverging = divergence::find(broker, &mut wanted, last_epochs).await;
+        let mut fetched = match message_sets::magic_of_fetch(version) {
             None => fetch_from(source, broker, &wanted, Protocol::Kafka).await,
             Some(magic) => message_sets::fetch(broker, &wanted, magic).await,
         };
+        for place in diverging.keys() {
+            fetched.payload[*place] = FileSlice::default();
+        }
         let read_bytes = fetched.payload.iter().map(|slice| slice.len()).sum();
         let is_committed = wanted.isolation == Isolation::ReadCommitted;
         let payload = fetched.payload;
@@ -100,7 +105,8 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
         let endpoints = leaders.endpoints();
         let pause = broker.charge(context.client(), Traffic::Consumed, read_bytes);
         let request = (version, correlation);
-        let encoded = encode_throttled_fetch(request, milliseconds(pause), &topics, &endpoints);
+        let encoded =
+            encode_diverging_fetch(request, milliseconds(pause), &topics, &endpoints, &diverging);
         let reply = encoded.map(|slices| Reply::new(Bytes::new(), with_files(slices, &payload)));
         replier.finish(reply).with_pause(pause)
     };

@@ -70,7 +70,10 @@ pub(super) async fn join_group(
     // A group without a name is refused for that, by the coordinator.
     if !(least_ms..=most_ms).contains(&session_timeout_ms) && !request.group_id.is_empty() {
         let code = ResponseError::InvalidSessionTimeout.code();
-        let reason = format!("`session.timeout.ms` must be {least_ms} to {most_ms}");
+        let reason = format!(
+            "`session.timeout.ms` must be {least_ms} to {most_ms}; the broker's \
+             `group_session_timeout_min` sets the minimum"
+        );
         mistakes::log(&context, ApiKey::JoinGroup, code, &reason);
         let refused = refused_join(version).with_error_code(code).with_member_id(request.member_id);
         return ready(refused).boxed();

@@ -13,7 +13,7 @@ use tidemark_protocol::{
     messages::{self, OffsetQuery},
 };
 
-use super::{Context, isolation, reply::refused_in_version, signed};
+use super::{Context, isolation, reply::refused, signed};
 use crate::service::list_offsets;
 
 /// Negative timestamps with a meaning (`ListOffsetsRequest.json`).
@@ -95,7 +95,7 @@ fn answer(
     let found = match outcome {
         Ok(found) => found,
         Err(failure) => {
-            let code = refused_in_version(context, ApiKey::ListOffsets, &failure);
+            let code = refused(context, ApiKey::ListOffsets, &failure);
             return response.with_error_code(code);
         }
     };

@@ -1,16 +1,9 @@
 //! `OffsetCommit` and `OffsetFetch`: the committed offsets of groups.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::collections::BTreeMap;
 
 use futures_util::{FutureExt, future::BoxFuture};
-use tidemark_coordinator::groups::NO_OFFSET;
+use tidemark_coordinator::groups::signed_offset;
 use tidemark_protocol::{
     Failure, TopicId, TopicPartition,
     kafka::{
@@ -29,7 +22,9 @@ use tidemark_protocol::{
 };
 use uuid::Uuid;
 
-use super::{Context, TIMEOUT_MS, code_by_id, distinct, reply::refused, signed};
+use super::{
+    Context, TIMEOUT_MS, code_by_id, distinct, negative_offsets::make_storable, reply::refused,
+};
 use crate::service::groups::{kafka_committer, offsets};
 
 /// First versions that have these fields.
@@ -40,50 +35,10 @@ const FETCH_WITH_GROUPS: i16 = 8;
 const WITH_TOPIC_IDS: i16 = 10;
 /// No offset is committed, or no epoch is known.
 const NONE: i32 = -1;
-/// How often and after what pause a commit is repeated that has come before its coordinator was ready for it.
-const REPETITIONS_MAX: usize = 50;
-const REPETITION_PAUSE: Duration = Duration::from_millis(20);
 
-/// A new coordinator is ready within moments, and learns of a new topic as soon. The commit waits for that here, since Sarama
-/// repeats it only with its next one, and a program that ends has none.
-///
-/// `begun` counts the requests of the connection. A commit is not repeated behind a later request, which it would undo.
 pub(super) async fn commit_offsets(
     context: Context,
     request: OffsetCommitRequest,
-    begun: Arc<AtomicU64>,
-) -> BoxFuture<'static, OffsetCommitResponse> {
-    let (request, place) = (Arc::new(request), begun.load(Ordering::Relaxed));
-    let first = begin_commit(context.clone(), Arc::clone(&request)).await;
-    let answer = async move {
-        let mut response = first.await;
-        for _ in 0..REPETITIONS_MAX {
-            if !is_too_early(&response) {
-                break;
-            }
-            tokio::time::sleep(REPETITION_PAUSE).await;
-            if begun.load(Ordering::Relaxed) != place {
-                break;
-            }
-            // Only if the mailbox has room at once: a later commit could pass one that waits for room.
-            if let Some(again) = begin_commit(context.clone(), Arc::clone(&request)).now_or_never()
-            {
-                response = again.await;
-            }
-        }
-        response
-    };
-    answer.boxed()
-}
-
-fn is_too_early(response: &OffsetCommitResponse) -> bool {
-    let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-    partitions.any(|one| one.error_code == ResponseError::CoordinatorLoadInProgress.code())
-}
-
-async fn begin_commit(
-    context: Context,
-    request: Arc<OffsetCommitRequest>,
 ) -> BoxFuture<'static, OffsetCommitResponse> {
     let epoch = request.generation_id_or_member_epoch;
     let member = member(&request.member_id, epoch, request.group_instance_id.as_deref());
@@ -96,6 +51,7 @@ async fn begin_commit(
             to_commit(partition, (one.committed_offset, one.committed_leader_epoch), metadata)
         }));
     }
+    make_storable(&context.broker, &request.group_id, &mut commits).await;
     let count = commits.len();
     let commit = CommitOffsetsRequest {
         group: request.group_id.to_string(),
@@ -155,8 +111,8 @@ fn told(context: &Context, name: &TopicName, index: i32, code: i16) -> i16 {
     code_by_id(&context.broker.image(), id, code)
 }
 
-/// The code for a commit. A coordinator learns of new topics a moment after their producers, and
-/// calls them unknown until then: clients have to ask again.
+/// The code for a commit. If the topic was created while the coordinator refused it as unknown, the
+/// client has to ask again.
 pub(super) fn unless_new(context: &Context, partition: TopicPartition, code: i16) -> i16 {
     let is_unknown = code == ResponseError::UnknownTopicOrPartition.code();
     if is_unknown && context.broker.image().partition(partition).is_some() {
@@ -165,7 +121,6 @@ pub(super) fn unless_new(context: &Context, partition: TopicPartition, code: i16
     code
 }
 
-/// Kafka stores a negative offset, and its clients take it for none. Here it removes the offset.
 pub(super) fn to_commit(
     partition: TopicPartition,
     (offset, leader_epoch): (i64, i32),
@@ -173,7 +128,7 @@ pub(super) fn to_commit(
 ) -> OffsetToCommit {
     OffsetToCommit {
         partition,
-        offset: u64::try_from(offset).unwrap_or(NO_OFFSET),
+        offset: signed_offset::encode(offset),
         leader_epoch: u32::try_from(leader_epoch).ok(),
         metadata: metadata.unwrap_or_default().to_owned(),
     }
@@ -217,6 +172,8 @@ pub(super) async fn fetch_offsets(
         });
         let member =
             member(group.member_id.as_deref().unwrap_or_default(), group.member_epoch, None);
+        // A client without an epoch has not joined, whatever id it has generated.
+        let member = member.filter(|member| member.epoch >= 0);
         let found = fetch_group(&context, &group.group_id, member, asked, stable).await;
         let answer = OffsetFetchResponseGroup::default().with_group_id(group.group_id);
         groups.push(match found {
@@ -309,7 +266,7 @@ fn show(context: &Context, found: messages::FetchedOffset) -> OffsetFetchRespons
         Ok(Some(committed)) => {
             let epoch = committed.leader_epoch.and_then(|epoch| i32::try_from(epoch).ok());
             answer
-                .with_committed_offset(signed(committed.offset))
+                .with_committed_offset(signed_offset::decode(committed.offset))
                 .with_committed_leader_epoch(epoch.unwrap_or(NONE))
                 .with_metadata(Some(StrBytes::from_string(committed.metadata)))
         }

@@ -18,7 +18,7 @@ use super::{
     leaders::Leaders,
     message_sets, milliseconds, mistakes,
     reply::{Replier, refused},
-    signed, topic_id, unsigned,
+    signed, timeout_ms, topic_id,
 };
 use crate::{
     broker::Broker,
@@ -52,7 +52,7 @@ pub(super) async fn begin(door: &KafkaDoor, request: Request) -> Begun {
     let produce = Produce {
         acks,
         durability: Durability::Topic,
-        timeout_ms: unsigned(terms.timeout_ms),
+        timeout_ms: timeout_ms(terms.timeout_ms),
         protocol: Protocol::Kafka,
         transactional_id: terms.transactional_id.map(Into::into),
         keeps_epoch: request.version < WITH_EPOCH_PER_TRANSACTION,

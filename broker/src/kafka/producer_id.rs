@@ -6,7 +6,7 @@ use tidemark_protocol::{
     messages::{self, ProducerIdentity, TransactionalProducer},
 };
 
-use super::{Context, TIMEOUT_MS, reply::refused_in_version, unsigned};
+use super::{Context, TIMEOUT_MS, reply::refused, unsigned};
 use crate::service::init_producer_id;
 
 /// The identity of no producer.
@@ -22,7 +22,7 @@ pub(super) async fn init_producer_id(
             .with_producer_id(producer.producer_id.into())
             .with_producer_epoch(producer.epoch),
         Err(failure) => InitProducerIdResponse::default()
-            .with_error_code(refused_in_version(&context, ApiKey::InitProducerId, &failure))
+            .with_error_code(refused(&context, ApiKey::InitProducerId, &failure))
             .with_producer_id(NO_ID.into())
             .with_producer_epoch(NO_EPOCH),
     }

@@ -175,7 +175,7 @@ pub(super) async fn alter(
         });
         let answer =
             alter_client_quotas_response::EntryData::default().with_entity(entity.collect());
-        let Err(failure) = outcome else { return answer };
+        let Err(failure) = outcome else { return answer.with_error_message(None) };
         answer
             .with_error_code(refused(&context, ApiKey::AlterClientQuotas, &failure))
             .with_error_message(Some(StrBytes::from_string(failure.message)))

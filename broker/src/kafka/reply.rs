@@ -90,33 +90,40 @@ pub(super) fn refused(context: &Context, api: ApiKey, failure: &Failure) -> i16 
     if let Some(api) = counterpart(api) {
         context.broker.metrics.requests().api(api).failed(failure.code);
     }
-    let code = code_for(api, failure.code).code();
+    let code = in_version(api, context.version, failure.code).code();
     if mistakes::is_mistake(failure.code) {
         mistakes::log(context, api, code, failure);
     }
     code
 }
 
-/// Like [`refused`], for requests whose older versions do not know some codes.
-pub(super) fn refused_in_version(context: &Context, api: ApiKey, failure: &Failure) -> i16 {
-    let code = refused(context, api, failure);
-    older(api, context.version, failure.code).map_or(code, |older| older.code())
-}
-
-/// The substitute for a code that the request's version does not know, as the message schemas list
-/// them.
-fn older(api: ApiKey, version: i16, code: ErrorCode) -> Option<ResponseError> {
-    let (since, older) = match (api, code_for(api, code)) {
-        (ApiKey::ListOffsets, ResponseError::OffsetNotAvailable) => {
-            (5, ResponseError::LeaderNotAvailable)
+/// [`code_for`], or its substitute in versions from before that code, as Kafka's message schemas
+/// and `KafkaApis` list them.
+fn in_version(api: ApiKey, version: i16, code: ErrorCode) -> ResponseError {
+    use ResponseError as Kafka;
+    let newest = code_for(api, code);
+    let (since, older) = match (api, newest) {
+        (ApiKey::ListOffsets, Kafka::OffsetNotAvailable) => (5, Kafka::LeaderNotAvailable),
+        (ApiKey::Produce, Kafka::KafkaStorageError) => (4, Kafka::NotLeaderOrFollower),
+        (ApiKey::Fetch, Kafka::KafkaStorageError) => (6, Kafka::NotLeaderOrFollower),
+        (ApiKey::InitProducerId, Kafka::ProducerFenced) => (4, Kafka::InvalidProducerEpoch),
+        (_, Kafka::ProducerFenced) => (2, Kafka::InvalidProducerEpoch),
+        // The transaction could not be verified, and nothing was written. Older clients retry these.
+        (ApiKey::Produce, Kafka::TransactionAbortable) => (11, Kafka::NotEnoughReplicas),
+        (ApiKey::TxnOffsetCommit, Kafka::TransactionAbortable) => {
+            (4, Kafka::CoordinatorNotAvailable)
         }
-        (ApiKey::InitProducerId, ResponseError::ProducerFenced) => {
-            (4, ResponseError::InvalidProducerEpoch)
+        // A client from before KIP-890 must learn that its epoch is over, or it waits forever.
+        (ApiKey::EndTxn, Kafka::TransactionAbortable) => (5, Kafka::InvalidProducerEpoch),
+        // KAFKA-7296
+        (ApiKey::TxnOffsetCommit, Kafka::CoordinatorLoadInProgress) => {
+            (2, Kafka::CoordinatorNotAvailable)
         }
-        (_, ResponseError::ProducerFenced) => (2, ResponseError::InvalidProducerEpoch),
-        _ => return None,
+        // Java's producer treats an unexpected code as fatal. The substitute only aborts its transaction.
+        (ApiKey::TxnOffsetCommit, Kafka::StaleMemberEpoch) => (6, Kafka::IllegalGeneration),
+        _ => return newest,
     };
-    (version < since).then_some(older)
+    if version < since { older } else { newest }
 }
 
 /// The code that makes clients react correctly to this response. Java's clients treat most codes as
@@ -140,15 +147,18 @@ fn code_for(api: ApiKey, code: ErrorCode) -> ResponseError {
             ErrorCode::InvalidProducerEpoch,
         ) => ResponseError::ProducerFenced,
         // After this, Kafka Streams goes on with a new producer. It ends after `TransactionAbortable`.
-        (ApiKey::Produce | ApiKey::TxnOffsetCommit, ErrorCode::TransactionAborted) => {
-            ResponseError::InvalidProducerEpoch
-        }
+        // Only the transaction coordinator's APIs return `PRODUCER_FENCED`: elsewhere librdkafka takes it for abortable.
+        (
+            ApiKey::Produce | ApiKey::TxnOffsetCommit,
+            ErrorCode::TransactionAborted | ErrorCode::ProducerFenced,
+        ) => ResponseError::InvalidProducerEpoch,
         (ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn, ErrorCode::TransactionAborted) => {
             ResponseError::ProducerFenced
         }
-        (ApiKey::OffsetCommit | ApiKey::OffsetFetch, ErrorCode::FencedMemberEpoch) => {
-            ResponseError::StaleMemberEpoch
-        }
+        (
+            ApiKey::OffsetCommit | ApiKey::OffsetFetch | ApiKey::TxnOffsetCommit,
+            ErrorCode::FencedMemberEpoch,
+        ) => ResponseError::StaleMemberEpoch,
         (ApiKey::UnregisterBroker, ErrorCode::UnknownBroker) => {
             ResponseError::BrokerIdNotRegistered
         }
@@ -157,34 +167,7 @@ fn code_for(api: ApiKey, code: ErrorCode) -> ResponseError {
         (ApiKey::ConsumerGroupHeartbeat, ErrorCode::GroupProtocolMismatch) => {
             ResponseError::GroupIdNotFound
         }
-        // These codes end a Java producer. This one only aborts its transaction.
-        (ApiKey::TxnOffsetCommit, ErrorCode::StaleMemberEpoch | ErrorCode::FencedMemberEpoch) => {
-            ResponseError::IllegalGeneration
-        }
-        (_, ErrorCode::NotAuthenticated) => without_login(api),
         _ => to_kafka(code),
-    }
-}
-
-/// What ends the request of a client that has to log in first. Most clients take the code for a failed login only
-/// during one, and try again for ever.
-fn without_login(api: ApiKey) -> ResponseError {
-    match api {
-        ApiKey::Produce
-        | ApiKey::Fetch
-        | ApiKey::ListOffsets
-        | ApiKey::Metadata
-        | ApiKey::DescribeTopicPartitions
-        | ApiKey::CreateTopics
-        | ApiKey::DeleteTopics
-        | ApiKey::DeleteRecords
-        | ApiKey::CreatePartitions
-        | ApiKey::OffsetForLeaderEpoch => ResponseError::TopicAuthorizationFailed,
-        ApiKey::InitProducerId | ApiKey::AddPartitionsToTxn | ApiKey::EndTxn => {
-            ResponseError::TransactionalIdAuthorizationFailed
-        }
-        _ if is_coordinated(api) => ResponseError::GroupAuthorizationFailed,
-        _ => ResponseError::ClusterAuthorizationFailed,
     }
 }
 
@@ -279,23 +262,23 @@ mod tests {
 
     #[test]
     fn codes_are_as_old_as_the_version() {
-        let (code, fenced) = (ErrorCode::OffsetNotAvailable, ErrorCode::ProducerFenced);
-        let epoch = Some(ResponseError::InvalidProducerEpoch);
-        let leader = Some(ResponseError::LeaderNotAvailable);
-        assert_eq!(older(ApiKey::ListOffsets, 4, code), leader);
-        assert_eq!(older(ApiKey::ListOffsets, 5, code), None);
-        assert_eq!(older(ApiKey::InitProducerId, 3, fenced), epoch);
-        assert_eq!(older(ApiKey::InitProducerId, 4, fenced), None);
-        assert_eq!(older(ApiKey::EndTxn, 1, fenced), epoch);
-        assert_eq!(older(ApiKey::EndTxn, 2, fenced), None);
-    }
-
-    /// `TxnOffsetCommitHandler` treats an unexpected code as fatal for the producer.
-    #[test]
-    fn a_member_of_an_old_epoch_ends_its_transaction_and_not_its_producer() {
-        for code in [ErrorCode::StaleMemberEpoch, ErrorCode::FencedMemberEpoch] {
-            let told = code_for(ApiKey::TxnOffsetCommit, code);
-            assert_eq!(told, ResponseError::IllegalGeneration);
+        // The first version with the newer code, the code before it, and the code from there on.
+        let rows = [
+            (ApiKey::ListOffsets, ErrorCode::OffsetNotAvailable, 5, [5, 78]),
+            (ApiKey::Produce, ErrorCode::DiskFull, 4, [6, 56]),
+            (ApiKey::Fetch, ErrorCode::StorageFailed, 6, [6, 56]),
+            (ApiKey::InitProducerId, ErrorCode::ProducerFenced, 4, [47, 90]),
+            (ApiKey::EndTxn, ErrorCode::ProducerFenced, 2, [47, 90]),
+            (ApiKey::EndTxn, ErrorCode::TransactionAborted, 5, [47, 120]),
+            (ApiKey::Produce, ErrorCode::TransactionUnverified, 11, [19, 120]),
+            (ApiKey::TxnOffsetCommit, ErrorCode::TransactionUnverified, 4, [15, 120]),
+            (ApiKey::TxnOffsetCommit, ErrorCode::CoordinatorLoading, 2, [15, 14]),
+            (ApiKey::TxnOffsetCommit, ErrorCode::StaleMemberEpoch, 6, [22, 113]),
+            (ApiKey::TxnOffsetCommit, ErrorCode::FencedMemberEpoch, 6, [22, 113]),
+        ];
+        for (api, code, since, expected) in rows {
+            let codes = [since - 1, since].map(|version| in_version(api, version, code).code());
+            assert_eq!(codes, expected, "{api:?} {code:?}");
         }
     }
 }

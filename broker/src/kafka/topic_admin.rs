@@ -27,7 +27,7 @@ use super::{
     create_topics::{NAMED_TWICE, brokers, is_of_placement, named_twice},
     distinct,
     reply::refused,
-    signed, unsigned,
+    signed, timeout_ms, unsigned,
 };
 use crate::service::{
     self, add_partitions::add_placed, delete_records, delete_topic::delete_topic,
@@ -58,7 +58,7 @@ pub(super) async fn delete_topics(
     let mut results = Vec::with_capacity(times.len());
     for topic in distinct(topics, key) {
         let (name, outcome) = match check_name(&topic, times[&key(&topic)]) {
-            Ok(()) => delete(&context, &topic, unsigned(request.timeout_ms)).await,
+            Ok(()) => delete(&context, &topic, timeout_ms(request.timeout_ms)).await,
             Err(failure) => (topic.name.clone(), Err(failure)),
         };
         let mut result = DeletableTopicResult::default().with_name(name);
@@ -134,7 +134,7 @@ pub(super) async fn create_partitions(
             name: topic.name.to_string(),
             partitions: unsigned(topic.count),
             validate_only: request.validate_only,
-            timeout_ms: unsigned(request.timeout_ms),
+            timeout_ms: timeout_ms(request.timeout_ms),
         };
         let result = CreatePartitionsTopicResult::default().with_name(topic.name);
         let replicas: Vec<_> =
@@ -183,7 +183,7 @@ pub(super) async fn delete_records(
     }
     let count = wanted.len();
     let delete = messages::DeleteRecordsRequest {
-        timeout_ms: unsigned(request.timeout_ms),
+        timeout_ms: timeout_ms(request.timeout_ms),
         partitions: wanted,
     };
     let outcomes = match delete_records::delete_records(context.broker.clone(), delete).await {

@@ -7,40 +7,30 @@
 
 use tidemark_coordinator::groups::Committer;
 use tidemark_protocol::{
-    ErrorCode, Failure, TopicPartition,
-    kafka::{
-        ResponseError,
-        messages::{
-            AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest,
-            AddPartitionsToTxnResponse, ApiKey, EndTxnRequest, EndTxnResponse, ProducerId,
-            TxnOffsetCommitRequest, TxnOffsetCommitResponse,
-            add_partitions_to_txn_response::{
-                AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
-            },
-            txn_offset_commit_response::{
-                TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
-            },
+    Failure, TopicId,
+    kafka::messages::{
+        AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, ApiKey, EndTxnRequest, EndTxnResponse,
+        ProducerId, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+        txn_offset_commit_response::{
+            TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
         },
     },
     messages::{
-        CommitTransactionalOffsetsRequest, EndTransactionRequest, GroupMember,
-        JoinTransactionRequest, Operation, ProducerIdentity,
+        CommitTransactionalOffsetsRequest, EndTransactionRequest, GroupMember, ProducerIdentity,
     },
 };
+use uuid::Uuid;
 
 use super::{
-    Context, TIMEOUT_MS,
+    Context, TIMEOUT_MS, code_by_id,
+    negative_offsets::make_storable,
     offsets::{member, to_commit, unless_new},
-    reply::refused_in_version,
+    partition,
+    reply::refused,
 };
 use crate::service::{
-    self,
     groups::kafka_committer,
-    transactions::{
-        end,
-        join::{join_as_client, join_with_offsets},
-        offsets::commit_offsets_in_transaction,
-    },
+    transactions::{end, join::join_with_offsets, offsets::commit_offsets_in_transaction},
 };
 
 /// The feature that announces the generation of transactions, and its level for KIP-890.
@@ -50,62 +40,8 @@ pub(super) const VERSION: i16 = 2;
 /// offsets it commits.
 const END_BUMPS_EPOCH: i16 = 5;
 const COMMIT_NAMES_MEMBER: i16 = 3;
-
-pub(super) async fn add_partitions(
-    context: Context,
-    request: AddPartitionsToTxnRequest,
-) -> AddPartitionsToTxnResponse {
-    let topics = request.v3_and_below_topics;
-    let named = topics.iter().flat_map(|topic| {
-        let id = context.topic_id(&topic.name);
-        topic.partitions.iter().map(move |index| super::partition(id, *index))
-    });
-    let partitions: Vec<TopicPartition> = named.collect();
-    let image = context.broker.image();
-    let id = service::transactional_id(&request.v3_and_below_transactional_id);
-    let refusal = |one: &TopicPartition| {
-        let allowed = context.broker.require_id(&image, Operation::Write, one.topic_id);
-        match allowed {
-            Err(failure) => Some(code(&context, ApiKey::AddPartitionsToTxn, Err(failure))),
-            Ok(()) if image.partition(*one).is_some() => None,
-            Ok(()) => Some(ResponseError::UnknownTopicOrPartition.code()),
-        }
-    };
-    let codes = if let Err(failure) = context.broker.require(Operation::Write, id) {
-        vec![code(&context, ApiKey::AddPartitionsToTxn, Err(failure)); partitions.len()]
-    } else if partitions.iter().any(|one| refusal(one).is_some()) {
-        // All partitions join or none.
-        let not_attempted = ResponseError::OperationNotAttempted.code();
-        partitions.iter().map(|one| refusal(one).unwrap_or(not_attempted)).collect()
-    } else {
-        let join = JoinTransactionRequest {
-            transactional_id: request.v3_and_below_transactional_id.to_string(),
-            producer: identity(
-                request.v3_and_below_producer_id,
-                request.v3_and_below_producer_epoch,
-            ),
-            partitions: partitions.clone(),
-            metadata_index: image.metadata_index(),
-            timeout_ms: TIMEOUT_MS,
-        };
-        let joined = join_as_client(&context.broker, join).await.map(drop);
-        let code = code(&context, ApiKey::AddPartitionsToTxn, joined);
-        vec![code; partitions.len()]
-    };
-    let mut codes = codes.into_iter();
-    let results = topics.into_iter().map(|topic| {
-        let answers = topic.partitions.iter().zip(codes.by_ref()).map(|(index, code)| {
-            AddPartitionsToTxnPartitionResult::default()
-                .with_partition_index(*index)
-                .with_partition_error_code(code)
-        });
-        let answers = answers.collect();
-        AddPartitionsToTxnTopicResult::default()
-            .with_name(topic.name)
-            .with_results_by_partition(answers)
-    });
-    AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results.collect())
-}
+/// The first version that names topics by id. Here the id is a text in place of the name.
+const COMMIT_WITH_TOPIC_IDS: i16 = 6;
 
 /// The partition of the groups' topic joins the transaction on behalf of the offsets.
 pub(super) async fn add_offsets(
@@ -142,14 +78,23 @@ pub(super) async fn commit_offsets(
     context: Context,
     request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {
+    let is_by_id = context.version >= COMMIT_WITH_TOPIC_IDS;
+    let topic_id = |name: &str| {
+        if !is_by_id {
+            return context.topic_id(name);
+        }
+        TopicId(name.parse::<Uuid>().unwrap_or_default().into_bytes())
+    };
     let mut commits = Vec::new();
     for topic in &request.topics {
+        let id = topic_id(&topic.name);
         commits.extend(topic.partitions.iter().map(|one| {
-            let partition = context.partition(&topic.name, one.partition_index);
+            let partition = partition(id, one.partition_index);
             let metadata = one.committed_metadata.as_deref();
             to_commit(partition, (one.committed_offset, one.committed_leader_epoch), metadata)
         }));
     }
+    make_storable(&context.broker, &request.group_id, &mut commits).await;
     let count = commits.len();
     let instance = request.group_instance_id.as_deref();
     let commit = CommitTransactionalOffsetsRequest {
@@ -173,9 +118,10 @@ pub(super) async fn commit_offsets(
     let mut codes =
         outcomes.into_iter().map(|outcome| code(&context, ApiKey::TxnOffsetCommit, outcome));
     let topics = request.topics.into_iter().map(|topic| {
+        let id = topic_id(&topic.name);
         let answers = topic.partitions.iter().zip(codes.by_ref()).map(|(one, code)| {
-            let partition = context.partition(&topic.name, one.partition_index);
-            let code = unless_new(&context, partition, code);
+            let code = unless_new(&context, partition(id, one.partition_index), code);
+            let code = if is_by_id { code_by_id(&context.broker.image(), id, code) } else { code };
             TxnOffsetCommitResponsePartition::default()
                 .with_partition_index(one.partition_index)
                 .with_error_code(code)
@@ -186,16 +132,10 @@ pub(super) async fn commit_offsets(
     TxnOffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-fn identity(producer_id: ProducerId, epoch: i16) -> ProducerIdentity {
+pub(super) fn identity(producer_id: ProducerId, epoch: i16) -> ProducerIdentity {
     ProducerIdentity { producer_id: producer_id.0, epoch }
 }
 
-fn code(context: &Context, api: ApiKey, outcome: Result<(), Failure>) -> i16 {
-    let Err(failure) = outcome else { return 0 };
-    let code = refused_in_version(context, api, &failure);
-    // Clients from before KIP-890 do not know that the broker can abort their transaction. One that is
-    // ending it must learn that its epoch is over, or it waits for that end forever.
-    let knows = api != ApiKey::EndTxn || context.version >= END_BUMPS_EPOCH;
-    let is_aborted = failure.code == ErrorCode::TransactionAborted;
-    if is_aborted && !knows { ResponseError::InvalidProducerEpoch.code() } else { code }
+pub(super) fn code(context: &Context, api: ApiKey, outcome: Result<(), Failure>) -> i16 {
+    outcome.map_or_else(|failure| refused(context, api, &failure), |()| 0)
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use tidemark_controller::Image;
-use tidemark_coordinator::groups::State;
+use tidemark_coordinator::groups::{State, signed_offset};
 use tidemark_protocol::{Offset, TopicPartition, messages::PartitionLag};
 use tokio::time::MissedTickBehavior;
 
@@ -266,7 +266,8 @@ fn positions_in<'a>(
 ) -> impl Iterator<Item = Position> + 'a {
     let groups = state.groups().filter(move |(_, group)| group.has_members() == has_members);
     groups.flat_map(move |(name, group)| {
-        let committed = group.offsets.iter().map(|(id, one)| (*id, Some(one.value.offset)));
+        let committed =
+            group.offsets.iter().map(|(id, one)| (*id, signed_offset::position(one.value.offset)));
         // A group that is stuck at its first record never commits, so assigned partitions count,
         // too.
         let assigned = group.currents.values().flat_map(|current| current.assigned.iter().copied());
@@ -341,11 +342,13 @@ mod tests {
             committer: Committer::Member { member, epoch: 1, instance: None },
             offsets: vec![OffsetToCommit { partition: read, offset: 7, leader_epoch, metadata }],
         };
-        let left = CommitOffsets {
+        let mut left = CommitOffsets {
             group: "abandoned".to_owned(),
             committer: Committer::NonMember,
             ..commit.clone()
         };
+        let offset = signed_offset::encode(-2);
+        left.offsets.push(OffsetToCommit { partition: stuck, offset, ..left.offsets[0].clone() });
         let commits = [commit, left].map(GroupRequest::CommitOffsets);
         for request in [GroupRequest::Heartbeat(join)].into_iter().chain(commits) {
             let decision = machine.handle(now, 1, request);
@@ -355,6 +358,7 @@ mod tests {
         let found: Vec<_> = positions_in(machine.state(), &image, true).collect();
         assert_eq!(found, [(group.clone(), read, Some(7)), (group, stuck, None)]);
         let found: Vec<_> = positions_in(machine.state(), &image, false).collect();
-        assert_eq!(found, [("abandoned".to_owned(), read, Some(7))]);
+        let left = || "abandoned".to_owned();
+        assert_eq!(found, [(left(), read, Some(7)), (left(), stuck, None)]);
     }
 }

@@ -18,7 +18,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    access::{CLUSTER, Caller, Identity, log_changes},
+    access::{CLUSTER, Caller, Identity, log_changes, not_authorized},
     broker::Broker,
     node::Node,
     partitions::view::PartitionView,
@@ -40,6 +40,8 @@ pub(crate) struct Guarded(Arc<Visit>);
 struct Visit {
     broker: Arc<Broker>,
     caller: Caller,
+    /// Whether an anonymous caller gets the code of the denied resource instead of `NotAuthenticated`.
+    names_resource: bool,
     remembered: Mutex<Allowed>,
 }
 
@@ -61,7 +63,17 @@ impl Deref for Guarded {
 
 impl Guarded {
     pub(crate) fn new(broker: Arc<Broker>, caller: Caller) -> Self {
-        Self(Arc::new(Visit { broker, caller, remembered: Mutex::default() }))
+        Self::with(broker, caller, false)
+    }
+
+    /// For Kafka's protocol, in which an anonymous client is denied like any user. Its clients
+    /// understand an authentication error only during a SASL exchange.
+    pub(crate) fn naming_resources(broker: Arc<Broker>, caller: Caller) -> Self {
+        Self::with(broker, caller, true)
+    }
+
+    fn with(broker: Arc<Broker>, caller: Caller, names_resource: bool) -> Self {
+        Self(Arc::new(Visit { broker, caller, names_resource, remembered: Mutex::default() }))
     }
 
     pub(crate) fn caller(&self) -> &Caller {
@@ -70,13 +82,13 @@ impl Guarded {
 
     /// Makes the caller somebody else. Earlier clones keep the caller that they have.
     pub(crate) fn log_in(&mut self, identity: Identity) {
-        *self = Self::new(Arc::clone(&self.0.broker), Caller { identity, ..self.0.caller });
+        self.act_for(identity, self.0.caller.peer_ip);
     }
 
     /// Like [`Guarded::log_in`], for a user that connects from `peer_ip` through a gateway.
     pub(crate) fn act_for(&mut self, identity: Identity, peer_ip: IpAddr) {
         let caller = Caller { identity, peer_ip, ..self.0.caller };
-        *self = Self::new(Arc::clone(&self.0.broker), caller);
+        *self = Self::with(Arc::clone(&self.0.broker), caller, self.0.names_resource);
     }
 
     /// Refuses what no rule allows.
@@ -100,7 +112,19 @@ impl Guarded {
             return Ok(());
         }
         self.note_refusal(access.enforced, operation, resource);
-        if access.enforced { Err(self.caller().refusal(operation, resource)) } else { Ok(()) }
+        if access.enforced { Err(self.denial(operation, resource)) } else { Ok(()) }
+    }
+
+    /// The error for an operation that the caller may not do.
+    pub(crate) fn denial(&self, operation: Operation, resource: (ResourceKind, &str)) -> Failure {
+        self.with_code_of(resource.0, self.caller().refusal(operation, resource))
+    }
+
+    fn with_code_of(&self, resource: ResourceKind, mut denial: Failure) -> Failure {
+        if self.0.names_resource {
+            denial.code = not_authorized(resource);
+        }
+        denial
     }
 
     fn note_refusal(&self, enforced: bool, operation: Operation, resource: (ResourceKind, &str)) {
@@ -235,7 +259,7 @@ impl Guarded {
             return Ok(());
         }
         if id == HIDDEN {
-            return Err(self.caller().refusal_of_hidden());
+            return Err(self.with_code_of(ResourceKind::Topic, self.caller().refusal_of_hidden()));
         }
         let Some(topic) = image.topic_by_id(id) else { return Ok(()) };
         self.require_by(image, operation, (ResourceKind::Topic, &topic.name))?;

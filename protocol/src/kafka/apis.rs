@@ -1,7 +1,8 @@
 //! The APIs of Kafka that the broker supports, their versions, and the layouts of their requests.
 //!
 //! Every version down to 0 is served, also those that Kafka 4 has dropped (KIP-896): old clients
-//! send them without asking. `ApiVersions` answers with these rows.
+//! send them without asking. The highest are those that Kafka 4.4 announces, since clients that are
+//! configured with a broker version do not ask either. `ApiVersions` answers with these rows.
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;
@@ -34,7 +35,7 @@ pub const APIS: &[Api] = &[
     api(ApiKey::Metadata, 0, 13, "{16@10.. S} 1@4.. 1@8..10 1@8.."),
     api(ApiKey::OffsetCommit, 0, 10, "S 4@1.. S@1.. N@7.. 8@2..4 {T@..9 {4 8 8@1..1 4@6.. N}}"),
     api(ApiKey::OffsetFetch, 0, 10, "S@..7 {S [4]}@..7 {S S@9.. 4@9.. {T@..9 [4]}}@8.. 1@7.."),
-    api(ApiKey::FindCoordinator, 0, 5, "S@..3 1@1.. [S]@4.."),
+    api(ApiKey::FindCoordinator, 0, 6, "S@..3 1@1.. [S]@4.."),
     api(ApiKey::JoinGroup, 0, 9, "S 4 4@1.. S S@5.. S {S B} S@8.."),
     api(ApiKey::Heartbeat, 0, 4, "S 4 S S@3.."),
     api(ApiKey::LeaveGroup, 0, 5, "S S@..2 {S S S@5..}@3.."),
@@ -48,11 +49,11 @@ pub const APIS: &[Api] = &[
     api(ApiKey::DeleteRecords, 0, 2, "{S {4 8}} 4"),
     api(ApiKey::InitProducerId, 0, 5, "S 4 8@3.. 2@3.."),
     api(ApiKey::OffsetForLeaderEpoch, 0, 4, "4@3.. {S {4 4@2.. 4}}"),
-    api(ApiKey::AddPartitionsToTxn, 0, 3, "S 8 2 {S [4]}"),
+    api(ApiKey::AddPartitionsToTxn, 0, 5, "{S 8 2 1 {S [4]}}@4.. S@..3 8@..3 2@..3 {S [4]}@..3"),
     api(ApiKey::AddOffsetsToTxn, 0, 4, "S 8 2 S"),
     api(ApiKey::EndTxn, 0, 5, "S 8 2 1"),
-    api(ApiKey::WriteTxnMarkers, 1, 1, "{8 2 1 {S [4]} 4}"),
-    api(ApiKey::TxnOffsetCommit, 0, 5, "S S 8 2 4@3.. S@3.. S@3.. {S {4 8 4@2.. S}}"),
+    api(ApiKey::WriteTxnMarkers, 1, 2, "{8 2 1 {S [4]} 4 1@2..}"),
+    api(ApiKey::TxnOffsetCommit, 0, 6, "S S 8 2 4@3.. S@3.. S@3.. {T@..5 {4 8 4@2.. S}}"),
     api(ApiKey::DescribeAcls, 0, 3, "1 N 1@1.. N N 1 1"),
     api(ApiKey::CreateAcls, 0, 3, "{1 S 1@1.. S S 1 1}"),
     api(ApiKey::DeleteAcls, 0, 3, "{1 N 1@1.. N N 1 1}"),

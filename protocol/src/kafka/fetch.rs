@@ -4,8 +4,10 @@
 //! fields between the records are encoded, and the records are shared. The fields are those of
 //! `FetchResponse.json`; a test decodes every version with `kafka-protocol`.
 
+use std::collections::BTreeMap;
+
 use bytes::{BufMut, Bytes, BytesMut};
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::{messages::fetch_response::EpochEndOffset, protocol::StrBytes};
 
 pub use super::writer::Endpoint;
 use super::{end_response, writer::Writer};
@@ -21,7 +23,8 @@ const FLEXIBLE: i16 = 12;
 const WITH_TOPIC_IDS: i16 = 13;
 const WITH_ENDPOINTS: i16 = 16;
 
-/// Tag of a partition's leader.
+/// Tags of a partition's diverging epoch and of its leader.
+const DIVERGING_EPOCH_TAG: u8 = 0;
 const LEADER_TAG: u8 = 1;
 
 /// No such offset or replica.
@@ -79,10 +82,22 @@ pub fn encode_fetch(
 
 /// As [`encode_fetch`], with the time that a client over its quota has to wait, and where new leaders are.
 pub fn encode_throttled_fetch(
+    request: (i16, i32),
+    throttle_time_ms: i32,
+    topics: &[FetchedTopic],
+    endpoints: &[Endpoint],
+) -> Result<Vec<Bytes>, String> {
+    encode_diverging_fetch(request, throttle_time_ms, topics, endpoints, &BTreeMap::new())
+}
+
+/// As [`encode_throttled_fetch`], with the diverging epochs of partitions that have no error. The
+/// keys count the partitions of all topics.
+pub fn encode_diverging_fetch(
     (version, correlation): (i16, i32),
     throttle_time_ms: i32,
     topics: &[FetchedTopic],
     endpoints: &[Endpoint],
+    diverging: &BTreeMap<usize, EpochEndOffset>,
 ) -> Result<Vec<Bytes>, String> {
     let mut writer = Writer::new(correlation, version >= FLEXIBLE);
     // The slices in front of the one that is being written.
@@ -96,6 +111,7 @@ pub fn encode_throttled_fetch(
         writer.out.put_i32(0);
     }
     writer.count(topics.len());
+    let mut place = 0;
     for topic in topics {
         if version >= WITH_TOPIC_IDS {
             writer.out.put_slice(&topic.id.0);
@@ -108,7 +124,11 @@ pub fn encode_throttled_fetch(
             if !partition.records.is_empty() {
                 done.extend([writer.out.split().freeze(), partition.records.clone()]);
             }
-            writer.tagged_leader(LEADER_TAG, partition.leader);
+            match diverging.get(&place).filter(|_| partition.error == 0 && version >= FLEXIBLE) {
+                Some(end) => write_diverging_epoch(&mut writer, end),
+                None => writer.tagged_leader(LEADER_TAG, partition.leader),
+            }
+            place += 1;
         }
         writer.no_tagged_fields();
     }
@@ -121,6 +141,14 @@ pub fn encode_throttled_fetch(
     end_response(&mut first, done.iter().map(Bytes::len).sum())?;
     done[0] = first.freeze();
     Ok(done)
+}
+
+/// Ends a partition with one tagged field of 13 bytes, which has none itself.
+fn write_diverging_epoch(writer: &mut Writer, end: &EpochEndOffset) {
+    writer.out.put_slice(&[1, DIVERGING_EPOCH_TAG, 13]);
+    writer.out.put_i32(end.epoch);
+    writer.out.put_i64(end.end_offset);
+    writer.no_tagged_fields();
 }
 
 /// Writes a partition up to the length of its records.

@@ -33,6 +33,8 @@ const RESPONSES: &[(ApiKey, &str)] = &[
     (ApiKey::CreateTopics, "4@2.. {S 2 N@1..}"),
     (ApiKey::DeleteTopics, "4@1.. {S 2}"),
     (ApiKey::OffsetForLeaderEpoch, "4@2.. {S {2 4 4@1.. 8}}"),
+    (ApiKey::WriteTxnMarkers, "{8 {S {4 2}}}"),
+    (ApiKey::TxnOffsetCommit, "4 {T@..5 {4 2}}"),
     (ApiKey::DescribeAcls, "4 2 N {1 S 1@1.. {S S 1 1}}"),
     (ApiKey::CreateAcls, "4 {2 N}"),
     (ApiKey::DeleteAcls, "4 {2 N {2 N 1 S 1@1.. S S 1 1}}"),

@@ -102,6 +102,9 @@ impl GroupCoordinator {
         check_group_name(name)?;
         let group = self.state.group(name);
         self.check_group_count(name)?;
+        if self.is_standalone(name, committer) {
+            return Ok(Permit::Everything);
+        }
         match committer {
             Committer::LegacyProducer if kind == CommitKind::Transactional => {
                 Ok(Permit::Everything)
@@ -122,6 +125,13 @@ impl GroupCoordinator {
                     .map(|()| Permit::Everything),
             },
         }
+    }
+
+    /// Whether a Kafka client commits for an empty group without having joined it. As in Kafka, the
+    /// negative epoch alone says so: librdkafka generates a member id even if it never joins.
+    pub(super) fn is_standalone(&self, name: &str, committer: &Committer) -> bool {
+        matches!(committer, Committer::KafkaMember { epoch: ..0, .. })
+            && self.check_empty(name).is_ok()
     }
 
     /// Refuses unless the group has no members of either protocol, including members that are

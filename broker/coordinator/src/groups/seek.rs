@@ -83,7 +83,7 @@ impl GroupCoordinator {
     /// assignment store their progress, and when the replaced metadata is too large to keep.
     pub(super) fn commit_as_seek(&self, now: Now, commit: &CommitOffsets) -> Option<Seek> {
         let CommitOffsets { group, committer, offsets } = commit;
-        if committer.member().is_some() {
+        if committer.member().is_some() && !self.is_standalone(group, committer) {
             return None;
         }
         let found = self.state.group(group)?;

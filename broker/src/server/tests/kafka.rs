@@ -1,5 +1,9 @@
 //! Kafka's door, spoken to with the other side of the codec: every API in every version that is announced.
 
+mod denials;
+mod read_your_writes;
+mod timeouts;
+
 use std::{fmt::Debug, net::SocketAddr, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -8,6 +8,7 @@ use tidemark_protocol::{
         offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
         offset_fetch_request::OffsetFetchRequestTopic,
     },
+    messages::{DescribeLagRequest, FetchOffsetsRequest},
 };
 use tokio::time::Instant;
 
@@ -15,7 +16,7 @@ use super::{
     harness::{PATIENCE, TestBroker, batch},
     kafka::{COORDINATOR_LOADING, Kafka, NOT_COORDINATOR, text},
 };
-use crate::process::health::Reason;
+use crate::{disk::FaultyDisk, process::health::Reason};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
@@ -65,16 +66,53 @@ async fn committed(client: &mut Kafka) -> i64 {
 
 /// `KafkaJS` resets a group with -2 for the earliest offset and -1 for the latest.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_negative_offset_removes_the_one_there_is() {
+async fn negative_offsets_are_stored_and_native_clients_see_no_offset() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
-    broker.connect().await.create_topic(TOPIC, 1).await;
+    let mut native = broker.connect().await;
+    let partition = native.create_topic(TOPIC, 1).await;
+    native.produce(partition, batch(&["a", "b"])).await.unwrap();
     let mut client = Kafka::connect(broker.address).await;
-    for none in [-1, -2] {
-        assert_eq!((commit(&mut client, 7).await, committed(&mut client).await), (0, 7));
-        assert_eq!((commit(&mut client, none).await, committed(&mut client).await), (0, -1));
+    for offset in [-1, i64::MIN + 1, -2] {
+        assert_eq!((commit(&mut client, 1).await, committed(&mut client).await), (0, 1));
+        assert_eq!((commit(&mut client, offset).await, committed(&mut client).await), (0, offset));
+
+        let fetch = |partitions| FetchOffsetsRequest {
+            group: GROUP.to_owned(),
+            member: None,
+            partitions,
+            require_stable: false,
+        };
+        let one = native.ask(&fetch(Some(vec![partition]))).await.unwrap();
+        assert_eq!(one.partitions[0].outcome, Ok(None));
+        assert_eq!(native.ask(&fetch(None)).await.unwrap().partitions, []);
+        let lag = DescribeLagRequest { group: GROUP.to_owned(), timeout_ms: 10_000 };
+        let lag = native.ask(&lag).await.unwrap().partitions.remove(0);
+        assert_eq!((lag.committed, lag.lag.unwrap().records), (None, 2));
     }
     broker.stop().await;
+
+    let broker = TestBroker::start(dir.path()).await;
+    assert_eq!(committed(&mut Kafka::connect(broker.address).await).await, -2);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_broker_returns_a_negative_offset() {
+    let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
+    let brokers = TestBroker::start_cluster(&disks, 21_900, &[]).await;
+    brokers[0].connect().await.create_topic(TOPIC, 1).await;
+    let find = FindCoordinatorRequest::default().with_key(text(GROUP));
+    let mut first = Kafka::connect(brokers[0].address).await;
+    let found: FindCoordinatorResponse = first.call(ApiKey::FindCoordinator, 3, &find).await;
+    let coordinator = brokers.iter().find(|one| i32::from(one.address.port()) == found.port);
+    assert_eq!(commit(&mut Kafka::connect(coordinator.unwrap().address).await, -2).await, 0);
+    for broker in &brokers {
+        assert_eq!(committed(&mut Kafka::connect(broker.address).await).await, -2);
+    }
+    for broker in brokers {
+        broker.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,6 +128,27 @@ async fn the_first_commit_for_a_new_topic_is_taken() {
             client.call(ApiKey::OffsetCommit, COMMIT, &commit_request(topic, 1)).await;
         assert_eq!(committed.topics[0].partitions[0].error_code, 0, "{topic}");
     }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pipelined_commits_for_a_new_topic_are_applied_in_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = TestBroker::start(dir.path()).await;
+    let (mut native, mut client) = (broker.connect().await, Kafka::connect(broker.address).await);
+    native.create_topic("other", 1).await;
+    let find = FindCoordinatorRequest::default().with_key(text(GROUP));
+    let _: FindCoordinatorResponse = client.call(ApiKey::FindCoordinator, 3, &find).await;
+    assert_eq!(committed(&mut client).await, -1, "the coordinator is loaded");
+    native.create_topic(TOPIC, 1).await;
+    for offset in 1..=5 {
+        client.ask(ApiKey::OffsetCommit, COMMIT, &commit_request(TOPIC, offset)).await;
+    }
+    for _ in 1..=5 {
+        let response: OffsetCommitResponse = client.answer(ApiKey::OffsetCommit, COMMIT).await;
+        assert_eq!(response.topics[0].partitions[0].error_code, 0);
+    }
+    assert_eq!(committed(&mut client).await, 5);
     broker.stop().await;
 }
 

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use tidemark_coordinator::groups::{FetchOffsets, GroupRequest, GroupResponse};
+use tidemark_coordinator::groups::{FetchOffsets, GroupRequest, GroupResponse, signed_offset};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
     messages::{
@@ -75,7 +75,8 @@ async fn positions(
     {
         GroupResponse::FetchOffsets(found) => {
             for one in found {
-                let committed = one.outcome.ok().flatten().map(|committed| committed.offset);
+                let committed = one.outcome.ok().flatten();
+                let committed = committed.and_then(|it| signed_offset::position(it.offset));
                 known.entry(one.partition).or_default().committed = committed;
             }
         }

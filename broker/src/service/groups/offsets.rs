@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tidemark_coordinator::groups::{
     self, CommitOffsets, Committer, DeleteOffsets, FetchOffsets, GroupRequest, GroupResponse,
+    signed_offset,
 };
 use tidemark_protocol::{
-    Failure, NodeId,
+    Failure, NodeId, TopicPartition,
+    message::{Api, Request},
     messages::{
         CommitOffsetsRequest, CommitOffsetsResponse, CommittedOffset, CoordinatorKind,
         DeleteOffsetsRequest, DeleteOffsetsResponse, FetchOffsetsRequest, FetchOffsetsResponse,
@@ -28,6 +31,23 @@ use crate::{
 
 /// Longest wait for one coordinator before the present one is looked up again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A [`FetchOffsetsRequest`] with the field that brokers append when they forward one.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ExtendedFetchOffsets {
+    group: String,
+    member: Option<GroupMember>,
+    partitions: Option<Vec<TopicPartition>>,
+    require_stable: bool,
+    /// Whether negative offsets are returned in their stored form. Otherwise they count as none.
+    #[serde(default)]
+    with_negative: bool,
+}
+
+impl Request for ExtendedFetchOffsets {
+    const API: Api = Api::FetchOffsets;
+    type Response = FetchOffsetsResponse;
+}
 
 pub(crate) async fn commit_offsets(
     broker: Guarded,
@@ -66,13 +86,24 @@ pub(crate) async fn begin_commit(
 /// Reads the offsets of a group that this broker coordinates.
 pub(crate) async fn fetch_offsets(
     broker: Guarded,
-    request: FetchOffsetsRequest,
+    request: ExtendedFetchOffsets,
 ) -> Result<FetchOffsetsResponse, Failure> {
-    fetch_allowed(&broker, request, async |request| ask_here(&broker, request).await).await
+    let ExtendedFetchOffsets { group, member, partitions, require_stable, with_negative } = request;
+    let lists_all = partitions.is_none();
+    let request = FetchOffsetsRequest { group, member, partitions, require_stable };
+    let mut response =
+        fetch_allowed(&broker, request, async |request| ask_here(&broker, request).await).await?;
+    if !with_negative {
+        for committed in response.partitions.iter_mut().flat_map(|one| &mut one.outcome) {
+            committed.take_if(|committed| signed_offset::position(committed.offset).is_none());
+        }
+        response.partitions.retain(|one| !lists_all || one.outcome != Ok(None));
+    }
+    Ok(response)
 }
 
 /// Like [`fetch_offsets`], whichever broker coordinates the group, and waits for one that is being elected. After an
-/// answer this broker's metadata is as new as the coordinator's.
+/// answer this broker's metadata is as new as the coordinator's. Negative offsets are in their stored form.
 ///
 /// librdkafka never asks again once it has heard that the coordinator is elsewhere, and leaves the partitions unread
 /// (its issue 5586).
@@ -144,7 +175,10 @@ async fn ask_other(
     request: &FetchOffsetsRequest,
 ) -> Result<Vec<FetchedOffset>, Failure> {
     let peers = broker.control.peers();
-    let (answer, _payload) = peers.ask(other, request, ATTEMPT_TIMEOUT).await?;
+    let FetchOffsetsRequest { group, member, partitions, require_stable } = request.clone();
+    let request =
+        ExtendedFetchOffsets { group, member, partitions, require_stable, with_negative: true };
+    let (answer, _payload) = peers.ask(other, &request, ATTEMPT_TIMEOUT).await?;
     let (theirs, _payload) = peers.ask(other, &MetadataRequest::NO_TOPICS, ATTEMPT_TIMEOUT).await?;
     broker.image_from(theirs.metadata_index).await?;
     Ok(answer.partitions)

@@ -1,6 +1,8 @@
 //! Moves a group's offsets for an administrator, and undoes that.
 
-use tidemark_coordinator::groups::{self, GroupRequest, GroupResponse, SeekOffsets, record};
+use tidemark_coordinator::groups::{
+    self, GroupRequest, GroupResponse, SeekOffsets, record, signed_offset,
+};
 use tidemark_protocol::{
     Failure,
     messages::{
@@ -91,8 +93,8 @@ async fn history(
 fn show(id: Option<u64>, seek: record::Seek) -> GroupSeek {
     let one = |change: record::SeekChange| OffsetChange {
         partition: change.partition,
-        before: change.before,
-        after: change.after,
+        before: change.before.and_then(signed_offset::position),
+        after: change.after.and_then(signed_offset::position),
     };
     GroupSeek {
         id,

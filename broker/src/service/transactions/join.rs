@@ -166,6 +166,21 @@ pub(crate) async fn join_with_offsets(
     join_transaction(Arc::clone(broker), request).await
 }
 
+/// Checks, as the coordinator, that a partition is in the transaction that `request` names.
+pub(crate) async fn verify_partition(
+    broker: &Broker,
+    request: &JoinTransactionRequest,
+    partition: TopicPartition,
+) -> Result<(), Failure> {
+    let JoinTransactionRequest { transactional_id: id, producer, timeout_ms, .. } = request;
+    let partitions = [partition].into();
+    let add = AddPartitions { id: id.clone(), producer: *producer, partitions, verify_only: true };
+    match ask_for_nodes(broker, id, *timeout_ms, TransactionRequest::AddPartitions(add)).await? {
+        TransactionResponse::AddPartitions => Ok(()),
+        other => Err(wrong_answer(&other)),
+    }
+}
+
 /// Answers as the coordinator.
 pub(crate) async fn join_transaction(
     broker: Arc<Broker>,
