@@ -5,6 +5,7 @@ mod certificates;
 mod cluster;
 mod command_line;
 mod console;
+mod console_acls;
 mod damage;
 mod data_directory;
 mod deploy;

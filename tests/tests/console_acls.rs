@@ -1,0 +1,1 @@
+//! Who may use the HTTP port where ACLs are enforced, and with whose rights the console acts.
