@@ -2,8 +2,12 @@
 //!
 //! All brokers have them in their metadata, and decide with [`Access::allows`] without asking a controller.
 
+mod host;
+mod principal;
 mod quotas;
 mod rules;
+#[cfg(test)]
+mod spelling_tests;
 
 use std::collections::BTreeMap;
 
@@ -17,6 +21,7 @@ use tidemark_protocol::{
 pub use tidemark_protocol::messages::ANONYMOUS;
 
 pub use self::{
+    principal::{PRINCIPAL_BYTES_MAX, canonical_principal, is_same_principal},
     quotas::Quotas,
     rules::{Asker, Rules},
 };
@@ -84,6 +89,23 @@ impl Access {
     /// Whether users or rules have been made. Until then each client may do everything.
     pub fn is_used(&self) -> bool {
         self.enforced || !self.users.is_empty() || !self.rules.is_empty()
+    }
+
+    /// Expands a change so that it also removes the ACL or quota where it is stored under another spelling of its
+    /// principal. The log holds the expanded changes, which every version applies alike.
+    pub(crate) fn with_other_spellings(&self, change: &AccessChange) -> Vec<AccessChange> {
+        let mut changes = vec![change.clone()];
+        match change {
+            AccessChange::RemoveRule(rule) => {
+                changes.extend(self.rules.other_spellings(rule).map(AccessChange::RemoveRule));
+            }
+            AccessChange::SetQuota { entity, .. } => {
+                let remove = |entity| AccessChange::SetQuota { entity, quota: Quota::default() };
+                changes.extend(self.quotas.other_spellings(entity).into_iter().map(remove));
+            }
+            _ => {}
+        }
+        changes
     }
 
     /// Carries out a change, or says why it cannot be, and then changes nothing.

@@ -1,6 +1,9 @@
 //! Quotas, and which of them counts for a client.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
@@ -8,6 +11,7 @@ use tidemark_protocol::{
     messages::{Quota, QuotaEntity},
 };
 
+use super::canonical_principal;
 use crate::names::quote;
 
 /// Most quotas of a cluster.
@@ -20,19 +24,37 @@ const EACH: &str = "";
 /// The quotas of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<(QuotaEntity, Quota)>", into = "Vec<(QuotaEntity, Quota)>")]
-pub struct Quotas(BTreeMap<QuotaEntity, Quota>);
+pub struct Quotas {
+    stored: BTreeMap<QuotaEntity, Quota>,
+    /// The stored entities whose user is not in canonical form, by their canonical form.
+    spellings: BTreeMap<QuotaEntity, BTreeSet<QuotaEntity>>,
+}
 
 impl Quotas {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.stored.is_empty()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&QuotaEntity, &Quota)> {
-        self.0.iter()
+        self.stored.iter()
     }
 
+    /// The quota of an entity, under any spelling of its user.
     pub fn get(&self, entity: &QuotaEntity) -> Option<&Quota> {
-        self.0.get(entity)
+        self.stored.get(entity).or_else(|| self.find(&canonical(entity)))
+    }
+
+    /// Like [`Quotas::get`], for an entity in canonical form. Earlier versions could store several spellings, and applied
+    /// only the canonical one, so that one has precedence.
+    fn find(&self, entity: &QuotaEntity) -> Option<&Quota> {
+        self.stored.get(entity).or_else(|| self.stored.get(self.spellings.get(entity)?.first()?))
+    }
+
+    /// The stored entities that differ from `entity` only in the spelling of the user.
+    pub(super) fn other_spellings(&self, entity: &QuotaEntity) -> Vec<QuotaEntity> {
+        let canonical = canonical(entity);
+        let all = self.spellings.get(&canonical).into_iter().flatten().chain([&canonical]);
+        all.filter(|other| *other != entity && self.stored.contains_key(other)).cloned().collect()
     }
 
     /// The rate for a client, and the clients that share it. The most special quota with such a rate counts, in
@@ -61,7 +83,7 @@ impl Quotas {
             ip: None,
         };
         levels.into_iter().find_map(|(of_user, of_client)| {
-            let rate = rate(self.0.get(&entity(of_user, of_client))?)?;
+            let rate = rate(self.find(&entity(of_user, of_client))?)?;
             Some((entity(of_user.map(|_| user), of_client.map(|_| client_id)), rate))
         })
     }
@@ -73,7 +95,7 @@ impl Quotas {
         }
         let entity = |ip: String| QuotaEntity { ip: Some(ip), ..QuotaEntity::default() };
         let own = entity(ip.to_canonical().to_string());
-        let rate = |entity: &_| self.0.get(entity)?.connection_creation_rate;
+        let rate = |entity: &_| self.stored.get(entity)?.connection_creation_rate;
         let rate = rate(&own).or_else(|| rate(&entity(EACH.to_owned())))?;
         Some((own, rate))
     }
@@ -82,15 +104,38 @@ impl Quotas {
     pub(super) fn set(&mut self, entity: &QuotaEntity, quota: Quota) -> Result<(), Failure> {
         check(entity, quota)?;
         if quota == Quota::default() {
-            self.0.remove(entity);
+            self.remove(entity);
             return Ok(());
         }
-        if self.0.len() >= QUOTAS_MAX && !self.0.contains_key(entity) {
+        if self.stored.len() >= QUOTAS_MAX && !self.stored.contains_key(entity) {
             return Err(super::full("quotas", QUOTAS_MAX));
         }
-        self.0.insert(entity.clone(), quota);
+        self.insert(entity.clone(), quota);
         Ok(())
     }
+
+    fn insert(&mut self, entity: QuotaEntity, quota: Quota) {
+        let canonical = canonical(&entity);
+        if canonical != entity {
+            self.spellings.entry(canonical).or_default().insert(entity.clone());
+        }
+        self.stored.insert(entity, quota);
+    }
+
+    fn remove(&mut self, entity: &QuotaEntity) {
+        self.stored.remove(entity);
+        let canonical = canonical(entity);
+        let Some(spellings) = self.spellings.get_mut(&canonical) else { return };
+        spellings.remove(entity);
+        if spellings.is_empty() {
+            self.spellings.remove(&canonical);
+        }
+    }
+}
+
+fn canonical(entity: &QuotaEntity) -> QuotaEntity {
+    let user = entity.user.as_deref().map(|user| canonical_principal(user).into_owned());
+    QuotaEntity { user, ..entity.clone() }
 }
 
 fn check(entity: &QuotaEntity, quota: Quota) -> Result<(), Failure> {
@@ -119,13 +164,17 @@ fn check(entity: &QuotaEntity, quota: Quota) -> Result<(), Failure> {
 
 impl From<Vec<(QuotaEntity, Quota)>> for Quotas {
     fn from(list: Vec<(QuotaEntity, Quota)>) -> Self {
-        Self(list.into_iter().collect())
+        let mut quotas = Self::default();
+        for (entity, quota) in list {
+            quotas.insert(entity, quota);
+        }
+        quotas
     }
 }
 
 impl From<Quotas> for Vec<(QuotaEntity, Quota)> {
     fn from(quotas: Quotas) -> Self {
-        quotas.0.into_iter().collect()
+        quotas.stored.into_iter().collect()
     }
 }
 

@@ -13,7 +13,7 @@ use tidemark_protocol::{
     messages::{Operation, Pattern, Permission, ResourceKind, Rule},
 };
 
-use super::{ANONYMOUS, ANY, Access, USER_NAME_BYTES_MAX};
+use super::{ANONYMOUS, ANY, Access, PRINCIPAL_BYTES_MAX, canonical_principal, host::Hosts};
 use crate::names::quote;
 
 /// Longest name of a resource in a rule, in bytes. Those of groups and transactional ids are the longest.
@@ -29,12 +29,16 @@ struct Grant {
     host: String,
     operation: Operation,
     permission: Permission,
+    /// The canonical form of `user`, if that is another spelling.
+    canonical_user: Option<Box<str>>,
+    /// `None`: `host` is invalid, and matches no client.
+    hosts: Option<Hosts>,
 }
 
 /// The client that wants to do something.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker<'a> {
-    /// `None`: it has not logged in.
+    /// `None`: it has not logged in. A certificate subject is in its [canonical form](canonical_principal).
     pub user: Option<&'a str>,
     pub address: IpAddr,
 }
@@ -122,22 +126,28 @@ impl Grant {
     fn concerns(&self, asker: Asker<'_>) -> bool {
         let is_user = match (self.user.as_str(), asker.user) {
             (ANY, user) => user.is_some() || self.permission == Permission::Deny,
-            (known, user) => known == user.unwrap_or(ANONYMOUS),
+            (known, user) => {
+                let user = user.unwrap_or(ANONYMOUS);
+                known == user || self.canonical_user.as_deref() == Some(user)
+            }
         };
-        is_user && (self.host == ANY || self.host.parse() == Ok(asker.address.to_canonical()))
+        is_user && self.hosts.is_some_and(|hosts| hosts.contains(asker.address))
+    }
+
+    fn principal(&self) -> &str {
+        self.canonical_user.as_deref().unwrap_or(&self.user)
     }
 }
 
 /// Checks what a user wrote into a rule.
 pub(super) fn check(rule: &Rule) -> Result<(), Failure> {
-    let is_address = |text: &str| text.parse().is_ok_and(|ip: IpAddr| ip == ip.to_canonical());
     let message = if !(1..=RESOURCE_NAME_BYTES_MAX).contains(&rule.name.len()) {
         format!("a rule names a resource with 1 to {RESOURCE_NAME_BYTES_MAX} bytes")
-    } else if !(1..=USER_NAME_BYTES_MAX).contains(&rule.user.len()) {
-        format!("a rule names a user with 1 to {USER_NAME_BYTES_MAX} bytes")
-    } else if rule.host != ANY && !is_address(&rule.host) {
+    } else if !(1..=PRINCIPAL_BYTES_MAX).contains(&rule.user.len()) {
+        format!("a rule names a user with 1 to {PRINCIPAL_BYTES_MAX} bytes")
+    } else if Hosts::parse(&rule.host).is_none() {
         format!(
-            "{} is no IP address; a rule counts for one address, or for \"{ANY}\"",
+            "{} is no IP address; the host of an ACL is an address, a CIDR block such as 10.0.0.0/8, or \"{ANY}\"",
             quote(&rule.host)
         )
     } else {
@@ -176,6 +186,19 @@ impl Rules {
         let names = self.grants.get(&(rule.resource, rule.pattern));
         let grants = names.and_then(|names| names.get(&rule.name));
         grants.is_some_and(|grants| grants.contains(&Grant::of(rule)))
+    }
+
+    /// The stored rules that differ from `rule` only in the spelling of the principal.
+    pub(super) fn other_spellings(&self, rule: &Rule) -> impl Iterator<Item = Rule> {
+        let wanted = Grant::of(rule);
+        let names = self.grants.get(&(rule.resource, rule.pattern));
+        let grants = names.and_then(|names| names.get(&rule.name)).into_iter().flatten();
+        let others = grants.filter(move |grant| {
+            (grant.principal(), &grant.host, grant.operation, grant.permission)
+                == (wanted.principal(), &wanted.host, wanted.operation, wanted.permission)
+                && grant.user != wanted.user
+        });
+        others.map(|grant| Rule { user: grant.user.clone(), ..rule.clone() })
     }
 
     pub(super) fn insert(&mut self, rule: Rule) {
@@ -223,11 +246,14 @@ impl Rules {
 
 impl Grant {
     fn of(rule: &Rule) -> Self {
+        let canonical = canonical_principal(&rule.user);
         Self {
             user: rule.user.clone(),
             host: rule.host.clone(),
             operation: rule.operation,
             permission: rule.permission,
+            canonical_user: (canonical != rule.user).then(|| canonical.into()),
+            hosts: Hosts::parse(&rule.host),
         }
     }
 }

@@ -22,13 +22,19 @@ pub(super) fn decide(image: &Image, changes: &[AccessChange]) -> Result<Decision
     }
     let mut after = image.access.clone();
     let access = Arc::make_mut(&mut after);
-    let answers: Vec<_> =
-        changes.iter().map(|change| check(change).and_then(|()| access.change(change))).collect();
+    let mut applied = Vec::new();
+    let mut apply = |change| {
+        check(change)?;
+        for change in access.with_other_spellings(change) {
+            access.change(&change)?;
+            applied.push(change);
+        }
+        Ok(())
+    };
+    let answers: Vec<_> = changes.iter().map(&mut apply).collect();
     let mut records = Vec::new();
     if after != image.access {
-        let carried_out = changes.iter().zip(&answers).filter(|(_, answer)| answer.is_ok());
-        let changes = carried_out.map(|(change, _)| change.clone()).collect();
-        records.push(MetadataRecord::AccessChanged { changes });
+        records.push(MetadataRecord::AccessChanged { changes: applied });
     }
     Ok((records, Answer::AccessChanged(answers)))
 }

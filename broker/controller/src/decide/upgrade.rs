@@ -5,7 +5,7 @@ use tidemark_protocol::{BrokerId, Failure, messages::TopicSettings};
 
 use super::alter_topic;
 use crate::{
-    access::AccessChange,
+    access::{AccessChange, USER_NAME_BYTES_MAX},
     command::Command,
     feature_level::{Feature, FeatureLevel},
     image::Image,
@@ -14,10 +14,17 @@ use crate::{
 };
 
 const ACCESS_CONTROL: Feature = Feature::new(FeatureLevel::V2, "users, ACLs and quotas");
+/// Nodes of level 2 stop at an ACL with either of these.
+const LONG_PRINCIPALS: Feature = Feature::new(FeatureLevel::V3, "ACLs for names above 128 bytes");
+const CIDR_HOSTS: Feature = Feature::new(FeatureLevel::V3, "ACLs for CIDR blocks");
 
 /// The feature that a change of users, ACLs or quotas needs.
-fn of_access_change(_change: &AccessChange) -> Feature {
-    ACCESS_CONTROL
+fn of_access_change(change: &AccessChange) -> Feature {
+    match change {
+        AccessChange::AddRule(rule) if rule.user.len() > USER_NAME_BYTES_MAX => LONG_PRINCIPALS,
+        AccessChange::AddRule(rule) if rule.host.contains('/') => CIDR_HOSTS,
+        _ => ACCESS_CONTROL,
+    }
 }
 
 /// The feature that a topic setting needs. Takes its canonical name and value.

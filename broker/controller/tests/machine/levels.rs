@@ -4,7 +4,10 @@ use tidemark_controller::{
     AccessChange, Command, ControllerEffect, ControllerEvent, CreateTopic, Feature, FeatureLevel,
     Image, RegisterBroker, UnregisterBroker, decode_entry, encode_entry,
 };
-use tidemark_protocol::{BrokerId, ErrorCode, Failure, messages::WantedState};
+use tidemark_protocol::{
+    BrokerId, ErrorCode, Failure,
+    messages::{Operation, Pattern, Permission, ResourceKind, Rule, WantedState},
+};
 
 use crate::rig::{Rig, create, registration};
 
@@ -57,6 +60,33 @@ fn a_topic_setting_raises_the_level_unless_it_is_only_validated() {
     assert_eq!(level(&rig), FeatureLevel::V1);
     rig.run(Command::CreateTopic(topic)).unwrap();
     assert_eq!(level(&rig), FeatureLevel::V2);
+}
+
+#[test]
+fn acls_for_long_names_and_cidr_blocks_need_level_3() {
+    let deny = |user: &str, host: &str| {
+        let rule = Rule {
+            resource: ResourceKind::Topic,
+            pattern: Pattern::Literal,
+            name: "orders".to_owned(),
+            user: user.to_owned(),
+            host: host.to_owned(),
+            operation: Operation::Write,
+            permission: Permission::Deny,
+        };
+        Command::ChangeAccess { changes: vec![AccessChange::AddRule(rule)] }
+    };
+    for command in [deny(&"a".repeat(129), "*"), deny("shop", "10.0.0.0/8")] {
+        let mut rig = Rig::with_brokers(2);
+        start_at(&mut rig, 2, FeatureLevel::V2);
+        rig.run(deny(&"a".repeat(128), "10.0.0.1")).unwrap();
+        let refused = rig.run(command.clone()).unwrap_err();
+        assert!(refused.message.starts_with("feature level 3 is required for ACLs"), "{refused}");
+        assert_eq!(level(&rig), FeatureLevel::V2);
+        rig.start(2);
+        rig.run(command).unwrap();
+        assert_eq!((level(&rig), rig.machine.image().access().rules.len()), (FeatureLevel::V3, 2));
+    }
 }
 
 #[test]
