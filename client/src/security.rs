@@ -3,9 +3,9 @@
 use std::{fmt, io, path::Path, sync::Arc, time::Duration};
 
 use tidemark_tls::{
-    Authority, Member, any_node_name, client_config,
+    Authority, Member, TrustError, any_node_name, client_config,
     directory::{DirectoryError, Files},
-    explain,
+    explain, pem_certificates,
 };
 use tokio::net::TcpStream;
 use tokio_rustls::{
@@ -27,7 +27,8 @@ pub struct Security(Protection);
 enum Protection {
     #[default]
     Plain,
-    Trusting(Arc<rustls::ClientConfig>),
+    /// With the trusted certificates in PEM format.
+    Trusting(Arc<rustls::ClientConfig>, Arc<str>),
     /// Makes a certificate for each connection, so that none is ever too old.
     Administrator(Arc<Authority>),
 }
@@ -41,19 +42,29 @@ impl Security {
     /// TLS with brokers that have a certificate of one of these authorities, in PEM format. For a cluster with
     /// `security_dir` that is the certificate in its `cluster.pem`.
     pub fn trusting(authorities: &[u8]) -> Result<Self, SecurityError> {
-        let config = client_config(authorities);
-        let config = config.map_err(|error| SecurityError(error.to_string().into()))?;
-        Ok(Self(Protection::Trusting(Arc::new(config))))
+        let unusable = |error: TrustError| SecurityError(error.to_string().into());
+        let config = client_config(authorities).map_err(unusable)?;
+        let trusted = pem_certificates(authorities).map_err(unusable)?.concat();
+        Ok(Self(Protection::Trusting(Arc::new(config), trusted.into())))
     }
 
     /// TLS as the administrator of the cluster whose `cluster.pem` is in `security_dir`: it may do everything.
     pub fn administrator(security_dir: &Path) -> Result<Self, SecurityError> {
         let read = || {
-            let files = Files::read(security_dir)?;
+            let files = Files::read_certificates(security_dir)?;
             Ok::<_, DirectoryError>(Arc::new(files.authority(security_dir)?))
         };
         let authority = read().map_err(|error| SecurityError(error.to_string().into()))?;
         Ok(Self(Protection::Administrator(authority)))
+    }
+
+    /// The trusted CA certificates in PEM format, without any private key. `None`: connections do not use TLS.
+    pub fn trusted_pem(&self) -> Option<&str> {
+        match &self.0 {
+            Protection::Plain => None,
+            Protection::Trusting(_, trusted) => Some(trusted),
+            Protection::Administrator(authority) => Some(authority.trusted_pem()),
+        }
     }
 
     pub(crate) fn is_plain(&self) -> bool {
@@ -72,7 +83,7 @@ impl Security {
         };
         let (config, name) = match &self.0 {
             Protection::Plain => unreachable!("the caller asked whether it is plain"),
-            Protection::Trusting(config) => {
+            Protection::Trusting(config, _) => {
                 let host = address.rsplit_once(':').map_or(&**address, |(host, _)| host);
                 let host = host.trim_matches(['[', ']']).to_owned();
                 let name =
@@ -109,7 +120,7 @@ impl fmt::Debug for Security {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self.0 {
             Protection::Plain => "Plain",
-            Protection::Trusting(_) => "Trusting",
+            Protection::Trusting(..) => "Trusting",
             Protection::Administrator(_) => "Administrator",
         })
     }

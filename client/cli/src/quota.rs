@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use tidemark_client::AccessChanges;
+use tidemark_client::{AccessChanges, Admin};
 use tidemark_protocol::messages::{Quota, QuotaEntity};
 
 use crate::{
@@ -143,12 +143,23 @@ impl Report for Quotas {
     }
 }
 
+/// The quota of an entity. The broker matches the user, whose certificate subject may be stored in another spelling.
+async fn stored(admin: &Admin, entity: &QuotaEntity) -> Result<Option<Quota>, CliError> {
+    let mut known = admin.describe_access(entity.user.as_deref()).await?.quotas;
+    known.retain(|(known, _)| {
+        (known.user.is_some(), &known.client_id, &known.ip)
+            == (entity.user.is_some(), &entity.client_id, &entity.ip)
+    });
+    let exact = known.iter().find(|(known, _)| known == entity);
+    Ok(exact.or(known.first()).map(|(_, quota)| *quota))
+}
+
 pub(crate) async fn run(session: &Session, args: QuotaArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
-    let known = admin.describe_access(None).await?.quotas;
     let changed = match args.verb {
         Verb::List => {
-            let quotas = known.into_iter().map(Row::of).collect();
+            let quotas =
+                admin.describe_access(None).await?.quotas.into_iter().map(Row::of).collect();
             session.output.print(&Quotas { quotas })?;
             return Ok(Exit::Success);
         }
@@ -157,8 +168,7 @@ pub(crate) async fn run(session: &Session, args: QuotaArgs) -> Result<Exit, CliE
         }
         Verb::Set { client, produce, consume, connections } => {
             let entity = client.entity();
-            let before = known.into_iter().find(|(known, _)| *known == entity);
-            let before = before.map(|(_, quota)| quota).unwrap_or_default();
+            let before = stored(&admin, &entity).await?.unwrap_or_default();
             let quota = Quota {
                 producer_byte_rate: produce.or(before.producer_byte_rate),
                 consumer_byte_rate: consume.or(before.consumer_byte_rate),
@@ -168,7 +178,7 @@ pub(crate) async fn run(session: &Session, args: QuotaArgs) -> Result<Exit, CliE
         }
         Verb::Delete { client } => {
             let entity = client.entity();
-            if !known.iter().any(|(known, _)| *known == entity) {
+            if stored(&admin, &entity).await?.is_none() {
                 let message = "there is no such quota; `tidemark quota list` shows all";
                 return Err(CliError::new(Exit::NotFound, message));
             }

@@ -24,7 +24,8 @@ pub(crate) fn find_login(file: Option<&Path>) -> Result<Option<LoginFile>, CliEr
     })
 }
 
-fn variable(name: &str) -> Option<PathBuf> {
+/// The path in an environment variable, unless it is unset or empty.
+pub(crate) fn variable(name: &str) -> Option<PathBuf> {
     env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 

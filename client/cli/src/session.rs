@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use tidemark_client::{
     Admin, AdminError, Client, ClientConfig, ConnectError, ConsumeError, GroupError, LoginFile,
-    ProduceError, RequestError,
+    ProduceError, RequestError, Security,
 };
 use tidemark_protocol::{
     TimestampMs,
@@ -43,16 +43,20 @@ impl Session {
             request_timeout: self.timeout.unwrap_or(TIMEOUT),
             ..ClientConfig::default()
         };
-        let ca = self.ca.as_deref();
-        let Some(mut login) = self.login.clone() else {
-            return Ok(Client::connect_with(config, security::find(ca)?).await?);
+        let security = self.security()?;
+        let Some(login) = self.login.clone() else {
+            return Ok(Client::connect_with(config, security).await?);
         };
         // What is said on the command line counts more than the file.
-        login.brokers.clone_from(&self.brokers);
-        if ca.is_some() {
-            login.security = security::find(ca)?;
+        Ok(LoginFile { brokers: self.brokers.clone(), security, ..login }.connect(config).await?)
+    }
+
+    /// How connections are protected. `--ca` overrides the login file.
+    pub(crate) fn security(&self) -> Result<Security, CliError> {
+        match (&self.login, self.ca.as_deref()) {
+            (Some(login), None) => Ok(login.security.clone()),
+            (_, ca) => security::find(ca),
         }
-        Ok(login.connect(config).await?)
     }
 
     pub(crate) async fn admin(&self) -> Result<Admin, CliError> {

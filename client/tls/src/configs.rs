@@ -7,11 +7,13 @@ use rustls::{
     client::Resumption,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
-    sign::{CertifiedKey, SingleCertAndKey},
+    sign::{CertifiedKey, SigningKey, SingleCertAndKey},
     version::TLS13,
 };
 
-use crate::{Authority, AuthorityError, MEMBER_PROTOCOL, Member, provider};
+use crate::{
+    Authority, AuthorityError, KEY_TYPES, MEMBER_PROTOCOL, Member, provider, trust::Verifier,
+};
 
 /// Certificates in a text that a program gives as trusted.
 const TRUSTED_MAX: usize = 1024;
@@ -96,25 +98,40 @@ pub fn own_server(
     clients: &ClientAuthority,
 ) -> Result<ServerConfig, TrustError> {
     let chain = certificates(chain)?;
-    let key = PrivateKeyDer::pem_slice_iter(key).next().ok_or(TrustError::NoKey)?;
-    let key = key.map_err(|error| TrustError::Unusable(error.to_string()))?;
-    let shown = CertifiedKey::from_der(chain, key, &provider());
-    let shown = shown.map_err(|error| TrustError::Unusable(error.to_string()))?;
+    let shown = CertifiedKey::new(chain, signing_key(key)?);
+    shown.keys_match().map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => {
+            TrustError::Unusable("its first certificate is not for this private key".to_owned())
+        }
+        error => TrustError::Unusable(error.to_string()),
+    })?;
     server(shown, Arc::clone(&clients.0)).map_err(TrustError::Unusable)
+}
+
+/// Loads the first private key of a PEM text.
+pub(crate) fn signing_key(text: &[u8]) -> Result<Arc<dyn SigningKey>, TrustError> {
+    let key = PrivateKeyDer::pem_slice_iter(text).next().ok_or(TrustError::NoKey)?;
+    let key = key.map_err(|error| TrustError::Unusable(error.to_string()))?;
+    provider().key_provider.load_private_key(key).map_err(|_| {
+        TrustError::Unusable(format!(
+            "the private key is corrupt or of an unsupported type; supported are {KEY_TYPES} (RSA up to 4096 bits)"
+        ))
+    })
 }
 
 /// For a client without a certificate that trusts those in `trusted`, in PEM format.
 pub fn client_config(trusted: &[u8]) -> Result<ClientConfig, TrustError> {
-    let roots = roots(trusted)?;
+    let verifier = Arc::new(Verifier::new(trusted)?);
     let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| TrustError::Unusable(error.to_string()))?;
-    let mut config = config.with_root_certificates(roots).with_no_client_auth();
+    let mut config =
+        config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.resumption = Resumption::disabled();
     Ok(config)
 }
 
-fn roots(text: &[u8]) -> Result<RootCertStore, TrustError> {
+pub(crate) fn roots(text: &[u8]) -> Result<RootCertStore, TrustError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(text)? {
         roots.add(certificate).map_err(|error| TrustError::Unusable(error.to_string()))?;
@@ -122,7 +139,8 @@ fn roots(text: &[u8]) -> Result<RootCertStore, TrustError> {
     Ok(roots)
 }
 
-fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TrustError> {
+/// Returns at least one.
+pub(crate) fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TrustError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).take(TRUSTED_MAX).collect();
     let found = found.map_err(|error| TrustError::Unusable(error.to_string()))?;
     if found.is_empty() { Err(TrustError::NoCertificate) } else { Ok(found) }

@@ -9,13 +9,19 @@ use std::{
     time::Duration,
 };
 
-use crate::{Authority, AuthorityError, ClientAuthority, TrustError};
+use rustls::ServerConfig;
+
+use crate::{
+    Authority, AuthorityError, ClientAuthority, TrustError, configs::signing_key, own_server,
+};
 
 /// The file with the authority.
 pub const AUTHORITY_FILE: &str = "cluster.pem";
 /// A certificate and its key that clients are shown instead of those that the node makes.
 pub const OWN_CERTIFICATE_FILE: &str = "tls.crt";
 pub const OWN_KEY_FILE: &str = "tls.key";
+/// The CA that issued [`OWN_CERTIFICATE_FILE`], under the name that cert-manager gives it. Brokers do not read it.
+pub const OWN_CA_FILE: &str = "ca.crt";
 /// Authorities whose certificates clients may log in with.
 pub const CLIENT_AUTHORITY_FILE: &str = "client-ca.crt";
 /// Whose tokens clients may log in with, and the issuer's public keys.
@@ -75,8 +81,21 @@ impl std::fmt::Debug for Files {
 }
 
 impl Files {
-    /// Reads them.
+    /// Reads them. It requires [`TOKEN_KEYS_FILE`] beside [`TOKEN_ISSUER_FILE`], which a directory lacks if its issuers
+    /// name other sources of keys; [`Files::read_certificates`] accepts those too.
     pub fn read(dir: &Path) -> Result<Self, DirectoryError> {
+        let certificates = Self::read_certificates(dir)?;
+        let path = dir.join(TOKEN_ISSUER_FILE);
+        let tokens = match (read(&path)?, read(&dir.join(TOKEN_KEYS_FILE))?) {
+            (None, _) => None,
+            (Some(_), None) => return Err(DirectoryError::NoTokenKeys { path }),
+            (Some(issuer), Some(keys)) => Some((issuer, keys)),
+        };
+        Ok(Self { tokens, ..certificates })
+    }
+
+    /// Reads all but the files of token issuers.
+    pub fn read_certificates(dir: &Path) -> Result<Self, DirectoryError> {
         let authority = read_secret(&dir.join(AUTHORITY_FILE))?;
         let authority = authority.ok_or_else(|| DirectoryError::Missing { dir: dir.to_owned() })?;
         let own = match read(&dir.join(OWN_CERTIFICATE_FILE))? {
@@ -89,13 +108,21 @@ impl Files {
             }
         };
         let clients = read(&dir.join(CLIENT_AUTHORITY_FILE))?;
-        let path = dir.join(TOKEN_ISSUER_FILE);
-        let tokens = match (read(&path)?, read(&dir.join(TOKEN_KEYS_FILE))?) {
-            (None, _) => None,
-            (Some(_), None) => return Err(DirectoryError::NoTokenKeys { path }),
-            (Some(issuer), Some(keys)) => Some((issuer, keys)),
-        };
-        Ok(Self { authority, own, clients, tokens })
+        Ok(Self { authority, own, clients, tokens: None })
+    }
+
+    /// The server settings with the operator's own certificate, if there is one. An error names the file at fault.
+    pub fn own_server(
+        &self,
+        dir: &Path,
+        clients: &ClientAuthority,
+    ) -> Result<Option<ServerConfig>, DirectoryError> {
+        let Some((chain, key)) = &self.own else { return Ok(None) };
+        let blame = |file, source| DirectoryError::Own { path: dir.join(file), source };
+        signing_key(key).map_err(|source| blame(OWN_KEY_FILE, source))?;
+        own_server(chain, key, clients)
+            .map(Some)
+            .map_err(|source| blame(OWN_CERTIFICATE_FILE, source))
     }
 
     /// Whose certificates clients may log in with.
@@ -146,7 +173,8 @@ fn read_secret(path: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
     Ok(content)
 }
 
-fn read(path: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
+/// Reads a file of at most 1 MiB. `None`: it does not exist.
+pub fn read(path: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -2,7 +2,11 @@
 
 use std::io;
 
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherError};
+use rustls::{
+    AlertDescription, CertificateError, Error, InvalidMessage, OtherError, PeerIncompatible,
+};
+
+use crate::KEY_TYPES;
 
 /// Says what ended a handshake, and what to do about it.
 pub fn explain(error: &io::Error) -> String {
@@ -21,6 +25,10 @@ pub fn explain(error: &io::Error) -> String {
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the other side does not speak TLS".to_owned()
+        }
+        Error::PeerIncompatible(PeerIncompatible::NoSignatureSchemesInCommon) => {
+            "the other side does not support the type of the key in the certificate shown here"
+                .to_owned()
         }
         Error::AlertReceived(alert) => refused(*alert),
         _ => tls.to_string(),
@@ -48,6 +56,11 @@ fn certificate(problem: &CertificateError) -> String {
         CertificateError::NotValidForName => {
             "the other side's certificate is for another name; connect by a name that it has".to_owned()
         }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
+            "the other side's certificate or its CA uses an unsupported algorithm; supported are {KEY_TYPES}; \
+             signatures need SHA-256 or SHA-384, or SHA-512 with RSA"
+        ),
         CertificateError::Other(OtherError(source)) => match source.downcast_ref() {
             Some(webpki::Error::UnsupportedCertVersion) => {
                 "the other side's certificate is of X.509 version 1; sign it anew with an extension, as `openssl x509 \

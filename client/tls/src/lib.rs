@@ -9,6 +9,9 @@ mod configs;
 pub mod directory;
 mod explain;
 mod member;
+mod trust;
+#[cfg(feature = "x509")]
+pub mod x509;
 
 #[cfg(test)]
 mod tests;
@@ -17,12 +20,18 @@ use std::sync::Arc;
 
 use rustls::{CipherSuite, NamedGroup, crypto::CryptoProvider};
 
+#[cfg(feature = "system-roots")]
+pub use self::trust::system_certificates;
 pub use self::{
     authority::{Authority, AuthorityError, CERTIFICATE_VALID},
     configs::{ClientAuthority, TrustError, client_config, own_server},
     explain::explain,
     member::{Member, any_node_name, node_name},
+    trust::{pem_certificates, root_certificates, trusts},
 };
+
+/// The supported types of keys, for messages.
+pub const KEY_TYPES: &str = "RSA with at least 2048 bits, ECDSA with P-256 or P-384, and Ed25519";
 
 /// What a client offers by ALPN (RFC 7301) if it has a certificate of the cluster's authority. Others are never asked
 /// for a certificate.

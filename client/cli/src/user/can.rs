@@ -67,8 +67,7 @@ impl Report for Answer {
 pub(super) async fn run(session: &Session, args: CanArgs) -> Result<Exit, CliError> {
     let CanArgs { holder, operation, topic, group } = args;
     let admin = session.admin().await?;
-    holder.check(&admin).await?;
-    let user = holder.name;
+    let user = holder.principal(&admin).await?;
     let (resource, name) = match group {
         Some(group) => (ResourceKind::Group, group),
         None => (ResourceKind::Topic, topic.unwrap_or_default()),

@@ -52,7 +52,7 @@ pub(super) async fn run(session: &Session, args: CreateArgs) -> Result<Exit, Cli
         add_rules: rights.rules(&name),
         ..AccessChanges::default()
     };
-    let login = NewLogin::new(session, &admin, name, secret).await?;
+    let login = NewLogin::new(session, &admin, name, secret, &print).await?;
     print.prepare()?;
     for outcome in admin.change_access(changes).await? {
         outcome.map_err(|failure| CliError::from_failure(&failure))?;

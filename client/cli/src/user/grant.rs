@@ -1,8 +1,10 @@
 //! `tidemark user grant` and `revoke`: changes what a user may do.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use serde::Serialize;
-use tidemark_client::AccessChanges;
+use tidemark_client::{AccessChanges, Admin};
 use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, Rule};
 
 use super::{
@@ -20,6 +22,7 @@ use crate::{
 #[command(after_help = "\
 Examples:
   tidemark user grant shop --produce invoices
+  tidemark user grant --certificate shop.crt --produce invoices
   tidemark user grant shop --allow 'delete topic orders'")]
 pub(crate) struct GrantArgs {
     #[command(flatten)]
@@ -161,52 +164,69 @@ impl Report for Granted {
 }
 
 pub(super) async fn grant(session: &Session, args: GrantArgs) -> Result<Exit, CliError> {
+    args.change.require_rights()?;
     let Change { holder, rights, allow } = args.change;
-    let mut add_rules = named(&holder.name, &rights, &allow)?;
-    add_rules.extend(rights.own(&holder.name));
-    change(session, holder, AccessChanges { add_rules, ..AccessChanges::default() }).await
+    let admin = session.admin().await?;
+    let user = holder.principal(&admin).await?;
+    let add_rules = [named(&user, &rights, &allow), rights.own(&user)].concat();
+    change(session, &admin, user, AccessChanges { add_rules, ..AccessChanges::default() }).await
 }
 
 pub(super) async fn revoke(session: &Session, args: RevokeArgs) -> Result<Exit, CliError> {
+    args.change.require_rights()?;
     let Change { holder, rights, allow } = args.change;
-    let named = named(&holder.name, &rights, &allow)?;
-    let known = session.admin().await?.describe_access(Some(&holder.name)).await?.rules;
-    let remove_rules = revoked(&holder.name, &rights, named, &known);
-    change(session, holder, AccessChanges { remove_rules, ..AccessChanges::default() }).await
+    let admin = session.admin().await?;
+    let user = holder.principal(&admin).await?;
+    let known = admin.describe_access(Some(&user)).await?.rules;
+    // A subject may be stored in several spellings, and its own groups are named after the one that was granted.
+    let spellings: BTreeSet<&str> = known.iter().map(|rule| &*rule.user).chain([&*user]).collect();
+    let named = spellings.iter().flat_map(|user| named(user, &rights, &allow)).collect();
+    let remove_rules = revoked(spellings, &rights, named, &known);
+    change(session, &admin, user, AccessChanges { remove_rules, ..AccessChanges::default() }).await
 }
 
 /// What a user loses that has the rules `known`.
-fn revoked(user: &str, rights: &Rights, named: Vec<Rule>, known: &[Rule]) -> Vec<Rule> {
+fn revoked<'a>(
+    spellings: impl IntoIterator<Item = &'a str>,
+    rights: &Rights,
+    named: Vec<Rule>,
+    known: &[Rule],
+) -> Vec<Rule> {
     // What goes with the right to topics stays as long as there is another one.
     let has_other = |operation| {
         let mut left = known.iter().filter(|rule| !named.contains(rule));
         left.any(|rule| rule.resource == ResourceKind::Topic && rule.operation == operation)
     };
-    let own = [rights.own(user), rights.former(user)].concat();
-    let own: Vec<_> = own.into_iter().filter(|rule| !has_other(rule.operation)).collect();
+    let own =
+        spellings.into_iter().flat_map(|user| [rights.own(user), rights.former(user)].concat());
+    let own: Vec<_> = own.filter(|rule| !has_other(rule.operation)).collect();
     [named, own].concat()
 }
 
 /// The rules that the options name.
-fn named(user: &str, rights: &Rights, allow: &[Allowed]) -> Result<Vec<Rule>, CliError> {
+fn named(user: &str, rights: &Rights, allow: &[Allowed]) -> Vec<Rule> {
     let mut rules = rights.named(user);
     rules.extend(allow.iter().map(|allowed| allowed.rule(user)));
-    if rules.is_empty() {
-        return Err(CliError::usage(
-            "name a right: --produce, --consume, --group, --admin or --allow",
-        ));
+    rules
+}
+
+impl Change {
+    fn require_rights(&self) -> Result<(), CliError> {
+        if named(&self.holder.name, &self.rights, &self.allow).is_empty() {
+            return Err(CliError::usage(
+                "name a right: --produce, --consume, --group, --admin or --allow",
+            ));
+        }
+        Ok(())
     }
-    Ok(rules)
 }
 
 async fn change(
     session: &Session,
-    holder: Holder,
+    admin: &Admin,
+    user: String,
     changes: AccessChanges,
 ) -> Result<Exit, CliError> {
-    let admin = session.admin().await?;
-    holder.check(&admin).await?;
-    let user = holder.name;
     for outcome in admin.change_access(changes).await? {
         outcome.map_err(|failure| CliError::from_failure(&failure))?;
     }
@@ -242,7 +262,7 @@ mod tests {
         let former = [orders.named("shop"), orders.former("shop")].concat();
         let known = [prices.rules("shop"), former].concat();
         let revoke = |rights: &Rights, known: &[Rule]| {
-            let revoked = revoked("shop", rights, rights.named("shop"), known);
+            let revoked = revoked(["shop"], rights, rights.named("shop"), known);
             known.iter().filter(|rule| !revoked.contains(rule)).cloned().collect::<Vec<_>>()
         };
         let left = revoke(&prices, &known);

@@ -41,7 +41,7 @@ pub(super) async fn run(session: &Session, args: PasswordArgs) -> Result<Exit, C
     }
     let secret = Secret::obtain(source)?;
     let set_verifiers = secret.verifiers(&name);
-    let login = NewLogin::new(session, &admin, name, secret).await?;
+    let login = NewLogin::new(session, &admin, name, secret, &print).await?;
     print.prepare()?;
     let changes = AccessChanges { set_verifiers, ..AccessChanges::default() };
     for outcome in admin.change_access(changes).await? {

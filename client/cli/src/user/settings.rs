@@ -1,9 +1,8 @@
 //! What a program needs to connect as a user, as text that it can take as it is.
 
 use std::{
-    env,
     fmt::Write as _,
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -11,9 +10,9 @@ use clap::ValueEnum;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 use serde::Serialize;
 use tidemark_client::Admin;
-use tidemark_protocol::messages::MetadataResponse;
+use tidemark_protocol::messages::{BrokerMetadata, MetadataResponse};
 
-use super::{save, secret::Secret};
+use super::{endpoints, save, secret::Secret};
 use crate::{
     exit::CliError,
     output::{self, Page, Report, Tone},
@@ -104,10 +103,17 @@ impl NewLogin {
         admin: &Admin,
         user: String,
         secret: Secret,
+        print: &Print,
     ) -> Result<Self, CliError> {
-        let ca = trusted(session)?;
+        let mut ca = session.security()?.trusted_pem().map(certificates);
         let known = admin.metadata(Some(Vec::new())).await?;
-        let brokers = brokers(session.brokers.clone(), &known);
+        let mut brokers = brokers(session.brokers.clone(), &known);
+        let has_settings = print.program.is_some() || print.dir.is_some();
+        if has_settings && let Some(own_ca) = &ca {
+            let reached = known.brokers.iter().find(|one| one.id == known.broker_id).map(address);
+            let verified = endpoints::verify(own_ca, &session.brokers, brokers, reached).await?;
+            (brokers, ca) = (verified.brokers, Some(verified.ca));
+        }
         let Secret { password, is_chosen } = secret;
         Ok(Self { brokers, user, password, ca, is_chosen })
     }
@@ -216,15 +222,17 @@ impl NewLogin {
 fn brokers(reached: Vec<String>, known: &MetadataResponse) -> Vec<String> {
     let mut brokers = reached;
     let others = known.brokers.iter().filter(|one| one.id != known.broker_id && !one.fenced);
-    for one in others {
-        let host =
-            if one.host.contains(':') { format!("[{}]", one.host) } else { one.host.clone() };
-        let address = format!("{host}:{}", one.port);
+    for address in others.map(address) {
         if brokers.len() < BROKERS && !brokers.contains(&address) {
             brokers.push(address);
         }
     }
     brokers
+}
+
+fn address(broker: &BrokerMetadata) -> String {
+    let BrokerMetadata { host, port, .. } = broker;
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// A value in a file of Java's properties, which is Latin-1.
@@ -250,18 +258,6 @@ fn keep_private() {
     }
 }
 
-/// The certificates that this program trusts itself, without any key beside them.
-fn trusted(session: &Session) -> Result<Option<String>, CliError> {
-    let variable = |name| env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
-    let own = || variable("TIDEMARK_SECURITY_DIR").map(|dir| dir.join("cluster.pem"));
-    let Some(path) = session.ca.clone().or_else(own).or_else(|| variable("TIDEMARK_CA")) else {
-        return Ok(None);
-    };
-    let text = fs::read_to_string(&path)
-        .map_err(|error| CliError::usage(format!("cannot read {}: {error}", path.display())))?;
-    Ok(Some(certificates(&text)))
-}
-
 /// Only the certificates of a PEM text: the file of a cluster has its key, too.
 fn certificates(text: &str) -> String {
     let blocks = text.split("-----BEGIN CERTIFICATE-----").skip(1);
@@ -278,8 +274,6 @@ fn certificates(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tidemark_protocol::messages::BrokerMetadata;
-
     use super::*;
 
     const PEM: &str = "-----BEGIN PRIVATE KEY-----\nsecret\n-----END PRIVATE KEY-----\n\
