@@ -9,7 +9,7 @@ use crate::{
     connection::BufferPool,
     coordinators::Coordinators,
     lag::LagWatch,
-    login::{Issuer, Logins},
+    login::{Issuers, Logins},
     metrics::connections::Traffic,
     node::Node,
     quotas::Quotas,
@@ -77,8 +77,8 @@ impl Broker {
     }
 
     /// Whose tokens clients may log in with.
-    pub(crate) fn token_issuer(&self) -> Option<Arc<Issuer>> {
-        self.tls.as_ref()?.token_issuer()
+    pub(crate) fn token_issuers(&self) -> Option<Arc<Issuers>> {
+        self.tls.as_ref()?.token_issuers()
     }
 
     /// What clients may do that have not logged in.

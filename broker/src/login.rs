@@ -18,10 +18,10 @@ use tidemark_protocol::{TimestampMs, messages::Mechanism};
 
 pub(crate) use self::{
     host::Logins,
-    issuer::Issuer,
+    issuer::{IssuerConfig, Issuers},
     session::{Answer, Session, Told},
 };
-use self::{plain::PasswordCheck, scram::Scram};
+use self::{plain::PasswordCheck, scram::Scram, token::PendingToken};
 use crate::access::Identity;
 
 /// How a client logs in.
@@ -39,7 +39,7 @@ pub(crate) enum Sasl {
 pub(crate) enum Login {
     Scram(Scram),
     Plain,
-    Token(Option<Arc<Issuer>>),
+    Token(Option<Arc<Issuers>>),
 }
 
 /// What a message of the client leads to.
@@ -56,6 +56,8 @@ pub(crate) enum End {
     Decided(Result<Accepted, Refused>),
     /// Takes milliseconds of processor time, and decides.
     Check(PasswordCheck),
+    /// Decides once the issuer's keys have been fetched again.
+    AwaitKey(PendingToken),
 }
 
 /// The client has proved who it is.
@@ -76,7 +78,7 @@ pub(crate) struct Refused {
     pub(crate) reason: Reason,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
     /// The cluster has no such user, or none that can log in with the mechanism.
     UnknownUser,
@@ -85,8 +87,11 @@ pub(crate) enum Reason {
     ForAnother,
     /// The message is none of the mechanism.
     Malformed(&'static str),
-    /// The token does not count.
-    Token(&'static str),
+    /// The token is refused. `claims` is for the log, if the token could be read.
+    Token {
+        why: &'static str,
+        claims: Option<String>,
+    },
 }
 
 /// What a client may choose, the strongest first: no passwords in a cluster without users. `is_private`: the connection
@@ -125,7 +130,7 @@ impl Sasl {
 
 impl Login {
     /// `issuer`: whose tokens the cluster takes.
-    pub(crate) fn with(sasl: Sasl, issuer: Option<Arc<Issuer>>) -> Self {
+    pub(crate) fn with(sasl: Sasl, issuer: Option<Arc<Issuers>>) -> Self {
         match sasl {
             Sasl::Scram(mechanism) => Self::Scram(Scram::new(mechanism)),
             Sasl::Plain => Self::Plain,
@@ -138,7 +143,7 @@ impl Login {
         match self {
             Self::Scram(scram) => scram.next(message, access, nonce),
             Self::Plain => plain::read(message, access),
-            Self::Token(issuer) => token::read(message, issuer.as_deref()),
+            Self::Token(issuer) => token::read(message, issuer.clone()),
         }
     }
 }
@@ -152,7 +157,7 @@ impl Refused {
             }
             Reason::ForAnother => "a client can act only as the user it logs in as".to_owned(),
             Reason::Malformed(why) => format!("this is no message of a login: {why}"),
-            Reason::Token(why) => format!("the token does not count: {why}"),
+            Reason::Token { why, .. } => format!("the token does not count: {why}"),
         }
     }
 
@@ -162,7 +167,7 @@ impl Refused {
             Reason::UnknownUser => "there is no such user with a password for this mechanism",
             Reason::WrongPassword => "the password is wrong",
             Reason::ForAnother => "it wants to act as another user",
-            Reason::Malformed(why) | Reason::Token(why) => why,
+            Reason::Malformed(why) | Reason::Token { why, .. } => why,
         }
     }
 }

@@ -10,33 +10,36 @@ use std::{
     collections::BTreeMap,
     fmt, io,
     net::{IpAddr, SocketAddr},
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, Once, PoisonError},
     time::Duration,
 };
 
 use rustls::{
     ClientConfig, ServerConfig,
+    pki_types::CertificateDer,
     server::{Acceptor, ClientHello},
 };
 use tidemark_controller::Image;
 use tidemark_protocol::NodeId;
 use tidemark_tls::{
-    AuthorityError, CERTIFICATE_VALID, ClientAuthority, MEMBER_PROTOCOL, Member, TrustError,
-    directory::{DirectoryError, Files, OWN_CERTIFICATE_FILE, TOKEN_ISSUER_FILE, create_authority},
-    node_name, own_server,
+    AuthorityError, CERTIFICATE_VALID, ClientAuthority, KEY_TYPES, MEMBER_PROTOCOL, Member,
+    directory::{
+        CLIENT_AUTHORITY_FILE, DirectoryError, Files, TOKEN_ISSUER_FILE, create_authority,
+    },
+    node_name, x509,
 };
 
 use tokio::{net::TcpStream, sync::watch, task::spawn_blocking};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client, server};
 use x509_cert::der::DateTime;
 
-pub(crate) use self::certificate::subject;
+pub(crate) use self::certificate::principal;
 use self::{certificate::end_of_first, enforcement::Enforcement};
 use crate::{
     access::Identity,
     config::Config,
-    login::Issuer,
+    login::{IssuerConfig, Issuers},
     process::{
         clock::Clock,
         health::{Health, Reason},
@@ -59,6 +62,7 @@ pub(crate) struct Tls {
     hosts: Vec<String>,
     clock: Clock,
     keys: Mutex<Arc<Keys>>,
+    issuers: watch::Sender<Arc<Issuers>>,
     enforcement: Enforcement,
 }
 
@@ -74,7 +78,8 @@ struct Keys {
     /// With the certificate that the directory has for clients.
     own: Option<Arc<ServerConfig>>,
     clients: ClientAuthority,
-    tokens: Option<Arc<Issuer>>,
+    /// Limits the warning about a client certificate without a name to one a day.
+    nameless_client: Once,
     /// With certificates made for the names that clients ask for.
     named: Mutex<BTreeMap<String, Arc<ServerConfig>>>,
 }
@@ -92,20 +97,23 @@ impl Tls {
         let mut hosts = vec!["localhost".to_owned()];
         hosts.extend(advertised.filter_map(|address| Some(host_of(address)?.to_owned())));
         hosts.extend(rustix::system::uname().nodename().to_str().ok().map(str::to_owned));
+        hosts.extend_from_slice(&config.added.tls_names);
         let data_dir = config.data_dir.clone();
         let open = move || {
-            let files = match Files::read(&dir) {
+            let files = match Files::read_certificates(&dir) {
                 Err(DirectoryError::Missing { .. }) if is_alone => {
                     let path = create_authority(&dir, wall(&clock))?;
                     tracing::info!(path = %path.display(), "made the key of this cluster");
-                    Files::read(&dir)?
+                    Files::read_certificates(&dir)?
                 }
                 read => read?,
             };
             let keys = Mutex::new(Arc::new(Keys::make(&dir, files, node, &clock)?));
+            let issuers = load_issuers(&dir, IssuerConfig::read_all(&dir)?, &Issuers::default())?;
+            let issuers = watch::Sender::new(issuers);
             let enforcement = Enforcement::read(&data_dir)
                 .map_err(|source| DirectoryError::Io { path: data_dir, source })?;
-            Ok(Some(Arc::new(Self { dir, node, hosts, clock, keys, enforcement })))
+            Ok(Some(Arc::new(Self { dir, node, hosts, clock, keys, issuers, enforcement })))
         };
         spawn_blocking(open).await.expect("reading a few files does not panic")
     }
@@ -130,11 +138,34 @@ impl Tls {
         self.enforcement.follow(images, shutdown).await;
     }
 
-    /// Looks for replaced files, and renews the certificates, until shutdown.
+    /// Looks for replaced files, renews the certificates and fetches the keys of token issuers, until shutdown.
     pub(crate) async fn keep(self: Arc<Self>, health: Health, shutdown: Shutdown) {
+        tokio::join!(
+            self.watch_files(health, &shutdown),
+            shutdown.or_stop(self.fetch_token_keys())
+        );
+    }
+
+    async fn fetch_token_keys(&self) {
+        let mut changes = self.issuers.subscribe();
+        loop {
+            let issuers = Arc::clone(&changes.borrow_and_update());
+            let fetching = async {
+                issuers.fetch_keys().await;
+                std::future::pending().await
+            };
+            tokio::select! {
+                biased;
+                changed = changes.changed() => changed.expect("`self` has the sender"),
+                () = fetching => {}
+            }
+        }
+    }
+
+    async fn watch_files(self: &Arc<Self>, health: Health, shutdown: &Shutdown) {
         let mut said = String::new();
         while shutdown.or_stop(tokio::time::sleep(LOOK_INTERVAL)).await.is_some() {
-            let tls = Arc::clone(&self);
+            let tls = Arc::clone(self);
             let looked = spawn_blocking(move || tls.look()).await;
             match looked.expect("reading a few files does not panic") {
                 Ok(()) => {
@@ -154,11 +185,26 @@ impl Tls {
         }
     }
 
-    /// Files that cannot be used change nothing. Those that are in use serve for the renewal then.
+    /// Certificates and token issuers are reloaded independently, so that a bad file of one kind does not block the other.
     fn look(&self) -> Result<(), DirectoryError> {
+        let (certificates, issuers) = (self.reload_certificates(), self.reload_issuers());
+        certificates.and(issuers)
+    }
+
+    fn reload_issuers(&self) -> Result<(), DirectoryError> {
+        let (known, configs) =
+            (Arc::clone(&self.issuers.borrow()), IssuerConfig::read_all(&self.dir)?);
+        if !known.are_from(&configs) {
+            self.issuers.send_replace(load_issuers(&self.dir, configs, &known)?);
+        }
+        Ok(())
+    }
+
+    /// Files that cannot be used change nothing. Those that are in use serve for the renewal then.
+    fn reload_certificates(&self) -> Result<(), DirectoryError> {
         let known = self.keys();
         let make = |files| Keys::make(&self.dir, files, self.node, &self.clock).map(Arc::new);
-        let replaced = Files::read(&self.dir)
+        let replaced = Files::read_certificates(&self.dir)
             .and_then(|files| (files != known.files).then(|| make(files)).transpose());
         if let Ok(Some(keys)) = replaced {
             *self.lock() = keys;
@@ -202,7 +248,7 @@ impl Tls {
             let stream = begun.into_stream(config.map_err(io::Error::other)?).await?;
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             // Whatever other names it has: the authority may be one that does not know this cluster.
-            let identity = shown.and_then(subject).map_or(Identity::Anonymous, Identity::External);
+            let identity = shown.map_or(Identity::Anonymous, |shown| keys.identify(shown));
             return Ok((stream, identity));
         }
         let stream = begun.into_stream(Arc::clone(&keys.members)).await?;
@@ -226,8 +272,8 @@ impl Tls {
     }
 
     /// Whose tokens clients may log in with.
-    pub(crate) fn token_issuer(&self) -> Option<Arc<Issuer>> {
-        self.keys().tokens.clone()
+    pub(crate) fn token_issuers(&self) -> Option<Arc<Issuers>> {
+        Some(Arc::clone(&self.issuers.borrow())).filter(|issuers| !issuers.is_empty())
     }
 
     fn keys(&self) -> Arc<Keys> {
@@ -246,12 +292,7 @@ impl fmt::Debug for Tls {
 }
 
 impl Keys {
-    fn make(
-        dir: &std::path::Path,
-        files: Files,
-        node: NodeId,
-        clock: &Clock,
-    ) -> Result<Self, DirectoryError> {
+    fn make(dir: &Path, files: Files, node: NodeId, clock: &Clock) -> Result<Self, DirectoryError> {
         let authority = files.authority(dir)?;
         let unusable = |source: AuthorityError| DirectoryError::Authority {
             path: dir.join(tidemark_tls::directory::AUTHORITY_FILE),
@@ -261,16 +302,15 @@ impl Keys {
         let dialing = authority.member_client(Member::Node(node), now).map_err(unusable)?;
         let members = authority.member_server(node, now).map_err(unusable)?;
         let clients = files.clients(dir)?;
-        let issuer = files.tokens.as_ref().map(|(terms, keys)| Issuer::parse(terms, keys));
-        let tokens = issuer.transpose();
-        let path = dir.join(TOKEN_ISSUER_FILE);
-        let tokens = tokens.map_err(|why| DirectoryError::Tokens { path, why })?.map(Arc::new);
-        let own = files.own.as_ref().map(|(chain, key)| own_server(chain, key, &clients));
-        let own = own.transpose();
-        let own = own.map_err(|source: TrustError| DirectoryError::Own {
-            path: dir.join(OWN_CERTIFICATE_FILE),
-            source,
-        })?;
+        // Not an error: the other CAs in the file work, and so do clients that authenticate otherwise.
+        for subject in x509::unsupported_keys(files.clients.as_deref().unwrap_or_default()) {
+            tracing::warn!(
+                path = %dir.join(CLIENT_AUTHORITY_FILE).display(),
+                "clients of the CA {subject:?} cannot connect, because its key type is not supported; supported are \
+                 {KEY_TYPES}"
+            );
+        }
+        let own = files.own_server(dir, &clients)?;
         let shown = files.own.as_ref().and_then(|(chain, _)| end_of_first(chain));
         let valid_until = shown.into_iter().fold(now + CERTIFICATE_VALID, Duration::min);
         Ok(Self {
@@ -282,8 +322,18 @@ impl Keys {
             members: Arc::new(members),
             own: own.map(Arc::new),
             clients,
-            tokens,
+            nameless_client: Once::new(),
             named: Mutex::default(),
+        })
+    }
+
+    /// A client whose certificate has no name stays anonymous, and can still authenticate with SASL.
+    fn identify(&self, certificate: &CertificateDer<'_>) -> Identity {
+        principal(certificate).map(Identity::External).unwrap_or_else(|error| {
+            self.nameless_client.call_once(|| {
+                tracing::warn!("a client counts as anonymous despite its certificate: {error}");
+            });
+            Identity::Anonymous
         })
     }
 
@@ -317,6 +367,17 @@ impl Keys {
         known.insert(asked, Arc::clone(&config));
         Ok(config)
     }
+}
+
+fn load_issuers(
+    dir: &Path,
+    configs: Vec<IssuerConfig>,
+    previous: &Issuers,
+) -> Result<Arc<Issuers>, DirectoryError> {
+    let unusable = |why| DirectoryError::Tokens { path: dir.join(TOKEN_ISSUER_FILE), why };
+    let issuers = Issuers::new(configs, previous).map_err(unusable)?;
+    issuers.log_key_files();
+    Ok(Arc::new(issuers))
 }
 
 fn wall(clock: &Clock) -> Duration {

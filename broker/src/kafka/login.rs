@@ -50,7 +50,8 @@ pub(super) struct Logins {
 
 /// What a client may choose on this connection.
 pub(super) fn offered(broker: &Broker, is_private: bool) -> Vec<Sasl> {
-    login::offered(broker.image().access(), is_private, broker.token_issuer().is_some()).collect()
+    let is_private = is_private || broker.config.added.sasl_plain_without_tls;
+    login::offered(broker.image().access(), is_private, broker.token_issuers().is_some()).collect()
 }
 
 /// Takes what belongs to a login, and what the client may not ask now. Returns all else.
@@ -104,7 +105,7 @@ fn shake_hands(door: &mut KafkaDoor, request: Request) -> Begun {
         ready(response.with_mechanisms(names.collect()))
     });
     if let Some(sasl) = chosen {
-        door.logins.session.begin(sasl, door.broker.token_issuer());
+        door.logins.session.begin(sasl, door.broker.token_issuers());
         door.logins.are_bare = are_bare;
     }
     begun

@@ -75,6 +75,10 @@ impl Logins {
     ) -> Result<Accepted, String> {
         let decision = match end {
             End::Check(check) => self.compare(check).await,
+            End::AwaitKey(token) => {
+                self.tasks.shutdown().or_stop(token.wait_for_key()).await;
+                token.decide()
+            }
             End::Decided(decision) => decision,
         };
         self.metrics.logins().ended(sasl.name(), decision.is_ok());

@@ -1,153 +1,314 @@
-//! Tokens (RFC 7519) of an issuer that the operator of the cluster trusts, such as Keycloak or Entra.
+//! Tokens (RFC 7519) of the issuers that the operator trusts, such as Keycloak, Entra or Cognito.
 //!
-//! The broker asks no other service: it checks a token with the issuer's public keys, which the operator has put beside the
-//! cluster's secret.
+//! A broker verifies a token locally, with the public keys of the issuer that the token names. The keys come from a file
+//! or from a URL, and the operator configures both: nothing in a token decides where the broker connects.
 
-use std::collections::HashSet;
+mod config;
+mod download;
+mod keys;
+mod remote;
+mod signature;
 
-use jsonwebtoken::{
-    Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, Validation,
-    crypto::{CryptoProvider, JwtVerifier, KeyUtils},
-    decode, decode_header,
-    errors::{Error, ErrorKind},
-    jwk::{Jwk, PublicKeyUse},
-    signature::{self, Verifier},
+use std::{
+    collections::HashSet,
+    str::FromStr,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
-use ring::signature as algorithms;
-use serde::Deserialize;
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use futures_util::future::join_all;
+use jsonwebtoken::{
+    Algorithm, Validation, decode,
+    errors::{Error, ErrorKind},
+};
 use serde_json::{Map, Value};
+use tidemark_controller::access::PRINCIPAL_BYTES_MAX;
 use tidemark_protocol::TimestampMs;
 
-/// Most keys of an issuer. Without a key's name in a token, all are tried.
-const KEYS_MAX: usize = 64;
+pub(crate) use self::config::IssuerConfig;
+use self::{
+    config::KeySource,
+    keys::{Key, KeySet},
+    remote::{RemoteKeys, Timing},
+};
+use crate::process::clock::Clock;
+
 /// For clocks that differ.
 const LEEWAY_SECONDS: u32 = 60;
-/// Longest name that rules can have.
-const NAME_BYTES_MAX: usize = 128;
+/// Longest value from a token or a key set in a log line.
+const EXCERPT_CHARS_MAX: usize = 160;
 
-/// Checks signatures with `ring`, as TLS does.
-static CRYPTOGRAPHY: CryptoProvider = CryptoProvider {
-    signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
-    verifier_factory: |algorithm, key| {
-        Ok(Box::new(Signature { algorithm: *algorithm, key: key.clone() }))
-    },
-    key_utils: KeyUtils::new_unimplemented(),
-};
+const NOT_A_TOKEN: &str = "it is no signed JSON Web Token";
+const UNKNOWN_KEY: &str = "the issuer's keys do not have the one that has signed it";
+const MISSING_CLAIM: &str = "it does not say its issuer, its audience and its end";
 
-/// What the operator says about the tokens that are taken.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Terms {
-    /// `iss` of each token.
-    issuer: String,
-    /// What `aud` of each token has to name, so that a token for another service does not open this one.
-    audience: String,
-    /// Which claim has the user's name.
-    #[serde(default = "subject")]
-    user_claim: String,
-}
+/// All trusted issuers.
+#[derive(Debug, Default)]
+pub(crate) struct Issuers(Vec<Issuer>);
 
-fn subject() -> String {
-    "sub".to_owned()
-}
-
-/// The key set of an issuer (RFC 7517). Keys of unknown kinds are left out.
-#[derive(Deserialize)]
-struct KeySet {
-    keys: Vec<Value>,
-}
-
-/// An issuer, with its keys.
 #[derive(Debug)]
-pub(crate) struct Issuer {
-    user_claim: String,
-    keys: Vec<Key>,
+struct Issuer {
+    config: IssuerConfig,
+    keys: Keys,
 }
 
 #[derive(Debug)]
-struct Key {
-    name: Option<String>,
-    decoding: DecodingKey,
-    validation: Validation,
+enum Keys {
+    File { set: Arc<KeySet>, modified: SystemTime },
+    Remote(Arc<RemoteKeys>),
 }
 
-/// A token that is in order.
+/// The user of a valid token.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Holder {
     pub(super) user: String,
-    /// When the token no longer counts.
+    /// When the token expires.
     pub(super) until_ms: TimestampMs,
 }
 
-impl Issuer {
-    /// Reads the two files. Returns what is wrong with one of them, to stand behind its name.
-    pub(crate) fn parse(terms: &[u8], keys: &[u8]) -> Result<Self, String> {
-        // It is the same each time.
-        CRYPTOGRAPHY.install_default().ok();
-        let terms: Terms = toml::from_slice(terms).map_err(|error| error.to_string())?;
-        let set: KeySet = serde_json::from_slice(keys)
-            .map_err(|error| format!("the issuer's keys are no key set (JWKS): {error}"))?;
-        if set.keys.len() > KEYS_MAX {
-            return Err(format!("the issuer has {} keys, more than {KEYS_MAX}", set.keys.len()));
-        }
-        let read = |key| Key::new(serde_json::from_value(key).ok()?, &terms);
-        let keys: Vec<_> = set.keys.into_iter().filter_map(read).collect();
-        if keys.is_empty() {
-            return Err("none of the issuer's keys can check a signature".to_owned());
-        }
-        Ok(Self { user_claim: terms.user_claim, keys })
+/// The state of one issuer's keys, for metrics.
+#[derive(Debug)]
+pub(crate) struct KeyStatus<'a> {
+    pub(crate) issuer: &'a str,
+    pub(crate) usable: usize,
+    pub(crate) age_seconds: f64,
+}
+
+/// A token whose signature has not been verified. Its content only selects the key, and explains a refusal.
+pub(super) struct Token {
+    text: String,
+    header: Value,
+    claims: Value,
+}
+
+impl Token {
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        let object = |part: &str| {
+            let json = BASE64_URL_SAFE_NO_PAD.decode(part).ok()?;
+            serde_json::from_slice(&json).ok().map(Value::Object)
+        };
+        let mut parts = text.split('.').map(object);
+        let (Some(Some(header)), Some(Some(claims))) = (parts.next(), parts.next()) else {
+            return Err(NOT_A_TOKEN);
+        };
+        Ok(Self { text: text.to_owned(), header, claims })
     }
 
-    /// Returns whose token it is, or why it does not count.
-    pub(super) fn check(&self, token: &str) -> Result<Holder, &'static str> {
-        let header = decode_header(token).map_err(|_| "it is no signed JSON Web Token")?;
-        let is_asked = |key: &&Key| header.kid.is_none() || key.name == header.kid;
-        let mut why = "the issuer's keys do not have the one that has signed it";
-        for key in self.keys.iter().filter(is_asked) {
-            match decode::<Map<String, Value>>(token, &key.decoding, &key.validation) {
-                Ok(token) => return self.holder(&token.claims),
-                Err(error) => why = reason(&error),
+    fn key_id(&self) -> Option<&str> {
+        self.header["kid"].as_str()
+    }
+}
+
+impl Issuers {
+    /// Keys that `previous` has fetched from the same URL stay in use.
+    pub(crate) fn new(configs: Vec<IssuerConfig>, previous: &Self) -> Result<Self, String> {
+        Self::with_timing(configs, previous, Timing::DEFAULT)
+    }
+
+    fn with_timing(
+        configs: Vec<IssuerConfig>,
+        previous: &Self,
+        timing: Timing,
+    ) -> Result<Self, String> {
+        signature::install();
+        let issuers = configs.into_iter().map(|config| {
+            let earlier = previous.0.iter().find(|earlier| earlier.config.issuer == config.issuer);
+            let keys = Keys::new(&config, earlier.map(|earlier| &earlier.keys), timing);
+            let keys = keys.map_err(|why| format!("issuer {:?}: {why}", config.issuer))?;
+            Ok(Issuer { config, keys })
+        });
+        issuers.collect::<Result<_, _>>().map(Self)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether these issuers were made from these files.
+    pub(crate) fn are_from(&self, configs: &[IssuerConfig]) -> bool {
+        self.0.iter().map(|issuer| &issuer.config).eq(configs)
+    }
+
+    /// Logs which keys of each file are used. Keys from a URL are logged when they arrive.
+    pub(crate) fn log_key_files(&self) {
+        for Issuer { config, keys } in &self.0 {
+            if let Keys::File { set, .. } = keys {
+                tracing::info!(issuer = config.issuer, "read token keys; {}", set.summary());
+            }
+        }
+    }
+
+    /// Keeps the keys from URLs current. Returns only if there are none.
+    pub(crate) async fn fetch_keys(&self) {
+        let fetching = self.0.iter().filter_map(|issuer| match &issuer.keys {
+            Keys::Remote(remote) => Some(remote.run(&issuer.config.issuer)),
+            Keys::File { .. } => None,
+        });
+        join_all(fetching).await;
+    }
+
+    pub(crate) fn status(&self, clock: &Clock) -> impl Iterator<Item = KeyStatus<'_>> + use<'_> {
+        let now = UNIX_EPOCH + Duration::from_millis(clock.wall_ms().try_into().unwrap_or(0));
+        self.0.iter().map(move |Issuer { config, keys }| {
+            let age = match keys {
+                Keys::File { modified, .. } => now.duration_since(*modified).unwrap_or_default(),
+                Keys::Remote(remote) => remote.age(),
+            };
+            let usable = keys.current().keys.len();
+            KeyStatus { issuer: &config.issuer, usable, age_seconds: age.as_secs_f64() }
+        })
+    }
+
+    /// Returns whose token it is, or why it is refused.
+    pub(super) fn check(&self, token: &Token) -> Result<Holder, &'static str> {
+        match token.header["alg"].as_str() {
+            None | Some("none") => return Err(NOT_A_TOKEN),
+            Some(name) if Algorithm::from_str(name).is_err() => {
+                return Err(
+                    "its algorithm is not supported; use RS256, RS384, RS512, PS256, PS384, PS512, ES256, \
+                            ES384 or EdDSA",
+                );
+            }
+            Some(_) if token.claims["iss"].is_null() => return Err(MISSING_CLAIM),
+            Some(_) => {}
+        }
+        let issuer = self.issuer_of(token).ok_or("it is of another issuer")?;
+        let mut why = UNKNOWN_KEY;
+        for key in issuer.keys.current().candidates(token.key_id()) {
+            match decode::<Map<_, _>>(&token.text, &key.decoding, &issuer.validation(key)) {
+                Ok(verified) => return issuer.holder(&verified.claims.into()),
+                Err(error) if is_about_key(&error) => why = reason(&error),
+                Err(error) => return Err(reason(&error)),
             }
         }
         Err(why)
     }
 
-    fn holder(&self, claims: &Map<String, Value>) -> Result<Holder, &'static str> {
-        let user = claims.get(&self.user_claim).and_then(Value::as_str);
-        let user = user.ok_or("it does not have the claim with the user's name")?;
-        if user.is_empty() || user.len() > NAME_BYTES_MAX || user.chars().any(char::is_control) {
+    /// The token's key, if it is unknown and a fetch might bring it.
+    pub(super) fn missing_key(&self, token: &Token) -> Option<MissingKey> {
+        let Keys::Remote(remote) = &self.issuer_of(token)?.keys else { return None };
+        let is_missing = remote.keys().candidates(token.key_id()).next().is_none();
+        is_missing.then(|| MissingKey {
+            remote: Arc::clone(remote),
+            id: token.key_id().map(str::to_owned),
+        })
+    }
+
+    /// For the log: the values that the operator has to compare with the configuration.
+    pub(super) fn describe(&self, token: &Token) -> String {
+        let claim = self.issuer_of(token).map_or("aud", |issuer| &issuer.config.audience_claim);
+        let Token { header, claims, .. } = token;
+        let [iss, audience, kid, alg] =
+            [&claims["iss"], &claims[claim], &header["kid"], &header["alg"]].map(excerpt);
+        format!("iss {iss}, {claim} {audience}, kid {kid}, alg {alg}")
+    }
+
+    fn issuer_of(&self, token: &Token) -> Option<&Issuer> {
+        self.0.iter().find(|issuer| contains(&token.claims["iss"], &issuer.config.issuer))
+    }
+}
+
+/// A key that a token names and its issuer may have published since the last fetch.
+#[derive(Debug)]
+pub(super) struct MissingKey {
+    remote: Arc<RemoteKeys>,
+    id: Option<String>,
+}
+
+impl MissingKey {
+    pub(super) async fn wait(&self) {
+        self.remote.wait_for_key(self.id.as_deref()).await;
+    }
+}
+
+impl Issuer {
+    fn validation(&self, key: &Key) -> Validation {
+        let mut validation = Validation::new_for_family(key.decoding.family());
+        validation.leeway = LEEWAY_SECONDS.into();
+        validation.validate_nbf = true;
+        validation.set_issuer(&[&self.config.issuer]);
+        // `holder` checks it, in whichever claim it is.
+        validation.validate_aud = false;
+        validation.required_spec_claims = HashSet::from(["exp", "iss"].map(str::to_owned));
+        validation
+    }
+
+    /// Checks the claims of a token whose signature, issuer and lifetime are valid.
+    fn holder(&self, claims: &Value) -> Result<Holder, &'static str> {
+        let IssuerConfig { audiences, audience_claim, user_claim, user_prefix, .. } = &self.config;
+        if claims[audience_claim].is_null() {
+            return Err("it has no audience; `audience_claim` names the claim that holds it");
+        }
+        if !audiences.iter().any(|audience| contains(&claims[audience_claim], audience)) {
+            return Err("it is for another audience");
+        }
+        let name = claims[user_claim].as_str();
+        let name = name.ok_or("it does not have the claim with the user's name")?;
+        let user = format!("{user_prefix}{name}");
+        if name.is_empty() || user.len() > PRINCIPAL_BYTES_MAX || user.contains(char::is_control) {
             return Err("no rule can name its user");
         }
         // The library has read the same claim, as a number of seconds.
-        let seconds = claims.get("exp").and_then(Value::as_f64).unwrap_or_default();
+        let seconds = claims["exp"].as_f64().unwrap_or_default();
         #[expect(
             clippy::cast_possible_truncation,
             reason = "a later moment than can be said is the last one"
         )]
         let until_ms = ((seconds + f64::from(LEEWAY_SECONDS)) * 1000.0) as TimestampMs;
-        Ok(Holder { user: user.to_owned(), until_ms })
+        Ok(Holder { user, until_ms })
     }
 }
 
-impl Key {
-    /// `None`: it checks no signatures of tokens.
-    fn new(jwk: Jwk, terms: &Terms) -> Option<Self> {
-        if jwk.common.public_key_use == Some(PublicKeyUse::Encryption) {
-            return None;
+impl Keys {
+    fn new(config: &IssuerConfig, earlier: Option<&Self>, timing: Timing) -> Result<Self, String> {
+        match (&config.keys, earlier) {
+            (KeySource::Url(url), Some(Self::Remote(remote))) if remote.url == *url => {
+                Ok(Self::Remote(Arc::clone(remote)))
+            }
+            (KeySource::Url(url), _) => {
+                Ok(Self::Remote(RemoteKeys::new(url.clone(), timing).into()))
+            }
+            (KeySource::File { path, content, modified }, _) => {
+                let path = path.display();
+                let set = KeySet::parse(content).map_err(|why| format!("{path}: {why}"))?;
+                if set.keys.is_empty() {
+                    let skipped = set.skipped.join("; ");
+                    return Err(format!("{path}: no key can verify a signature ({skipped})"));
+                }
+                Ok(Self::File { set: set.into(), modified: *modified })
+            }
         }
-        let key = DecodingKey::from_jwk(&jwk).ok()?;
-        // A shared secret would let each broker make tokens.
-        if key.family() == AlgorithmFamily::Hmac {
-            return None;
-        }
-        let mut validation = Validation::new_for_family(key.family());
-        validation.leeway = LEEWAY_SECONDS.into();
-        validation.validate_nbf = true;
-        validation.set_issuer(&[&terms.issuer]);
-        validation.set_audience(&[&terms.audience]);
-        validation.required_spec_claims = HashSet::from(["exp", "iss", "aud"].map(str::to_owned));
-        Some(Self { name: jwk.common.key_id, decoding: key, validation })
     }
+
+    fn current(&self) -> Arc<KeySet> {
+        match self {
+            Self::File { set, .. } => Arc::clone(set),
+            Self::Remote(remote) => remote.keys(),
+        }
+    }
+}
+
+/// Whether a claim is this string, or a list with it.
+fn contains(claim: &Value, wanted: &str) -> bool {
+    claim == wanted || claim.as_array().is_some_and(|list| list.iter().any(|one| one == wanted))
+}
+
+/// A value from outside as bounded JSON, in which line breaks are escaped.
+fn excerpt(value: &Value) -> String {
+    if value.is_null() {
+        return "missing".to_owned();
+    }
+    let text = value.to_string().replace(char::is_control, "?");
+    match text.char_indices().nth(EXCERPT_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
+}
+
+/// Whether another key might still verify the token.
+fn is_about_key(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm)
 }
 
 fn reason(error: &Error) -> &'static str {
@@ -155,65 +316,16 @@ fn reason(error: &Error) -> &'static str {
         ErrorKind::InvalidSignature => "its signature is not one of the issuer",
         ErrorKind::ExpiredSignature => "it has expired",
         ErrorKind::ImmatureSignature => "it is not valid yet; a clock is wrong",
-        ErrorKind::InvalidIssuer => "it is of another issuer",
-        ErrorKind::InvalidAudience => "it is for another audience",
-        ErrorKind::MissingRequiredClaim(_) | ErrorKind::InvalidClaimFormat(_) => {
-            "it does not say its issuer, its audience and its end"
-        }
+        ErrorKind::MissingRequiredClaim(_) | ErrorKind::InvalidClaimFormat(_) => MISSING_CLAIM,
         ErrorKind::InvalidAlgorithm | ErrorKind::UnsupportedAlgorithm => {
             "its algorithm is not that of the issuer's key"
         }
-        _ => "it is no signed JSON Web Token",
+        _ => NOT_A_TOKEN,
     }
 }
 
-struct Signature {
-    algorithm: Algorithm,
-    key: DecodingKey,
-}
-
-impl Verifier<Vec<u8>> for Signature {
-    fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
-        let checked = match (self.key.kind(), rsa(self.algorithm), curve(self.algorithm)) {
-            (DecodingKeyKind::RsaModulusExponent { n, e }, Some(algorithm), _) => {
-                algorithms::RsaPublicKeyComponents { n, e }.verify(algorithm, message, signature)
-            }
-            (DecodingKeyKind::SecretOrDer(key), _, Some(algorithm)) => {
-                algorithms::UnparsedPublicKey::new(algorithm, key).verify(message, signature)
-            }
-            _ => return Err(signature::Error::new()),
-        };
-        checked.map_err(|_| signature::Error::new())
-    }
-}
-
-impl JwtVerifier for Signature {
-    fn algorithm(&self) -> Algorithm {
-        self.algorithm
-    }
-}
-
-fn rsa(algorithm: Algorithm) -> Option<&'static algorithms::RsaParameters> {
-    Some(match algorithm {
-        Algorithm::RS256 => &algorithms::RSA_PKCS1_2048_8192_SHA256,
-        Algorithm::RS384 => &algorithms::RSA_PKCS1_2048_8192_SHA384,
-        Algorithm::RS512 => &algorithms::RSA_PKCS1_2048_8192_SHA512,
-        Algorithm::PS256 => &algorithms::RSA_PSS_2048_8192_SHA256,
-        Algorithm::PS384 => &algorithms::RSA_PSS_2048_8192_SHA384,
-        Algorithm::PS512 => &algorithms::RSA_PSS_2048_8192_SHA512,
-        _ => return None,
-    })
-}
-
-fn curve(algorithm: Algorithm) -> Option<&'static dyn algorithms::VerificationAlgorithm> {
-    Some(match algorithm {
-        Algorithm::ES256 => &algorithms::ECDSA_P256_SHA256_FIXED,
-        Algorithm::ES384 => &algorithms::ECDSA_P384_SHA384_FIXED,
-        Algorithm::EdDSA => &algorithms::ED25519,
-        _ => return None,
-    })
-}
-
+#[cfg(test)]
+mod remote_tests;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]

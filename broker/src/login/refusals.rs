@@ -1,6 +1,7 @@
 //! Refused logins: what the log says of them, and how long the next one of an address takes.
 
 use std::{
+    borrow::Cow,
     collections::BTreeMap,
     fmt::Write as _,
     net::IpAddr,
@@ -45,7 +46,7 @@ impl Refusals {
             format!(" as {:?}", user.chars().take(NAME_CHARS_MAX).collect::<String>())
         });
         let (client, sasl, reason) = (client.to_canonical(), sasl.name(), refused.for_log());
-        let kind = format!("{client}{user} with {sasl}: {reason}{}", cure(refused.reason));
+        let kind = format!("{client}{user} with {sasl}: {reason}{}", advice(&refused.reason));
         if let Some(count) = self.unreported.get_mut(&kind) {
             *count += 1;
         } else if self.unreported.len() < KINDS_MAX {
@@ -93,15 +94,17 @@ impl Refusals {
 }
 
 /// What the operator can do about it.
-fn cure(reason: Reason) -> &'static str {
+fn advice(reason: &Reason) -> Cow<'static, str> {
     match reason {
-        Reason::UnknownUser => " (`tidemark user list` shows those that there are)",
-        Reason::WrongPassword => " (`tidemark user password` makes a new one)",
-        Reason::ForAnother => " (leave the client's authorization id empty)",
-        Reason::Malformed(_) => " (check which mechanism the client is set to)",
-        Reason::Token(_) => {
-            " (compare the token with `token-issuer.toml` and `token-keys.json` in `security_dir`)"
-        }
+        Reason::UnknownUser => " (`tidemark user list` shows those that there are)".into(),
+        Reason::WrongPassword => " (`tidemark user password` makes a new one)".into(),
+        Reason::ForAnother => " (leave the client's authorization id empty)".into(),
+        Reason::Malformed(_) => " (check which mechanism the client is set to)".into(),
+        Reason::Token { claims: None, .. } => " (check where the client gets its token)".into(),
+        Reason::Token { claims: Some(claims), .. } => format!(
+            " (it has {claims}; compare that with `token-issuer.toml` and the issuer's keys)"
+        )
+        .into(),
     }
 }
 

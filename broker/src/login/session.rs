@@ -8,7 +8,7 @@ use tidemark_protocol::TimestampMs;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::{
-    Accepted, Issuer, Login, Sasl, Step,
+    Accepted, Issuers, Login, Sasl, Step,
     host::{Logins, nonce},
 };
 use crate::{access::Identity, process::clock::Clock};
@@ -45,7 +45,7 @@ pub(crate) type Answer = BoxFuture<'static, Result<Told, String>>;
 
 impl Session {
     /// Begins a login, in place of one in progress. `issuer`: whose tokens the cluster takes.
-    pub(crate) fn begin(&mut self, sasl: Sasl, issuer: Option<Arc<Issuer>>) {
+    pub(crate) fn begin(&mut self, sasl: Sasl, issuer: Option<Arc<Issuers>>) {
         self.attempt = Some((sasl, Login::with(sasl, issuer)));
     }
 

@@ -35,6 +35,7 @@ fn decision(step: Step) -> Result<Accepted, Refused> {
     match step {
         Step::End(End::Decided(decision)) => decision,
         Step::End(End::Check(check)) => check.run(),
+        Step::End(End::AwaitKey(token)) => token.decide(),
         Step::Challenge(text) => panic!("{}", String::from_utf8_lossy(&text)),
     }
 }

@@ -158,6 +158,10 @@ metrics! {
         "Requests for an API that this broker does not have, by its number, with `kafka` in front for Kafka's APIs. Beyond 32 different ones, api is `other`.";
     CERTIFICATES_VALID = Kind::Gauge, "tidemark_certificates_valid_seconds" []
         "Time until the first of this node's certificates expires, `tls.crt` included. The node renews its own each day. Absent without security_dir.";
+    TOKEN_KEYS = Kind::Gauge, "tidemark_token_keys" ["issuer"]
+        "Public keys with which this node verifies the tokens of an issuer. At 0 all its tokens are refused.";
+    TOKEN_KEYS_AGE = Kind::Gauge, "tidemark_token_keys_age_seconds" ["issuer"]
+        "Time since the issuer's keys were last fetched from `keys_url`, or since their file was modified. Before the first successful fetch, time since the first attempt.";
     LOGINS = Kind::Counter, "tidemark_logins_total" ["mechanism", "outcome"]
         "Logins by mechanism and outcome: accepted, refused.";
 

@@ -55,6 +55,10 @@ impl ScrapeSource for Broker {
         if let Some(tls) = &self.tls {
             scrape.gauge_f64(&table::CERTIFICATES_VALID, &[], tls.valid_seconds());
         }
+        for keys in self.token_issuers().iter().flat_map(|issuers| issuers.status(&self.clock)) {
+            scrape.gauge(&table::TOKEN_KEYS, &[keys.issuer], keys.usable as u64);
+            scrape.gauge_f64(&table::TOKEN_KEYS_AGE, &[keys.issuer], keys.age_seconds);
+        }
 
         let dir = self.disk_watch.dir().display().to_string();
         let space = self.disk_watch.space();

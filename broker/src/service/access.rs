@@ -1,6 +1,6 @@
 //! Users, and the rules about what they may do: changes and shows them.
 
-use tidemark_controller::{AccessChange, Answer, Command};
+use tidemark_controller::{AccessChange, Answer, Command, access::canonical_principal};
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
@@ -58,13 +58,16 @@ pub(crate) fn describe_access(
     broker.require(Operation::Describe, CLUSTER)?;
     let image = broker.image();
     let access = image.access();
-    let is_asked_for = |user: &str| request.user.as_deref().is_none_or(|asked| asked == user);
+    let principal = request.user.as_deref().map(canonical_principal);
+    let principal = principal.as_deref();
+    let is_asked_for =
+        |user: &str| principal.is_none_or(|asked| asked == canonical_principal(user));
     let users = access.users.iter().filter(|(name, _)| is_asked_for(name));
     let users = users.map(|(name, user)| UserDescription {
         name: name.clone(),
         verifiers: user.verifiers.iter().map(|one| (one.mechanism, one.iterations)).collect(),
     });
-    let asked = request.user.as_deref().map(|user| Caller {
+    let asked = principal.map(|user| Caller {
         identity: Identity::of_name(user, access),
         ..broker.caller().clone()
     });
@@ -73,7 +76,8 @@ pub(crate) fn describe_access(
         questions.map(|(operation, kind, name)| asked.may(access, *operation, (*kind, name)))
     });
     let quotas = access.quotas.iter();
-    let quotas = quotas.filter(|(entity, _)| request.user.is_none() || entity.user == request.user);
+    let quotas = quotas
+        .filter(|(entity, _)| entity.user.as_deref().map_or(principal.is_none(), is_asked_for));
     Ok(DescribeAccessResponse {
         enforced: access.enforced,
         users: users.collect(),

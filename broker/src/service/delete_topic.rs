@@ -7,12 +7,20 @@ use tidemark_protocol::{
 };
 
 use super::{Guarded, refuse_internal, topic, wrong_answer};
+use crate::access::CLUSTER;
+
+/// As in Kafka, `Delete` on the cluster covers every topic, whatever the ACLs of the topic say.
+pub(crate) fn may_delete_any(broker: &Guarded) -> bool {
+    broker.caller().may(broker.image().access(), Operation::Delete, CLUSTER)
+}
 
 pub(crate) async fn delete_topic(
     broker: Guarded,
     request: DeleteTopicRequest,
 ) -> Result<DeleteTopicResponse, Failure> {
-    broker.require(Operation::Delete, topic(&request.name))?;
+    if !may_delete_any(&broker) {
+        broker.require(Operation::Delete, topic(&request.name))?;
+    }
     refuse_internal(&request.name, "deleted")?;
     let known = broker.image().topic(&request.name).map(|topic| topic.id);
     let command = DeleteTopic { id: request.id, known, ..DeleteTopic::by_name(&request.name) };

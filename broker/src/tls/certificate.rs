@@ -3,14 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject};
+use tidemark_controller::access::canonical_principal;
+use tidemark_tls::{TrustError, x509};
 use x509_cert::{Certificate, der::Decode};
 
-/// The whole subject of a certificate that has been verified, as `CN=shop,O=Example` (RFC 4514). So do Kafka's brokers name
-/// the client, too. `None`: it has none, or none that can be read.
-pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
-    let certificate = Certificate::from_der(certificate).ok()?;
-    let subject = certificate.tbs_certificate().subject().to_string();
-    (!subject.is_empty()).then(|| subject.into())
+/// The canonical name of a client whose certificate has been verified.
+pub(crate) fn principal(certificate: &CertificateDer<'_>) -> Result<Arc<str>, TrustError> {
+    Ok(canonical_principal(&x509::principal(certificate)?).into())
 }
 
 /// When the first certificate of a PEM text expires, since the Unix epoch: the one that is shown, before those that vouch for

@@ -1,16 +1,16 @@
 //! Nodes that connect to each other with what their directory has.
 
-use std::{fs, path::Path};
+use std::fs;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, SanType,
 };
 use rustls::{
-    pki_types::{CertificateDer, PrivateKeyDer},
+    pki_types::PrivateKeyDer,
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use tidemark_controller::{MetadataRecord, access::AccessChange};
-use tidemark_tls::directory::{AUTHORITY_FILE, CLIENT_AUTHORITY_FILE, TOKEN_KEYS_FILE};
+use tidemark_tls::directory::{AUTHORITY_FILE, TOKEN_KEYS_FILE};
 use tokio::net::TcpListener;
 
 use super::*;

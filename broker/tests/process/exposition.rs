@@ -151,9 +151,13 @@ fn ask_as_kafka(broker: &Broker) {
     stream.read_exact(&mut [0; 10]).unwrap();
 }
 
-/// There is a snapshot of the metadata only after many changes, and certificates only with `security_dir`.
-const CONDITIONAL: [&str; 2] =
-    ["tidemark_quorum_snapshot_age_seconds", "tidemark_certificates_valid_seconds"];
+/// There is a snapshot of the metadata only after many changes, and certificates and token keys only with `security_dir`.
+const CONDITIONAL: [&str; 4] = [
+    "tidemark_quorum_snapshot_age_seconds",
+    "tidemark_certificates_valid_seconds",
+    "tidemark_token_keys",
+    "tidemark_token_keys_age_seconds",
+];
 
 /// Names of the families, each with its kind.
 fn families(exposition: &str) -> BTreeSet<(String, String)> {
