@@ -6,6 +6,7 @@ pub(crate) mod deleted_files;
 pub(crate) mod directory_version;
 pub(crate) mod janitor;
 pub(crate) mod leader_handoff;
+pub(crate) mod log_clock;
 pub(crate) mod readiness;
 pub(crate) mod registration;
 pub(crate) mod roles;

@@ -4,11 +4,17 @@
 //!
 //! `sendfile` takes half the processor time of `writev` for batches of 64 KiB, and as much for 4
 //! KiB. The head before it travels in the same packet.
+//!
+//! Pages can be evicted while a response waits for a slow peer. They are then verified again before
+//! they are sent, and corruption ends the connection.
 
 use std::{collections::VecDeque, io, io::IoSlice};
 
 use futures_util::FutureExt;
-use rustix::net::{SendAncillaryBuffer, SendFlags};
+use rustix::{
+    io::Errno,
+    net::{SendAncillaryBuffer, SendFlags},
+};
 use tidemark_storage::disk::FileSlice;
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt, Interest},
@@ -24,6 +30,8 @@ use super::{
 const SLICES_PER_WRITE: usize = 64;
 /// Shorter parts of a file are written from memory, together with their neighbours.
 const SENDFILE_BYTES_MIN: usize = 8 << 10;
+/// Bytes of a slice that are checked for eviction and then sent, once the queue has had to wait.
+const VERIFIED_BYTES_MAX: usize = 1 << 20;
 
 /// Frames that are not sent yet. The caller of `push` enforces the bound.
 #[derive(Default)]
@@ -32,6 +40,10 @@ pub(super) struct SendQueue {
     len_bytes: usize,
     /// Whether the socket accepted bytes since `take_progress` was last called.
     progress: bool,
+    /// The socket has been full since the queue was last empty.
+    has_waited: bool,
+    /// The kernel has refused `sendfile`, so files are written from their mappings.
+    lacks_sendfile: bool,
 }
 
 impl SendQueue {
@@ -62,7 +74,9 @@ impl SendQueue {
             Stream::Plain(socket) => self.send_plain(socket),
             Stream::Tls(session) => self.send_encrypted(session),
             Stream::Simulated((_, writer)) => self.send_simulated(writer),
-        }
+        }?;
+        self.has_waited = !self.is_empty();
+        Ok(())
     }
 
     fn send_simulated(&mut self, writer: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
@@ -87,13 +101,16 @@ impl SendQueue {
     }
 
     /// The cipher gets a copy and not the mapping: a truncation may overwrite batches that wait here.
-    fn copy_front(&self, mut copy: &mut [u8]) -> io::Result<()> {
-        for slice in &self.slices {
+    fn copy_front(&mut self, mut copy: &mut [u8]) -> io::Result<()> {
+        for slice in &mut self.slices {
             if copy.is_empty() {
                 break;
             }
             let part;
             (part, copy) = copy.split_at_mut(slice.len().min(copy.len()));
+            if self.has_waited {
+                slice.verify_front(part.len())?;
+            }
             slice.copy_front(part)?;
         }
         Ok(())
@@ -115,21 +132,38 @@ impl SendQueue {
     }
 
     /// One system call. 0: a file is shorter than the part that is to be sent.
-    fn send_next(&self, stream: &TcpStream) -> io::Result<usize> {
-        if let Some(front) = self.slices.front()
-            && let Some((file, mut offset)) = long_part(front)
-        {
-            return Ok(rustix::fs::sendfile(stream, file, Some(&mut offset), front.len())?);
+    fn send_next(&mut self, stream: &TcpStream) -> io::Result<usize> {
+        let Self { has_waited, lacks_sendfile, .. } = *self;
+        let is_sent_from_file = |slice: &FileSlice| {
+            !lacks_sendfile && slice.file().is_some() && slice.len() >= SENDFILE_BYTES_MIN
+        };
+        if let Some(front) = self.slices.front_mut().filter(|front| is_sent_from_file(front)) {
+            let len = sendable_len(front, has_waited)?;
+            let (file, mut offset) = front.file().expect("it is sent from its file");
+            return match rustix::fs::sendfile(stream, file, Some(&mut offset), len) {
+                // The file system or a system call filter. The probe at the start has logged it.
+                Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::PERM) => {
+                    self.lacks_sendfile = true;
+                    self.send_next(stream)
+                }
+                sent => Ok(sent?),
+            };
         }
+        let queued = self.slices.len();
         let mut slices = [IoSlice::new(&[]); SLICES_PER_WRITE];
         let mut count = 0;
-        let in_memory = self.slices.iter().take_while(|slice| long_part(slice).is_none());
+        let in_memory = self.slices.iter_mut().take_while(|slice| !is_sent_from_file(slice));
         for (slot, slice) in slices.iter_mut().zip(in_memory) {
-            *slot = IoSlice::new(slice);
+            let len = sendable_len(slice, has_waited)?;
+            let is_cut = len < slice.len();
+            *slot = IoSlice::new(&slice[..len]);
             count += 1;
+            if is_cut {
+                break;
+            }
         }
         let mut flags = SendFlags::NOSIGNAL;
-        flags.set(SendFlags::MORE, count < self.slices.len());
+        flags.set(SendFlags::MORE, count < queued);
         let mut control = SendAncillaryBuffer::default();
         Ok(rustix::net::sendmsg(stream, &slices[..count], &mut control, flags)?)
     }
@@ -153,22 +187,38 @@ impl SendQueue {
     }
 }
 
-/// Where the slice is in its file, if it is long enough to be sent from there.
-fn long_part(slice: &FileSlice) -> Option<(&std::fs::File, u64)> {
-    slice.file().filter(|_| slice.len() >= SENDFILE_BYTES_MIN)
+/// How many bytes of the slice may be sent now.
+fn sendable_len(slice: &mut FileSlice, has_waited: bool) -> io::Result<usize> {
+    if !has_waited || slice.file().is_none() {
+        return Ok(slice.len());
+    }
+    slice.verify_front(VERIFIED_BYTES_MAX)?;
+    Ok(slice.len().min(VERIFIED_BYTES_MAX))
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use rustix::fs::OFlags;
     use tidemark_storage::{Disk as _, DiskFile as _, RealDisk};
     use tokio::{io::AsyncReadExt, net::TcpListener};
 
     use super::*;
 
-    /// A peer that takes little at a time, so that files and memory are cut anywhere.
     #[tokio::test]
     async fn files_and_memory_arrive_in_order() {
+        assert!(!send_files_and_memory(OFlags::empty()).await.lacks_sendfile);
+    }
+
+    /// Linux refuses `sendfile` to a descriptor in append mode with `EINVAL`, as it does from a file
+    /// system that lacks the call.
+    #[tokio::test]
+    async fn files_arrive_without_sendfile() {
+        assert!(send_files_and_memory(OFlags::APPEND).await.lacks_sendfile);
+    }
+
+    /// To a peer that takes little at a time, so that files and memory are cut anywhere.
+    async fn send_files_and_memory(socket_flags: OFlags) -> SendQueue {
         const FILE_BYTES: usize = 6 << 20;
         let dir = tempfile::tempdir().unwrap();
         let len = FILE_BYTES as u64;
@@ -199,10 +249,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut stream, _) = listener.accept().await.unwrap();
+        rustix::fs::fcntl_setfl(&peer, socket_flags | OFlags::NONBLOCK).unwrap();
         let sending = async {
             while !queue.is_empty() {
                 peer.writable().await.unwrap();
                 queue.send_plain(&peer).unwrap();
+                queue.has_waited = true;
             }
             drop(peer);
         };
@@ -218,5 +270,6 @@ mod tests {
         };
         tokio::join!(sending, receiving);
         assert!(received == expected, "{} of {} bytes", received.len(), expected.len());
+        queue
     }
 }

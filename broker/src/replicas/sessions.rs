@@ -3,7 +3,7 @@
 //! read from the logs and pushed.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     mem::take,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -47,8 +47,8 @@ pub(crate) struct Session {
     due: Outbox<ReplicaAnswer>,
     /// The same for partitions in which it catches up: sent one by one, as there is room for them.
     copies: Outbox<ReplicaAnswer>,
-    /// Partitions it has asked for.
-    partitions: Mutex<BTreeSet<TopicPartition>>,
+    /// Partitions it has asked for, each with the offset from which it was last sent batches.
+    partitions: Mutex<BTreeMap<TopicPartition, Option<Offset>>>,
     /// The follower wants a sign of life.
     pinged: Notify,
     ended: Shutdown,
@@ -120,7 +120,7 @@ impl Session {
             self.pinged.notify_one();
         }
         for ReplicaPosition { partition, position } in positions {
-            self.lock_partitions().insert(partition);
+            self.lock_partitions().entry(partition).or_default();
             let Some(view) = node.partitions.get(partition) else {
                 let to = FetchId::new(self.follower, &position);
                 let answer = ReplicaAnswer::unknown_partition(to);
@@ -151,7 +151,7 @@ impl Session {
         };
         ended.or_stop(pushing).await;
         sessions.end(&self);
-        let partitions: Vec<_> = self.lock_partitions().iter().copied().collect();
+        let partitions: Vec<_> = self.lock_partitions().keys().copied().collect();
         for partition in partitions {
             let Some(view) = node.partitions.get(partition) else { continue };
             let lost = Command::FollowerLost { partition, follower: self.follower };
@@ -223,12 +223,20 @@ impl Session {
         answer: ReplicaAnswer,
     ) -> PushedAnswer {
         let Node { partitions, cold_reads, metrics, .. } = node;
+        // A follower that asks for the same batches again has refused them, perhaps for their
+        // checksum. If they are corrupt here, this broker has to find out and give up the leadership.
+        if let Due::Batches { offset } = answer.due
+            && self.lock_partitions().insert(partition, Some(offset)) == Some(Some(offset))
+            && let Some(view) = partitions.get(partition)
+        {
+            view.reader.verify_again(offset);
+        }
         let source =
             Source { partitions, cold_reads, metrics, follower_checks: self.follower_checks };
         answer.read(partition, source, partition_bytes_max(node)).await
     }
 
-    fn lock_partitions(&self) -> MutexGuard<'_, BTreeSet<TopicPartition>> {
+    fn lock_partitions(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Option<Offset>>> {
         self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

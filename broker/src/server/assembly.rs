@@ -118,11 +118,18 @@ impl Server {
         let (disk, topics_dir) = (data_dir.disk(), data_dir.topics_dir());
         let orphans = OrphanedLogs::new(disk.clone(), data_dir.root(), topics_dir.clone());
         let files = SegmentFiles::new(disk.clone(), environment.open_segments_max);
-        let dirs = LogDirs { files, topics_dir, orphans: orphans.clone() };
+        let dirs = LogDirs { files: files.clone(), topics_dir, orphans: orphans.clone() };
         let assignments = AssignmentsTask::new(node, Arc::clone(&data_dir), dirs, assigned_in);
         Ok((
             Self { broker, threads: environment.threads, flusher, data_dir, orphans },
-            Start { assignments, checkpoints, standing: standing_in, isr_changes, verifications },
+            Start {
+                assignments,
+                checkpoints,
+                files,
+                standing: standing_in,
+                isr_changes,
+                verifications,
+            },
             Workers { controller: plane.controller, shards, groups, transactions },
         ))
     }

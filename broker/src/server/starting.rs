@@ -14,11 +14,13 @@ use crate::{
         assignments::AssignmentsTask,
         compactor, deleted_files, directory_version,
         janitor::{self, Janitor},
-        leader_handoff, readiness,
+        leader_handoff, log_clock, readiness,
         registration::RegistrationTask,
         scrubber,
     },
-    coordinators, lag,
+    coordinators,
+    disk::SegmentFiles,
+    lag,
     node::{Node, RegistrationState},
     partitions::shard::Verification,
     process::health::Reason,
@@ -33,6 +35,7 @@ const DISK_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Start {
     pub(crate) assignments: AssignmentsTask,
     pub(super) checkpoints: Checkpoints,
+    pub(super) files: SegmentFiles,
     pub(crate) standing: watch::Sender<RegistrationState>,
     pub(super) isr_changes: IsrChanges,
     pub(super) verifications: mpsc::UnboundedReceiver<Verification>,
@@ -112,7 +115,7 @@ impl Server {
         let (broker, tasks) = (&self.broker, &self.broker.tasks);
         let (node, shutdown) = (|| Arc::clone(&broker.node), || tasks.shutdown().clone());
         let registration = self.registration(address, start.previous_broker_epoch(broker));
-        let Start { assignments, standing, isr_changes, verifications, .. } = start;
+        let Start { assignments, files, standing, isr_changes, verifications, .. } = start;
         let member =
             RegistrationTask::new(node(), registration, standing, broker.wanted.subscribe());
         tasks.spawn("assignments", assignments.run(broker.images.clone(), shutdown()));
@@ -121,6 +124,7 @@ impl Server {
         tasks.spawn("verifications", join::verify_all(Arc::clone(broker), verifications));
         tasks.spawn("isr", isr_changes.run(node(), shutdown()));
         tasks.spawn("relinquish", leader_handoff::run(node(), shutdown()));
+        tasks.spawn("log-clock", log_clock::run(files, shutdown()));
         tasks.spawn("member", member.run(shutdown()));
     }
 

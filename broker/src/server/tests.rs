@@ -17,6 +17,7 @@ mod kafka_unacknowledged;
 mod leftovers;
 mod nodes;
 mod order;
+mod page_cache;
 mod quotas;
 mod replicas;
 mod rights;

@@ -20,6 +20,7 @@ pub(super) fn run(partition: &mut Partition, context: &mut ShardContext) -> Opti
             Effect::SetHighWatermark { offset } => {
                 let last_stable = partition.producers.last_stable_offset(offset);
                 partition.view.set_high_watermark(offset, last_stable);
+                partition.exposed_end = partition.exposed_end.max(offset);
             }
             Effect::Reply { token, outcome } => {
                 // Every token comes from `produce` and is answered once.

@@ -41,6 +41,9 @@ pub(super) struct Partition {
     pub(super) isr_size: usize,
     /// Answers of a leader with damaged batches, since the last with sound ones.
     pub(super) damaged_answers: u64,
+    /// Exclusive end of the records in the log that consumers may have been given. It is above the
+    /// high watermark when that has gone back for a truncation.
+    pub(super) exposed_end: Offset,
 }
 
 impl Partition {
@@ -64,6 +67,7 @@ impl Partition {
             flush_later: false,
             isr_size: 0,
             damaged_answers: 0,
+            exposed_end: 0,
         }
     }
 

@@ -305,7 +305,12 @@ impl Partition {
                 "truncating: the leader's log differs"
             );
         }
-        let cut = self.log.truncate(offset);
+        let cut = if offset < self.exposed_end {
+            // After an unclean election, or to repair corruption.
+            self.log.truncate_committed(offset)
+        } else {
+            self.log.truncate(offset)
+        };
         self.cut("truncation", cut, context)
     }
 
@@ -328,6 +333,7 @@ impl Partition {
     ) -> Event {
         match cut {
             Ok(()) => {
+                self.exposed_end = self.exposed_end.min(self.log.log_end_offset());
                 if let Err(error) = self.producers.reload(&self.log) {
                     let topic = &self.view.topic;
                     context.disk_watch.fail(&format!("reading {topic} after {attempt}: {error}"));
