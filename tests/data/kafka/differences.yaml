@@ -43,9 +43,6 @@
 "`DeleteRecords` for a compacted topic":
 - {at: "DeleteRecords.topics.partitions.*", case: "DeleteRecords: a compacted topic"}
 
-"Replicas that fetch":
-- {at: "Fetch.responses.partitions.*", case: "Fetch: a log that went another way"}
-
 "Fetch sessions":
 - {at: "Fetch.sessionId"}
 
@@ -59,12 +56,8 @@
 - {at: "Metadata.topics.*", case: "Metadata: a topic that is made by asking"}
 - {at: "Metadata.topics.*", case: "Metadata: two topics, one of which is missing"}
 
-"Commit of a negative offset":
-- {at: "OffsetFetch.topics.partitions.committedOffset", case: "OffsetCommit: negative offsets"}
-
 "What is announced":
 - {at: "ApiVersions.apiKeys", case: "ApiVersions: what there is", kafka: there, tidemark: missing}
-- {at: "ApiVersions.apiKeys.maxVersion", case: "ApiVersions: what there is"}
 - {at: "ApiVersions.finalizedFeatures*", case: "ApiVersions: what there is"}
 - {at: "ApiVersions.supportedFeatures*", case: "ApiVersions: what there is"}
 

@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use super::normal::name;
 
-/// Fields whose words are each server's own. It only counts that there are some where Kafka has some.
+/// Fields whose words are each server's own. It only counts that there are some where Kafka has some, and
+/// that the field is null, not empty, where Kafka's is null.
 const FREE_TEXT: &[&str] = &["errorMessage", "batchIndexErrorMessage"];
 
 /// Whether two answers of different versions say the same in the fields that both have.
@@ -46,7 +47,8 @@ pub fn diff(path: &str, expected: &Value, actual: &Value, found: &mut Vec<(Strin
                         value.as_str().is_some_and(|text| !matches!(text, "" | "NONE"))
                     };
                     let is_free = FREE_TEXT.iter().any(|name| name == key);
-                    if !is_free || is_said(expected) && !is_said(actual) {
+                    let is_missing = is_said(expected) && !is_said(actual);
+                    if !is_free || is_missing || expected.is_null() && actual == "" {
                         diff(&path, expected, actual, found);
                     }
                 }

@@ -39,3 +39,22 @@ producers that are none:
     v3AndBelowProducerId: 123456
     v3AndBelowProducerEpoch: 0
     v3AndBelowTopics: [{name: $a, partitions: [0]}]
+
+several transactions, as brokers send them:
+- versions: 4+
+- topic: {$a: 2}
+- given: true
+  InitProducerId@2: {transactionalId: $t, transactionTimeoutMs: 60000}
+- AddPartitionsToTxn:
+    transactions:
+    - {transactionalId: $t, producerId: <producerId>, producerEpoch: <producerEpoch>, verifyOnly: false, topics: [{name: $a, partitions: [0]}]}
+    - {transactionalId: $u, producerId: <producerId>, producerEpoch: <producerEpoch>, verifyOnly: false, topics: [{name: $a, partitions: [0]}]}
+- AddPartitionsToTxn:
+    transactions:
+    - {transactionalId: $t, producerId: <producerId>, producerEpoch: <producerEpoch>, verifyOnly: true, topics: [{name: $a, partitions: [0, 1]}]}
+- AddPartitionsToTxn:
+    transactions:
+    - {transactionalId: $t, producerId: <producerId>, producerEpoch: 9, verifyOnly: true, topics: [{name: $a, partitions: [0]}]}
+- AddPartitionsToTxn:
+    transactions:
+    - {transactionalId: $t, producerId: <producerId>, producerEpoch: <producerEpoch>, verifyOnly: false, topics: [{name: $a, partitions: [1, 7]}]}

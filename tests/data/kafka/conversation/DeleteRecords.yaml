@@ -24,3 +24,9 @@ a compacted topic:
 - given: true
   ListOffsets@1: {replicaId: -1, topics: [{name: $a, partitions: [{partitionIndex: 0, timestamp: -1}]}]}
 - DeleteRecords: {topics: [{name: $a, partitions: [{partitionIndex: 0, offset: 0}]}], timeoutMs: 15000}
+
+a timeout of zero:
+- topic: $a
+- given: true
+  Produce@9: {acks: -1, timeoutMs: 15000, topicData: [{name: $a, partitionData: [{index: 0, records: [one, two]}]}]}
+- DeleteRecords: {topics: [{name: $a, partitions: [{partitionIndex: 0, offset: 1}]}], timeoutMs: 0}

@@ -118,3 +118,48 @@ a log that went another way:
 
 no topics:
 - Fetch: {maxWaitMs: 0, minBytes: 1, maxBytes: 1000000, sessionEpoch: -1, topics: []}
+
+uncommitted records of an open transaction:
+- versions: 4-12
+- topic: $a
+- given: true
+  InitProducerId@2: {transactionalId: $t, transactionTimeoutMs: 60000}
+- given: true
+  Produce@9: {acks: -1, timeoutMs: 15000, topicData: [{name: $a, partitionData: [{index: 0, records: [one]}]}]}
+- given: true
+  Produce@12:
+    transactionalId: $t
+    acks: -1
+    timeoutMs: 15000
+    topicData:
+    - name: $a
+      partitionData:
+      - index: 0
+        records:
+        - {values: [two], producerId: <producerId>, producerEpoch: <producerEpoch>, baseSequence: 0, isTransactional: true}
+- Fetch:
+    maxWaitMs: 0
+    minBytes: 1
+    maxBytes: 1000000
+    sessionEpoch: -1
+    topics: [{topic: $a, partitions: [{partition: 0, fetchOffset: 2, partitionMaxBytes: 1000000}]}]
+
+the epoch of the last fetched record:
+- versions: 12
+- topic: {$a: 3}
+- given: true
+  Produce@9:
+    acks: -1
+    timeoutMs: 15000
+    topicData: [{name: $a, partitionData: [{index: 0, records: [one, two]}, {index: 1, records: [one]}, {index: 2, records: [one]}]}]
+- Fetch:
+    maxWaitMs: 0
+    minBytes: 1
+    maxBytes: 1000000
+    sessionEpoch: -1
+    topics:
+    - topic: $a
+      partitions:
+      - {partition: 0, fetchOffset: 1, lastFetchedEpoch: 0, partitionMaxBytes: 1000000}
+      - {partition: 1, fetchOffset: 2, lastFetchedEpoch: 0, partitionMaxBytes: 1000000}
+      - {partition: 2, fetchOffset: 1, lastFetchedEpoch: 7, partitionMaxBytes: 1000000}

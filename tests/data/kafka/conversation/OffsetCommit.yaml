@@ -69,3 +69,54 @@ metadata that is null:
 
 no topics:
 - OffsetCommit: {groupId: $g, generationIdOrMemberEpoch: -1, memberId: "", topics: []}
+
+a member id without an epoch:
+- versions: 2-9
+- topic: $a
+- OffsetCommit: # creates the group
+    groupId: $g
+    generationIdOrMemberEpoch: -1
+    memberId: $generated
+    topics: [{name: $a, partitions: [{partitionIndex: 0, committedOffset: 5}]}]
+- OffsetCommit:
+    groupId: $g
+    generationIdOrMemberEpoch: -1
+    memberId: $generated
+    topics: [{name: $a, partitions: [{partitionIndex: 0, committedOffset: 6}]}]
+- OffsetFetch@9:
+    groups: [{groupId: $g, memberId: $generated, memberEpoch: -1, topics: [{name: $a, partitionIndexes: [0]}]}]
+
+a member id without an epoch, while the group has a member and after it left:
+- versions: 9
+- topic: $a
+- given: true
+  ConsumerGroupHeartbeat@1:
+    {groupId: $g, memberId: $m, memberEpoch: 0, rebalanceTimeoutMs: 10000, subscribedTopicNames: [$a], topicPartitions: []}
+- OffsetCommit:
+    groupId: $g
+    generationIdOrMemberEpoch: -1
+    memberId: $generated
+    topics: [{name: $a, partitions: [{partitionIndex: 0, committedOffset: 5}]}]
+- given: true
+  ConsumerGroupHeartbeat@1: {groupId: $g, memberId: $m, memberEpoch: -1}
+- OffsetCommit:
+    groupId: $g
+    generationIdOrMemberEpoch: -1
+    memberId: $generated
+    topics: [{name: $a, partitions: [{partitionIndex: 0, committedOffset: 6}]}]
+- OffsetFetch@7: {groupId: $g, topics: [{name: $a, partitionIndexes: [0]}]}
+
+negative offsets with metadata:
+- versions: 9
+- topic: {$a: 3}
+- OffsetCommit:
+    groupId: $g
+    generationIdOrMemberEpoch: -1
+    memberId: ""
+    topics:
+    - name: $a
+      partitions:
+      - {partitionIndex: 0, committedOffset: -1, committedMetadata: latest}
+      - {partitionIndex: 1, committedOffset: -2, committedMetadata: earliest}
+      - {partitionIndex: 2, committedOffset: -1001}
+- OffsetFetch@7: {groupId: $g, topics: null}

@@ -130,3 +130,27 @@ a topic of the broker's own:
 
 no topics:
 - Produce: {acks: -1, timeoutMs: 15000, topicData: []}
+
+a fenced producer:
+- topic: $a
+- given: true
+  as: old
+  InitProducerId@2: {transactionalId: $t, transactionTimeoutMs: 60000}
+- given: true
+  InitProducerId@2: {transactionalId: $t, transactionTimeoutMs: 60000}
+- Produce:
+    transactionalId: $t
+    acks: -1
+    timeoutMs: 15000
+    topicData:
+    - name: $a
+      topicId: <topicId>
+      partitionData:
+      - index: 0
+        records:
+        - {values: [one], producerId: <old.producerId>, producerEpoch: <old.producerEpoch>, baseSequence: 0, isTransactional: true}
+
+a timeout of zero:
+- versions: 9
+- topic: $a
+- Produce: {acks: -1, timeoutMs: 0, topicData: [{name: $a, partitionData: [{index: 0, records: [one]}]}]}
