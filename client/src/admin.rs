@@ -45,6 +45,9 @@ pub use self::{
 /// enough in-sync replicas may be loading for hours.
 const LOADING_PATIENCE: Duration = Duration::from_secs(2);
 
+/// Each broker's response to a request, or why there is none.
+type Answers<R> = Vec<(BrokerId, Result<<R as Request>::Response, AdminError>)>;
+
 /// A topic to create. See [`Admin::create_topic`].
 #[derive(Clone, Debug, Default)]
 pub struct NewTopic {
@@ -135,6 +138,8 @@ pub struct TopicChanges {
 pub struct Admin {
     cluster: Arc<Cluster>,
     timeout: Duration,
+    /// Set in a copy that makes the requests of one call, so that they share its deadline.
+    call_deadline: Option<Instant>,
     /// The coordinator of the last group used, so that repeated calls do not look it up again.
     coordinator: Arc<Mutex<Option<Arc<Coordinator>>>>,
 }
@@ -142,7 +147,7 @@ pub struct Admin {
 impl Admin {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         let timeout = cluster.config().request_timeout;
-        Self { cluster, timeout, coordinator: Arc::default() }
+        Self { cluster, timeout, call_deadline: None, coordinator: Arc::default() }
     }
 
     /// Sets the time limit for each call, retries included. Default: the client's
@@ -284,7 +289,7 @@ impl Admin {
         include_settings: bool,
     ) -> Result<DescribeBrokerResponse, AdminError> {
         let request = DescribeBrokerRequest { include_settings };
-        self.read(&self.locate(broker).await?, &request).await
+        self.ask_about_itself(broker, &request).await
     }
 
     /// Describes the data directories of a broker. `None`: any broker.
@@ -292,8 +297,15 @@ impl Admin {
         &self,
         broker: Option<BrokerId>,
     ) -> Result<DescribeLogDirsResponse, AdminError> {
-        let request = DescribeLogDirsRequest {};
-        self.read(&self.locate(broker).await?, &request).await
+        self.ask_about_itself(broker, &DescribeLogDirsRequest {}).await
+    }
+
+    /// Describes the data directories of all brokers that are not fenced, which are asked
+    /// concurrently.
+    pub async fn describe_all_log_dirs(
+        &self,
+    ) -> Result<Vec<(BrokerId, Result<DescribeLogDirsResponse, AdminError>)>, AdminError> {
+        self.ask_all(&DescribeLogDirsRequest {}).await
     }
 
     /// Looks up offsets of partitions by position or time. The outcomes are in the order of
@@ -329,6 +341,15 @@ impl Admin {
         leaders.ask(&named, request, |answer| answer.partitions).await
     }
 
+    async fn ask_about_itself<R: Request>(
+        &self,
+        broker: Option<BrokerId>,
+        request: &R,
+    ) -> Result<R::Response, AdminError> {
+        let call = self.begin_call();
+        call.read(&call.locate(broker).await?, request).await
+    }
+
     /// Where to ask a broker about itself. One that waits for the cluster's metadata names no broker, not even itself, and that
     /// is when an operator asks.
     async fn locate(&self, broker: Option<BrokerId>) -> Result<Target, AdminError> {
@@ -362,46 +383,39 @@ impl Admin {
         Ok(self.cluster.ask(target, request, Retry::Read, self.deadline()).await?)
     }
 
-    /// Asks every broker that is not fenced.
-    async fn ask_all<R: Request>(
+    /// Asks every broker that is not fenced, concurrently.
+    async fn ask_all<R: Request>(&self, request: &R) -> Result<Answers<R>, AdminError> {
+        Ok(self.ask_all_with_topics(Vec::new(), request).await?.1)
+    }
+
+    /// Like [`Admin::ask_all`], and returns the metadata of these topics. It is fetched first,
+    /// because a silent broker uses up the rest of the time.
+    async fn ask_all_with_topics<R: Request>(
         &self,
+        topics: Vec<String>,
         request: &R,
-    ) -> Result<Vec<(BrokerId, Result<R::Response, AdminError>)>, AdminError> {
-        let brokers = self.metadata(Some(Vec::new())).await?.brokers;
-        let serving = brokers.iter().filter(|broker| !broker.fenced).map(|broker| broker.id);
-        let asked = serving.map(async |id| (id, self.read(&Target::Broker(id), request).await));
-        Ok(join_all(asked).await)
+    ) -> Result<(Vec<TopicMetadata>, Answers<R>), AdminError> {
+        let call = &self.begin_call();
+        let metadata = call.metadata(Some(topics)).await?;
+        let serving = metadata.brokers.iter().filter(|broker| !broker.fenced).map(|it| it.id);
+        let asked = serving.map(async |id| (id, call.read(&Target::Broker(id), request).await));
+        let answers = join_all(asked).await;
+        Ok((metadata.topics, answers))
     }
 
-    /// The partitions of an internal topic that no coordinator answered for (they are not in
-    /// `answered`): a partition without a leader has no coordinator, nor does one whose leader is
-    /// just changing.
-    async fn without_coordinator(
-        &self,
-        topic: &str,
-        answered: &BTreeSet<PartitionIndex>,
-    ) -> Result<impl Iterator<Item = (TopicPartition, Failure)>, AdminError> {
-        let topic = self.metadata(Some(vec![topic.to_owned()])).await?.topics.pop();
-        Ok(topic.into_iter().flat_map(move |topic| {
-            let all = (0..).zip(topic.partitions).map(|(partition, _)| partition);
-            all.filter(|partition| !answered.contains(partition)).map(move |partition| {
-                let message = "no coordinator is available";
-                let failure = Failure::new(ErrorCode::NotCoordinator, message);
-                (TopicPartition { topic_id: topic.id, partition }, failure)
-            })
-        }))
-    }
-
-    /// Lists again while coordinators are loading, as they are after a start, for two seconds at most.
+    /// Lists again while coordinators are loading, as they are after a start, for two seconds at
+    /// most. `list` gets the [`Admin`] of this call.
     async fn when_loaded<L, F: Future<Output = Result<L, AdminError>>>(
         &self,
-        list: impl Fn() -> F,
+        list: impl Fn(Self) -> F,
         is_loading: impl Fn(&L) -> bool,
     ) -> Result<L, AdminError> {
-        let until = Instant::now() + LOADING_PATIENCE.min(self.timeout);
+        let call = self.begin_call();
+        // The last attempt needs time, too.
+        let until = Instant::now() + LOADING_PATIENCE.min(self.timeout / 2);
         let mut backoff = self.cluster.backoff();
         loop {
-            let listed = list().await?;
+            let listed = list(call.clone()).await?;
             let next = Instant::now() + backoff.after_failure();
             if next >= until || !is_loading(&listed) {
                 return Ok(listed);
@@ -421,13 +435,39 @@ impl Admin {
         Ok(self.cluster.ask(&target, request, Retry::Idempotent, self.deadline()).await?)
     }
 
+    /// A copy for a call that takes several requests: all of them end at one deadline.
+    pub(crate) fn begin_call(&self) -> Self {
+        Self { call_deadline: Some(self.deadline()), ..self.clone() }
+    }
+
+    /// A copy for a step of a call that may take `limit` at most.
+    pub(crate) fn begin_step(&self, limit: Duration) -> Self {
+        Self { call_deadline: Some(self.deadline().min(Instant::now() + limit)), ..self.clone() }
+    }
+
     pub(crate) fn deadline(&self) -> Instant {
-        Instant::now() + self.timeout
+        self.call_deadline.unwrap_or_else(|| Instant::now() + self.timeout)
     }
 
     fn timeout_ms(&self) -> u32 {
         u32::try_from(self.timeout.as_millis()).unwrap_or(u32::MAX)
     }
+}
+
+/// The partitions of an internal topic that no coordinator answered for (they are not in
+/// `answered`): a partition without a leader has no coordinator, nor does one whose leader is just
+/// changing.
+fn without_coordinator(
+    topic: Option<&TopicMetadata>,
+    answered: &BTreeSet<PartitionIndex>,
+) -> impl Iterator<Item = (TopicPartition, Failure)> {
+    topic.into_iter().flat_map(move |topic| {
+        let all = (0..).zip(&topic.partitions).map(|(partition, _)| partition);
+        all.filter(|partition| !answered.contains(partition)).map(move |partition| {
+            let failure = Failure::new(ErrorCode::NotCoordinator, "no coordinator is available");
+            (TopicPartition { topic_id: topic.id, partition }, failure)
+        })
+    })
 }
 
 /// Turns `UnknownTopicOrPartition` into an error that names the topic.

@@ -20,7 +20,7 @@ use tidemark_protocol::{
 };
 use tokio::{
     sync::watch,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout_at},
 };
 
 use crate::{
@@ -287,7 +287,8 @@ impl Cluster {
                 Err(error) => error,
             };
             if matches!(error, RequestError::Connect(_)) && !matches!(target, Target::Any) {
-                self.check_advertised().await?;
+                // Without time for this diagnosis, the error itself is reported.
+                timeout_at(deadline, self.check_advertised()).await.unwrap_or(Ok(()))?;
             }
             let pause = backoff.after_failure();
             let goes_on = may_retry(target, &error, retry) && Instant::now() + pause < deadline;

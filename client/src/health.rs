@@ -4,6 +4,7 @@ mod damage;
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tidemark_protocol::{
     BrokerId, ErrorCode, is_internal_topic,
     messages::{
@@ -41,36 +42,30 @@ pub struct Health {
 }
 
 impl Admin {
-    /// Asks every broker how it is, and looks for partitions without a leader, with too few replicas in sync, or with
+    /// Asks all brokers at once how they are, and looks for partitions without a leader, with too few replicas in sync, or with
     /// damaged ones only.
     ///
     /// # Errors
     /// When no broker answers. A broker that does not is a problem in the list.
     pub async fn health(&self) -> Result<Health, AdminError> {
-        let deadline = self.deadline();
-        let left = || deadline.saturating_duration_since(Instant::now());
-        let (metadata, mut problems) = match self.metadata_once().await {
+        let call = &self.begin_call();
+        let (metadata, mut problems) = match call.metadata_once().await {
             Ok(metadata) => (metadata, Vec::new()),
             // A node without metadata describes no topics, and that is the time to ask for health.
             Err(error) if error.code() == Some(ErrorCode::NotReady) => {
-                (self.metadata(Some(Vec::new())).await?, vec![error.to_string()])
+                (call.metadata(Some(Vec::new())).await?, vec![error.to_string()])
             }
-            Err(error) if left() < ATTEMPT_MIN => return Err(error),
-            Err(_) => (self.clone().with_timeout(left()).metadata(None).await?, Vec::new()),
+            Err(error) if Instant::now() + ATTEMPT_MIN > call.deadline() => return Err(error),
+            Err(_) => (call.metadata(None).await?, Vec::new()),
         };
         problems.extend(cluster_problems(&metadata));
-        for broker in metadata.brokers.iter().filter(|broker| !broker.fenced) {
-            match broker_state(self, broker.id).await {
-                Ok((state, dirs)) => problems.extend(broker_problems(&state, &dirs)),
-                Err(error) => {
-                    problems.push(format!("broker {} does not answer: {error}", broker.id));
-                }
-            }
-        }
-        problems.extend(quorum_state(self, &metadata).await);
+        let serving = metadata.brokers.iter().filter(|broker| !broker.fenced);
+        let brokers = join_all(serving.map(|broker| broker_state(call, broker.id)));
+        let (brokers, quorum) = tokio::join!(brokers, quorum_state(call, &metadata));
+        problems.extend(brokers.into_iter().flatten().chain(quorum));
         // Any other problem may keep followers silent, or their brokers from answering.
         if problems.is_empty() {
-            problems.extend(damage::problem(self, &metadata).await);
+            problems.extend(damage::problem(call, &metadata).await);
         }
         Ok(Health {
             problems,
@@ -82,12 +77,13 @@ impl Admin {
     }
 }
 
-async fn broker_state(
-    admin: &Admin,
-    id: BrokerId,
-) -> Result<(DescribeBrokerResponse, Vec<LogDirDescription>), AdminError> {
-    let state = admin.describe_broker(Some(id), false).await?;
-    Ok((state, admin.describe_log_dirs(Some(id)).await?.dirs))
+/// The problems of one broker.
+async fn broker_state(admin: &Admin, id: BrokerId) -> Vec<String> {
+    let state = admin.describe_broker(Some(id), false);
+    match tokio::try_join!(state, admin.describe_log_dirs(Some(id))) {
+        Ok((state, described)) => broker_problems(&state, &described.dirs),
+        Err(error) => vec![format!("broker {id} does not answer: {error}")],
+    }
 }
 
 /// A kind of problem: which partitions have it, and its description.
@@ -185,7 +181,7 @@ fn too_few_replicas(metadata: &MetadataResponse, topic: &TopicMetadata) -> Optio
 }
 
 async fn quorum_state(admin: &Admin, metadata: &MetadataResponse) -> Vec<String> {
-    match admin.clone().with_timeout(QUORUM_TIMEOUT).describe_quorum().await {
+    match admin.begin_step(QUORUM_TIMEOUT).describe_quorum().await {
         Ok(quorum) => quorum_problems(&quorum),
         // A broker from before there were quorums: it is the only controller, and answers.
         Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => Vec::new(),

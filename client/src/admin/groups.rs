@@ -17,7 +17,7 @@ use tidemark_protocol::{
     },
 };
 
-use super::Admin;
+use super::{Admin, without_coordinator};
 use crate::{
     cluster::{Retry, Target},
     coordinator::Coordinator,
@@ -44,12 +44,14 @@ impl Admin {
     pub async fn list_groups(&self) -> Result<GroupList, AdminError> {
         let is_loading =
             |list: &GroupList| list.unavailable.iter().any(|one| one.failure.code.is_retriable());
-        self.when_loaded(|| self.groups_listed_now(), is_loading).await
+        self.when_loaded(Self::groups_listed_now, is_loading).await
     }
 
-    async fn groups_listed_now(&self) -> Result<GroupList, AdminError> {
+    async fn groups_listed_now(self) -> Result<GroupList, AdminError> {
         let (mut list, mut answered) = (GroupList::default(), BTreeSet::new());
-        for (broker, answer) in self.ask_all(&ListGroupsRequest {}).await? {
+        let (topics, answers) =
+            self.ask_all_with_topics(vec![TOPIC.to_owned()], &ListGroupsRequest {}).await?;
+        for (broker, answer) in answers {
             match answer {
                 Ok(mut answer) => {
                     list.groups.append(&mut answer.groups);
@@ -60,7 +62,7 @@ impl Admin {
             }
         }
         answered.extend(list.unavailable.iter().map(|one| one.partition.partition));
-        let missing = self.without_coordinator(TOPIC, &answered).await?;
+        let missing = without_coordinator(topics.first(), &answered);
         let missing = missing.map(|(partition, failure)| UnavailableGroups { partition, failure });
         list.unavailable.extend(missing);
         list.groups.sort_by(|left, right| left.group.cmp(&right.group));

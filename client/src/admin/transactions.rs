@@ -12,7 +12,7 @@ use tidemark_protocol::{
     },
 };
 
-use super::Admin;
+use super::{Admin, without_coordinator};
 use crate::{
     cluster::Retry,
     coordinator::Coordinator,
@@ -54,12 +54,14 @@ impl Admin {
         let is_loading = |list: &TransactionList| {
             list.unavailable.iter().any(|one| one.failure.code.is_retriable())
         };
-        self.when_loaded(|| self.transactions_listed_now(), is_loading).await
+        self.when_loaded(Self::transactions_listed_now, is_loading).await
     }
 
-    async fn transactions_listed_now(&self) -> Result<TransactionList, AdminError> {
+    async fn transactions_listed_now(self) -> Result<TransactionList, AdminError> {
         let (mut list, mut answered) = (TransactionList::default(), BTreeSet::new());
-        for (broker, answer) in self.ask_all(&ListTransactionsRequest {}).await? {
+        let (topics, answers) =
+            self.ask_all_with_topics(vec![TOPIC.to_owned()], &ListTransactionsRequest {}).await?;
+        for (broker, answer) in answers {
             match answer {
                 Ok(mut answer) => {
                     list.transactions.append(&mut answer.transactions);
@@ -70,7 +72,7 @@ impl Admin {
             }
         }
         answered.extend(list.unavailable.iter().map(|one| one.partition.partition));
-        let missing = self.without_coordinator(TOPIC, &answered).await?;
+        let missing = without_coordinator(topics.first(), &answered);
         let missing =
             missing.map(|(partition, failure)| UnavailableTransactions { partition, failure });
         list.unavailable.extend(missing);
@@ -86,10 +88,10 @@ impl Admin {
         let is_loading = |list: &OpenTransactions| {
             list.unavailable.iter().any(|one| one.failure.code.is_retriable())
         };
-        self.when_loaded(|| self.transactions_open_now(), is_loading).await
+        self.when_loaded(Self::transactions_open_now, is_loading).await
     }
 
-    async fn transactions_open_now(&self) -> Result<OpenTransactions, AdminError> {
+    async fn transactions_open_now(self) -> Result<OpenTransactions, AdminError> {
         let mut open = OpenTransactions::default();
         for (broker, answer) in self.ask_all(&ListOpenTransactionsRequest {}).await? {
             match answer {

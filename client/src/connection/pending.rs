@@ -136,10 +136,11 @@ impl Pending {
         let mut state = self.state();
         let expected = state.requests.front().map(|request| request.correlation);
         if expected != Some(frame.correlation) {
-            return Err(format!(
-                "it answered request {} instead of {expected:?}",
-                frame.correlation
-            ));
+            let answered = frame.correlation;
+            return Err(match expected {
+                Some(expected) => format!("it answered request {answered} instead of {expected}"),
+                None => format!("it answered request {answered} while none was pending"),
+            });
         }
         let request = state.requests.pop_front();
         state.front_since = (!state.requests.is_empty()).then(Instant::now);

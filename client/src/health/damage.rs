@@ -25,9 +25,8 @@ const QUESTIONS_IN_FLIGHT: usize = 16;
 
 /// Names such partitions, if there are any.
 pub(super) async fn problem(admin: &Admin, metadata: &MetadataResponse) -> Option<String> {
-    let admin = &admin.clone().with_timeout(TIMEOUT);
-    let suspects = with_silent_followers(admin, metadata).await;
-    let troubled = troubled_logs(admin, &suspects).await;
+    let suspects = with_silent_followers(&admin.begin_step(TIMEOUT), metadata).await;
+    let troubled = troubled_logs(&admin.begin_step(TIMEOUT), &suspects).await;
     let is_stuck = |it: &&Partition| {
         it.metadata.isr.iter().all(|broker| troubled.contains(&(*broker, it.id())))
     };
@@ -75,5 +74,9 @@ async fn troubled_logs(
             .collect()
     };
     let answers = stream::iter(questions).map(ask).buffer_unordered(QUESTIONS_IN_FLIGHT);
-    answers.take_until(tokio::time::sleep(TIMEOUT)).flat_map(stream::iter).collect().await
+    answers
+        .take_until(tokio::time::sleep_until(admin.deadline()))
+        .flat_map(stream::iter)
+        .collect()
+        .await
 }

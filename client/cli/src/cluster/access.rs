@@ -193,11 +193,12 @@ pub(super) async fn enforce(session: &Session, args: EnforceArgs) -> Result<Exit
 
 /// Refuses to enforce rules that protect from mistakes only.
 async fn refuse_without_certificates(admin: &Admin) -> Result<(), CliError> {
-    for broker in admin.metadata(Some(Vec::new())).await?.brokers {
-        let settings = admin.describe_broker(Some(broker.id), true).await?.settings;
+    let brokers = admin.metadata(Some(Vec::new())).await?.brokers;
+    let asked = brokers.iter().map(|broker| admin.describe_broker(Some(broker.id), true));
+    for broker in futures_util::future::try_join_all(asked).await? {
         let has =
             |setting: &SettingValue| setting.name == "security_dir" && !setting.value.is_empty();
-        if !settings.iter().any(has) {
+        if !broker.settings.iter().any(has) {
             let message = format!(
                 "broker {} has no certificate, so who reaches its port can act as a node and change the rules",
                 broker.id

@@ -104,9 +104,9 @@ pub(super) async fn run(session: &Session, args: ListArgs) -> Result<Exit, CliEr
     let admin = session.admin().await?;
     let metadata = admin.metadata(None).await?;
     let mut sizes: BTreeMap<String, u64> = BTreeMap::new();
-    for broker in metadata.brokers.iter().filter(|broker| !broker.fenced) {
+    for (_broker, answer) in admin.describe_all_log_dirs().await.unwrap_or_default() {
         // The sizes lack the replicas of brokers that do not answer; the list is useful anyway.
-        let Ok(answer) = admin.describe_log_dirs(Some(broker.id)).await else { continue };
+        let Ok(answer) = answer else { continue };
         for topic in answer.dirs.into_iter().flat_map(|dir| dir.topics) {
             *sizes.entry(topic.name).or_default() += topic.size_bytes;
         }
