@@ -87,6 +87,11 @@ pub(crate) struct Globals {
     /// How long to wait for an answer of the cluster [default: 10s; 2m to deliver a record]
     #[arg(long, global = true, value_name = "DURATION", value_parser = quantity::parse_duration)]
     pub timeout: Option<Duration>,
+
+    /// Accepted by every verb, so that scripts can always pass it. Verbs that ask a question declare
+    /// it again, with help, and read it.
+    #[arg(short = 'y', long, global = true, hide = true)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -153,7 +158,8 @@ pub(crate) fn parse() -> Result<Cli, CliError> {
 
 /// Runs the verb.
 pub(crate) fn run(cli: Cli) -> Result<Exit, CliError> {
-    let Globals { brokers, profile, ca, login, output, no_headers, color, timeout } = cli.globals;
+    let Globals { brokers, profile, ca, login, output, no_headers, color, timeout, .. } =
+        cli.globals;
     let output = Output::new(output, !no_headers, color).for_stdout();
     // Profiles are there to be mended when one is wrong.
     let needs_cluster =
