@@ -107,6 +107,12 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
     }
 
+    /// Has this controller act as a build that supports feature levels up to `level`. For tests.
+    #[must_use]
+    pub fn with_supported_level(self, level: FeatureLevel) -> Self {
+        Self { supported_level: level, ..self }
+    }
+
     /// The committed image.
     pub fn image(&self) -> &Arc<Image> {
         &self.committed

@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Formatter};
 use tidemark_controller::{AccessChange, Answer, access::ANONYMOUS};
 use tidemark_protocol::{
     ErrorCode, Failure,
-    messages::{Pattern, Permission, Rule},
+    messages::{Pattern, Permission, Quota, QuotaEntity, Rule},
 };
 
 use super::{CLUSTER, Caller, Identity};
@@ -68,11 +68,35 @@ impl Display for InWords<'_> {
                 out.write_str("removed rule: ")?;
                 write_rule(out, rule)
             }
-            AccessChange::SetQuota { entity, quota } => write!(out, "{entity:?} has {quota:?}"),
+            AccessChange::SetQuota { entity, quota } => write_quota(out, entity, quota),
             AccessChange::Enforce(true) => out.write_str("rules are enforced"),
             AccessChange::Enforce(false) => out.write_str("rules are not enforced"),
         }
     }
+}
+
+fn write_quota(out: &mut Formatter<'_>, entity: &QuotaEntity, quota: &Quota) -> fmt::Result {
+    out.write_str("the quota of")?;
+    let names = [("user", &entity.user), ("client id", &entity.client_id), ("IP", &entity.ip)];
+    for (kind, name) in names {
+        if let Some(name) = name {
+            write!(out, " {kind} {name:?}")?;
+        }
+    }
+    if *quota == Quota::default() {
+        return out.write_str(" is removed");
+    }
+    out.write_str(" is")?;
+    for (name, rate) in [
+        ("producer_byte_rate", quota.producer_byte_rate),
+        ("consumer_byte_rate", quota.consumer_byte_rate),
+        ("connection_creation_rate", quota.connection_creation_rate),
+    ] {
+        if let Some(rate) = rate {
+            write!(out, " {name}={rate}")?;
+        }
+    }
+    Ok(())
 }
 
 fn write_rule(out: &mut Formatter<'_>, rule: &Rule) -> fmt::Result {

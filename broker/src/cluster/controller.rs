@@ -111,6 +111,8 @@ pub(crate) struct ControllerHandle {
     inbox: SyncSender<Box<Message>>,
     images: watch::Receiver<Arc<Image>>,
     leader: watch::Receiver<Option<NodeId>>,
+    /// The highest feature level that this node supports.
+    pub(crate) level: FeatureLevel,
 }
 
 impl fmt::Debug for ControllerHandle {
@@ -254,6 +256,6 @@ pub(crate) mod testing {
     pub(crate) fn controller(leader: watch::Receiver<Option<NodeId>>) -> (ControllerHandle, Inbox) {
         let (inbox, taken) = sync_channel(1);
         let images = watch::channel(Arc::default()).1;
-        (ControllerHandle { inbox, images, leader }, Inbox(taken))
+        (ControllerHandle { inbox, images, leader, level: FeatureLevel::LATEST }, Inbox(taken))
     }
 }

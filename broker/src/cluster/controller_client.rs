@@ -6,7 +6,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use tidemark_controller::{Answer, Command, Feature, FeatureLevel, Image, Submission};
+use tidemark_controller::{Answer, Command, Feature, Image, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     messages::{ControllerCommandRequest, ControllerCommandResponse},
@@ -165,7 +165,7 @@ impl ControllerClient {
         if leader == self.me
             && let Some(local) = &self.local
         {
-            let deciding = local.command(FeatureLevel::LATEST, command.clone());
+            let deciding = local.command(local.level, command.clone());
             return timeout(wait, deciding).await.unwrap_or_else(|_elapsed| Err(undecided()));
         }
         let response = self.submit(leader, &Submission::Command(command.clone()), wait).await?;

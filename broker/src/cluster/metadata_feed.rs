@@ -2,7 +2,11 @@
 //! in order, published. A node that could become a controller, or whose disk was replaced, follows
 //! this way until it is one, and a controller that cannot write its log any more from then on.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -32,6 +36,9 @@ const LEADERLESS_LOOKS: u32 = 3;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// How much longer than the controller waits for news its answer is waited for.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Failures in a row, a few seconds' worth, after which their reasons are logged as warnings.
+const FAILURES_TOLERATED: u32 = 10;
 
 /// The task that follows the metadata.
 pub(crate) struct MetadataFeed {
@@ -85,6 +92,7 @@ impl MetadataFeed {
 
     async fn follow(&mut self) {
         let mut failures: u32 = 0;
+        let mut logged = BTreeMap::new();
         loop {
             // Also without other controllers: a cluster of one node names none.
             while self.has_vote().await || self.others().is_empty() {
@@ -92,10 +100,20 @@ impl MetadataFeed {
             }
             for controller in self.others() {
                 match self.follow_one(controller).await {
-                    Ok(()) => failures = 0,
+                    Ok(()) => {
+                        failures = 0;
+                        logged.clear();
+                    }
                     Err(problem) => {
-                        tracing::debug!(controller, problem, "metadata cannot be followed here");
                         failures = failures.saturating_add(1);
+                        if failures > FAILURES_TOLERATED
+                            && logged.get(&controller) != Some(&problem)
+                        {
+                            tracing::warn!(controller, problem, "cannot fetch metadata; retrying");
+                            logged.insert(controller, problem);
+                        } else {
+                            tracing::debug!(controller, problem, "cannot fetch metadata; retrying");
+                        }
                     }
                 }
                 sleep(pause(failures.max(1))).await;

@@ -78,9 +78,8 @@ impl Addresses {
     }
 
     /// Has this node introduce itself on each connection.
-    pub(crate) fn introducing(self, node: NodeId, cluster_id: &str) -> Self {
-        let introduction =
-            Introduction::new(node, cluster_id.to_owned(), FeatureLevel::LATEST.number());
+    pub(crate) fn introducing(self, node: NodeId, cluster_id: &str, level: FeatureLevel) -> Self {
+        let introduction = Introduction::new(node, cluster_id.to_owned(), level.number());
         Self { introduction: Some(introduction), ..self }
     }
 

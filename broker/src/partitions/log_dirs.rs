@@ -67,7 +67,15 @@ impl LogDirs {
             other => other?,
         };
         if recovery.torn_bytes > 0 || !recovery.corrupt.is_empty() {
-            tracing::warn!(dir = %dir.display(), ?recovery, "log recovered");
+            tracing::warn!(
+                dir = %dir.display(),
+                scanned_bytes = recovery.scanned_bytes,
+                torn_bytes = recovery.torn_bytes,
+                torn_batches = recovery.torn_batches,
+                segments_removed = recovery.segments_removed,
+                corrupt = ?recovery.corrupt,
+                "log recovered"
+            );
         } else {
             tracing::debug!(dir = %dir.display(), ?recovery, "log opened");
         }

@@ -5,7 +5,7 @@
 use std::{fmt::Debug, io, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use tidemark_controller::{ControllerEffect, Image};
+use tidemark_controller::{ControllerEffect, FeatureLevel, Image};
 use tidemark_coordinator::{GroupConfig, TransactionConfig};
 use tidemark_protocol::{NodeId, Offset, TopicPartition, messages::WriteMarkersRequest};
 use tokio::{
@@ -34,6 +34,9 @@ pub(crate) trait Sandbox: Debug + Send + Sync {
 
     fn limits(&self) -> &Limits;
 
+    /// The highest feature level that this process claims to support.
+    fn supported_level(&self) -> FeatureLevel;
+
     /// Most bytes of one partition in one push to a follower. It grows when the faults end.
     fn push_bytes_max(&self) -> usize;
 
@@ -45,6 +48,11 @@ pub(crate) trait Sandbox: Debug + Send + Sync {
 
     /// Tells the oracles what they cannot see from outside. It changes nothing in the broker.
     fn report(&self, report: Report<'_>);
+}
+
+/// The highest feature level that this node supports.
+pub(crate) fn supported_level(sandbox: Option<&dyn Sandbox>) -> FeatureLevel {
+    sandbox.map_or(FeatureLevel::LATEST, Sandbox::supported_level)
 }
 
 /// Values that are constants in a real broker. The simulator makes them small, so that a run of one

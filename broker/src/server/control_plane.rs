@@ -18,7 +18,7 @@ use crate::{
     },
     config::Config,
     disk::{Disk, watch::DiskWatch},
-    process::tasks::Shutdown,
+    process::{sandbox::supported_level, tasks::Shutdown},
 };
 
 pub(super) struct ControlPlane {
@@ -41,7 +41,9 @@ impl ControlPlane {
         let (images_in, images) = watch::channel(Arc::<Image>::default());
         let (leader_in, leader) = watch::channel(None);
         let addresses = Addresses::new(config.controllers.clone(), images.clone());
-        let addresses = addresses.protected(tls.clone()).introducing(me.node, &identity.cluster_id);
+        let level = supported_level(tasks.sandbox.as_deref());
+        let addresses =
+            addresses.protected(tls.clone()).introducing(me.node, &identity.cluster_id, level);
         let (peers, losses) = Peers::new(tasks.clone(), addresses.clone());
         let (following, shutdown) = (peers.clone().follow_fenced(), tasks.shutdown().clone());
         tasks.spawn("fenced", async move {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use tidemark_controller::{IncarnationId, RaftQuorum};
+use tidemark_controller::{FeatureLevel, IncarnationId, RaftQuorum};
 use tidemark_protocol::{DirectoryId, messages::VoterId};
 use tidemark_storage::{DataDir, DataDirIdentity, LockedDataDir, disk::SimDisk};
 use tokio::sync::watch;
@@ -58,7 +58,17 @@ pub struct SimBrokerConfig {
 impl SimBroker {
     /// Takes the data directory and starts the broker. Needs a tokio runtime whose time is paused.
     pub fn start(disk: &SimDisk, config: SimBrokerConfig) -> Result<Self, ServerError> {
-        let (mut this, server, start, hosts) = Self::assemble(disk, config)?;
+        Self::start_at_level(disk, config, FeatureLevel::LATEST)
+    }
+
+    /// Like [`SimBroker::start`], for a process that tells the other nodes that it supports feature
+    /// levels up to `level`. Unlike a real older build, it still reads data of higher levels.
+    pub fn start_at_level(
+        disk: &SimDisk,
+        config: SimBrokerConfig,
+        level: FeatureLevel,
+    ) -> Result<Self, ServerError> {
+        let (mut this, server, start, hosts) = Self::assemble(disk, config, level)?;
         let sandbox = Arc::clone(&this.sandbox);
         let running = server.run(start, hosts, ADDRESS, this.signal.clone());
         // After an error the mark of a clean shutdown is missing, and the simulator looks for that.
@@ -69,6 +79,7 @@ impl SimBroker {
     pub(super) fn assemble(
         disk: &SimDisk,
         config: SimBrokerConfig,
+        level: FeatureLevel,
     ) -> Result<(Self, Server, Start, Hosts), ServerError> {
         let SimBrokerConfig { settings, identity, incarnation, voters, queue_max, limits, alarm } =
             config;
@@ -76,7 +87,7 @@ impl SimBroker {
         let executor = Executor::new(limits.seed, alarm);
         let (state, reports) = (Mutex::default(), Mutex::default());
         let (disk, images) = (disk.clone(), watch::Sender::default());
-        let sandbox = Arc::new(SimSandbox { limits, disk, state, reports, images });
+        let sandbox = Arc::new(SimSandbox { limits, level, disk, state, reports, images });
         let mut tasks = Tasks::new(Shutdown::new());
         tasks.sandbox = Some(Arc::clone(&sandbox) as _);
         let hands = Arc::<ManualClock>::default();

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, poll};
-use tidemark_controller::{Committed, ControllerEffect, Image};
+use tidemark_controller::{Committed, ControllerEffect, FeatureLevel, Image};
 use tidemark_protocol::{NodeId, TopicPartition};
 use tidemark_storage::disk::SimDisk;
 use tokio::{
@@ -66,6 +66,7 @@ pub struct ToldEnded {
 
 pub(super) struct SimSandbox {
     pub(super) limits: Limits,
+    pub(super) level: FeatureLevel,
     pub(super) disk: SimDisk,
     pub(super) state: Mutex<State>,
     pub(super) reports: Mutex<Reports>,
@@ -121,6 +122,10 @@ impl Sandbox for SimSandbox {
 
     fn limits(&self) -> &Limits {
         &self.limits
+    }
+
+    fn supported_level(&self) -> FeatureLevel {
+        self.level
     }
 
     fn push_bytes_max(&self) -> usize {

@@ -97,7 +97,8 @@ fn start(disk: &SimDisk, incarnation: u8) -> Process {
         limits: Limits::default(),
         alarm: Waker::noop().clone(),
     };
-    let (sim, server, start, _hosts) = SimBroker::assemble(disk, config).unwrap();
+    let (sim, server, start, _hosts) =
+        SimBroker::assemble(disk, config, tidemark_controller::FeatureLevel::LATEST).unwrap();
     Process { sim, server, start }
 }
 

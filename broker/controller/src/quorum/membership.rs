@@ -31,6 +31,20 @@ pub(super) enum MembershipChange {
     Remove(VoterId),
 }
 
+impl std::fmt::Display for MembershipChange {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Begin(voters) => {
+                let nodes: Vec<_> = voters.iter().map(|voter| voter.node.to_string()).collect();
+                write!(out, "the first voters are {}", nodes.join(", "))
+            }
+            Self::AddLearner(voter) => write!(out, "node {} is a learner", voter.node),
+            Self::Promote(voter) => write!(out, "node {} is a voter", voter.node),
+            Self::Remove(voter) => write!(out, "node {} is removed", voter.node),
+        }
+    }
+}
+
 /// Why an entry is not a valid change of voters.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ChangeError {

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_controller::{Answer, Command, FeatureLevel, RegisterBroker};
+use tidemark_controller::{Answer, Command, RegisterBroker};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     messages::{HeartbeatRequest, HeartbeatResponse, WantedState},
@@ -32,6 +32,8 @@ pub(crate) struct RegistrationTask {
     state: watch::Sender<RegistrationState>,
     wanted: watch::Receiver<WantedState>,
     link: Option<(NodeId, Peer)>,
+    /// Why the registration was last refused, so that each reason is logged once.
+    refusal: Option<String>,
 }
 
 impl RegistrationTask {
@@ -45,7 +47,7 @@ impl RegistrationTask {
         let session_ms = node.config.broker_session_timeout.as_millis();
         let session_ms = u64::try_from(session_ms).unwrap_or(u64::MAX);
         let registration = Registration::new(register, session_ms, node.clock.monotonic_ms());
-        Self { node, registration, state, wanted, link: None }
+        Self { node, registration, state, wanted, link: None, refusal: None }
     }
 
     /// Registers and sends heartbeats until `shutdown`.
@@ -104,7 +106,37 @@ impl RegistrationTask {
             tracing::info!(broker_epoch, "registered");
         }
         self.registration.registered(self.now_ms(), &outcome);
-        self.publish(outcome.err());
+        let refusal = outcome.as_ref().err().and_then(|failure| self.refusal_in(failure));
+        self.publish(outcome.err().filter(|_| refusal.is_none()));
+        self.show_refusal(refusal);
+    }
+
+    /// Why this broker may not register, unless the controller was merely unavailable.
+    fn refusal_in(&self, failure: &Failure) -> Option<String> {
+        if let ErrorCode::DuplicateBroker | ErrorCode::InvalidRequest = failure.code {
+            return Some(failure.message.clone());
+        }
+        // With the id of the active controller, this node asks itself and is never refused.
+        let Node { id, directory, control, .. } = &*self.node;
+        let image = self.node.image();
+        let other = image.broker(*id).filter(|it| it.directory != *directory && !it.fenced)?;
+        (control.leader() == Some(*id)).then(|| {
+            format!(
+                "broker {id} is alive at {}:{} with another data directory; stop it, or choose \
+                 another node id",
+                other.host, other.port
+            )
+        })
+    }
+
+    fn show_refusal(&mut self, refusal: Option<String>) {
+        if let Some(reason) = &refusal {
+            if self.refusal != refusal {
+                tracing::warn!("this broker cannot register, and keeps trying: {reason}");
+            }
+            self.node.health.raise(Reason::Controller, format!("cannot register: {reason}"));
+        }
+        self.refusal = refusal;
     }
 
     /// Shows the rest of the broker what came of a request.
@@ -143,7 +175,7 @@ impl RegistrationTask {
             let local = node.control.local().ok_or_else(|| {
                 Failure::new(ErrorCode::NotController, "the active controller is not here")
             })?;
-            let answer = local.heartbeat(FeatureLevel::LATEST, LOCAL_CONNECTION, request);
+            let answer = local.heartbeat(local.level, LOCAL_CONNECTION, request);
             return timeout(wait, answer).await.unwrap_or_else(|_elapsed| {
                 Err(Failure::new(ErrorCode::Timeout, "the controller here does not answer"))
             });

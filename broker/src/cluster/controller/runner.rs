@@ -34,7 +34,7 @@ use crate::{
     metrics::{Metrics, cluster::QuorumState},
     process::{
         clock::Clock,
-        sandbox::{Report, Sandbox},
+        sandbox::{Report, Sandbox, supported_level},
         tasks::Shutdown,
     },
 };
@@ -134,12 +134,14 @@ impl Runner {
             leader_balance_interval_ms: millis(config.leader_balance_interval),
         };
         images.send_replace(Arc::new(image.clone()));
-        let machine = ControllerMachine::new(quorum, image, machine);
+        let level = supported_level(config.sandbox.as_deref());
+        let machine = ControllerMachine::new(quorum, image, machine).with_supported_level(level);
         let (sender, inbox) = sync_channel(INBOX_MAX);
         let handle = ControllerHandle {
             inbox: sender,
             images: images.subscribe(),
             leader: leader.subscribe(),
+            level,
         };
         let runner = Self {
             next_tick: clock.now() + config.tick(),
@@ -377,7 +379,11 @@ impl Runner {
             self.pulse.forget();
         }
         if changed {
-            tracing::info!(term, ?leader, "the active controller, as far as is known, has changed");
+            if let Some(leader) = leader {
+                tracing::info!(term, leader, "the active controller has changed");
+            } else {
+                tracing::info!(term, "no active controller is known");
+            }
             self.metrics.cluster().quorum_elected();
         } else if is_active {
             tracing::debug!(term, "this controller is active");

@@ -167,7 +167,7 @@ impl<D: Disk> RaftQuorum<D> {
         }
         self.membership.apply(change);
         self.node.mut_store().conf = self.membership.conf_state();
-        tracing::info!(?change, "changed the voters of the metadata quorum");
+        tracing::info!(%change, "changed the voters of the metadata quorum");
         if self.is_leader() && !self.membership.is_voter(self.my_id) {
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, INVALID_ID);

@@ -112,7 +112,7 @@ impl<D: Disk> RaftQuorum<D> {
             .filter_map(|(id, voter)| raft.prs().get(id).map(|one| (one.matched, id, voter)));
         let best = reachable.max_by_key(|(matched, id, _)| (*matched, *id));
         let Some((_, id, voter)) = best else {
-            tracing::info!(?to, "no controller can take over the leadership of the quorum");
+            tracing::info!(to, "no controller can take over the leadership of the quorum");
             return;
         };
         tracing::info!(to = voter.node, "transferring the leadership of the quorum");
