@@ -1,7 +1,8 @@
-"""Compares the crates' public API with that of the first release: `python3 tests/python/api.py`, in the repository.
+"""Compares the crates' public API with that of each release: `python3 tests/python/api.py`, in the repository.
 
-Prints each difference that can keep a program from compiling and that `tests/data/api-differences.txt` does not list, and then
-exits with 1. It reads rustdoc's JSON, and compares types by their last names. It does not look at the bounds of generics."""
+Prints each difference that can keep a program from compiling, and then exits with 1. Only the first release has tolerated
+differences, in `tests/data/api-differences.txt`. It reads rustdoc's JSON, and compares types by their last names. It does not look
+at the bounds of generics."""
 
 import io
 import json
@@ -13,6 +14,7 @@ import tarfile
 from pathlib import Path
 
 FIRST_RELEASE = "87e1a3f"
+RELEASES = (FIRST_RELEASE, "710ffec4")
 ROOT = Path(__file__).resolve().parents[2]
 WORK = ROOT / "target/api"
 KNOWN = ROOT / "tests/data/api-differences.txt"
@@ -144,17 +146,24 @@ def differences(then: Api, now: Api):
             yield f"changed: {path}"
 
 
-def main() -> int:
-    archive = subprocess.run(["git", "archive", FIRST_RELEASE], cwd=ROOT, check=True, capture_output=True).stdout
+def is_compatible(release: str, now: Api) -> bool:
+    """Compares the API with that of a release, and prints the result."""
+    archive = subprocess.run(["git", "archive", release], cwd=ROOT, check=True, capture_output=True).stdout
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-        files.extractall(WORK / FIRST_RELEASE, filter="data")
-    then, now = Api(documented(WORK / FIRST_RELEASE)), Api(documented(ROOT))
-    known = KNOWN.read_text().splitlines()
+        files.extractall(WORK / release, filter="data")
+    then = Api(documented(WORK / release))
+    known = KNOWN.read_text().splitlines() if release == FIRST_RELEASE else []
     # A type that several modules export counts once.
     found = {re.sub(r"(?<=::)([a-z_]+::)+(?=[A-Z])", "", line) for line in differences(then, now)}
     unknown = sorted(found.difference(known))
-    print("\n".join(unknown) or f"{len(then.items)} items of {FIRST_RELEASE} compared; no new difference")
-    return 1 if unknown else 0
+    print(f"{len(then.items)} items of {release} compared; new differences: {len(unknown)}", *unknown, sep="\n")
+    return not unknown
+
+
+def main() -> int:
+    now = Api(documented(ROOT))
+    incompatible = [release for release in RELEASES if not is_compatible(release, now)]
+    return 1 if incompatible else 0
 
 
 if __name__ == "__main__":

@@ -252,10 +252,21 @@ impl Cluster {
 
     /// Stops a node in order and starts it with the present source's `tidemarkd`. Waits until its replicas have caught up.
     pub fn upgrade(&mut self, id: NodeId) -> Result<()> {
+        self.restart_with(id, None)
+    }
+
+    /// Like [`Cluster::upgrade`], with the `tidemarkd` of another build if one is given.
+    pub fn restart_with(&mut self, id: NodeId, program: Option<&Path>) -> Result<()> {
         self.terminate(id)?;
-        self.node_mut(id)?.config.program = None;
+        self.node_mut(id)?.config.program = program.map(Path::to_owned);
         self.start_node(id)?;
         self.await_caught_up(id)
+    }
+
+    /// Runs a build that is expected to refuse the data of a stopped node, and returns its output.
+    pub fn start_refused(&mut self, id: NodeId, program: &Path) -> Result<std::process::Output> {
+        let config = self.node_mut(id)?.config.clone();
+        BrokerConfig { program: Some(program.to_owned()), ..config }.start_refused()
     }
 
     /// Gives a node one more flag, which counts from its next start on.

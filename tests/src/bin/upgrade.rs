@@ -1,5 +1,6 @@
-//! `upgrade`: upgrades a cluster of an earlier release to the present source, node by node and under load, and looks for what
-//! was acknowledged.
+//! `upgrade`: upgrades a cluster of an earlier release to the present source, node by node and under load, downgrades it, and
+//! upgrades it again. Then it raises the feature level, which must lock the earlier release out, and looks for what was
+//! acknowledged.
 //!
 //! Not part of `cargo test`: it wants the program of that release. After each node the cluster works for a while with both
 //! builds, and suffers faults. The history checker judges what our own clients saw, and `upgrade.py` what librdkafka did.
@@ -7,13 +8,14 @@
 
 use std::{
     io::{BufRead as _, BufReader},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Stdio,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use tidemark_client::NewTopic;
+use tidemark_client::{AccessChanges, NewTopic};
+use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, Rule};
 use tidemark_tests::{
     cluster::{self, Cluster, ClusterConfig, PATIENCE},
     faults::Faults,
@@ -23,13 +25,18 @@ use tidemark_tests::{
 
 const PARTITIONS: u32 = 3;
 const LEDGER: &str = "ledger";
+const TOPICS: [&str; 3] = [LEDGER, "numbers", "copies"];
+const ADDRESS_RANGE: &str = "127.0.0.0/8";
 
 /// Upgrades a cluster of three nodes under load and demands that nothing acknowledged is gone.
 #[derive(Parser)]
 struct Arguments {
     /// The `tidemarkd` of the earlier release.
     earlier: PathBuf,
-    /// Faults before the first node is upgraded, and after each.
+    /// The feature level of the earlier release. At 2 the cluster has an ACL and a quota from the start.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
+    level: u8,
+    /// Faults before the first node is upgraded, and after each change of a node's version.
     #[arg(long, default_value_t = 4)]
     faults: u32,
     /// Of the faults.
@@ -42,13 +49,17 @@ fn main() -> Result<()> {
     let earlier = arguments.earlier.canonicalize().context("the earlier release")?;
     // Before there is a cluster: from its network there is no way to the packages.
     let mut script = python("kafka/upgrade.py", &["confluent-kafka==2.16.2"])?;
-    let config = ClusterConfig { program: Some(earlier), ..ClusterConfig::nodes(3) };
+    let config = ClusterConfig { program: Some(earlier.clone()), ..ClusterConfig::nodes(3) };
     cluster::with(config, |cluster| {
-        for topic in [LEDGER, "numbers", "copies"] {
+        for topic in TOPICS {
             let topic = NewTopic::new(topic).partitions(PARTITIONS).replication_factor(3);
             let topic = topic.setting("min_insync_replicas", "2");
             // Small segments, so that each build reads whole ones of the other.
             cluster.create_topic(topic.setting("segment_bytes", "1MiB"))?;
+        }
+        if arguments.level == 2 {
+            allow_from(cluster, "127.0.0.1")?;
+            cluster.cli().done(&["quota", "set", "--client-id", "reports", "--consume", "10MiB"]);
         }
         let workload =
             Workload::start(cluster.client_config(), WorkloadConfig::new(LEDGER, PARTITIONS))?;
@@ -58,7 +69,9 @@ fn main() -> Result<()> {
         let mut client = pipes.spawn()?;
         let mut said = BufReader::new(client.stdout.as_mut().context("piped")?).lines();
         said.next().context("the groups do not read")??;
-        let upgraded = upgrade(cluster, &workload, &arguments);
+        let faults = Faults::new(arguments.seed, LEDGER);
+        let upgraded =
+            Run { cluster, workload: &workload, faults, arguments: &arguments }.all(&earlier);
         // Ends its input, with which it stops writing, and looks at what there is.
         let output = client.wait_with_output()?;
         upgraded?;
@@ -70,29 +83,96 @@ fn main() -> Result<()> {
     .with_context(|| format!("--seed {}", arguments.seed))
 }
 
-/// The active controller last, as the manual says.
-fn upgrade(cluster: &mut Cluster, workload: &Workload, arguments: &Arguments) -> Result<()> {
-    let mut faults = Faults::new(arguments.seed, LEDGER);
-    let mut left = cluster.ids();
-    loop {
-        for _ in 0..arguments.faults {
-            faults.strike(cluster, |fault| {
+/// Adds an ACL for this host. A range of addresses needs feature level 3.
+fn allow_from(cluster: &Cluster, host: &str) -> Result<()> {
+    let rule = Rule {
+        resource: ResourceKind::Topic,
+        pattern: Pattern::Literal,
+        name: LEDGER.to_owned(),
+        user: "reports".to_owned(),
+        host: host.to_owned(),
+        operation: Operation::Read,
+        permission: Permission::Allow,
+    };
+    let changes = AccessChanges { add_rules: vec![rule], ..AccessChanges::default() };
+    cluster.ask(async |admin| Ok(admin.change_access(changes).await?.remove(0)?))
+}
+
+struct Run<'a> {
+    cluster: &'a mut Cluster,
+    workload: &'a Workload,
+    faults: Faults,
+    arguments: &'a Arguments,
+}
+
+impl Run<'_> {
+    fn all(&mut self, earlier: &Path) -> Result<()> {
+        self.strike()?;
+        self.roll(None)?;
+        self.expect_level(self.arguments.level)?;
+        self.roll(Some(earlier))?;
+        self.roll(None)?;
+        self.expect_level(self.arguments.level)?;
+
+        allow_from(self.cluster, ADDRESS_RANGE).context("use a feature of level 3")?;
+        self.expect_level(3)?;
+        self.strike()?;
+        for node in self.cluster.ids() {
+            self.await_in_sync()?;
+            self.cluster.terminate(node)?;
+            let output = self.cluster.start_refused(node, earlier)?;
+            let said = String::from_utf8_lossy(&output.stderr);
+            let is_refused = !output.status.success() && said.contains("format version 3");
+            ensure!(is_refused, "the earlier release does not refuse node {node}: {said}");
+            self.cluster.start_node(node)?;
+        }
+        println!("at level 3 the earlier release refuses every data directory");
+        Ok(())
+    }
+
+    /// Restarts each node with `program`, the active controller last, as the manual says. `None`:
+    /// with the present source's.
+    fn roll(&mut self, program: Option<&Path>) -> Result<()> {
+        let verb = if program.is_some() { "downgrade" } else { "upgrade" };
+        let mut left = self.cluster.ids();
+        while !left.is_empty() {
+            let controller = self.cluster.await_controller(None)?;
+            left.sort_by_key(|id| *id == controller);
+            let node = left.remove(0);
+            self.await_in_sync()?;
+            let restarted = self.cluster.restart_with(node, program);
+            restarted.with_context(|| format!("{verb} node {node}"))?;
+            let pause = self.workload.await_progress(PATIENCE)?;
+            println!("node {node} is {verb}d; goes on after {pause:?}");
+            self.strike()?;
+            if !left.is_empty() {
+                let refused = allow_from(self.cluster, ADDRESS_RANGE).err();
+                println!("  refused: {}", refused.context("a mixed cluster has used level 3")?);
+            }
+        }
+        Ok(())
+    }
+
+    fn strike(&mut self) -> Result<()> {
+        for _ in 0..self.arguments.faults {
+            self.faults.strike(self.cluster, |fault| {
                 println!("  {fault}");
-                workload.note(fault);
+                self.workload.note(fault);
             })?;
-            cluster.heal()?;
-            workload.await_progress(PATIENCE)?;
+            self.cluster.heal()?;
+            self.workload.await_progress(PATIENCE)?;
         }
-        let controller = cluster.await_controller(None)?;
-        left.sort_by_key(|id| *id == controller);
-        if left.is_empty() {
-            return Ok(());
-        }
-        let node = left.remove(0);
-        for topic in [LEDGER, "numbers", "copies"] {
-            cluster.await_in_sync(topic)?;
-        }
-        cluster.upgrade(node).with_context(|| format!("upgrade node {node}"))?;
-        println!("node {node} is upgraded; goes on after {:?}", workload.await_progress(PATIENCE)?);
+        Ok(())
+    }
+
+    fn await_in_sync(&self) -> Result<()> {
+        TOPICS.iter().try_for_each(|topic| self.cluster.await_in_sync(topic))
+    }
+
+    fn expect_level(&self, expected: u8) -> Result<()> {
+        let levels = self.cluster.ask(async |admin| Ok(admin.feature_levels().await?))?;
+        let level = levels.context("the cluster reports no level")?.cluster;
+        ensure!(level == expected, "the feature level is {level}, not {expected}");
+        Ok(())
     }
 }
