@@ -7,7 +7,10 @@ use std::{
     thread,
 };
 
-use crate::process::{Broker, program};
+use crate::{
+    isolation::isolated,
+    process::{Broker, program},
+};
 
 /// Seconds after which a command counts as hanging; coreutils' `timeout` ends it then, with exit code 124.
 const PATIENCE_SECONDS: &str = "60";
@@ -45,9 +48,9 @@ impl Cli {
 
     /// The command with its broker in the environment and nothing else set.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new("timeout");
+        let mut command = isolated("timeout");
         command.arg(PATIENCE_SECONDS).arg(program("tidemark")).args(arguments);
-        command.env("TIDEMARK_BROKERS", &self.brokers).env_remove("TIDEMARK_LOG");
+        command.env("TIDEMARK_BROKERS", &self.brokers);
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command

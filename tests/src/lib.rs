@@ -11,6 +11,7 @@ pub mod faults;
 pub mod history;
 pub mod http;
 pub mod image;
+pub mod isolation;
 pub mod judge;
 pub mod network;
 pub mod oracle;

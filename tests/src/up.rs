@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use crate::{
     cli::Cli,
+    isolation::isolated,
     process::{Mount, program},
 };
 
@@ -33,13 +34,13 @@ pub struct Up {
 impl Up {
     /// Starts it on free ports, and waits until it says that all is up.
     pub fn start(arguments: &[&str]) -> Result<Self> {
-        Self::run(Command::new(program("tidemark")), arguments)
+        Self::run(isolated(program("tidemark")), arguments)
     }
 
     /// With its data in `dir`, where a file system in memory with these mount options lies for as long as it runs.
     pub fn start_in_memory(dir: &Path, options: &str, arguments: &[&str]) -> Result<Self> {
         let words = Mount::Memory(options.to_owned()).wrap(dir);
-        let mut command = Command::new(&words[0]);
+        let mut command = isolated(&words[0]);
         command.args(&words[1..]).arg(program("tidemark"));
         let dir = dir.to_str().context("UTF-8")?;
         Self::run(command, &[&["--dir", dir], arguments].concat())

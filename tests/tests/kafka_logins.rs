@@ -4,7 +4,6 @@ use std::{
     fmt::Debug,
     fs,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    process::Command,
     time::Duration,
 };
 
@@ -21,6 +20,7 @@ use tidemark_client::{
 use tidemark_tests::{
     cli::Cli,
     http,
+    isolation::isolated,
     process::{Broker, BrokerConfig, program},
     tools::{check_script, debian_program, java, python},
 };
@@ -124,7 +124,7 @@ fn keeps_secrets(broker: &Broker, administrator: &Cli) -> Result<()> {
     let process = |file: &str| fs::read(format!("/proc/{}/{file}", broker.pid()));
     let metrics = http::get(broker.http_address(), "/metrics")?.body;
     let arguments = String::from_utf8(process("cmdline")?)?;
-    let mut check = Command::new(program("tidemarkd"));
+    let mut check = isolated(program("tidemarkd"));
     let checked = check.args(arguments.split('\0').skip(1).filter(|word| !word.is_empty()));
     let checked = checked.arg("--check-config").output()?;
     ensure!(checked.status.success(), "{checked:?}");

@@ -4,7 +4,7 @@ use std::{
     fs,
     io::{BufRead as _, BufReader, Read},
     path::Path,
-    process::{Child, Command, Output, Stdio},
+    process::{Child, Output, Stdio},
     thread,
 };
 
@@ -13,6 +13,7 @@ use tidemark_client::{
     ClientConfig, ConsumerConfig, LoginFile, Position, ProducerConfig, ProducerRecord,
 };
 use tidemark_tests::{
+    isolation::isolated,
     network::{Kind, Network},
     tools::{check_script, java, python},
     up::signal,
@@ -50,7 +51,7 @@ fn the_manuals_commands_make_a_cluster_that_clients_can_use() -> Result<()> {
     // The manual's ports are free there.
     let _network = Network::new(Kind::Best)?;
     let shell = |script: &str| {
-        let mut shell = Command::new("bash");
+        let mut shell = isolated("bash");
         shell.args(["-e", "-o", "pipefail", "-c", script]).current_dir(&dir).env("PATH", &path);
         shell
     };

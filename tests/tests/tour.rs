@@ -15,6 +15,7 @@ use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
 use tidemark_tests::{
     cli::Cli,
+    isolation::isolated,
     process::{BrokerConfig, program, programs_dir},
     up::{PATIENCE, Up, signal},
 };
@@ -184,7 +185,7 @@ struct Background(Child);
 
 impl Background {
     fn start(command: &str) -> Result<Self> {
-        let mut shell = Command::new("bash");
+        let mut shell = isolated("bash");
         shell.args(["-c", &format!("exec env {command}")]);
         Ok(Self(shell.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?))
     }
@@ -213,7 +214,7 @@ impl Terminal {
     }
 
     fn command(&self, command: &str) -> Command {
-        let mut shell = Command::new("bash");
+        let mut shell = isolated("bash");
         shell.args(["-o", "pipefail", "-c", command]).current_dir(&self.work_dir);
         shell.env("PATH", &self.path).env("TIDEMARK_BROKERS", &self.brokers);
         shell

@@ -22,10 +22,21 @@ pub(crate) struct Broker {
     pub(crate) banner: String,
 }
 
-pub(crate) fn tidemarkd(data_dir: &Path) -> Command {
+/// `tidemarkd` without arguments, and without the `TIDEMARK_*` variables of whoever runs the tests.
+pub(crate) fn isolated() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidemarkd"));
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"TIDEMARK_") {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+pub(crate) fn tidemarkd(data_dir: &Path) -> Command {
+    let mut command = isolated();
     command.args(["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"]);
-    command.arg("--data-dir").arg(data_dir).env_remove("TIDEMARK_LOG").stdin(Stdio::null());
+    command.arg("--data-dir").arg(data_dir).stdin(Stdio::null());
     command
 }
 

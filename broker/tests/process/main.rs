@@ -107,7 +107,7 @@ fn a_port_in_use_is_named_with_the_flag_that_chooses_another() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     for flag in ["--listen", "--http-listen"] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tidemarkd"));
+        let mut command = broker::isolated();
         let other = if flag == "--listen" { "--http-listen" } else { "--listen" };
         command
             .args([flag, &address, other, "127.0.0.1:0", "--data-dir"])

@@ -16,6 +16,8 @@ const PARTIAL: i32 = 7;
 
 async fn run(broker: &FakeBroker, words: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidemark"));
+    // Without the variables and profiles of whoever runs the tests.
+    command.env_clear();
     command.args(words).args(["--brokers", &broker.address()]).output().await.unwrap()
 }
 

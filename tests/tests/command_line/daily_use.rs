@@ -4,6 +4,7 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use tidemark_broker::clock::Clock;
+use tidemark_tests::isolation::isolated;
 
 use super::*;
 
@@ -217,7 +218,7 @@ fn on_a_terminal(cli: &Cli, arguments: &[&str]) -> Result<Vec<u8>> {
     let words: Vec<_> = arguments.iter().map(quoted).collect();
     let command = cli.command(&[]);
     let program = command.get_args().last().context("the program")?.to_string_lossy().into_owned();
-    let mut script = Command::new("script");
+    let mut script = isolated("script");
     script.args(["--quiet", "--return", "--command", &format!("{program} {}", words.join(" "))]);
     script
         .arg("/dev/null")

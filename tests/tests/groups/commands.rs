@@ -2,7 +2,7 @@
 
 use std::{
     io::{BufRead, BufReader},
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
     sync::mpsc,
     time::Duration,
 };
@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use tidemark_client::{ProducerRecord, TransactionalConfig};
 use tidemark_tests::{
     cluster::{self, Cluster, PATIENCE},
+    isolation::isolated,
     process::program,
 };
 
@@ -24,7 +25,7 @@ struct Consuming {
 
 impl Consuming {
     fn start(cluster: &Cluster, group: &str, topic: &str) -> Result<Self> {
-        let mut child = Command::new(program("tidemark"))
+        let mut child = isolated(program("tidemark"))
             .args(["consume", topic, "--group", group, "-f", "%p/%o\\n"])
             .env("TIDEMARK_BROKERS", cluster.bootstrap().join(","))
             .stdout(Stdio::piped())
@@ -214,7 +215,7 @@ fn what_could_not_be_written_is_not_committed() -> Result<()> {
         })?;
         let wide = format!("%o {}\\n", ".".repeat(100));
         let consume = ["consume", "orders", "--group", "billing", "-f", &wide];
-        let mut command = Command::new(program("tidemark"));
+        let mut command = isolated(program("tidemark"));
         command.args(consume).env("TIDEMARK_BROKERS", cluster.bootstrap().join(","));
         let mut child = command.stdout(Stdio::piped()).spawn()?;
         let mut out = BufReader::new(child.stdout.take().context("it was asked for")?);
