@@ -12,6 +12,7 @@ mod deploy;
 mod disk_full;
 mod durability;
 mod embedded;
+mod file_systems;
 mod foreign_client;
 mod groups;
 mod harness;

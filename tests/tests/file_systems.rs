@@ -1,0 +1,1 @@
+//! Brokers on file systems that lack something.
