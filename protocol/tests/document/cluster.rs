@@ -59,7 +59,16 @@ fn quorum(all: &mut Vec<Sample>) {
         log_end_index: 41,
         members: vec![member],
     };
-    api(all, &DescribeQuorumRequest {}, quorum);
+    api(all, &DescribeQuorumRequest {}, quorum.clone());
+    let node = NodeLevel::new(1, Some(3));
+    let levels = FeatureLevels::new(2, vec![node]);
+    part(all, &node);
+    part(all, &levels);
+    api(
+        all,
+        &QuorumWithLevelsRequest::new(true),
+        QuorumWithLevelsResponse::new(quorum, Some(levels)),
+    );
     let add =
         ChangeQuorumRequest { node: 2, add_at: Some("b:9092".to_owned()), timeout_ms: 30_000 };
     api(all, &add, ChangeQuorumResponse { voters: vec![VOTER, OTHER] });
@@ -155,6 +164,7 @@ fn controllers(all: &mut Vec<Sample>) {
     api(all, &fetch, fetched);
     let introduction = IntroduceRequest { node: 3, cluster_id: "demo".to_owned() };
     header(all, Api::Introduce, FrameKind::Request, &introduction);
+    header(all, Api::Introduce, FrameKind::Request, &Introduction::new(3, "demo".to_owned(), 3));
 }
 
 pub(crate) fn refusals() -> [ReplicaRefusal; 3] {
