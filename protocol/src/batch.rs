@@ -55,6 +55,21 @@ impl BatchError {
             | Self::Compression(_) => ErrorCode::InvalidBatch,
         }
     }
+
+    /// Whether decompression stopped at the caller's limit or at the protocol's.
+    pub fn exceeds_decompression_limit(&self) -> bool {
+        matches!(self, Self::Compression(CompressionError::TooLarge { .. }))
+    }
+}
+
+/// What [`Batch::check_for_append`] has found in the records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Checked {
+    /// The largest timestamp of a record, which the header may state wrongly.
+    pub max_timestamp: TimestampMs,
+    /// The size of the records after decompression.
+    pub record_bytes: usize,
 }
 
 /// One batch: its header, parsed, and all its bytes. Cloning is cheap.
@@ -96,7 +111,12 @@ impl Batch {
     /// the batch or of what it decompressed to. A batch that was compacted may hold fewer records
     /// than its offsets say.
     pub fn iter_records(&self) -> Result<Records, BatchError> {
-        Records::new(self)
+        self.iter_records_within(usize::MAX)
+    }
+
+    /// Like [`Self::iter_records`], unless the records decompress to more than `limit_bytes`.
+    pub fn iter_records_within(&self, limit_bytes: usize) -> Result<Records, BatchError> {
+        Records::new(self, limit_bytes)
     }
 
     /// All records at once.
@@ -107,21 +127,41 @@ impl Batch {
     /// What a broker checks before it accepts a batch from a producer: size, CRC, header, and that
     /// records are well-formed, contiguous and as many as the header says.
     pub fn validate_for_append(&self, max_batch_bytes: usize) -> Result<(), BatchError> {
-        // The time index is built from it.
-        if validate::for_append(self, max_batch_bytes)? != self.header.max_timestamp {
-            return Err(BatchError::Header("the largest timestamp is not that of any record"));
-        }
-        Ok(())
+        self.require_max_timestamp(self.check_for_append(max_batch_bytes, usize::MAX)?)
     }
 
     /// The same for Kafka's producers. Some send a largest timestamp that is not that of their
     /// records (Sarama until 2025, kafkajs); like Kafka's brokers, this corrects it, in a copy.
     pub fn mended_for_append(self, max_batch_bytes: usize) -> Result<Self, BatchError> {
-        let max_timestamp = validate::for_append(&self, max_batch_bytes)?;
-        if max_timestamp == self.header.max_timestamp {
-            return Ok(self);
+        let checked = self.check_for_append(max_batch_bytes, usize::MAX)?;
+        Ok(self.correct_max_timestamp(checked))
+    }
+
+    /// The checks of [`Self::validate_for_append`] except that of the header's largest timestamp, for
+    /// records that decompress to at most `limit_bytes`.
+    pub fn check_for_append(
+        &self,
+        max_batch_bytes: usize,
+        limit_bytes: usize,
+    ) -> Result<Checked, BatchError> {
+        validate::for_append(self, max_batch_bytes, limit_bytes)
+    }
+
+    /// Refuses a header whose largest timestamp is not that of the records: the time index is built from it.
+    pub fn require_max_timestamp(&self, checked: Checked) -> Result<(), BatchError> {
+        if checked.max_timestamp != self.header.max_timestamp {
+            return Err(BatchError::Header("the largest timestamp is not that of any record"));
         }
-        Ok(self.with_header(BatchHeader { max_timestamp, ..self.header }))
+        Ok(())
+    }
+
+    /// The batch with the records' largest timestamp in its header, in a copy if that differs.
+    #[must_use]
+    pub fn correct_max_timestamp(self, Checked { max_timestamp, .. }: Checked) -> Self {
+        if max_timestamp == self.header.max_timestamp {
+            return self;
+        }
+        self.with_header(BatchHeader { max_timestamp, ..self.header })
     }
 
     /// The batch with one timestamp for all records, set by the broker, in a copy.

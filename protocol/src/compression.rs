@@ -4,14 +4,13 @@
 //! limit.
 
 mod snappy;
+mod zstandard;
 
 use std::{
     fmt,
     io::{self, Read, Write},
     str::FromStr,
 };
-
-use crate::limits;
 
 /// How the records of a batch are compressed. The number is the one in the batch's attributes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -87,7 +86,7 @@ impl Compression {
     }
 
     /// Decompresses `input`, to at most `limit_bytes`. Memory use is proportional to the output so
-    /// far, plus the codec's window (zstd: at most 128 MiB, touched only as it fills).
+    /// far, plus the codec's window of at most 8 MiB.
     pub fn decompress(self, input: &[u8], limit_bytes: usize) -> Result<Vec<u8>, CompressionError> {
         match self {
             Self::None if input.len() > limit_bytes => {
@@ -101,14 +100,7 @@ impl Compression {
             Self::Lz4 => {
                 self.read_bounded(lz4_flex::frame::FrameDecoder::new(input), input, limit_bytes)
             }
-            Self::Zstd => {
-                let mut decoder = zstd::stream::read::Decoder::with_buffer(input)
-                    .map_err(|error| self.malformed(&error))?;
-                decoder
-                    .window_log_max(limits::BATCH_DECOMPRESSED_BYTES_MAX.ilog2())
-                    .map_err(|error| self.malformed(&error))?;
-                self.read_bounded(decoder, input, limit_bytes)
-            }
+            Self::Zstd => zstandard::decompress(input, limit_bytes),
         }
     }
 

@@ -119,6 +119,12 @@ fn batches() {
             assert!(refused.is_err());
         });
     }
+    // The largest window that a batch may have, and 512 blocks that each repeat one byte 128 Ki times.
+    let mut wide = b"\x28\xb5\x2f\xfd\x00\x88".to_vec();
+    wide.extend((0..512).flat_map(|block| [2 | u8::from(block == 511), 0, 0x10, 0]));
+    costs_at_most(80 * MIB, "zstd with a window as large as its content", || {
+        assert!(Compression::Zstd.decompress(&wide, zeros.len()).unwrap() == zeros);
+    });
     drop(zeros);
     let mut builder = BatchBuilder::new(Compression::None);
     builder.push(0, None, None, &[]);

@@ -53,10 +53,10 @@ pub struct Records {
 }
 
 impl Records {
-    pub(super) fn new(batch: &Batch) -> Result<Self, BatchError> {
+    pub(super) fn new(batch: &Batch, limit_bytes: usize) -> Result<Self, BatchError> {
         let header = &batch.header;
         Ok(Self {
-            bytes: decompressed(batch)?,
+            bytes: decompressed(batch, limit_bytes)?,
             at: 0,
             index: 0,
             left: header.record_count,
@@ -147,12 +147,15 @@ impl Iterator for Records {
 /// Length, attributes, two deltas, two lengths, header count: one byte each.
 const RECORD_BYTES_MIN: usize = 7;
 
-/// The records' bytes: the batch's own, or what they decompress to within limits.
-pub(super) fn decompressed(batch: &Batch) -> Result<Bytes, BatchError> {
+/// The records' bytes: the batch's own, or what they decompress to within `limit_bytes` and the protocol's limit.
+pub(super) fn decompressed(batch: &Batch, limit_bytes: usize) -> Result<Bytes, BatchError> {
     let bytes = batch.record_bytes();
     match batch.header.compression() {
         Compression::None => Ok(bytes),
-        codec => Ok(codec.decompress(&bytes, limits::BATCH_DECOMPRESSED_BYTES_MAX)?.into()),
+        codec => {
+            let limit_bytes = limit_bytes.min(limits::BATCH_DECOMPRESSED_BYTES_MAX);
+            Ok(codec.decompress(&bytes, limit_bytes)?.into())
+        }
     }
 }
 

@@ -2,13 +2,17 @@
 //! one over the records' lengths.
 
 use super::{
-    Batch, BatchError, NO_PRODUCER_ID, TimestampType,
+    Batch, BatchError, Checked, NO_PRODUCER_ID, TimestampType,
     records::{Fields, decompressed},
 };
 use crate::{TimestampMs, ids::NO_TIMESTAMP};
 
-/// Checks all but the header's largest timestamp, and returns that of the records.
-pub(super) fn for_append(batch: &Batch, max_batch_bytes: usize) -> Result<TimestampMs, BatchError> {
+/// Checks all but the header's largest timestamp.
+pub(super) fn for_append(
+    batch: &Batch,
+    max_batch_bytes: usize,
+    limit_bytes: usize,
+) -> Result<Checked, BatchError> {
     let header = &batch.header;
     if header.batch_bytes > max_batch_bytes {
         return Err(BatchError::TooLarge {
@@ -18,7 +22,7 @@ pub(super) fn for_append(batch: &Batch, max_batch_bytes: usize) -> Result<Timest
     }
     batch.verify_crc()?;
     check_header(batch)?;
-    check_records(batch)
+    check_records(batch, limit_bytes)
 }
 
 fn check_header(batch: &Batch) -> Result<(), BatchError> {
@@ -54,9 +58,9 @@ fn check_header(batch: &Batch) -> Result<(), BatchError> {
     Ok(())
 }
 
-fn check_records(batch: &Batch) -> Result<TimestampMs, BatchError> {
+fn check_records(batch: &Batch, limit_bytes: usize) -> Result<Checked, BatchError> {
     let header = &batch.header;
-    let bytes = decompressed(batch)?;
+    let bytes = decompressed(batch, limit_bytes)?;
     let mut rest = &bytes[..];
     let mut max_timestamp = NO_TIMESTAMP;
     for index in 0..header.record_count {
@@ -75,7 +79,7 @@ fn check_records(batch: &Batch) -> Result<TimestampMs, BatchError> {
     if !rest.is_empty() {
         return Err(BatchError::Tail("bytes are left over"));
     }
-    Ok(max_timestamp)
+    Ok(Checked { max_timestamp, record_bytes: bytes.len() })
 }
 
 fn is_timestamp(timestamp: TimestampMs) -> bool {

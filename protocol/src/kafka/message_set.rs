@@ -9,6 +9,7 @@ use twox_hash::XxHash32;
 use crate::{
     Offset, TimestampMs,
     batch::{Batch, BatchBuilder, BatchError, Compression, Record, TimestampType, batches},
+    compression::CompressionError,
     ids::NO_TIMESTAMP,
     limits,
 };
@@ -31,29 +32,42 @@ const LZ4_SIZE_FLAG: u8 = 0b1000;
 /// A record batch with the messages of `set`, in the codec that they came in. What is a record batch
 /// already stays as it is.
 pub fn to_batch(set: Bytes) -> Result<Bytes, BatchError> {
+    to_batch_within(set, usize::MAX)
+}
+
+/// Like [`to_batch`], unless the compressed messages together decompress to more than `limit_bytes`.
+pub fn to_batch_within(set: Bytes, limit_bytes: usize) -> Result<Bytes, BatchError> {
     if set.is_empty() || set.get(MAGIC_AT) == Some(&RECORD_BATCH) {
         return Ok(set);
     }
-    let mut messages = Vec::new();
     let mut codec = Compression::None;
+    for message in Messages::of(set.clone()) {
+        codec = Some(message?.codec).filter(|it| *it != Compression::None).unwrap_or(codec);
+    }
+    let mut builder = BatchBuilder::new(codec);
+    let mut push = |message: &Message| {
+        builder.push(message.timestamp_ms, message.key.as_deref(), message.value.as_deref(), &[]);
+    };
+    let limit_bytes = limit_bytes.min(limits::BATCH_DECOMPRESSED_BYTES_MAX);
+    let mut left_bytes = limit_bytes;
     for message in Messages::of(set) {
         let message = message?;
         if message.codec == Compression::None {
-            messages.push(message);
+            push(&message);
             continue;
         }
-        codec = message.codec;
-        for inner in Messages::of(message.unpacked()?) {
+        let unpacked = message.unpacked(left_bytes).map_err(|error| {
+            let whole = CompressionError::TooLarge { codec: message.codec, limit_bytes };
+            if error.exceeds_decompression_limit() { whole.into() } else { error }
+        })?;
+        left_bytes -= unpacked.len();
+        for inner in Messages::of(unpacked) {
             let inner = inner?;
             if inner.codec != Compression::None {
                 return Err(inner.refused("it is compressed twice"));
             }
-            messages.push(inner);
+            push(&inner);
         }
-    }
-    let mut builder = BatchBuilder::new(codec);
-    for message in messages {
-        builder.push(message.timestamp_ms, message.key.as_deref(), message.value.as_deref(), &[]);
     }
     builder.build()
 }
@@ -74,7 +88,7 @@ impl Message {
     }
 
     /// The message set that a compressed message holds.
-    fn unpacked(&self) -> Result<Bytes, BatchError> {
+    fn unpacked(&self, limit_bytes: usize) -> Result<Bytes, BatchError> {
         let packed =
             self.value.clone().ok_or_else(|| self.refused("it is compressed, and empty"))?;
         let packed = if self.codec == Compression::Lz4 && self.magic < WITH_TIMESTAMP {
@@ -82,7 +96,7 @@ impl Message {
         } else {
             packed
         };
-        Ok(self.codec.decompress(&packed, limits::BATCH_DECOMPRESSED_BYTES_MAX)?.into())
+        Ok(self.codec.decompress(&packed, limit_bytes)?.into())
     }
 }
 
@@ -194,25 +208,74 @@ pub fn to_set(
     from: Offset,
     bytes_max: usize,
 ) -> Result<Converted, BatchError> {
-    let (mut set, mut next) = (BytesMut::new(), from);
-    for batch in batches(records) {
+    match to_set_within(records, magic, from, Bounds::new(bytes_max, usize::MAX, usize::MAX)) {
+        Ok(converted) => Ok(converted),
+        Err(NotConverted::Batch(error)) => Err(error),
+        Err(NotConverted::NoRoom { .. }) => unreachable!("the room is unlimited"),
+    }
+}
+
+/// The memory that [`to_set_within`] may use.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Bounds {
+    /// The size that the consumer asked for. The first message may exceed it.
+    pub bytes_max: usize,
+    /// The size that the set never exceeds.
+    pub room_bytes: usize,
+    /// Most bytes that one batch may decompress to.
+    pub decompressed_bytes_max: usize,
+}
+
+impl Bounds {
+    pub fn new(bytes_max: usize, room_bytes: usize, decompressed_bytes_max: usize) -> Self {
+        Self { bytes_max, room_bytes, decompressed_bytes_max }
+    }
+}
+
+/// Why [`to_set_within`] returns no message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotConverted {
+    #[error("the first message needs {message_bytes} bytes")]
+    NoRoom { message_bytes: usize },
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+}
+
+/// Like [`to_set`], in bounded memory.
+pub fn to_set_within(
+    records: Bytes,
+    magic: u8,
+    from: Offset,
+    bounds: Bounds,
+) -> Result<Converted, NotConverted> {
+    let (mut set, mut next) = (Vec::new(), from);
+    'batches: for batch in batches(records) {
         let batch = batch?;
         next = batch.header.next_offset().max(next);
         if batch.header.is_control() || batch.header.last_offset() < from {
             continue;
         }
-        for record in batch.iter_records()? {
+        for record in batch.iter_records_within(bounds.decompressed_bytes_max)? {
             let record = record?;
             if record.offset < from {
                 continue;
             }
-            if !set.is_empty() && set.len() + message_bytes(&record) > bytes_max {
-                return Ok(Converted { set: set.freeze(), next });
+            let message_bytes = message_bytes(&record);
+            if set.is_empty() && message_bytes > bounds.room_bytes {
+                return Err(NotConverted::NoRoom { message_bytes });
             }
+            if !set.is_empty()
+                && set.len() + message_bytes > bounds.bytes_max.min(bounds.room_bytes)
+            {
+                break 'batches;
+            }
+            set.reserve(message_bytes);
             put(&mut set, magic, &batch, &record);
         }
     }
-    Ok(Converted { set: set.freeze(), next })
+    Ok(Converted { set: set.into_boxed_slice().into(), next })
 }
 
 /// With the timestamp that magic 1 has.
@@ -225,7 +288,7 @@ fn message_bytes(record: &Record) -> usize {
         + length(&record.value)
 }
 
-fn put(set: &mut BytesMut, magic: u8, batch: &Batch, record: &Record) {
+fn put(set: &mut Vec<u8>, magic: u8, batch: &Batch, record: &Record) {
     set.put_u64(record.offset);
     let length_at = set.len();
     set.put_i32(0);
@@ -248,7 +311,7 @@ fn put(set: &mut BytesMut, magic: u8, batch: &Batch, record: &Record) {
     set[length_at + 4..checked_from].copy_from_slice(&crc.to_be_bytes());
 }
 
-fn put_bytes(set: &mut BytesMut, bytes: Option<&[u8]>) {
+fn put_bytes(set: &mut impl BufMut, bytes: Option<&[u8]>) {
     let length = bytes.map_or(Ok(-1), |bytes| i32::try_from(bytes.len()));
     set.put_i32(length.expect("a record is far below 2 GiB"));
     set.put_slice(bytes.unwrap_or_default());
@@ -330,6 +393,30 @@ mod tests {
         }
         let twice = packed(1, Compression::Gzip, &packed(1, Compression::Gzip, &plain));
         assert!(to_batch(twice.freeze()).unwrap_err().to_string().contains("compressed twice"));
+    }
+
+    #[test]
+    fn the_limit_on_decompression_is_for_all_messages_together() {
+        let plain = set(1, &[(None, &"x".repeat(1000))]);
+        let three = Bytes::from(packed(1, Compression::Gzip, &plain).repeat(3));
+        assert_eq!(records(to_batch_within(three.clone(), 3 * plain.len()).unwrap()).len(), 3);
+        let refused = to_batch_within(three, 3 * plain.len() - 1).unwrap_err();
+        assert!(refused.exceeds_decompression_limit(), "{refused}");
+    }
+
+    #[test]
+    fn a_message_without_room_is_measured_and_not_copied() {
+        let mut builder = BatchBuilder::new(Compression::Zstd);
+        builder.push(5, None, Some(&[0; 1000]), &[]);
+        let batch = builder.build().unwrap();
+        let within = |room_bytes, decompressed_bytes_max| {
+            let bounds = Bounds::new(0, room_bytes, decompressed_bytes_max);
+            to_set_within(batch.clone(), 1, 0, bounds)
+        };
+        assert_eq!(within(1033, 2000), Err(NotConverted::NoRoom { message_bytes: 1034 }));
+        assert_eq!(within(1034, 2000).unwrap().set.len(), 1034);
+        let Err(NotConverted::Batch(refused)) = within(1034, 1000) else { panic!("it fits") };
+        assert!(refused.exceeds_decompression_limit());
     }
 
     #[test]

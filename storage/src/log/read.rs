@@ -22,8 +22,9 @@ use std::{
 use bytes::Bytes;
 use tidemark_protocol::{
     Offset, TimestampMs,
-    batch::{Batch, batches},
+    batch::{Batch, BatchError, Record, batches},
     ids::NO_TIMESTAMP,
+    limits::BATCH_DECOMPRESSED_BYTES_MAX,
 };
 
 pub use self::scrub::Scrubbed;
@@ -251,7 +252,19 @@ impl<D: Disk> LogReader<D> {
         timestamp: TimestampMs,
         upper_bound: Offset,
     ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
-        self.attempt(|| self.try_offset_for_timestamp(timestamp, upper_bound))
+        let found = self.offset_for_timestamp_within(timestamp, upper_bound, usize::MAX)?;
+        Ok(found.expect("a batch beyond the protocol's limit counts as corrupt"))
+    }
+
+    /// Like [`Self::offset_for_timestamp`]. The inner error: the search would have to decompress a
+    /// batch to more than `limit_bytes`.
+    pub fn offset_for_timestamp_within(
+        &self,
+        timestamp: TimestampMs,
+        upper_bound: Offset,
+        limit_bytes: usize,
+    ) -> Result<TimestampSearch, ReadError> {
+        self.attempt(|| self.try_offset_for_timestamp(timestamp, upper_bound, limit_bytes))
     }
 
     fn attempt<T>(
@@ -431,7 +444,8 @@ impl<D: Disk> LogReader<D> {
         &self,
         timestamp: TimestampMs,
         upper_bound: Offset,
-    ) -> Result<Option<(Offset, TimestampMs)>, AttemptError> {
+        limit_bytes: usize,
+    ) -> Result<TimestampSearch, AttemptError> {
         let upper_bound = upper_bound.min(self.log_end_offset());
         let log_start = self.log_start_offset();
         let segments = self.shared.segments.load_full();
@@ -454,28 +468,40 @@ impl<D: Disk> LogReader<D> {
                     }
                 };
                 if batch.header.base_offset >= upper_bound {
-                    return Ok(None);
+                    return Ok(Ok(None));
                 }
                 let position = walk.position() - batch.header.batch_bytes as u64;
                 if batch.verify_crc().is_err() {
                     return self.damage(segment, &file, position, batch.header.base_offset);
                 }
-                let Ok(records) = batch.records() else {
-                    return self.damage(segment, &file, position, batch.header.base_offset);
-                };
-                let hit = records
-                    .iter()
-                    .find(|record| record.timestamp_ms >= timestamp && record.offset >= log_start);
-                if let Some(record) = hit {
-                    let found = (record.offset, record.timestamp_ms);
-                    return Ok((record.offset < upper_bound).then_some(found));
+                let is_before =
+                    |record: &Record| record.timestamp_ms < timestamp || record.offset < log_start;
+                let hit = batch.iter_records_within(limit_bytes).and_then(|mut records| {
+                    records.find(|record| !record.as_ref().is_ok_and(is_before)).transpose()
+                });
+                match hit {
+                    Ok(None) => {}
+                    Ok(Some(Record { offset, timestamp_ms, .. })) => {
+                        return Ok(Ok((offset < upper_bound).then_some((offset, timestamp_ms))));
+                    }
+                    Err(error)
+                        if error.exceeds_decompression_limit()
+                            && limit_bytes < BATCH_DECOMPRESSED_BYTES_MAX =>
+                    {
+                        return Ok(Err(error));
+                    }
+                    Err(_) => {
+                        return self.damage(segment, &file, position, batch.header.base_offset);
+                    }
                 }
                 expected = batch.header.next_offset();
             }
         }
-        Ok(None)
+        Ok(Ok(None))
     }
 }
+
+type TimestampSearch = Result<Option<(Offset, TimestampMs)>, BatchError>;
 
 /// The next batch with a record at or after `timestamp`. Moves the walk past it.
 fn next_batch<D: Disk>(
@@ -498,6 +524,9 @@ fn nothing(request: ReadRequest) -> ReadOutcome<FileSlice> {
     ReadOutcome::Batches { bytes: FileSlice::default(), next_offset: request.offset }
 }
 
+/// A compacted batch that decompresses to more than this is served without a look at its records.
+const GAP_CHECK_BYTES_MAX: usize = 16 << 20;
+
 /// Whether one of the batches has a record at or after `offset`.
 fn has_record(bytes: &Bytes, offset: Offset) -> bool {
     batches(bytes.clone()).any(|batch| {
@@ -508,7 +537,7 @@ fn has_record(bytes: &Bytes, offset: Offset) -> bool {
         if count == 0 || base >= offset || base + count == header.next_offset() {
             return count > 0;
         }
-        let Ok(mut records) = batch.iter_records() else { return true };
+        let Ok(mut records) = batch.iter_records_within(GAP_CHECK_BYTES_MAX) else { return true };
         records.any(|record| record.is_ok_and(|record| record.offset >= offset))
     })
 }
