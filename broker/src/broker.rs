@@ -44,24 +44,17 @@ impl Deref for Broker {
 }
 
 impl Broker {
-    /// Counts what a client has sent or read. Returns how long its connection has to pause.
-    pub(crate) fn charge(
-        &self,
-        (caller, client_id): (&Caller, &str),
-        traffic: Traffic,
-        bytes: usize,
-    ) -> Duration {
-        let client = (caller, client_id);
-        let pause = self
-            .quotas
-            .charge(&self.images.borrow(), client, (traffic, bytes), || self.clock.now());
-        self.paused(traffic, pause)
+    /// Whether any client has a quota.
+    pub(crate) fn has_quotas(&self) -> bool {
+        !self.images.borrow().access().quotas.is_empty()
     }
 
-    /// Counts a new connection. Returns how long it has to wait before it is served.
-    pub(crate) fn charge_connection(&self, ip: IpAddr) -> Duration {
-        let pause = self.quotas.charge_connection(&self.image(), ip, self.clock.now());
-        self.paused(Traffic::Connections, pause)
+    /// Counts a new connection. Returns how long it has to wait before it is served, or `None` if that is too long.
+    pub(crate) fn charge_connection(&self, ip: IpAddr) -> Option<Duration> {
+        let now = self.clock.now();
+        let account = self.quotas.of_address(&self.image(), ip, now);
+        let delay = account.map_or(Some(Duration::ZERO), |account| account.try_reserve(1, now))?;
+        Some(self.throttled(Traffic::Connections, delay))
     }
 
     /// Whether other nodes need a certificate of this cluster.
@@ -100,7 +93,8 @@ impl Broker {
         }
     }
 
-    fn paused(&self, traffic: Traffic, pause: Duration) -> Duration {
+    /// Records that a client waits for its quota, and returns `pause`.
+    pub(crate) fn throttled(&self, traffic: Traffic, pause: Duration) -> Duration {
         if !pause.is_zero() {
             self.metrics.connections().throttled(traffic, pause);
         }

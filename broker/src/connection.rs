@@ -9,33 +9,40 @@
 mod backlog;
 mod door;
 mod in_flight;
+mod intake;
 mod read_buffer;
 mod send_queue;
 mod stream;
+mod ticks;
+mod usage;
 
-use std::{future::Future, io, pin::Pin, time::Duration};
+use std::{future::Future, io, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
 use tokio::{
     sync::mpsc,
-    time::{Instant, Interval, MissedTickBehavior, sleep_until, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 
 use self::{
     backlog::Backlog,
     door::Unanswered,
     in_flight::{Answered, InFlight},
+    intake::Intake,
     read_buffer::ReadBuffer,
     send_queue::SendQueue,
+    ticks::Ticks,
+    usage::Usage,
 };
 pub(crate) use self::{
-    door::{Begun, Door, Order, Pending, Refusal, Reply},
+    door::{Begun, Door, Inspection, Order, Pending, Refusal, Reply},
     read_buffer::BufferPool,
     stream::{Stream, TlsSession},
 };
 use crate::{
     access::{Allowance, Place},
     config::Config,
+    memory::{Lease, Memory},
     metrics::Timing,
 };
 
@@ -46,11 +53,12 @@ const SEND_QUEUE_BYTES_MAX: usize = 4 << 20;
 pub(crate) const PUSHES_QUEUED_MAX: usize = 4;
 /// Bytes to read ahead while a request waits for earlier ones, so that the broker notices when the
 /// peer closes.
-const READ_AHEAD_BYTES_MAX: usize = 64 << 10;
-/// Ticks per `send_timeout`: the precision with which a stalled peer is detected.
-const TICKS_PER_SEND_TIMEOUT: u32 = 4;
-/// Longest time between two ticks.
-const TICK_MAX: Duration = Duration::from_secs(5);
+const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
+/// How long a request may wait for memory, or hold it while others wait, in units of `send_timeout`. By default that is the
+/// longest request timeout among Kafka's clients, librdkafka's minute.
+const PATIENCE_SEND_TIMEOUTS: u32 = 2;
+/// The memory of a request in progress beside its bytes.
+const REQUEST_OVERHEAD_BYTES: usize = 512;
 /// Ticks that a closing connection has for its last replies.
 const DRAIN_TICKS_MAX: u32 = 2;
 /// Length of the field in front of each frame that says how long the rest is. All protocols have it.
@@ -134,6 +142,16 @@ pub(crate) enum Closed {
     Evicted,
     #[error("the password of the client's user has changed")]
     Lapsed,
+    #[error(
+        "the client sends its request too slowly while others wait for memory; see `memory_bytes`"
+    )]
+    SlowRequest,
+    #[error(
+        "the client reads its responses too slowly while others wait for memory; see `memory_bytes`"
+    )]
+    SlowResponse,
+    #[error("the client's request has waited too long for memory; see `memory_bytes`")]
+    NoMemory,
     #[error("{0}")]
     Io(#[from] io::Error),
 }
@@ -143,6 +161,9 @@ pub(crate) struct Connection<D: Door> {
     stream: Stream,
     door: D,
     buffer: ReadBuffer,
+    intake: Intake,
+    memory: Arc<Memory>,
+    usage: Usage,
     backlog: Backlog,
     /// Whether `buffer` may hold a whole request that did not begin for lack of room.
     undecoded: bool,
@@ -167,18 +188,21 @@ pub(crate) struct Connection<D: Door> {
 
 impl<D: Door> Connection<D> {
     /// `received`: bytes read beyond the handshake. `pushes`: frames that the door's subscriptions
-    /// send.
+    /// send. `pool`: where large buffers come from.
     pub(crate) fn new(
         stream: impl Into<Stream>,
         received: BytesMut,
         door: D,
         pushes: mpsc::Receiver<Reply>,
-        limits: Limits,
+        (limits, pool): (Limits, BufferPool),
     ) -> Self {
         Self {
             stream: stream.into(),
             door,
-            buffer: ReadBuffer::new(received),
+            intake: Intake::default(),
+            usage: Usage::new(&pool.memory),
+            memory: Arc::clone(&pool.memory),
+            buffer: ReadBuffer::new(received, pool),
             backlog: Backlog::default(),
             undecoded: true,
             waiting: None,
@@ -203,12 +227,6 @@ impl<D: Door> Connection<D> {
         Self { stranger: Some(stranger), place: Some(place), ..self }
     }
 
-    /// Large reads go into buffers of this pool.
-    pub(crate) fn with_pool(mut self, pool: BufferPool) -> Self {
-        self.buffer.borrow_from(pool);
-        self
-    }
-
     /// Serves until the peer or a bound ends the connection, or until `stop` completes with a reason and the last reply is
     /// sent.
     pub(crate) async fn run(mut self, stop: impl Future<Output = Closed>) -> Closed {
@@ -219,7 +237,7 @@ impl<D: Door> Connection<D> {
                     // Either way it ends here.
                     let _in_time = timeout(REFUSAL_READ_TIMEOUT, self.peer_closes()).await;
                 }
-                if let Closed::NeverReads = closed {
+                if let Closed::NeverReads | Closed::SlowResponse = closed {
                     self.stream.discard_unsent();
                 } else {
                     self.stream.end();
@@ -247,7 +265,15 @@ impl<D: Door> Connection<D> {
         // Among them may be the last one of a login, after which an idle client sends nothing more.
         self.look_at_peer();
         if !self.backlog.defers(self.in_flight.is_empty(), || self.stream.unread_bytes()) {
-            self.send_queue.send(&mut self.stream)?;
+            self.send_queue.send(&mut self.stream, &self.memory.responses)?;
+        }
+        self.count_requests();
+        self.usage.set_responses(&self.send_queue, self.owes_bytes());
+        if self.takes_requests() {
+            // Only now, when earlier requests are appended and their buffer may be free again.
+            let may_borrow = !self.has_to_log_in();
+            self.undecoded |=
+                self.intake.make_room(&mut self.buffer, may_borrow, &self.door, &self.memory);
         }
         if self.can_begin() {
             // Collecting replies made room for a request that was read already, or answered what it
@@ -257,6 +283,7 @@ impl<D: Door> Connection<D> {
         if self.in_flight.is_empty()
             && !self.owes_bytes()
             && !self.owes_last_pushes()
+            && !(self.intake.is_waiting() && matches!(self.draining, Some(Closed::ByPeer)))
             && let Some(reason) = self.draining.take()
         {
             return Err(reason);
@@ -299,8 +326,7 @@ impl<D: Door> Connection<D> {
             Some(Allowance::Reading) => READER_FRAME_BYTES_MAX,
             Some(Allowance::Writing) | None => return Ok(()),
         };
-        let claimed = self.buffer.received.first_chunk::<LENGTH_FIELD_BYTES>();
-        let claimed = claimed.map_or(0, |length| u32::from_be_bytes(*length) as usize);
+        let claimed = claimed_bytes(&self.buffer.received).unwrap_or(0);
         if claimed <= most {
             return Ok(());
         }
@@ -338,6 +364,12 @@ impl<D: Door> Connection<D> {
             && self.in_flight.len() < limits.requests_max
             && self.in_flight_bytes + self.send_queue.len_bytes() < limits.memory_bytes_max
             && self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX
+            && (!self.usage.is_over_budget(&self.memory) || self.door.is_node())
+    }
+
+    fn count_requests(&mut self) {
+        self.usage
+            .set_requests(self.in_flight_bytes + self.in_flight.len() * REQUEST_OVERHEAD_BYTES);
     }
 
     /// Begins the requests that were read, in order, as far as the bounds allow.
@@ -346,30 +378,43 @@ impl<D: Door> Connection<D> {
             self.check_stranger()?;
             let request = match self.waiting.take() {
                 Some(request) => request,
-                None => match self.door.decode(&mut self.buffer.received) {
-                    Ok(Some(request)) => request,
-                    Ok(None) => {
+                None => {
+                    let Some(request) = self.decode()? else {
                         self.undecoded = false;
                         return Ok(());
-                    }
-                    Err(Refusal(reason)) => return Err(Closed::BadFrame(reason)),
-                },
+                    };
+                    request
+                }
             };
             let order = self.door.order(&request);
             if !self.unanswered.admits(order) {
                 self.waiting = Some(request);
                 return Ok(());
             }
-            match self.door.begin(request).await {
-                Begun::Silent => {}
-                Begun::Reply { held_bytes, pending } => {
-                    self.in_flight_bytes += held_bytes;
-                    self.unanswered.begun(order);
-                    self.in_flight.push(order, held_bytes, pending);
-                }
+            let begun = self.door.begin(request).await;
+            let leases = self.intake.take_leases();
+            if let Begun::Reply { held_bytes, pending } = begun {
+                let (held_bytes, pending) = holding(held_bytes, pending, leases);
+                self.in_flight_bytes += held_bytes;
+                self.unanswered.begun(order);
+                self.in_flight.push(order, held_bytes, pending);
+                self.count_requests();
             }
         }
         Ok(())
+    }
+
+    /// The next request, if it is admitted and all of it has arrived.
+    fn decode(&mut self) -> Result<Option<D::Request>, Closed> {
+        if !self.intake.admits(&mut self.door, &self.buffer.received, &self.memory) {
+            return Ok(None);
+        }
+        let request = self.door.decode(&mut self.buffer.received);
+        let request = request.map_err(|Refusal(reason)| Closed::BadFrame(reason))?;
+        if request.is_some() {
+            self.intake.decoded(&mut self.buffer);
+        }
+        Ok(request)
     }
 
     /// Moves finished replies, in order, and pushes to the send queue, as far as it has room.
@@ -408,14 +453,18 @@ impl<D: Door> Connection<D> {
     /// Waits for the next event.
     async fn wait(&mut self, stop: Pin<&mut impl Future<Output = Closed>>) -> Result<(), Closed> {
         let has_place = self.waiting.is_none() || self.buffer.received.len() < READ_AHEAD_BYTES_MAX;
-        let reads = self.draining.is_none() && self.takes_requests() && has_place;
-        let may_borrow = !self.has_to_log_in();
+        let reads = self.draining.is_none()
+            && self.takes_requests()
+            && has_place
+            && !self.intake.is_waiting();
+        let may_borrow = !self.has_to_log_in() && !self.intake.is_upload();
         let has_room = self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX;
         // In this order: rare events first, then received bytes. Every turn collects and sends what
         // is ready anyway, while a subscription that always has a push ready could otherwise keep
         // its own cancel from being read.
-        let paused_until = self.paused_until;
-        let pause_ends = async { sleep_until(paused_until.unwrap_or_else(Instant::now)).await };
+        let deadlines = [self.paused_until, self.intake.check_at(), self.usage.check_at()];
+        let deadline = deadlines.into_iter().flatten().min();
+        let deadline_passes = async { sleep_until(deadline.unwrap_or_else(Instant::now)).await };
         let owes_bytes = self.owes_bytes();
         let (mut reader, writer) = self.stream.split();
         tokio::select! {
@@ -426,11 +475,35 @@ impl<D: Door> Connection<D> {
                 self.draining = Some(if has_lapsed { Closed::Lapsed } else { reason });
             }
             _ = self.ticks.interval.tick() => self.tick()?,
-            () = pause_ends, if paused_until.is_some() => self.paused_until = None,
+            granted = self.intake.granted(), if self.intake.is_waiting() => {
+                self.intake.resume(granted, &mut self.buffer);
+                self.undecoded = true;
+            }
+            () = deadline_passes, if deadline.is_some() => self.pass_deadline()?,
             read = self.buffer.read(&mut reader, may_borrow), if reads => self.has_read(read?),
             outcome = self.in_flight.next(), if has_room => self.accept(outcome),
             Some(push) = self.pushes.recv(), if has_room => self.send_queue.push(push),
             writable = writer.writable(), if owes_bytes => writable?,
+        }
+        Ok(())
+    }
+
+    /// Ends a pause, and checks the peer's speed where others depend on it.
+    fn pass_deadline(&mut self) -> Result<(), Closed> {
+        let now = Instant::now();
+        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
+        if is_due(self.paused_until) {
+            self.paused_until = None;
+        }
+        if is_due(self.intake.check_at()) {
+            let arrived_bytes = self.buffer.received.len() + self.stream.unread_bytes();
+            self.intake.check_speed(arrived_bytes, &self.memory)?;
+        }
+        if is_due(self.usage.check_at()) {
+            // The socket may have had room for a while, if the broker is busy.
+            self.send_queue.send(&mut self.stream, &self.memory.responses)?;
+            let checked = self.usage.check_speed(&self.send_queue, &self.memory);
+            return if self.door.is_node() { Ok(()) } else { checked };
         }
         Ok(())
     }
@@ -454,6 +527,11 @@ impl<D: Door> Connection<D> {
         if self.has_to_log_in() && waited >= STRANGER_TIMEOUT {
             return Err(Closed::Stranger);
         }
+        if self.memory.uploads.waiting() > 0 && !self.door.is_node() {
+            let is_stalled = !self.ticks.received && self.stream.unread_bytes() == 0;
+            let patience = self.limits.send_timeout * PATIENCE_SEND_TIMEOUTS;
+            self.intake.check_patience(patience, (&self.buffer, is_stalled))?;
+        }
         let owes_bytes = self.owes_bytes();
         let ticks = &mut self.ticks;
         let stalled = owes_bytes && !self.send_queue.take_progress();
@@ -471,38 +549,34 @@ impl<D: Door> Connection<D> {
         let received = std::mem::take(&mut ticks.received);
         let idle = !received
             && self.paused_until.is_none()
+            && !self.intake.is_waiting()
             && self.in_flight.is_empty()
             && !self.door.has_subscriptions();
         ticks.idle = if idle { ticks.idle + 1 } else { 0 };
-        if idle {
+        if !received {
             self.buffer.release();
         }
         if ticks.idle > ticks.idle_max { Err(Closed::Idle) } else { Ok(()) }
     }
 }
 
-/// The timer of a connection, and what it counts.
-struct Ticks {
-    interval: Interval,
-    received: bool,
-    stalled: u32,
-    idle: u32,
-    idle_max: u32,
-    stalled_max: u32,
-    draining: u32,
+/// The length that the frame at the front claims, without its length field.
+fn claimed_bytes(received: &[u8]) -> Option<usize> {
+    received.first_chunk::<LENGTH_FIELD_BYTES>().map(|length| u32::from_be_bytes(*length) as usize)
 }
 
-impl Ticks {
-    fn start(limits: Limits) -> Self {
-        let shortest = limits.send_timeout.min(limits.idle_timeout) / TICKS_PER_SEND_TIMEOUT;
-        let period = shortest.clamp(Duration::from_millis(1), TICK_MAX);
-        let mut interval = tokio::time::interval(period);
-        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let in_ticks = |timeout: Duration| {
-            u32::try_from(timeout.as_millis() / period.as_millis()).unwrap_or(u32::MAX)
-        };
-        let (idle_max, stalled_max) =
-            (in_ticks(limits.idle_timeout), in_ticks(limits.send_timeout));
-        Self { interval, received: true, stalled: 0, idle: 0, idle_max, stalled_max, draining: 0 }
+/// Has a request keep its `leases` until it has its reply. Returns it with the bytes that they do not cover.
+fn holding(held_bytes: usize, pending: Pending, leases: Vec<Lease>) -> (usize, Pending) {
+    match pending {
+        Pending::Ready(reply) => (held_bytes + reply.heap_bytes, Pending::Ready(reply)),
+        waiting if leases.is_empty() => (held_bytes, waiting),
+        Pending::Waiting(reply) => {
+            let held_bytes = held_bytes.saturating_sub(leases.iter().map(Lease::bytes).sum());
+            let reply = async move {
+                let _leases = leases;
+                reply.await
+            };
+            (held_bytes, Pending::Waiting(Box::pin(reply)))
+        }
     }
 }

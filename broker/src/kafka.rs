@@ -21,6 +21,7 @@ mod features;
 mod fetch;
 mod group_admin;
 mod groups;
+mod head;
 mod leaders;
 mod list_offsets;
 mod login;
@@ -55,10 +56,9 @@ use futures_util::future::BoxFuture;
 use tidemark_controller::{Image, Topic};
 use tidemark_protocol::{
     TopicId, TopicPartition,
-    frame::reserve_next,
     kafka::{
         Decodable, Encodable, HeaderVersion, Message, Request, RequestError, ResponseError,
-        StrBytes, decode_next_request, decode_request, messages::ApiKey,
+        StrBytes, decode_request, messages::ApiKey,
     },
     messages::{Isolation, MetadataRequest, MetadataResponse, Operation, WantedState},
 };
@@ -67,9 +67,9 @@ use self::{login::Incoming, reply::Replier};
 use crate::{
     access::{Allowance, Caller, Identity, Place},
     broker::Broker,
-    connection::{Begun, Door, Order, Pending, Refusal, Reply},
+    connection::{Begun, Door, Inspection, Order, Pending, Refusal, Reply},
     metrics::Timing,
-    service::{self, Guarded, HIDDEN},
+    service::{self, Guarded, HIDDEN, throttle::Reservation},
 };
 
 /// Time limit for requests that carry none. It is the default of Kafka's clients.
@@ -89,8 +89,8 @@ pub(crate) struct KafkaDoor {
     /// Whether a password that it carries cannot be overheard.
     is_private: bool,
     request_bytes_max: usize,
-    /// Length of the last request.
-    last_request_bytes: usize,
+    /// The quota that is reserved for the next request.
+    reservation: Option<Reservation>,
 }
 
 /// What a handler receives besides its request.
@@ -114,7 +114,7 @@ impl KafkaDoor {
             client_id: StrBytes::default(),
             is_private,
             request_bytes_max,
-            last_request_bytes: 0,
+            reservation: None,
         }
     }
 
@@ -130,7 +130,7 @@ impl KafkaDoor {
         }
     }
 
-    async fn begin_request(&self, request: Request) -> Begun {
+    async fn begin_request(&mut self, request: Request) -> Begun {
         match request.api.key {
             ApiKey::Produce => produce::begin(self, request).await,
             ApiKey::Fetch => fetch::begin(self, request),
@@ -278,12 +278,19 @@ fn pending<R: Encodable + HeaderVersion + Message + 'static>(
 impl Door for KafkaDoor {
     type Request = Incoming;
 
+    fn frame_bytes_max(&self) -> usize {
+        self.request_bytes_max
+    }
+
+    fn inspect(&mut self, head: &[u8], frame_bytes: usize) -> Inspection {
+        head::inspect(self, head, frame_bytes)
+    }
+
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Incoming>, Refusal> {
         if let Some(message) = self.logins.decode(buffer) {
             return message.map(|message| message.map(Incoming::Message));
         }
-        let (max, last) = (self.request_bytes_max, self.last_request_bytes);
-        let mut request = decode_next_request(buffer, max, last).map_err(|error| {
+        let mut request = decode_request(buffer, self.request_bytes_max).map_err(|error| {
             if let RequestError::UnknownApi(key) = error {
                 self.broker.metrics.requests().unsupported(format!("kafka {key}"));
             }
@@ -291,19 +298,12 @@ impl Door for KafkaDoor {
             self.log_closing(&reason);
             Refusal(reason)
         })?;
-        match &mut request {
-            Some(request) => {
-                self.last_request_bytes = request.wire_bytes;
-                if let Some(id) = &mut request.client_id {
-                    if *id != self.client_id {
-                        // A slice would keep all that was received with it, for as long as a request waits for its flush.
-                        self.client_id = StrBytes::from_string(id.as_str().to_owned());
-                    }
-                    id.clone_from(&self.client_id);
-                }
+        if let Some(id) = request.as_mut().and_then(|request| request.client_id.as_mut()) {
+            if *id != self.client_id {
+                // A slice would keep all that was received with it, for as long as a request waits for its flush.
+                self.client_id = StrBytes::from_string(id.as_str().to_owned());
             }
-            None if buffer.is_empty() => reserve_next(buffer, self.last_request_bytes),
-            None => {}
+            id.clone_from(&self.client_id);
         }
         Ok(request.map(Incoming::Request))
     }
@@ -371,9 +371,9 @@ impl Door for KafkaDoor {
 }
 
 impl Context {
-    /// Whose quotas a request counts for.
-    fn client(&self) -> (&Caller, &str) {
-        (self.broker.caller(), self.client_id.as_deref().unwrap_or_default())
+    /// The client id that quotas apply to.
+    fn quota_id(&self) -> &str {
+        self.client_id.as_deref().unwrap_or_default()
     }
 
     /// The brokers, and the id of the active controller.

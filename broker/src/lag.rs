@@ -186,7 +186,7 @@ async fn unread(
         for batch in batches(read.bytes.into()) {
             let batch = batch.map_err(|error| damaged(view, at, &error))?;
             if !batch.header.is_control() && batch.header.record_count > 0 {
-                let first_ms = timestamp_at(&batch, from);
+                let first_ms = timestamp_at(&batch, from, node.memory.inline_decompression_bytes());
                 return Ok((records, Some(first_ms.map_err(|error| damaged(view, at, &error))?)));
             }
             first_skipped_ms.get_or_insert(batch.header.max_timestamp);
@@ -206,14 +206,25 @@ fn damaged(view: &PartitionView, from: Offset, error: &BatchError) -> Failure {
     Failure::new(error.code(), format!("{} at {from}: {error}", view.id))
 }
 
-/// The timestamp of the first record at or after `from`.
-fn timestamp_at(batch: &Batch, from: Offset) -> Result<TimestampMs, BatchError> {
+/// The timestamp of the first record at or after `from`. A batch that decompresses to more than
+/// `limit_bytes` is not worth the memory, and counts from its first record.
+fn timestamp_at(
+    batch: &Batch,
+    from: Offset,
+    limit_bytes: usize,
+) -> Result<TimestampMs, BatchError> {
     let header = &batch.header;
     let is_first = header.base_offset >= from && header.delete_horizon().is_none();
     if is_first || header.base_timestamp == header.max_timestamp {
         return Ok(header.base_timestamp);
     }
-    for record in batch.iter_records()? {
+    let records = match batch.iter_records_within(limit_bytes) {
+        Err(error) if error.exceeds_decompression_limit() => {
+            return Ok(header.base_timestamp.min(header.max_timestamp));
+        }
+        records => records?,
+    };
+    for record in records {
         let record = record?;
         if record.offset >= from {
             return Ok(record.timestamp_ms);

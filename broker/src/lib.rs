@@ -20,6 +20,7 @@ pub mod fuzz;
 mod kafka;
 mod lag;
 mod login;
+mod memory;
 pub mod metrics;
 mod native;
 mod node;

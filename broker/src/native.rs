@@ -8,6 +8,7 @@ mod cluster;
 mod fetch;
 mod groups;
 mod handshake;
+mod head;
 mod login;
 mod members;
 mod produce;
@@ -36,7 +37,7 @@ use self::{reply::Replier, subscribe::Subscriptions};
 use crate::{
     access::{Allowance, CLUSTER, Caller, Identity, Place},
     broker::Broker,
-    connection::{Begun, Door, Order, Pending, Refusal, Reply},
+    connection::{Begun, Door, Inspection, Order, Pending, Refusal, Reply},
     coordinators::markers::write_markers,
     login::Session,
     metrics::Timing,
@@ -66,6 +67,7 @@ use crate::{
             describe_with_levels_anywhere,
         },
         reassign_partitions::reassign_partitions,
+        throttle::Reservation,
         transactions::{
             end_transaction,
             inspect::{
@@ -103,6 +105,10 @@ pub(crate) struct NativeDoor {
     peer_level: FeatureLevel,
     /// Whether a broker sends its heartbeats over this connection.
     has_heartbeats: bool,
+    /// The quota that is reserved for the next request.
+    reservation: Option<Reservation>,
+    /// Whether the connection is closed unless the peer is a node.
+    pub(crate) is_for_nodes_only: bool,
 }
 
 impl Drop for NativeDoor {
@@ -132,6 +138,8 @@ impl NativeDoor {
             was_believed: false,
             peer_level: FeatureLevel::V1,
             has_heartbeats: false,
+            reservation: None,
+            is_for_nodes_only: false,
         }
     }
 
@@ -315,10 +323,12 @@ impl NativeDoor {
         Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
     }
 
-    fn credit(&mut self, frame: &Frame) -> Result<(), Refusal> {
-        let credit: CreditHeader = frame.message().map_err(|error| Refusal(error.to_string()))?;
-        self.subscriptions.add_credit(frame.correlation, credit.bytes);
-        Ok(())
+    fn credit(&mut self, frame: &Frame) -> Begun {
+        match frame.message::<CreditHeader>() {
+            Ok(credit) => self.subscriptions.add_credit(frame.correlation, credit.bytes),
+            Err(error) => return closing(error.to_string()),
+        }
+        Begun::Silent
     }
 
     /// Cancels a waiting fetch or a subscription. Any other request is answered soon anyway.
@@ -344,19 +354,20 @@ impl NativeDoor {
 impl Door for NativeDoor {
     type Request = Frame;
 
-    /// Credit and cancel frames take effect here. They are not requests and get no reply.
+    fn frame_bytes_max(&self) -> usize {
+        usize::try_from(self.broker.config.max_frame_bytes).unwrap_or(usize::MAX)
+    }
+
+    fn inspect(&mut self, head: &[u8], frame_bytes: usize) -> Inspection {
+        head::inspect(self, head, frame_bytes)
+    }
+
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, Refusal> {
-        loop {
-            let frame = self.decoder.decode(buffer).map_err(|error| Refusal(error.to_string()))?;
-            let Some(frame) = frame else { return Ok(None) };
-            match frame.kind {
-                FrameKind::Request => return Ok(Some(frame)),
-                FrameKind::Credit => self.credit(&frame)?,
-                FrameKind::Cancel => self.cancel(frame.correlation),
-                FrameKind::Response | FrameKind::Push => {
-                    return Err(Refusal(format!("a client sent a {:?} frame", frame.kind)));
-                }
+        match self.decoder.decode(buffer).map_err(|error| Refusal(error.to_string()))? {
+            Some(Frame { kind: kind @ (FrameKind::Response | FrameKind::Push), .. }) => {
+                Err(Refusal(format!("a client sent a {kind:?} frame")))
             }
+            frame => Ok(frame),
         }
     }
 
@@ -367,8 +378,20 @@ impl Door for NativeDoor {
         Order::Beside
     }
 
-    fn begin(&mut self, request: Frame) -> impl Future<Output = Begun> + Send {
-        self.begin_request(request)
+    /// Credit and cancel frames are not requests, and get no reply.
+    async fn begin(&mut self, frame: Frame) -> Begun {
+        if self.is_for_nodes_only && !self.is_node() && frame.api != Api::Introduce.number() {
+            self.broker.metrics.connections().over_quota();
+            return closing("the client's address exceeds its connection_creation_rate".to_owned());
+        }
+        match frame.kind {
+            FrameKind::Credit => self.credit(&frame),
+            FrameKind::Cancel => {
+                self.cancel(frame.correlation);
+                Begun::Silent
+            }
+            _ => self.begin_request(frame).await,
+        }
     }
 
     fn sends(&self, timings: &[Timing]) {
@@ -377,8 +400,12 @@ impl Door for NativeDoor {
 
     fn knows_peer(&mut self) -> bool {
         self.settle();
-        let is_node = self.is_introduced && !self.broker.demands_certificates();
-        is_node || self.broker.caller().identity != Identity::Anonymous
+        self.is_node() || self.broker.caller().identity != Identity::Anonymous
+    }
+
+    fn is_node(&self) -> bool {
+        matches!(self.broker.caller().identity, Identity::Node(_))
+            || (self.is_introduced && !self.broker.demands_certificates())
     }
 
     fn allowance(&self) -> Allowance {
@@ -397,6 +424,10 @@ impl Door for NativeDoor {
     fn owes_last_pushes(&self) -> bool {
         !self.subscriptions.is_empty()
     }
+}
+
+fn closing(reason: String) -> Begun {
+    Begun::Reply { held_bytes: 0, pending: Pending::Ready(Reply::closing(reason)) }
 }
 
 fn refuse_unknown(frame: &Frame) -> Begun {

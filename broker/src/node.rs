@@ -22,6 +22,7 @@ use crate::{
     cluster::{controller_client::ControllerClient, peer::Peer},
     config::Config,
     disk::watch::DiskWatch,
+    memory::Memory,
     metrics::Metrics,
     partitions::{
         reads::ColdReads,
@@ -61,6 +62,7 @@ pub(crate) struct Node {
     pub(crate) config: Config,
     pub(crate) clock: Clock,
     pub(crate) metrics: Metrics,
+    pub(crate) memory: Arc<Memory>,
     pub(crate) health: Health,
     pub(crate) tasks: Tasks,
     pub(crate) control: ControllerClient,

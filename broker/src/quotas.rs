@@ -1,12 +1,12 @@
-//! Keeps clients to their quotas: counts what they send and read, and says how long a connection has to pause.
+//! Accounts for quotas: a token bucket for each client that shares one, which may go into debt.
 //!
-//! The request itself is carried out. Pauses work with each client, while only some wait by themselves when an answer
-//! tells them to (KIP-219).
+//! Debt is never forgiven. Connections that share an account take turns: each reserves its bytes, and waits until the
+//! reservations before its own are paid. `service/throttle.rs` applies that to produce and fetch requests.
 
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -18,71 +18,152 @@ use crate::{
     metrics::connections::Traffic,
 };
 
-/// Longest pause of a connection. Members of groups may send their heartbeats over it, and must not lose their place.
-/// What remains is added to the next pause.
-pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// What a client has not used for this long is lost to it. Before that it may catch up at full speed.
+/// Longest delay of a response or of a new connection, and longest pause after a response. Members of groups may send their
+/// heartbeats over the same connection, and must not lose their session.
+pub(crate) const DELAY_MAX: Duration = Duration::from_secs(5);
+/// Unused quota accumulates for this long.
 const BURST: Duration = Duration::from_secs(1);
-/// Longest time that a client can be behind. A request may be larger than the quota of an hour.
-const OWED_MAX: Duration = Duration::from_mins(1);
-/// Most clients counted at a time. Clients choose their ids, so there may be any number; those beyond share one place.
-const CLIENTS_MAX: usize = 10_000;
+/// Most accounts. Clients choose their ids, so there may be any number; those beyond share one account.
+const ACCOUNTS_MAX: usize = 10_000;
 
-/// When each client will be within its quota.
+/// The accounts of the clients that have a quota.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
-    paid_at: Mutex<HashMap<(Traffic, QuotaEntity), Instant>>,
+    accounts: Mutex<HashMap<(Traffic, QuotaEntity), Account>>,
 }
 
+/// Clones share the account. Amounts are bytes, or connections.
+#[derive(Clone, Debug)]
+pub(crate) struct Account(Arc<Mutex<Bucket>>);
+
+/// The balance is `credited - charged`. The two totals let a reservation keep its place while the rate changes.
+#[derive(Debug)]
+struct Bucket {
+    rate: f64,
+    charged: f64,
+    credited: f64,
+    credited_at: Instant,
+}
+
+/// The place of a reservation: the total that was charged before it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Turn(f64);
+
 impl Quotas {
-    /// Counts bytes of a client. Returns how long its connection has to pause.
-    pub(crate) fn charge(
+    /// The account of a client. `None`: it has no quota for this traffic.
+    pub(crate) fn of_client(
         &self,
         image: &Image,
         (caller, client_id): (&Caller, &str),
-        (traffic, bytes): (Traffic, usize),
+        traffic: Traffic,
         now: impl FnOnce() -> Instant,
-    ) -> Duration {
-        let Some((share, rate)) = rate(image, caller, client_id, traffic) else {
-            return Duration::ZERO;
-        };
-        self.spend((traffic, share), u64::try_from(bytes).unwrap_or(u64::MAX), rate, now())
+    ) -> Option<Account> {
+        let (entity, rate) = rate(image, caller, client_id, traffic)?;
+        Some(self.account((traffic, entity), rate, now()))
     }
 
-    /// Counts a connection. Returns how long it has to wait before it is served.
-    pub(crate) fn charge_connection(&self, image: &Image, ip: IpAddr, now: Instant) -> Duration {
-        let Some((share, rate)) = image.access().quotas.connection_rate(ip) else {
-            return Duration::ZERO;
-        };
-        self.spend((Traffic::Connections, share), 1, rate, now)
+    /// The account for new connections from an address. `None`: it has no quota.
+    pub(crate) fn of_address(&self, image: &Image, ip: IpAddr, now: Instant) -> Option<Account> {
+        let (entity, rate) = image.access().quotas.connection_rate(ip)?;
+        Some(self.account((Traffic::Connections, entity), rate, now))
     }
 
-    fn spend(
-        &self,
-        client: (Traffic, QuotaEntity),
-        amount: u64,
-        rate: u64,
-        now: Instant,
-    ) -> Duration {
-        let nanoseconds = u128::from(amount) * 1_000_000_000 / u128::from(rate);
-        let cost = Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX));
-        let earliest = now.checked_sub(BURST).unwrap_or(now);
-        let mut clients = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if clients.len() >= CLIENTS_MAX && !clients.contains_key(&client) {
-            clients.retain(|_, paid_at| *paid_at > earliest);
+    fn account(&self, key: (Traffic, QuotaEntity), rate: u64, now: Instant) -> Account {
+        let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        if accounts.len() >= ACCOUNTS_MAX && !accounts.contains_key(&key) {
+            accounts.retain(|_, account| !account.is_unused(now));
         }
-        let is_full = clients.len() >= CLIENTS_MAX && !clients.contains_key(&client);
-        let client = if is_full { (client.0, QuotaEntity::default()) } else { client };
-        let paid_at = clients.entry(client).or_insert(earliest);
-        *paid_at = (*paid_at).max(earliest) + cost.min(OWED_MAX);
-        *paid_at = (*paid_at).min(now + OWED_MAX);
-        paid_at.saturating_duration_since(now).min(PAUSE_MAX)
+        let is_full = accounts.len() >= ACCOUNTS_MAX && !accounts.contains_key(&key);
+        let key = if is_full { (key.0, QuotaEntity::default()) } else { key };
+        let rate = amount(rate.max(1));
+        let account = accounts.entry(key).or_insert_with(|| {
+            let credited = rate * BURST.as_secs_f64();
+            Account(Arc::new(Mutex::new(Bucket { rate, charged: 0.0, credited, credited_at: now })))
+        });
+        account.at(now).rate = rate;
+        account.clone()
     }
 }
 
-/// Most bytes that one answer may have, so that a pause of a second pays for it. `None`: there is no quota.
-pub(crate) fn answer_bytes_max(image: &Image, caller: &Caller, client_id: &str) -> Option<u64> {
-    rate(image, caller, client_id, Traffic::Consumed).map(|(_, rate)| rate)
+impl Account {
+    /// What the client may use in `time`, at least 1.
+    pub(crate) fn allowance(&self, time: Duration) -> u64 {
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
+        let allowance = (self.bucket().rate * time.as_secs_f64()) as u64;
+        allowance.max(1)
+    }
+
+    /// Charges `used`, and returns the turn in which it may be used.
+    pub(crate) fn reserve(&self, used: u64, now: Instant) -> Turn {
+        self.at(now).reserve(used)
+    }
+
+    /// Like [`Self::reserve`], and returns the time until the turn. Charges nothing if that would exceed [`DELAY_MAX`].
+    pub(crate) fn try_reserve(&self, used: u64, now: Instant) -> Option<Duration> {
+        let mut bucket = self.at(now);
+        let delay = bucket.time_until(Turn(bucket.charged));
+        (delay <= DELAY_MAX).then(|| bucket.reserve(used)).map(|_| delay)
+    }
+
+    /// Replaces an amount that was charged. All later turns move accordingly.
+    pub(crate) fn correct(&self, charged: u64, used: u64) {
+        self.bucket().credited += amount(charged) - amount(used);
+    }
+
+    pub(crate) fn time_until(&self, turn: Turn, now: Instant) -> Duration {
+        self.at(now).time_until(turn)
+    }
+
+    /// The time until all that was charged is paid.
+    pub(crate) fn debt(&self, now: Instant) -> Duration {
+        let bucket = self.at(now);
+        bucket.time_until(Turn(bucket.charged))
+    }
+
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Whether a new account would be the same.
+    fn is_unused(&self, now: Instant) -> bool {
+        let bucket = self.at(now);
+        Arc::strong_count(&self.0) == 1 && bucket.credited >= bucket.credited_max()
+    }
+
+    /// The bucket, with the credit that has accrued until `now`.
+    fn at(&self, now: Instant) -> MutexGuard<'_, Bucket> {
+        let mut bucket = self.bucket();
+        let accrued = now.saturating_duration_since(bucket.credited_at).as_secs_f64() * bucket.rate;
+        bucket.credited = (bucket.credited + accrued).min(bucket.credited_max());
+        bucket.credited_at = bucket.credited_at.max(now);
+        bucket
+    }
+
+    fn bucket(&self) -> MutexGuard<'_, Bucket> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Bucket {
+    fn credited_max(&self) -> f64 {
+        self.charged + self.rate * BURST.as_secs_f64()
+    }
+
+    fn reserve(&mut self, used: u64) -> Turn {
+        let turn = Turn(self.charged);
+        self.charged += amount(used);
+        turn
+    }
+
+    fn time_until(&self, turn: Turn) -> Duration {
+        let seconds = (turn.0 - self.credited).max(0.0) / self.rate;
+        Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "exact below 8 PiB")]
+fn amount(count: u64) -> f64 {
+    count as f64
 }
 
 /// The rate of a client, and who shares it. Nodes and administrators have no quotas.
@@ -118,30 +199,53 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_keeps_its_pauses_gets_its_rate() {
+    fn a_client_that_waits_out_its_debt_gets_its_rate() {
         let (quotas, start) = (Quotas::default(), Instant::now());
-        let mut now = start;
+        let (account, mut now) = (quotas.account(client("app"), 1_000, start), start);
         for _ in 0..100 {
-            now += quotas.spend(client("app"), 500, 1_000, now);
+            account.reserve(500, now);
+            now += account.debt(now);
         }
         // 50,000 bytes at 1,000 a second, of which the first second was free.
         assert_eq!(now - start, Duration::from_secs(49));
         let rested = now + Duration::from_mins(10);
-        assert_eq!(quotas.spend(client("app"), 1_000, 1_000, rested), Duration::ZERO);
-        assert_eq!(quotas.spend(client("app"), 1_000, 1_000, rested), Duration::from_secs(1));
+        account.reserve(2_000, rested);
+        assert_eq!(account.debt(rested), Duration::from_secs(1));
     }
 
     #[test]
-    fn neither_a_huge_request_nor_many_clients_are_a_burden() {
+    fn turns_keep_their_order_when_the_rate_or_an_earlier_charge_changes() {
         let (quotas, now) = (Quotas::default(), Instant::now());
-        for _ in 0..10 {
-            assert_eq!(quotas.spend(client("greedy"), u64::MAX, 1, now), PAUSE_MAX);
+        let account = quotas.account(client("app"), 1_000, now);
+        let turns = [(); 3].map(|()| account.reserve(101_000, now));
+        let waits = || turns.map(|turn| account.time_until(turn, now).as_secs());
+        assert_eq!(waits(), [0, 100, 201]);
+        account.correct(101_000, 51_000);
+        assert_eq!(waits(), [0, 50, 151]);
+        quotas.account(client("app"), 10_000, now);
+        assert_eq!(waits(), [0, 5, 15]);
+    }
+
+    #[test]
+    fn nothing_is_reserved_beyond_the_longest_delay() {
+        let (quotas, now) = (Quotas::default(), Instant::now());
+        let account = quotas.account(client("app"), 1, now);
+        let delays: Vec<_> = (0..100).filter_map(|_| account.try_reserve(1, now)).collect();
+        assert_eq!(delays, [0, 0, 1, 2, 3, 4, 5].map(Duration::from_secs));
+        assert_eq!(account.debt(now), Duration::from_secs(6));
+    }
+
+    #[test]
+    fn accounts_are_bounded_and_those_in_debt_are_kept() {
+        let (quotas, now) = (Quotas::default(), Instant::now());
+        quotas.account(client("greedy"), 1, now).reserve(1 << 40, now);
+        for id in 0..ACCOUNTS_MAX + 100 {
+            quotas.account(client(&id.to_string()), 1, now).reserve(3, now);
         }
-        let later = now + OWED_MAX + BURST;
-        assert_eq!(quotas.spend(client("greedy"), 1, 1, later), Duration::ZERO, "it is forgiven");
-        for id in 0..CLIENTS_MAX + 100 {
-            quotas.spend(client(&id.to_string()), 3, 1, later);
-        }
-        assert!(quotas.paid_at.lock().unwrap().len() <= CLIENTS_MAX + 1);
+        assert!(quotas.accounts.lock().unwrap().len() <= ACCOUNTS_MAX + 1);
+        let later = now + Duration::from_hours(1);
+        quotas.account(client("new"), 1, later);
+        assert_eq!(quotas.accounts.lock().unwrap().len(), 2);
+        assert!(quotas.account(client("greedy"), 1, later).debt(later) > Duration::from_hours(1));
     }
 }

@@ -29,7 +29,9 @@ pub(crate) mod quorum;
 pub(crate) mod reassign_partitions;
 pub(crate) mod record_times;
 pub(crate) mod subscribe;
+pub(crate) mod throttle;
 pub(crate) mod transactions;
+pub(crate) mod validate;
 
 use tidemark_controller::Answer;
 use tidemark_protocol::{ErrorCode, Failure, is_internal_topic, messages::ResourceKind};

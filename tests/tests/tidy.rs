@@ -97,6 +97,7 @@ const BROKER_LAYERS: &[&str] = &[
     "config",
     "process",
     "metrics",
+    "memory",
     "disk",
     "access",
     "login",

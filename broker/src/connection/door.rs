@@ -10,6 +10,7 @@ use tidemark_storage::disk::FileSlice;
 use super::Closed;
 use crate::{
     access::{Allowance, Place},
+    memory::Lease,
     metrics::Timing,
 };
 
@@ -17,8 +18,17 @@ use crate::{
 pub(crate) trait Door: Send {
     type Request: Send;
 
-    /// Takes one request off the front of `buffer`. `None`: more bytes are needed, and `buffer` has
-    /// room for them. After an error the connection closes, because the frame boundaries are lost.
+    /// The largest length that a frame may claim.
+    fn frame_bytes_max(&self) -> usize;
+
+    /// Looks at the beginning of a frame of `frame_bytes`, before there is memory for all of it. It
+    /// is called once for each frame, and again after [`Inspection::Incomplete`].
+    fn inspect(&mut self, _head: &[u8], _frame_bytes: usize) -> Inspection {
+        Inspection::Plain
+    }
+
+    /// Takes exactly one frame off the front of `buffer`. `None`: more bytes are needed. After an
+    /// error the connection closes, because the frame boundaries are lost.
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Self::Request>, Refusal>;
 
     /// Which earlier requests this one waits for before it begins.
@@ -34,7 +44,12 @@ pub(crate) trait Door: Send {
     /// Whether the peer has logged in, or is one that need not.
     fn knows_peer(&mut self) -> bool;
 
-    /// What a peer may do that has not.
+    /// Whether the peer is another node of the cluster. Those never wait for memory.
+    fn is_node(&self) -> bool {
+        false
+    }
+
+    /// What a peer may do that has not logged in.
     fn allowance(&self) -> Allowance;
 
     /// Has the peer, which has logged in, keep its place for as long as that counts.
@@ -50,6 +65,17 @@ pub(crate) trait Door: Send {
     fn resets_at_stop(&self) -> bool {
         false
     }
+}
+
+/// What the beginning of a frame says.
+pub(crate) enum Inspection {
+    /// More bytes are needed.
+    Incomplete,
+    Plain,
+    /// The response may be far larger than the request.
+    LargeResponse,
+    /// The client is over its quota until this completes.
+    Throttled(BoxFuture<'static, ()>),
 }
 
 /// Which earlier requests of its connection a request waits for before it begins. All others run
@@ -144,11 +170,22 @@ pub(crate) struct Reply {
     pub(super) closes: Option<Closed>,
     /// How long the broker reads no further request of this connection.
     pub(super) pause: Duration,
+    /// The part of the frame that is neither in the page cache nor covered by `lease`.
+    pub(super) heap_bytes: usize,
+    /// Held until the frame is sent.
+    pub(super) lease: Option<Lease>,
 }
 
 impl Reply {
     pub(crate) fn new(head: Bytes, payload: Vec<FileSlice>) -> Self {
-        Self { head, payload, placed: None, timing: None, closes: None, pause: Duration::ZERO }
+        let (placed, timing, closes, pause, lease) = Default::default();
+        Self { heap_bytes: head.len(), head, payload, placed, timing, closes, pause, lease }
+    }
+
+    /// For a payload that is not all in the page cache: `heap_bytes` of the frame count as an unsent
+    /// response, and `lease` covers the rest.
+    pub(crate) fn holding(self, heap_bytes: usize, lease: Option<Lease>) -> Self {
+        Self { heap_bytes, lease, ..self }
     }
 
     /// Closes the connection after the earlier replies, without an answer to this request or any

@@ -1,9 +1,9 @@
 //! The memory that a connection reads into.
 //!
-//! A door makes room for one request, which is enough for a peer that sends little. For one that sends much, the connection
-//! borrows a large buffer: several requests then share one read, one write to the log, one flush and one packet of answers. It
-//! gives the buffer back whenever it waits between requests. So a thousand producers take turns with a few buffers, which stay in
-//! the processor's cache and cost no page faults.
+//! A small buffer is enough for a peer that sends little. For one that sends much, the connection borrows a large buffer:
+//! several requests then share one read, one write to the log, one fsync and one packet of responses. It gives the buffer back
+//! whenever it waits between requests. So a thousand producers take turns with a few buffers, which stay in the CPU's cache and
+//! cost no page faults. Every buffer beyond the connection's reserve has a lease from the memory budget.
 
 use std::{
     future::poll_fn,
@@ -13,20 +13,22 @@ use std::{
 };
 
 use bytes::BytesMut;
-use tidemark_protocol::frame::reserve_next;
 
 use super::stream::Reader;
+use crate::memory::{CONNECTION_RESERVE_BYTES, Lease, Memory};
 
 /// Most bytes of one read. More would have left the processor's cache before they are checked and written.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
-/// Size of a borrowed buffer. Twice what is read, so that the door finds room for the rest of the last request.
+/// Size of a borrowed buffer. Twice what is read, so that there is room for the rest of the last request.
 const BORROWED_BYTES: usize = 2 * READ_BYTES_MAX;
 /// A buffer that requests still refer to is used on while it has this much left: a read, and the rest of most requests.
 const LEFT_BYTES_MIN: usize = READ_BYTES_MAX + READ_BYTES_MAX / 2;
 /// A peer that sends this much at a time is worth a borrowed buffer.
 const BURST_BYTES_MIN: usize = 16 << 10;
-/// Most buffers that a pool keeps. Connections may borrow any number.
+/// Most buffers that a pool keeps.
 const POOLED_MAX: usize = 16;
+/// Room in a small buffer beyond the request that is expected.
+const SPARE_BYTES: usize = 8 << 10;
 
 /// Most bytes that a read adds to `received_bytes`. The beginning of a request counts: producers fill batches up to a power of
 /// two, so the read then ends shortly behind a request, and little has to move to the front of the buffer.
@@ -38,42 +40,69 @@ pub(super) fn read_bytes_max(received_bytes: usize) -> usize {
     }
 }
 
-/// The large buffers that no connection uses. Clones share them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct BufferPool(Arc<Mutex<Vec<BytesMut>>>);
+/// The large buffers that no connection uses, and the budget that all come from. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct BufferPool {
+    free: Arc<Mutex<Vec<Buffer>>>,
+    pub(super) memory: Arc<Memory>,
+}
+
+#[derive(Debug, Default)]
+struct Buffer {
+    bytes: BytesMut,
+    /// `None`: it is small.
+    lease: Option<Lease>,
+}
 
 impl BufferPool {
-    /// The buffer that was used last, or a new one.
-    fn take(&self) -> BytesMut {
-        let pooled = self.buffers().pop();
-        pooled.unwrap_or_else(|| BytesMut::with_capacity(BORROWED_BYTES))
+    pub(crate) fn new(memory: Arc<Memory>) -> Self {
+        Self { free: Arc::default(), memory }
     }
 
-    /// Takes `buffer` away and says so, unless it has bytes, a request still refers to it, or it has another size.
-    fn put(&self, buffer: &mut BytesMut) -> bool {
-        let is_free = buffer.is_empty() && buffer.try_reclaim(BORROWED_BYTES);
-        if !is_free || buffer.try_reclaim(BORROWED_BYTES + 1) {
+    /// A buffer for `frame_bytes`, if the budget has room: of the usual size, the one that was used last.
+    fn take(&self, frame_bytes: usize) -> Option<Buffer> {
+        let size = if frame_bytes > BORROWED_BYTES {
+            // With room for a later request that is a little longer.
+            (frame_bytes + READ_BYTES_MAX).next_multiple_of(READ_BYTES_MAX)
+        } else if let Some(pooled) = self.buffers().pop() {
+            return Some(pooled);
+        } else {
+            BORROWED_BYTES
+        };
+        let lease = self.memory.read_buffers.try_lease(size)?;
+        Some(Buffer { bytes: BytesMut::with_capacity(size), lease: Some(lease) })
+    }
+
+    /// Takes a buffer away and says so, unless it has bytes, a request still refers to it, or it has another size.
+    fn put(&self, bytes: &mut BytesMut, lease: &mut Option<Lease>) -> bool {
+        let has_size = lease.as_ref().is_some_and(|lease| lease.bytes() == BORROWED_BYTES);
+        if !(has_size && bytes.is_empty() && bytes.try_reclaim(BORROWED_BYTES)) {
             return false;
         }
-        let (free, mut buffers) = (std::mem::take(buffer), self.buffers());
+        let free = Buffer { bytes: std::mem::take(bytes), lease: lease.take() };
+        let mut buffers = self.buffers();
         if buffers.len() < POOLED_MAX {
             buffers.push(free);
         }
         true
     }
 
-    fn buffers(&self) -> MutexGuard<'_, Vec<BytesMut>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn buffers(&self) -> MutexGuard<'_, Vec<Buffer>> {
+        self.free.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ReadBuffer {
     /// What was read and is not decoded yet.
     pub(super) received: BytesMut,
-    /// The buffer before, until the requests in it have been appended.
-    earlier: BytesMut,
+    /// The lease of `received`.
+    lease: Option<Lease>,
+    /// The large buffer before, until the requests in it have been appended.
+    earlier: Buffer,
     pool: BufferPool,
+    /// The size of the next small buffer. 0 while the connection is idle.
+    small_bytes: usize,
     /// Bytes since the connection last waited between requests.
     burst_bytes: usize,
     /// Set by a long read, and cleared by a short burst.
@@ -81,13 +110,9 @@ pub(super) struct ReadBuffer {
 }
 
 impl ReadBuffer {
-    pub(super) fn new(received: BytesMut) -> Self {
-        Self { received, ..Self::default() }
-    }
-
-    /// Without this, the connection shares its buffers with no other.
-    pub(super) fn borrow_from(&mut self, pool: BufferPool) {
-        self.pool = pool;
+    pub(super) fn new(received: BytesMut, pool: BufferPool) -> Self {
+        let (lease, earlier, small_bytes, burst_bytes, sends_much) = Default::default();
+        Self { received, lease, earlier, pool, small_bytes, burst_bytes, sends_much }
     }
 
     /// Adds what the peer has sent to `received`. 0: it has closed its side. Dropping the future loses nothing.
@@ -98,15 +123,19 @@ impl ReadBuffer {
     ) -> io::Result<usize> {
         poll_fn(|context| {
             if self.sends_much && may_borrow {
-                self.make_room();
+                self.borrow();
+            }
+            if self.received.is_empty() || self.received.len() == self.received.capacity() {
+                self.fit_small(self.received.len() + self.small_bytes);
             }
             let read = reader.poll_read(context, &mut self.received);
             match read {
                 Poll::Ready(Ok(bytes)) => {
+                    self.small_bytes = self.small_bytes.max(SPARE_BYTES);
                     self.burst_bytes = self.burst_bytes.saturating_add(bytes);
-                    self.sends_much |= bytes >= BURST_BYTES_MIN;
+                    self.sends_much |= self.burst_bytes >= BURST_BYTES_MIN;
                 }
-                Poll::Pending if self.sends_much && self.received.is_empty() => self.give_back(),
+                Poll::Pending if self.received.is_empty() => self.end_burst(),
                 Poll::Pending | Poll::Ready(Err(_)) => {}
             }
             read
@@ -114,40 +143,102 @@ impl ReadBuffer {
         .await
     }
 
-    /// Frees the memory of an idle connection, unless it has a part of a request.
-    pub(super) fn release(&mut self) {
-        if self.received.is_empty() {
-            *self = Self { pool: self.pool.clone(), ..Self::default() };
+    /// Makes room for a frame of which `received` has the beginning. `false`: the budget has none.
+    pub(super) fn fit(&mut self, frame_bytes: usize, may_borrow: bool) -> bool {
+        if frame_bytes <= CONNECTION_RESERVE_BYTES || !may_borrow {
+            self.fit_small(frame_bytes);
+            return true;
+        }
+        self.received.try_reclaim(frame_bytes - self.received.len()) || self.switch(frame_bytes)
+    }
+
+    /// Moves the beginning of a frame into a buffer of just its size, for which the caller has a lease.
+    pub(super) fn dedicate(&mut self, frame_bytes: usize) {
+        let mut dedicated = BytesMut::with_capacity(frame_bytes);
+        dedicated.extend_from_slice(&self.received);
+        (self.received, self.lease, self.earlier) = (dedicated, None, Buffer::default());
+    }
+
+    /// A frame was taken from the front. The requests of one peer are alike, so the next small buffer has room for another.
+    pub(super) fn finish_frame(&mut self, frame_bytes: usize, was_dedicated: bool) {
+        self.small_bytes = (frame_bytes + SPARE_BYTES).min(CONNECTION_RESERVE_BYTES);
+        if was_dedicated {
+            self.received = BytesMut::from(&self.received[..]);
         }
     }
 
-    fn make_room(&mut self) {
-        self.pool.put(&mut self.earlier);
+    /// Whether `received` counts against the budget.
+    pub(super) fn is_leased(&self) -> bool {
+        self.lease.is_some()
+    }
+
+    /// Frees the memory of an idle connection, as far as it has no part of a request.
+    pub(super) fn release(&mut self) {
+        self.earlier = Buffer::default();
+        if self.received.is_empty() {
+            *self = Self::new(BytesMut::new(), self.pool.clone());
+        }
+    }
+
+    fn fit_small(&mut self, capacity_bytes: usize) {
+        if self.received.try_reclaim(capacity_bytes.saturating_sub(self.received.len())) {
+            return;
+        }
+        let mut small = BytesMut::with_capacity(capacity_bytes);
+        small.extend_from_slice(&self.received);
+        self.replace(Buffer { bytes: small, lease: None });
+    }
+
+    /// Makes room for a full read, if the budget has it.
+    fn borrow(&mut self) {
+        self.pool.put(&mut self.earlier.bytes, &mut self.earlier.lease);
         let received = &mut self.received;
-        // The door makes room for a request that is longer than a read.
+        // `fit` makes room for a request that is longer than a read.
         let has_room = received.len() >= READ_BYTES_MAX
             || received.try_reclaim(BORROWED_BYTES - received.len())
             || received.capacity() >= LEFT_BYTES_MIN;
-        if has_room {
-            return;
+        if !has_room {
+            self.switch(BORROWED_BYTES);
         }
-        // One that a door has enlarged is of no use to the pool, and this peer will need it again.
-        if !self.earlier.try_reclaim(BORROWED_BYTES) {
-            self.earlier = self.pool.take();
-        }
-        self.earlier.extend_from_slice(received);
-        std::mem::swap(received, &mut self.earlier);
-        self.earlier.clear();
     }
 
-    fn give_back(&mut self) {
-        if self.pool.put(&mut self.received) {
-            self.earlier = BytesMut::new();
+    /// Continues in a large buffer with room for `frame_bytes`, if there is one.
+    fn switch(&mut self, frame_bytes: usize) -> bool {
+        // An enlarged buffer is of no use to the pool, and this peer will need it again.
+        let is_reusable = self.earlier.bytes.try_reclaim(frame_bytes.max(BORROWED_BYTES));
+        let next = if is_reusable {
+            Some(std::mem::take(&mut self.earlier))
+        } else {
+            self.pool.take(frame_bytes)
+        };
+        let Some(mut next) = next else { return false };
+        next.bytes.extend_from_slice(&self.received);
+        self.replace(next);
+        true
+    }
+
+    fn replace(&mut self, next: Buffer) {
+        let mut bytes = std::mem::replace(&mut self.received, next.bytes);
+        let lease = std::mem::replace(&mut self.lease, next.lease);
+        if lease.is_some() {
+            bytes.clear();
+            self.pool.put(&mut self.earlier.bytes, &mut self.earlier.lease);
+            self.earlier = Buffer { bytes, lease };
         }
+    }
+
+    fn end_burst(&mut self) {
         let burst_bytes = std::mem::take(&mut self.burst_bytes);
+        if !self.sends_much {
+            return;
+        }
+        if self.pool.put(&mut self.received, &mut self.lease) {
+            self.earlier = Buffer::default();
+        }
         if (1..BURST_BYTES_MIN).contains(&burst_bytes) {
+            let small_bytes = self.small_bytes;
             self.release();
-            reserve_next(&mut self.received, burst_bytes);
+            self.small_bytes = small_bytes;
         }
     }
 }

@@ -25,11 +25,14 @@ use super::{
     door::Reply,
     stream::{ENCRYPTED_BYTES_MAX, Stream, TlsSession},
 };
+use crate::memory::{Lease, Pool};
 
 /// Slices per system call.
 const SLICES_PER_WRITE: usize = 64;
 /// Shorter parts of a file are written from memory, together with their neighbours.
 const SENDFILE_BYTES_MIN: usize = 8 << 10;
+/// Bytes that are encrypted at a time while memory for responses is short: one TLS record.
+const ENCRYPTED_BYTES_MIN: usize = 16 << 10;
 /// Bytes of a slice that are checked for eviction and then sent, once the queue has had to wait.
 const VERIFIED_BYTES_MAX: usize = 1 << 20;
 
@@ -44,6 +47,21 @@ pub(super) struct SendQueue {
     has_waited: bool,
     /// The kernel has refused `sendfile`, so files are written from their mappings.
     lacks_sendfile: bool,
+    /// Bytes that have left the queue.
+    sent_bytes: u64,
+    /// What the frames in the queue hold, and its sums.
+    held: VecDeque<Held>,
+    heap_bytes: usize,
+    leases: usize,
+    /// Bytes that have left the queue and wait in the TLS session.
+    encrypted_bytes: usize,
+}
+
+/// The memory of a frame, which is freed when `sent_bytes` reaches `end`.
+struct Held {
+    end: u64,
+    heap_bytes: usize,
+    lease: Option<Lease>,
 }
 
 impl SendQueue {
@@ -55,6 +73,19 @@ impl SendQueue {
         self.len_bytes
     }
 
+    pub(super) fn sent_bytes(&self) -> u64 {
+        self.sent_bytes
+    }
+
+    /// The memory of unsent frames that no lease covers.
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.heap_bytes + self.encrypted_bytes
+    }
+
+    pub(super) fn has_leases(&self) -> bool {
+        self.leases > 0
+    }
+
     /// Appends a frame, and reports that it has its place in the order.
     pub(super) fn push(&mut self, reply: Reply) {
         for slice in std::iter::once(reply.head.into()).chain(reply.payload) {
@@ -63,16 +94,23 @@ impl SendQueue {
                 self.slices.push_back(slice);
             }
         }
+        if !self.is_empty() {
+            let (heap_bytes, lease) = (reply.heap_bytes, reply.lease);
+            self.heap_bytes += heap_bytes;
+            self.leases += usize::from(lease.is_some());
+            let end = self.sent_bytes + self.len_bytes as u64;
+            self.held.push_back(Held { end, heap_bytes, lease });
+        }
         if let Some(placed) = reply.placed {
             placed();
         }
     }
 
     /// Writes as much as the socket accepts without blocking.
-    pub(super) fn send(&mut self, stream: &mut Stream) -> io::Result<()> {
+    pub(super) fn send(&mut self, stream: &mut Stream, responses: &Pool) -> io::Result<()> {
         match stream {
             Stream::Plain(socket) => self.send_plain(socket),
-            Stream::Tls(session) => self.send_encrypted(session),
+            Stream::Tls(session) => self.send_encrypted(session, responses),
             Stream::Simulated((_, writer)) => self.send_simulated(writer),
         }?;
         self.has_waited = !self.is_empty();
@@ -86,17 +124,23 @@ impl SendQueue {
     }
 
     /// What the session takes is not what the socket takes: only the latter is progress.
-    fn send_encrypted(&mut self, session: &mut TlsSession) -> io::Result<()> {
+    fn send_encrypted(&mut self, session: &mut TlsSession, responses: &Pool) -> io::Result<()> {
+        let is_short = responses.used_bytes() > responses.capacity_bytes() / 2;
+        let chunk_bytes = if is_short { ENCRYPTED_BYTES_MIN } else { ENCRYPTED_BYTES_MAX };
         let mut plain = Vec::new();
         loop {
             self.progress |= session.flush()? > 0;
-            if self.is_empty() || session.owes_bytes() {
+            if session.owes_bytes() {
                 return Ok(());
             }
-            plain.resize(self.len_bytes.min(ENCRYPTED_BYTES_MAX), 0);
+            self.encrypted_bytes = 0;
+            if self.is_empty() {
+                return Ok(());
+            }
+            plain.resize(self.len_bytes.min(chunk_bytes), 0);
             self.copy_front(&mut plain)?;
-            let taken = session.encrypt(&plain)?;
-            self.advance(taken);
+            self.encrypted_bytes = session.encrypt(&plain)?;
+            self.advance(self.encrypted_bytes);
         }
     }
 
@@ -175,6 +219,11 @@ impl SendQueue {
 
     fn advance(&mut self, mut sent: usize) {
         self.len_bytes -= sent;
+        self.sent_bytes += sent as u64;
+        while let Some(freed) = self.held.pop_front_if(|held| held.end <= self.sent_bytes) {
+            self.heap_bytes -= freed.heap_bytes;
+            self.leases -= usize::from(freed.lease.is_some());
+        }
         while sent > 0 {
             let front = self.slices.front_mut().expect("no more was taken than was given");
             let part = sent.min(front.len());

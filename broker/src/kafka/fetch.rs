@@ -24,11 +24,12 @@ use super::{
 };
 use crate::{
     connection::{Begun, Pending, Reply},
-    metrics::{Protocol, connections::Traffic},
-    quotas,
+    memory::{CONNECTION_RESERVE_BYTES, Lease},
+    metrics::Protocol,
     service::{
         Guarded,
         fetch::{Source, fetch_from},
+        throttle::FetchThrottle,
     },
 };
 
@@ -56,21 +57,25 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
     let source = source(&request);
     let last_epochs = divergence::last_fetched_epochs(&request);
     let (topics, mut wanted) = read(&context.broker, version, request);
-    let (caller, client_id) = context.client();
-    if let Some(bytes) = quotas::answer_bytes_max(&context.broker.image(), caller, client_id) {
-        wanted.max_bytes = wanted.max_bytes.min(u32::try_from(bytes).unwrap_or(u32::MAX));
-    }
+    let mut throttle = FetchThrottle::new(&context.broker, context.quota_id());
+    wanted.max_bytes = throttle.limit(wanted.max_bytes);
+    let magic = message_sets::magic_of_fetch(version);
     let pending = async move {
         let broker = &context.broker;
         let diverging = divergence::find(broker, &mut wanted, last_epochs).await;
-        let mut fetched = match message_sets::magic_of_fetch(version) {
-            None => fetch_from(source, broker, &wanted, Protocol::Kafka).await,
-            Some(magic) => message_sets::fetch(broker, &wanted, magic).await,
+        let (mut fetched, lease) = match magic {
+            None => {
+                (fetch_from(source, broker, &wanted, Protocol::Kafka, &mut throttle).await, None)
+            }
+            Some(magic) => {
+                Box::pin(message_sets::fetch(broker, &wanted, magic, &mut throttle)).await
+            }
         };
         for place in diverging.keys() {
             fetched.payload[*place] = FileSlice::default();
         }
         let read_bytes = fetched.payload.iter().map(|slice| slice.len()).sum();
+        let pause = throttle.wait(broker, read_bytes).await;
         let is_committed = wanted.isolation == Isolation::ReadCommitted;
         let payload = fetched.payload;
         let answers = fetched.response.partitions.into_iter().zip(&payload);
@@ -103,14 +108,21 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
             })
             .collect();
         let endpoints = leaders.endpoints();
-        let pause = broker.charge(context.client(), Traffic::Consumed, read_bytes);
         let request = (version, correlation);
         let encoded =
             encode_diverging_fetch(request, milliseconds(pause), &topics, &endpoints, &diverging);
-        let reply = encoded.map(|slices| Reply::new(Bytes::new(), with_files(slices, &payload)));
+        let reply = encoded.map(|slices| {
+            // Records are in the page cache, unless they were converted.
+            let covered_bytes =
+                if magic.is_some() { lease.as_ref().map_or(0, Lease::bytes) } else { read_bytes };
+            let heap_bytes =
+                slices.iter().map(Bytes::len).sum::<usize>().saturating_sub(covered_bytes);
+            Reply::new(Bytes::new(), with_files(slices, &payload)).holding(heap_bytes, lease)
+        });
         replier.finish(reply).with_pause(pause)
     };
-    // The records are mapped, not held in memory.
+    // Records are mapped. Converted ones have a lease for what exceeds the reserve.
+    let held_bytes = held_bytes + magic.map_or(0, |_| CONNECTION_RESERVE_BYTES);
     Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
 }
 
@@ -172,7 +184,9 @@ fn read(
         } else {
             topic_id(broker, &image, &topic.topic)
         };
-        topics.push((topic.topic.0, id, topic.partitions.len()));
+        // A slice of the request would keep its whole read buffer for as long as the fetch waits.
+        let name = StrBytes::from_string(topic.topic.as_str().to_owned());
+        topics.push((name, id, topic.partitions.len()));
         partitions.extend(topic.partitions.iter().map(|asked| FetchPartition {
             partition: partition(id, asked.partition),
             leader_epoch: u32::try_from(asked.current_leader_epoch).ok(),

@@ -1,10 +1,9 @@
 //! Produce: passes the batches of each partition on unchanged.
 
-use bytes::Bytes;
 use smallvec::SmallVec;
 use tidemark_controller::Image;
 use tidemark_protocol::{
-    ErrorCode, Failure, TopicId, TopicPartition,
+    ErrorCode, TopicId, TopicPartition,
     kafka::{
         Request, ResponseError,
         messages::ApiKey,
@@ -23,10 +22,11 @@ use super::{
 use crate::{
     broker::Broker,
     connection::{Begun, Pending, Reply},
-    metrics::{Protocol, connections::Traffic},
+    metrics::Protocol,
     service::{
         Guarded,
-        produce::{self, Outcome, PerPartition, Produce, Share, charged_bytes},
+        produce::{self, Outcome, PerPartition, Produce, Share, is_authorized},
+        throttle::ProduceCharge,
     },
 };
 
@@ -37,11 +37,12 @@ const WITH_TOPIC_IDS: i16 = 13;
 /// The version from which on every transaction has an epoch of its own (KIP-890).
 const WITH_EPOCH_PER_TRANSACTION: i16 = 12;
 
-pub(super) async fn begin(door: &KafkaDoor, request: Request) -> Begun {
+pub(super) async fn begin(door: &mut KafkaDoor, request: Request) -> Begun {
     let replier = Replier::new(&door.broker, &request);
     let (header, held_bytes) = ((request.version, request.correlation), request.wire_bytes);
     let (context, image) = (door.context(&request), door.broker.image());
-    let (terms, Asked { topics, malformed }, shares) = read(&door.broker, &image, &request);
+    let reservation = door.reservation.take();
+    let (terms, topics, mut shares) = read(&door.broker, &image, &request);
     let Some(acks) = acks(terms.acks) else {
         let code = ResponseError::InvalidRequiredAcks.code();
         mistakes::log(&context, ApiKey::Produce, code, &"acks is -1, 0 or 1");
@@ -49,6 +50,12 @@ pub(super) async fn begin(door: &KafkaDoor, request: Request) -> Begun {
         let answer = ProduceAnswer::new(header, &topics, refusals).finish(0, &[]);
         return Begun::Reply { held_bytes, pending: Pending::Ready(replier.whole(answer)) };
     };
+    let charge =
+        ProduceCharge::new((&door.broker, &image), context.quota_id(), held_bytes, reservation);
+    let mut malformed = Vec::new();
+    if request.version < message_sets::PRODUCE_WITH_BATCHES {
+        malformed = Box::pin(message_sets::convert_produced(&door.broker, &mut shares)).await;
+    }
     let produce = Produce {
         acks,
         durability: Durability::Topic,
@@ -62,8 +69,7 @@ pub(super) async fn begin(door: &KafkaDoor, request: Request) -> Begun {
     let mut producing = produce::begin(&door.broker, image, produce).await;
     let pending = async move {
         let mut outcomes = producing.outcomes().await;
-        let bytes = charged_bytes(&outcomes, held_bytes);
-        let pause = context.broker.charge(context.client(), Traffic::Produced, bytes);
+        let pause = charge.settle(&context.broker, || is_authorized(&outcomes));
         for (place, failure) in malformed {
             outcomes[place].result = Err(failure);
         }
@@ -80,42 +86,29 @@ pub(super) async fn begin(door: &KafkaDoor, request: Request) -> Begun {
     Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
 }
 
-/// What the answer needs of a request. It keeps no slice of it: while a request waits for its flush, the connection would need
-/// a new buffer for each read.
-#[derive(Default)]
-struct Asked {
-    topics: SmallVec<[ProducedTopic; 1]>,
-    /// Places of partitions whose message set is none, and why.
-    malformed: Vec<(usize, Failure)>,
-}
-
+/// The topics, which the answer needs, keep no slice of the request: while it waits for its flush, the connection would need a
+/// new buffer for each read.
 fn read<'r>(
     broker: &Guarded,
     image: &Image,
     request: &'r Request,
-) -> (Terms<'r>, Asked, PerPartition<Share>) {
-    let (mut asked, mut shares, mut topic) = (Asked::default(), PerPartition::new(), TopicId::ZERO);
+) -> (Terms<'r>, SmallVec<[ProducedTopic; 1]>, PerPartition<Share>) {
+    let (mut topics, mut shares, mut topic) = (SmallVec::new(), PerPartition::new(), TopicId::ZERO);
     let terms = request.read_produce(|entry| match entry {
         Entry::Topic(next) => {
             topic = match &next.key {
                 TopicKey::Name(name) => topic_id(broker, image, name),
                 TopicKey::Id(id) => *id,
             };
-            asked.topics.push(next);
+            topics.push(next);
         }
-        Entry::Partition { index, records } => {
-            let batches =
-                message_sets::produced(request.version, records).unwrap_or_else(|failure| {
-                    asked.malformed.push((shares.len(), failure));
-                    // Refused like every partition without a batch.
-                    Bytes::new()
-                });
+        Entry::Partition { index, records: batches } => {
             // A negative number becomes one that no partition has, and the answer gets it back.
             let partition = TopicPartition { topic_id: topic, partition: index.cast_unsigned() };
             shares.push(Share { partition, leader_epoch: None, batches });
         }
     });
-    (terms, asked, shares)
+    (terms, topics, shares)
 }
 
 fn index(partition: TopicPartition) -> i32 {

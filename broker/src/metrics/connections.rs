@@ -111,6 +111,8 @@ pub struct ConnectionMetrics {
     open: Arc<AtomicU64>,
     opened: Counter,
     rejected: [Counter; Rejection::ALL.len()],
+    over_quota: Counter,
+    evicted: Counter,
     ended: [Counter; Ending::ALL.len()],
     throttled: [Arc<Histogram>; Traffic::ALL.len()],
 }
@@ -122,6 +124,8 @@ impl ConnectionMetrics {
             opened: registry.counter(&table::CONNECTIONS_OPENED, &[]),
             rejected: Rejection::ALL
                 .map(|reason| registry.counter(&table::CONNECTIONS_REJECTED, &[reason.name()])),
+            over_quota: registry.counter(&table::CONNECTIONS_REJECTED, &["quota"]),
+            evicted: registry.counter(&table::MEMORY_EVICTIONS, &[]),
             ended: Ending::ALL
                 .map(|reason| registry.counter(&table::CONNECTIONS_ENDED, &[reason.name()])),
             throttled: Traffic::ALL
@@ -143,6 +147,16 @@ impl ConnectionMetrics {
 
     pub fn rejected(&self, reason: Rejection) {
         self.rejected[reason as usize].increment(1);
+    }
+
+    /// A connection was refused because of its address's `connection_creation_rate`.
+    pub(crate) fn over_quota(&self) {
+        self.over_quota.increment(1);
+    }
+
+    /// A connection was closed to free memory.
+    pub(crate) fn evicted(&self) {
+        self.evicted.increment(1);
     }
 
     pub fn ended(&self, reason: Ending) {

@@ -167,12 +167,20 @@ metrics! {
 
     CONNECTIONS = Kind::Gauge, "tidemark_connections" []
         "Open connections on the data port.";
+    MEMORY_USED = Kind::Gauge, "tidemark_memory_used_bytes" ["purpose"]
+        "Bytes of memory_bytes that are in use or reserved, by purpose: read_buffers, uploads, fast_uploads, requests, responses, conversion, decompression, compaction, replication.";
+    MEMORY_LIMIT = Kind::Gauge, "tidemark_memory_limit_bytes" ["purpose"]
+        "The share of memory_bytes for each purpose.";
+    MEMORY_WAITING = Kind::Gauge, "tidemark_memory_waiting_requests" ["purpose"]
+        "Requests that wait for memory.";
+    MEMORY_EVICTIONS = Kind::Counter, "tidemark_memory_evictions_total" []
+        "Connections closed because they held memory without progress while others waited for it, or waited for it too long.";
     CONNECTIONS_OPENED = Kind::Counter, "tidemark_connections_opened_total" []
         "Connections accepted on the data port.";
     CONNECTIONS_REJECTED = Kind::Counter, "tidemark_connections_rejected_total" ["reason"]
-        "Connections refused at their start: limit (max_connections), preface (unknown protocol), version.";
+        "Connections refused at their start: limit (max_connections), preface (unknown protocol), version, quota (connection_creation_rate).";
     CONNECTIONS_ENDED = Kind::Counter, "tidemark_connections_ended_total" ["reason"]
-        "Connections closed later, by reason: client, idle, stalled (the client did not read), protocol_error (also for a failed produce request with acks=0), io_error, shutdown, stranger (the client did not log in, or came before the node knew its users), lapsed (its user has another password).";
+        "Connections closed later, by reason: client, idle, stalled (the client did not read, or was evicted to free memory), protocol_error (also for a failed produce request with acks=0), io_error, shutdown, stranger (the client did not log in, or came before the node knew its users), lapsed (its user has another password).";
     THROTTLE_SECONDS = Kind::Histogram(SECONDS), "tidemark_throttle_seconds" ["traffic"]
         "Pauses of clients over their quota: produced, consumed (bytes), connections.";
     SUBSCRIPTIONS = Kind::Gauge, "tidemark_subscriptions" []

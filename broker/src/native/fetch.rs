@@ -7,9 +7,8 @@ use tidemark_protocol::{ErrorCode, Failure, frame::Frame, message::Api, messages
 use super::{NativeDoor, invalid_header, reply::Replier};
 use crate::{
     connection::{Begun, Pending},
-    metrics::{Protocol, connections::Traffic},
-    quotas,
-    service::fetch,
+    metrics::Protocol,
+    service::{fetch, throttle::FetchThrottle},
 };
 
 pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) -> Begun {
@@ -19,16 +18,15 @@ pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) 
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
     let broker = door.broker.clone();
-    if let Some(bytes) = quotas::answer_bytes_max(&broker.image(), broker.caller(), "") {
-        request.max_bytes = request.max_bytes.min(u32::try_from(bytes).unwrap_or(u32::MAX));
-    }
+    let mut throttle = FetchThrottle::new(&broker, "");
+    request.max_bytes = throttle.limit(request.max_bytes);
     let cancelled = (request.max_wait_ms > 0).then(|| door.make_cancellable(frame.correlation));
     let pending = async move {
         let fetched = match cancelled {
-            None => fetch::fetch(&broker, &request, Protocol::Native).await,
+            None => fetch::fetch(&broker, &request, Protocol::Native, &mut throttle).await,
             Some(cancelled) => tokio::select! {
                 biased;
-                fetched = fetch::fetch(&broker, &request, Protocol::Native) => fetched,
+                fetched = fetch::fetch(&broker, &request, Protocol::Native, &mut throttle) => fetched,
                 Ok(()) = cancelled => {
                     let failure = Failure::new(ErrorCode::Cancelled, "the fetch was cancelled");
                     return replier.reply::<FetchRequest>(&Err(failure), Vec::new());
@@ -41,7 +39,7 @@ pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) 
             replier.count_failure(failure);
         }
         let read_bytes = fetched.payload.iter().map(|slice| slice.len()).sum();
-        let pause = broker.charge((broker.caller(), ""), Traffic::Consumed, read_bytes);
+        let pause = throttle.wait(&broker, read_bytes).await;
         replier.reply::<FetchRequest>(&Ok(fetched.response), fetched.payload).with_pause(pause)
     };
     // The payload is mapped, not held in memory.

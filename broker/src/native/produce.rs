@@ -12,13 +12,16 @@ use tidemark_protocol::{
 use super::{NativeDoor, invalid_header, reply::Replier};
 use crate::{
     connection::{Begun, Pending, Reply},
-    metrics::{Protocol, connections::Traffic},
-    service::produce::{self, Produce, Share, charged_bytes},
+    metrics::Protocol,
+    service::{
+        produce::{self, Produce, Share, is_authorized},
+        throttle::ProduceCharge,
+    },
 };
 
 pub(super) async fn begin(door: &mut NativeDoor, frame: Frame, received_at: Instant) -> Begun {
     let replier = Replier::new(&door.broker, Api::Produce, frame.correlation, received_at);
-    let held_bytes = frame.wire_bytes();
+    let (held_bytes, reservation) = (frame.wire_bytes(), door.reservation.take());
     let request: ProduceRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
@@ -32,12 +35,12 @@ pub(super) async fn begin(door: &mut NativeDoor, frame: Frame, received_at: Inst
         }
         Err(failure) => return replier.refuse(&failure),
     };
-    let broker = door.broker.clone();
-    let mut producing = produce::begin(&broker, broker.image(), produce).await;
+    let (broker, image) = (door.broker.clone(), door.broker.image());
+    let charge = ProduceCharge::new((&broker, &image), "", held_bytes, reservation);
+    let mut producing = produce::begin(&broker, image, produce).await;
     let pending = async move {
         let outcomes = producing.outcomes().await;
-        let bytes = charged_bytes(&outcomes, held_bytes);
-        let pause = broker.charge((broker.caller(), ""), Traffic::Produced, bytes);
+        let pause = charge.settle(&broker, || is_authorized(&outcomes));
         let partitions: Vec<_> = outcomes.into_iter().map(|one| one.result).collect();
         for failure in partitions.iter().filter_map(|outcome| outcome.as_ref().err()) {
             replier.count_failure(failure);

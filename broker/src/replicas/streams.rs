@@ -245,7 +245,9 @@ impl Stream {
     /// Cuts a push into the partitions' answers and sends each to its shard.
     async fn deal_out(&self, node: &Node, frame: &Frame) -> Result<(), String> {
         let header = frame.message().map_err(|error| error.to_string())?;
-        for answer in Push::answers(header, frame.payload.clone())? {
+        for answer in
+            Push::answers(header, node.memory.hold_replicated(frame.payload.clone()).await)?
+        {
             let PushedAnswer { push, batches: bytes, headers_crc } = answer;
             node.metrics.cluster().received(bytes.len() as u64);
             // Only replicas that catch up count against the bound on copying.

@@ -19,6 +19,7 @@ use crate::{
     coordinators::{Coordinators, HostTask},
     disk::{Disk, SegmentFiles, watch::DiskWatch},
     login::Logins,
+    memory::Memory,
     metrics::Metrics,
     node::{Node, RegistrationState},
     partitions::{
@@ -94,6 +95,7 @@ impl Server {
             incarnation: environment.incarnation,
             clock,
             metrics,
+            memory: Memory::of(&config),
             health: environment.health,
             tasks,
             control: plane.control,
@@ -146,7 +148,7 @@ fn broker_on(
     let transactions = HostTask::new(Arc::clone(&coordinators), transactions);
     let logins = Logins::new(&node.clock, &node.metrics, &node.tasks);
     let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
-    let (places, read_buffers) = (Places::default(), BufferPool::default());
+    let (places, read_buffers) = (Places::default(), BufferPool::new(Arc::clone(&node.memory)));
     let broker = Broker {
         node,
         coordinators,

@@ -30,8 +30,10 @@ use crate::{
     cluster::peer::{Peer, Protection},
     config::Config,
     connection::{
-        Begun, Closed, Connection, Door, Limits, Order, PUSHES_QUEUED_MAX, Pending, Refusal, Reply,
+        Begun, BufferPool, Closed, Connection, Door, Limits, Order, PUSHES_QUEUED_MAX, Pending,
+        Refusal, Reply,
     },
+    memory::Memory,
     process::{
         health::{Health, Reason},
         tasks::{Shutdown, Tasks},
@@ -215,7 +217,7 @@ async fn answer_all<T>(
     tasks: &Tasks,
 ) -> T {
     let newcomer = Arc::new(newcomer.clone());
-    let limits = Limits::of(config);
+    let limits = (Limits::of(config), BufferPool::new(Memory::of(config)));
     loop {
         match listener.accept().await {
             Ok((stream, _peer)) => {
@@ -223,7 +225,7 @@ async fn answer_all<T>(
                     stream,
                     Arc::clone(&newcomer),
                     tls.cloned(),
-                    limits,
+                    limits.clone(),
                     tasks.shutdown().clone(),
                 );
                 tasks.spawn("hello", serve);
@@ -240,11 +242,11 @@ async fn serve(
     stream: TcpStream,
     newcomer: Arc<Newcomer>,
     tls: Option<Arc<Tls>>,
-    limits: Limits,
+    limits: (Limits, BufferPool),
     shutdown: Shutdown,
 ) {
     let Ok(reached) = stream.local_addr() else { return };
-    let greeting = begin(stream, tls.as_deref(), reached);
+    let greeting = begin(stream, tls.as_deref(), reached, |_| None);
     let Greeted { stream, spoken, received, identity } = match shutdown.or_stop(greeting).await {
         Some(Ok(Ok(greeted))) => greeted,
         Some(Ok(Err(error))) => {
@@ -275,13 +277,12 @@ struct HelloDoor {
 impl Door for HelloDoor {
     type Request = Frame;
 
+    fn frame_bytes_max(&self) -> usize {
+        FRAME_BYTES_MAX
+    }
+
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, Refusal> {
-        loop {
-            match self.decoder.decode(buffer).map_err(|error| Refusal(error.to_string()))? {
-                Some(frame) if frame.kind != FrameKind::Request => {}
-                other => return Ok(other),
-            }
-        }
+        self.decoder.decode(buffer).map_err(|error| Refusal(error.to_string()))
     }
 
     fn order(&self, _request: &Self::Request) -> Order {
@@ -290,7 +291,9 @@ impl Door for HelloDoor {
 
     async fn begin(&mut self, request: Frame) -> Begun {
         let api = Api::from_number(request.api);
-        if let Some(Api::QuorumMessage | Api::ReplicaPositions | Api::Introduce) = api {
+        let is_one_way =
+            matches!(api, Some(Api::QuorumMessage | Api::ReplicaPositions | Api::Introduce));
+        if is_one_way || request.kind != FrameKind::Request {
             return Begun::Silent;
         }
         let outcome = if api == Some(Api::QuorumHello) && self.is_asked_by_node {

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite},
     net::TcpStream,
-    time::{error::Elapsed, timeout},
+    time::{Instant, error::Elapsed, timeout, timeout_at},
 };
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 const KAFKA_FIRST_BYTE_MAX: u8 = 16;
 /// First byte of TLS: a handshake record.
 pub(super) const TLS_FIRST_BYTE: u8 = 22;
-/// Longest wait for the first bytes of a client.
+/// Longest wait for the rest of the native preface, and for the first byte of a client that has to authenticate.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for a TLS handshake and the first bytes after it. When many clients come back at once, each needs its
 /// processor for all of them; were they given up too soon, they would all begin again.
@@ -44,57 +44,58 @@ pub(crate) enum Spoken {
     Kafka,
 }
 
-/// What the first byte tells.
-enum First {
-    Plain(Greeted),
-    Tls(TcpStream),
-}
-
 /// Tells the protocols apart by the first byte. Inside TLS the same is done again. `Elapsed`: the
 /// client took too long.
+///
+/// `silence`: how long a client may wait with its first byte, also inside TLS. Connection pools
+/// connect long before they have a request. `None`: the client has to authenticate first.
 pub(super) async fn begin(
     socket: TcpStream,
     tls: Option<&Tls>,
     reached: SocketAddr,
+    silence: impl Fn(&Identity) -> Option<Duration>,
 ) -> Result<Result<Greeted, GreetError>, Elapsed> {
-    match (timeout(GREETING_TIMEOUT, begin_plain(socket)).await?, tls) {
-        (Ok(First::Plain(greeted)), _) => Ok(Ok(greeted)),
-        (Ok(First::Tls(socket)), Some(tls)) => {
-            timeout(HANDSHAKE_TIMEOUT, begin_secure(socket, tls, reached)).await
-        }
-        (Ok(First::Tls(_)), None) => Ok(Err(GreetError::TlsIsOff)),
-        (Err(error), _) => Ok(Err(error)),
+    let mut first = [0];
+    let patience = silence(&Identity::Anonymous).unwrap_or(GREETING_TIMEOUT);
+    let first = match timeout(patience, socket.peek(&mut first)).await? {
+        Ok(count) => first[..count].first().copied(),
+        Err(error) => return Ok(Err(error.into())),
+    };
+    match (first, tls) {
+        (Some(TLS_FIRST_BYTE), Some(tls)) => begin_secure(socket, tls, reached, silence).await,
+        (Some(TLS_FIRST_BYTE), None) => Ok(Err(GreetError::TlsIsOff)),
+        _ => timeout(GREETING_TIMEOUT, begin_plain(socket, first)).await,
     }
 }
 
 /// A Kafka request begins with its length, which is too small for its top byte to be a letter.
 /// Native clients get a handshake.
-async fn begin_plain(mut socket: TcpStream) -> Result<First, GreetError> {
-    let mut first = [0];
-    let is_there = socket.peek(&mut first).await? > 0;
-    if is_there && first[0] == TLS_FIRST_BYTE {
-        return Ok(First::Tls(socket));
-    }
-    let (spoken, received) = if is_there && first[0] <= KAFKA_FIRST_BYTE_MAX {
+async fn begin_plain(mut socket: TcpStream, first: Option<u8>) -> Result<Greeted, GreetError> {
+    let (spoken, received) = if first.is_some_and(|first| first <= KAFKA_FIRST_BYTE_MAX) {
         (Spoken::Kafka, BytesMut::new())
     } else {
         (Spoken::Native, greet(&mut socket, BytesMut::new()).await?)
     };
-    let stream = socket.into();
-    Ok(First::Plain(Greeted { stream, spoken, received, identity: Identity::Anonymous }))
+    Ok(Greeted { stream: socket.into(), spoken, received, identity: Identity::Anonymous })
 }
 
 async fn begin_secure(
     socket: TcpStream,
     tls: &Tls,
     reached: SocketAddr,
-) -> Result<Greeted, GreetError> {
-    let accepted = tls.accept(socket, reached).await;
-    let (mut stream, identity) = accepted.map_err(GreetError::Handshake)?;
-    let (spoken, received) = detect(&mut stream).await?;
+    silence: impl Fn(&Identity) -> Option<Duration>,
+) -> Result<Result<Greeted, GreetError>, Elapsed> {
+    let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+    let (mut stream, identity) = match timeout_at(deadline, tls.accept(socket, reached)).await? {
+        Ok(accepted) => accepted,
+        Err(error) => return Ok(Err(GreetError::Handshake(error))),
+    };
+    let deadline =
+        silence(&identity).map_or(deadline, |silence| deadline.max(Instant::now() + silence));
+    let detected = timeout_at(deadline, detect(&mut stream)).await?;
     let (socket, session) = stream.into_inner();
     let stream = Stream::Tls(Box::new(TlsSession::new(socket, session)));
-    Ok(Greeted { stream, spoken, received, identity })
+    Ok(detected.map(|(spoken, received)| Greeted { stream, spoken, received, identity }))
 }
 
 /// Tells the protocols apart on a stream that cannot peek. Returns what it has read of the first

@@ -2,7 +2,7 @@
 //!
 //! Accepts `max_connections`, plus a reserve for other nodes, so that leaked client connections
 //! cannot cut this broker off from its cluster. Closes connections that do not show their protocol
-//! within seconds. Knows nothing of requests.
+//! in time. Knows nothing of requests.
 
 use std::{
     collections::HashSet,
@@ -20,8 +20,9 @@ use tokio::{
 };
 
 use crate::{
-    access::{Caller, Place},
+    access::{Allowance, Caller, Identity, Place},
     broker::Broker,
+    config::Config,
     connection::{Closed, Connection, Limits, PUSHES_QUEUED_MAX, Stream},
     kafka::KafkaDoor,
     metrics::connections::{Ending, OpenConnection, Rejection},
@@ -40,6 +41,10 @@ const NODES_BELIEVED_FOR: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_IDLE: Duration = Duration::from_mins(1);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_PROBES: u32 = 3;
+/// The kernel keeps unsent bytes, and the pages of the log that they refer to, at the expense of the broker's cgroup. Each
+/// socket is limited so that this many stalled ones together hold no more than `memory_bytes`. Bytes in flight do not count.
+const STALLED_SOCKETS: u64 = 1024;
+const UNSENT_BYTES_MIN: u32 = 128 << 10;
 /// Pause after an accept error that persists until resources are freed, such as a lack of file
 /// descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -125,14 +130,42 @@ fn admit(broker: &Arc<Broker>, nodes: &Arc<Nodes>, stream: TcpStream, peer: Sock
                 return refuse_more(&broker, peer);
             }
         }
-        let pause = broker.charge_connection(peer.ip());
-        if !pause.is_zero()
-            && broker.tasks.shutdown().or_stop(tokio::time::sleep(pause)).await.is_none()
-        {
-            return;
+        let admission = await_connection_quota(&broker, &nodes, peer);
+        if let Some(Some(admitted)) = broker.tasks.shutdown().or_stop(admission).await {
+            serve(broker, (stream, peer), (open, admitted), (leave, place)).await;
         }
-        serve(broker, (stream, peer), open, (leave, place)).await;
     });
+}
+
+/// Whom a connection is served for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admitted {
+    Anyone,
+    /// Its address is over its quota for new connections, and is also that of a node. Nodes have no quotas.
+    NodesOnly,
+}
+
+/// Delays a connection to its turn. `None`: its address is too far over its quota.
+async fn await_connection_quota(
+    broker: &Broker,
+    nodes: &Nodes,
+    peer: SocketAddr,
+) -> Option<Admitted> {
+    match broker.charge_connection(peer.ip()) {
+        Some(Duration::ZERO) => {}
+        Some(delay) => tokio::time::sleep(delay).await,
+        None if nodes.include(broker, peer.ip()).await => return Some(Admitted::NodesOnly),
+        None => {
+            refuse_over_quota(broker, peer);
+            return None;
+        }
+    }
+    Some(Admitted::Anyone)
+}
+
+fn refuse_over_quota(broker: &Broker, peer: SocketAddr) {
+    broker.metrics.connections().over_quota();
+    tracing::debug!(%peer, "connection refused: its address exceeds its connection_creation_rate");
 }
 
 fn refuse_more(broker: &Broker, peer: SocketAddr) {
@@ -144,12 +177,12 @@ fn refuse_more(broker: &Broker, peer: SocketAddr) {
 async fn serve(
     broker: Arc<Broker>,
     (stream, peer): (TcpStream, SocketAddr),
-    open: OpenConnection,
+    (open, admitted): (OpenConnection, Admitted),
     (leave, place): (Shutdown, Place),
 ) {
     let _open = open;
     let connections = broker.metrics.connections();
-    let local_address = match prepare(&stream) {
+    let local_address = match prepare(&stream, &broker.config) {
         Ok(address) => address,
         Err(error) => {
             tracing::debug!(%peer, %error, "connection lost before it began");
@@ -157,7 +190,12 @@ async fn serve(
             return;
         }
     };
-    let greeting = begin(stream, broker.tls.as_deref(), local_address);
+    let silence = |identity: &Identity| {
+        let must_log_in =
+            *identity == Identity::Anonymous && broker.allowance() == Allowance::Nothing;
+        (!must_log_in).then_some(broker.config.idle_timeout)
+    };
+    let greeting = begin(stream, broker.tls.as_deref(), local_address, silence);
     let greeted = match leave.or_stop(greeting).await {
         None => return connections.ended(ending(&stopped(&broker))),
         Some(Ok(Ok(greeted))) => greeted,
@@ -167,18 +205,18 @@ async fn serve(
             return connections.rejected(Rejection::Preface);
         }
     };
-    serve_requests(&broker, greeted, (local_address, peer), (leave, place)).await;
+    serve_requests(&broker, greeted, (local_address, peer, admitted), (leave, place)).await;
 }
 
 /// Serves a connection that has shown its protocol, until it ends.
 pub(crate) async fn serve_requests(
     broker: &Arc<Broker>,
     Greeted { stream, spoken, received, identity }: Greeted,
-    (local_address, peer): (SocketAddr, SocketAddr),
+    (local_address, peer, admitted): (SocketAddr, SocketAddr, Admitted),
     (leave, place): (Shutdown, Place),
 ) {
     let caller = Caller { local_address, peer_ip: peer.ip(), identity };
-    let limits = Limits::of(&broker.config);
+    let limits = (Limits::of(&broker.config), broker.read_buffers.clone());
     let stop = async {
         leave.started().await;
         stopped(broker)
@@ -186,19 +224,30 @@ pub(crate) async fn serve_requests(
     let (pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
     let closed = match spoken {
         Spoken::Native => {
-            let door = NativeDoor::new(Arc::clone(broker), caller, pushes_in);
-            let connection = Connection::new(stream, received, door, pushes_out, limits);
-            connection.with_pool(broker.read_buffers.clone()).with_place(place).run(stop).await
+            let mut door = NativeDoor::new(Arc::clone(broker), caller, pushes_in);
+            door.is_for_nodes_only = admitted == Admitted::NodesOnly;
+            Connection::new(stream, received, door, pushes_out, limits)
+                .with_place(place)
+                .run(stop)
+                .await
         }
+        Spoken::Kafka if admitted == Admitted::NodesOnly => return refuse_over_quota(broker, peer),
         Spoken::Kafka => {
             // Nothing is pushed to Kafka clients.
             let is_encrypted = matches!(stream, Stream::Tls(_));
             let door = KafkaDoor::new(Arc::clone(broker), caller, is_encrypted);
-            let connection = Connection::new(stream, received, door, pushes_out, limits);
-            connection.with_pool(broker.read_buffers.clone()).with_place(place).run(stop).await
+            Connection::new(stream, received, door, pushes_out, limits)
+                .with_place(place)
+                .run(stop)
+                .await
         }
     };
-    if let Closed::BadFrame(_) | Closed::NeverReads = closed {
+    let lacks_memory =
+        matches!(closed, Closed::SlowRequest | Closed::SlowResponse | Closed::NoMemory);
+    if lacks_memory {
+        broker.metrics.connections().evicted();
+    }
+    if lacks_memory || matches!(closed, Closed::BadFrame(_) | Closed::NeverReads) {
         tracing::info!(%peer, reason = %closed, "connection closed");
     } else {
         tracing::debug!(%peer, reason = %closed, "connection closed");
@@ -211,7 +260,10 @@ fn stopped(broker: &Broker) -> Closed {
     if broker.tasks.shutdown().has_started() { Closed::Stopping } else { Closed::Evicted }
 }
 
-fn prepare(stream: &TcpStream) -> io::Result<SocketAddr> {
+fn prepare(stream: &TcpStream, config: &Config) -> io::Result<SocketAddr> {
+    let unsent_bytes =
+        u32::try_from(config.added.memory_bytes / STALLED_SOCKETS).unwrap_or(u32::MAX);
+    SockRef::from(stream).set_tcp_notsent_lowat(unsent_bytes.max(UNSENT_BYTES_MIN))?;
     stream.set_nodelay(true)?;
     let keep_alive = TcpKeepalive::new()
         .with_time(KEEP_ALIVE_IDLE)
@@ -246,7 +298,9 @@ fn ending(closed: &Closed) -> Ending {
         Closed::ByPeer => Ending::Client,
         Closed::Stopping => Ending::Shutdown,
         Closed::BadFrame(_) => Ending::ProtocolError,
-        Closed::NeverReads => Ending::Stalled,
+        Closed::NeverReads | Closed::SlowRequest | Closed::SlowResponse | Closed::NoMemory => {
+            Ending::Stalled
+        }
         Closed::Idle => Ending::Idle,
         Closed::Stranger | Closed::Starting | Closed::LoginRefused | Closed::Evicted => {
             Ending::Stranger

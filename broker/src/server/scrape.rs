@@ -49,6 +49,7 @@ impl ScrapeSource for Broker {
         self.scrape_moves(scrape, &views);
         self.scrape_cluster(scrape);
         self.scrape_coordinators(scrape);
+        self.memory.scrape(scrape);
         let subscriptions = self.tasks.running().0.get("subscription").copied().unwrap_or(0);
         scrape.gauge(&table::SUBSCRIPTIONS, &[], subscriptions as u64);
 

@@ -15,6 +15,7 @@ mod kafka_tokens;
 mod kafka_tools;
 mod kafka_unacknowledged;
 mod leftovers;
+mod memory;
 mod nodes;
 mod order;
 mod page_cache;

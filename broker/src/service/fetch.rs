@@ -10,7 +10,7 @@ use tidemark_protocol::{
 use tidemark_storage::disk::FileSlice;
 use tokio::time::Instant;
 
-use super::{Guarded, timeout};
+use super::{Guarded, throttle::FetchThrottle, timeout};
 use crate::{
     broker::Broker,
     metrics::Protocol,
@@ -49,8 +49,13 @@ struct Look {
 
 /// Answers when enough can be read, when a partition fails, when the request's longest wait is
 /// over, or when the broker stops.
-pub(crate) async fn fetch(broker: &Guarded, request: &FetchRequest, protocol: Protocol) -> Fetched {
-    let mut fetched = fetch_from(Source::Leader, broker, request, protocol).await;
+pub(crate) async fn fetch(
+    broker: &Guarded,
+    request: &FetchRequest,
+    protocol: Protocol,
+    throttle: &mut FetchThrottle,
+) -> Fetched {
+    let mut fetched = fetch_from(Source::Leader, broker, request, protocol, throttle).await;
     if request.isolation == Isolation::ReadUncommitted {
         for partition in fetched.response.partitions.iter_mut().flatten() {
             partition.stable = None;
@@ -66,6 +71,7 @@ pub(crate) async fn fetch_from(
     broker: &Guarded,
     request: &FetchRequest,
     protocol: Protocol,
+    throttle: &mut FetchThrottle,
 ) -> Fetched {
     let deadline = Instant::now() + timeout(request.max_wait_ms);
     let image = broker.image();
@@ -81,7 +87,7 @@ pub(crate) async fn fetch_from(
         first = look(source, broker, request, &views).await;
     }
     if first.bytes >= min_bytes || first.any_failed || request.max_wait_ms == 0 {
-        return first.hand_over(&views, protocol);
+        return first.hand_over(broker, &views, protocol, throttle);
     }
     let waiter = Arc::new(Waiter::default());
     let watched: Vec<_> = views.iter().flatten().zip(0..).collect();
@@ -104,14 +110,14 @@ pub(crate) async fn fetch_from(
         // watched.
         let found = look(source, broker, request, &views).await;
         if found.bytes >= min_bytes || found.any_failed {
-            return found.hand_over(&views, protocol);
+            return found.hand_over(broker, &views, protocol, throttle);
         }
         // The deadline comes before changes, so that a busy partition cannot postpone it.
         tokio::select! {
             biased;
             () = broker.rules_changed(&image), if image.access().is_used() => {}
-            () = tokio::time::sleep_until(deadline) => return found.hand_over(&views, protocol),
-            () = broker.tasks.shutdown().started() => return found.hand_over(&views, protocol),
+            () = tokio::time::sleep_until(deadline) => return found.hand_over(broker, &views, protocol, throttle),
+            () = broker.tasks.shutdown().started() => return found.hand_over(broker, &views, protocol, throttle),
             _slots = waiter.changed() => {}
         }
     }
@@ -217,11 +223,20 @@ async fn read_one(
 }
 
 impl Look {
+    /// Without the records if the client is too far over its quota.
     fn hand_over(
-        self,
+        mut self,
+        broker: &Guarded,
         views: &[Result<Arc<PartitionView>, Failure>],
         protocol: Protocol,
+        throttle: &mut FetchThrottle,
     ) -> Fetched {
+        if !throttle.admit(broker, self.bytes) {
+            self.fetched.payload.fill(FileSlice::default());
+            for partition in self.fetched.response.partitions.iter_mut().flatten() {
+                partition.batch_bytes = 0;
+            }
+        }
         for (view, bytes) in views.iter().zip(&self.fetched.payload) {
             if let Ok(view) = view {
                 reads::count(view, bytes, protocol);

@@ -50,8 +50,18 @@ async fn list_one(
     // A record that exists is found in any case. That none exists is certain only once the high
     // watermark is known.
     let (reader, end) = (view.reader.clone(), readable_end());
-    let search = move || reader.offset_for_timestamp(timestamp_ms, end);
-    match broker.cold_reads.run(search).await? {
+    let limit_bytes = broker.memory.inline_decompression_bytes();
+    let search = move || reader.offset_for_timestamp_within(timestamp_ms, end, limit_bytes);
+    let found = match broker.cold_reads.run(search).await? {
+        Ok(Ok(found)) => Ok(found),
+        Ok(Err(_large_batch)) => {
+            let reader = view.reader.clone();
+            let search = move || reader.offset_for_timestamp(timestamp_ms, end);
+            broker.memory.decompress(&broker.tasks, search).await?
+        }
+        Err(error) => Err(error),
+    };
+    match found {
         Ok(Some((offset, timestamp_ms))) => Ok(ListedOffset { offset, timestamp_ms, leader_epoch }),
         Ok(None) => latest(),
         Err(error) => Err(read_failure(&view, end, error, &broker.metrics)),

@@ -8,18 +8,19 @@ use std::{
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use tidemark_controller::{Image, TopicConfig};
+use tidemark_controller::Image;
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TimestampMs, TopicPartition,
     batch::{Batch, TimestampType, batches},
     messages::{Acks, Durability, Operation},
 };
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{sync::oneshot, task::yield_now, time::timeout};
 
 use super::{
     Guarded, TIMEOUT_MS_MAX,
-    record_times::{RefusedRecord, Times, records_that},
+    record_times::RefusedRecord,
     refuse_internal, transactional_id as named,
+    validate::{Expansion, Refusal, validate},
 };
 use crate::{
     broker::Broker,
@@ -64,9 +65,8 @@ pub(crate) struct Outcome {
     pub(crate) append_time_ms: Option<TimestampMs>,
 }
 
-/// The bytes of a request that count for its client's quota: none if it may write to none of the topics. Others may share
-/// the quota, by a client id that any client can use.
-pub(crate) fn charged_bytes(outcomes: &[Outcome], request_bytes: usize) -> usize {
+/// Whether the client may write to any topic of the request.
+pub(crate) fn is_authorized(outcomes: &[Outcome]) -> bool {
     let may_write = |outcome: &Outcome| {
         let code = outcome.result.as_ref().err().map(|failure| failure.code);
         !matches!(
@@ -79,24 +79,11 @@ pub(crate) fn charged_bytes(outcomes: &[Outcome], request_bytes: usize) -> usize
             )
         )
     };
-    if outcomes.iter().any(may_write) { request_bytes } else { 0 }
-}
-
-/// Why batches are not accepted.
-#[derive(Debug)]
-pub(crate) struct Refusal {
-    pub(crate) failure: Failure,
-    records: Vec<RefusedRecord>,
-}
-
-impl From<Failure> for Refusal {
-    fn from(failure: Failure) -> Self {
-        Self { failure, records: Vec::new() }
-    }
+    outcomes.iter().any(may_write)
 }
 
 /// The batches for one partition.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Share {
     pub(crate) partition: TopicPartition,
     pub(crate) leader_epoch: Option<LeaderEpoch>,
@@ -116,8 +103,8 @@ enum Begun {
 /// connection has begun all requests that it has read, and they are appended together.
 pub(crate) struct Producing(PerPartition<(TopicPartition, Begun)>);
 
-/// Sends the batches to their shards in the order of the calls. Waits only for room in the shards' mailboxes, and for a
-/// leadership that is on its way here.
+/// Sends the batches to their shards in the order of the calls. Waits only for room in the shards' mailboxes, for a
+/// leadership that is on its way here, and for the memory to decompress very large batches.
 pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Produce) -> Producing {
     let mut queued_at = produce.received_at;
     let led = produce.shares.iter().map(|share| broker.partitions.led(share.partition));
@@ -130,10 +117,17 @@ pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Prod
     let deadline_ms = broker.clock.monotonic_ms_at(queued_at) + u64::from(wait_ms);
     let transactional_id = produce.transactional_id;
     let mut begun = PerPartition::with_capacity(produce.shares.len());
+    let request_bytes = produce.shares.iter().map(|share| share.batches.len()).sum();
+    let mut expansion = Expansion::inline(&broker.memory, request_bytes);
     for (share, led) in produce.shares.iter().zip(led) {
         let id = share.partition;
-        let admitted =
-            admit(broker, &image, share, led, transactional_id.as_ref(), produce.protocol);
+        let producer = (transactional_id.as_ref(), produce.protocol);
+        let mut admitted = admit((broker, &image), share, led, producer, &mut expansion);
+        if expansion.take_exceeded() {
+            admitted = Box::pin(admit_large((broker, &image), share, producer)).await;
+        } else if expansion.take_yield() {
+            yield_now().await;
+        }
         let (view, batches) = match admitted {
             Ok(admitted) => admitted,
             Err(refusal) => {
@@ -220,14 +214,28 @@ fn unknown() -> Failure {
     )
 }
 
+/// Like [`admit`], for batches that decompress to more than a network thread may hold.
+async fn admit_large(
+    (broker, image): (&Guarded, &Arc<Image>),
+    share: &Share,
+    (transactional_id, protocol): (Option<&Arc<str>>, Protocol),
+) -> Result<(Arc<PartitionView>, Batches), Refusal> {
+    let owned = (broker.clone(), Arc::clone(image), share.clone(), transactional_id.cloned());
+    let work = move || {
+        let (broker, image, share, transactional_id) = owned;
+        let producer = (transactional_id.as_ref(), protocol);
+        admit((&broker, &image), &share, None, producer, &mut Expansion::unlimited())
+    };
+    broker.memory.decompress(&broker.tasks, work).await?
+}
+
 /// Checks everything that does not need the partition's owner. `led`: the partition, if it was found led here.
 fn admit(
-    broker: &Guarded,
-    image: &Image,
+    (broker, image): (&Guarded, &Image),
     share: &Share,
     led: Option<Arc<PartitionView>>,
-    transactional_id: Option<&Arc<str>>,
-    protocol: Protocol,
+    (transactional_id, protocol): (Option<&Arc<str>>, Protocol),
+    expansion: &mut Expansion,
 ) -> Result<(Arc<PartitionView>, Batches), Refusal> {
     let id = share.partition;
     broker.require_id(image, Operation::Write, id.topic_id)?;
@@ -242,7 +250,8 @@ fn admit(
         return Err(Failure::new(ErrorCode::NotLeader, message).into());
     }
     let view = led.map_or_else(|| broker.find_partition(image, Operation::Write, id), Ok)?;
-    let batches = validate(&share.batches, &topic.config, protocol, broker.clock.wall_ms())?;
+    let batches =
+        validate(&share.batches, &topic.config, protocol, broker.clock.wall_ms(), expansion)?;
     let transactional = batches.iter().filter(|batch| batch.header.is_transactional());
     let mut producers = transactional.map(|it| (it.header.producer_id, it.header.producer_epoch));
     let first = producers.next();
@@ -259,54 +268,6 @@ fn admit(
         return Err(Failure::new(ErrorCode::InvalidRequest, message).into());
     }
     Ok((view, batches))
-}
-
-/// Parses the batches that arrive at `now_ms`, if a topic with these settings accepts all of them.
-fn validate(
-    bytes: &Bytes,
-    config: &TopicConfig,
-    protocol: Protocol,
-    now_ms: TimestampMs,
-) -> Result<Batches, Refusal> {
-    if bytes.is_empty() {
-        let message = "there is no batch to append";
-        return Err(Failure::new(ErrorCode::InvalidBatch, message).into());
-    }
-    let times = Times::accepted(config, protocol, now_ms);
-    let mut found = Batches::new();
-    let mut records_before = 0;
-    for (index, batch) in batches(bytes.clone()).enumerate() {
-        let max_bytes = config.max_batch_bytes as usize;
-        let batch = batch.and_then(|batch| match protocol {
-            Protocol::Native => batch.validate_for_append(max_bytes).map(|()| batch),
-            Protocol::Kafka => batch.mended_for_append(max_bytes),
-        });
-        let batch = batch.map_err(|error| {
-            Failure::new(error.code(), format!("batch {index} of the request: {error}"))
-        })?;
-        let refused = |code, why: String, records: Vec<RefusedRecord>| {
-            let failure = Failure::new(code, format!("batch {index} of the request has {why}"));
-            let records = records.into_iter().map(|(at, why)| (records_before + at, why)).collect();
-            Refusal { failure, records }
-        };
-        if config.cleanup_policy.compact {
-            let without_key = records_that(&batch, |record| {
-                record.key.is_none().then(|| "it has no key, and the topic is compacted".to_owned())
-            });
-            if !without_key.is_empty() {
-                let why = "a record without a key; the topic is compacted by key".to_owned();
-                return Err(refused(ErrorCode::InvalidBatch, why, without_key));
-            }
-        }
-        let (stamped, untimely) = times.apply(batch);
-        if !untimely.is_empty() {
-            let why = format!("a record whose timestamp is not {times}");
-            return Err(refused(ErrorCode::InvalidTimestamp, why, untimely));
-        }
-        records_before += stamped.header.record_count;
-        found.push(stamped);
-    }
-    Ok(found)
 }
 
 /// The number of records that a refused share claims to have, for the metrics.

@@ -27,15 +27,14 @@ use tokio::{
     time::sleep,
 };
 
-use super::Guarded;
+use super::{Guarded, throttle::FetchThrottle};
 use crate::{
-    metrics::{Protocol, connections::Traffic},
+    metrics::Protocol,
     partitions::{
         reads::{self, Read, Wanted},
         view::{PartitionView, Waiter, Watching},
     },
     process::tasks::Shutdown,
-    quotas,
 };
 
 /// Most payload bytes in one push, whatever the request asks for. A larger batch is still sent
@@ -131,9 +130,7 @@ pub(crate) fn subscribe(
         outcomes.push(outcome);
         members.push(member);
     }
-    let quota_bytes = quotas::answer_bytes_max(&image, broker.caller(), "");
-    let quota_bytes = quota_bytes.and_then(|bytes| u32::try_from(bytes).ok());
-    let push_bytes_max = quota_bytes.map_or(PUSH_BYTES_MAX, |bytes| bytes.min(PUSH_BYTES_MAX));
+    let push_bytes_max = FetchThrottle::new(broker, "").limit(PUSH_BYTES_MAX);
     let max_push_bytes = request.max_push_bytes.clamp(1, push_bytes_max);
     let (broker, isolation) = (broker.clone(), request.isolation);
     let rules = Arc::clone(image.access());
@@ -269,6 +266,12 @@ impl Subscription {
         if read.bytes.is_empty() {
             return Ok(false);
         }
+        let mut throttle = FetchThrottle::new(&self.broker, "");
+        if !throttle.admit(&self.broker, read.bytes.len()) {
+            sleep(throttle.wait(&self.broker, 0).await).await;
+            return Ok(true);
+        }
+        let pause = throttle.wait(&self.broker, read.bytes.len()).await;
         member.offset = read.next_offset;
         self.credit.spend(read.bytes.len());
         reads::count(&member.view, &read.bytes, Protocol::Native);
@@ -281,9 +284,7 @@ impl Subscription {
             batch_bytes: u32::try_from(read.bytes.len()).expect("a segment is shorter than 4 GiB"),
             stable: read.stable,
         };
-        let read_bytes = read.bytes.len();
         pushes.push(header(id, Ok(pushed)), read.bytes).await?;
-        let pause = self.broker.charge((self.broker.caller(), ""), Traffic::Consumed, read_bytes);
         if !pause.is_zero() {
             sleep(pause).await;
         }

@@ -21,7 +21,7 @@ use crate::{
     process::sandbox::Halves,
     server::{
         greeting::{Greeted, detect},
-        listener::serve_requests,
+        listener::{Admitted, serve_requests},
     },
 };
 
@@ -72,7 +72,13 @@ impl SimBroker {
             if let Some(Ok((spoken, received))) = leave.or_stop(detect(&mut stream)).await {
                 let stream = Stream::Simulated(stream.into_inner());
                 let greeted = Greeted { stream, spoken, received, identity };
-                serve_requests(&broker, greeted, (ADDRESS, ADDRESS), (leave, place)).await;
+                serve_requests(
+                    &broker,
+                    greeted,
+                    (ADDRESS, ADDRESS, Admitted::Anyone),
+                    (leave, place),
+                )
+                .await;
             }
         });
     }

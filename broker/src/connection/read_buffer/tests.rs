@@ -5,8 +5,13 @@ use futures_util::FutureExt;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
+use crate::config::Config;
 
 const BATCH_BYTES: usize = 64 << 10;
+
+fn pool(memory_bytes: &str) -> BufferPool {
+    BufferPool::new(Memory::of(&Config::with(&[("memory_bytes", memory_bytes)]).unwrap()))
+}
 
 /// The reading side of a connection, and its peer.
 struct Line {
@@ -18,8 +23,7 @@ struct Line {
 impl Line {
     fn new(pool: &BufferPool) -> Self {
         let (ours, peer) = duplex(4 << 20);
-        let mut buffer = ReadBuffer::default();
-        buffer.borrow_from(pool.clone());
+        let buffer = ReadBuffer::new(BytesMut::new(), pool.clone());
         Self { buffer, ours, peer }
     }
 
@@ -45,13 +49,14 @@ impl Line {
         assert_eq!(self.read(true), None);
     }
 
-    /// Reads a request, and makes room for it as a door does.
+    /// Reads a request, and makes room for it as a connection does.
     fn request(&mut self, sent: &[u8]) -> Bytes {
         self.send(sent);
         while self.buffer.received.len() < sent.len() {
             self.read(true).unwrap();
-            let missing = sent.len() - self.buffer.received.len();
-            self.buffer.received.reserve(missing);
+            if self.buffer.received.len() < sent.len() {
+                assert!(self.buffer.fit(sent.len(), true));
+            }
         }
         let request = self.buffer.received.split().freeze();
         assert!(request == sent);
@@ -61,20 +66,20 @@ impl Line {
 
 #[test]
 fn connections_that_wait_between_requests_share_one_buffer() {
-    let pool = BufferPool::default();
+    let pool = pool("1GiB");
     let mut lines: Vec<_> = (0..20).map(|_| Line::busy(&pool)).collect();
-    let place = pool.buffers()[0].as_ptr();
+    let place = pool.buffers()[0].bytes.as_ptr();
     for (number, line) in (0..).zip(&mut lines) {
         assert_eq!(line.request(&vec![number; BATCH_BYTES]).as_ptr(), place);
         line.wait();
-        assert!(!line.buffer.received.try_reclaim(1) && !line.buffer.earlier.try_reclaim(1));
+        assert!(!line.buffer.received.try_reclaim(1) && !line.buffer.earlier.bytes.try_reclaim(1));
     }
     assert_eq!(pool.buffers().len(), 1);
 }
 
 #[test]
 fn a_connection_keeps_the_buffer_for_a_request_that_is_incomplete_or_not_done() {
-    let pool = BufferPool::default();
+    let pool = pool("1GiB");
     let mut line = Line::busy(&pool);
     line.send(&vec![7; BATCH_BYTES]);
     assert_eq!(line.read(true), Some(BATCH_BYTES));
@@ -91,7 +96,7 @@ fn a_connection_keeps_the_buffer_for_a_request_that_is_incomplete_or_not_done() 
 
 #[test]
 fn two_buffers_take_turns_while_requests_hold_one() {
-    let pool = BufferPool::default();
+    let pool = pool("1GiB");
     let mut line = Line::busy(&pool);
     let (mut places, mut held) = (Vec::new(), BytesMut::new());
     for round in 0..6 {
@@ -108,7 +113,7 @@ fn two_buffers_take_turns_while_requests_hold_one() {
 
 #[test]
 fn a_peer_that_sends_little_borrows_nothing() {
-    let pool = BufferPool::default();
+    let pool = pool("1GiB");
     let mut line = Line::busy(&pool);
     for _ in 0..2 {
         line.request(&[1; 100]);
@@ -121,7 +126,7 @@ fn a_peer_that_sends_little_borrows_nothing() {
 
 #[test]
 fn a_peer_that_has_to_log_in_borrows_nothing() {
-    let mut line = Line::busy(&BufferPool::default());
+    let mut line = Line::busy(&pool("1GiB"));
     line.send(&vec![0; BATCH_BYTES]);
     line.read(false).unwrap();
     assert!(line.buffer.received.capacity() < BATCH_BYTES);
@@ -129,15 +134,27 @@ fn a_peer_that_has_to_log_in_borrows_nothing() {
 
 #[test]
 fn the_pool_keeps_few_buffers_and_no_large_one() {
-    let pool = BufferPool::default();
+    let pool = pool("1GiB");
     let mut line = Line::busy(&pool);
     line.request(&vec![0; 1 << 20]);
     line.wait();
-    assert!(pool.buffers().is_empty());
+    assert!(pool.buffers().iter().all(|free| free.bytes.capacity() == BORROWED_BYTES));
 
     let mut lines: Vec<_> = (0..2 * POOLED_MAX).map(|_| Line::busy(&pool)).collect();
     let requests: Vec<_> = lines.iter_mut().map(|it| it.request(&vec![0; BATCH_BYTES])).collect();
     drop(requests);
     lines.iter_mut().for_each(Line::wait);
     assert_eq!(pool.buffers().len(), POOLED_MAX);
+}
+
+#[test]
+fn large_buffers_end_with_their_share_of_the_budget_and_return_to_it() {
+    let pool = pool("32MiB");
+    let share = &pool.memory.read_buffers;
+    let mut lines: Vec<_> = (0..20).map(|_| Line::new(&pool)).collect();
+    let fitted = lines.iter_mut().map(|line| line.buffer.fit(1 << 20, true)).filter(|fits| *fits);
+    assert_eq!(fitted.count(), share.capacity_bytes() / (5 << 18));
+    assert!(lines[19].buffer.fit(CONNECTION_RESERVE_BYTES, true), "small requests need no lease");
+    lines.iter_mut().for_each(|line| line.buffer.release());
+    assert_eq!(share.used_bytes(), 0);
 }

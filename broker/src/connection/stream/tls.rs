@@ -90,12 +90,16 @@ impl Reader<'_> {
     ) -> Poll<io::Result<usize>> {
         buffer.reserve(1);
         let (before, room) = (buffer.len(), buffer.capacity() - buffer.len());
+        let mut has_read = false;
         loop {
             // Requests may have come together with the end of the handshake.
             let is_open = self.decrypt(buffer)?;
             if self.encrypted.is_empty() {
                 // A connection that is silent holds no buffer.
                 *self.encrypted = BytesMut::new();
+            } else if has_read {
+                // The rest is about one record, and may have to wait for memory.
+                *self.encrypted = BytesMut::from(&self.encrypted[..]);
             }
             if buffer.len() > before || !is_open {
                 return Poll::Ready(Ok(buffer.len() - before));
@@ -106,7 +110,7 @@ impl Reader<'_> {
             if ready!(poll_read_buf(Pin::new(&mut self.socket), context, &mut encrypted))? == 0 {
                 return Poll::Ready(Ok(0));
             }
-            *self.encrypted = encrypted;
+            (*self.encrypted, has_read) = (encrypted, true);
         }
     }
 
@@ -168,16 +172,19 @@ mod tests {
     use super::*;
     use crate::{
         access::{Allowance, Place},
+        config::Config,
         connection::{
-            Begun, Closed, Connection, Door, Limits, Order, Pending, Refusal, Reply, Stream,
+            Begun, BufferPool, Closed, Connection, Door, Limits, Order, Pending, Refusal, Reply,
+            Stream,
         },
+        memory::Memory,
         process::clock::Clock,
     };
 
     /// More than the session and the kernel keep of either side.
     const ECHOED_BYTES: usize = 8 << 20;
     /// Less than a record.
-    const ROOM_BYTES: usize = 10_000;
+    const FRAME_BYTES: usize = 8 << 10;
 
     /// Answers with what it has received.
     struct Echo;
@@ -185,14 +192,12 @@ mod tests {
     impl Door for Echo {
         type Request = Bytes;
 
+        fn frame_bytes_max(&self) -> usize {
+            FRAME_BYTES
+        }
+
         fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Bytes>, Refusal> {
-            let request = (!buffer.is_empty()).then(|| std::mem::take(buffer).freeze());
-            assert!(
-                request.as_ref().is_none_or(|it| it.len() <= ROOM_BYTES),
-                "the buffer has grown"
-            );
-            buffer.reserve(ROOM_BYTES);
-            Ok(request)
+            Ok((buffer.len() >= FRAME_BYTES).then(|| buffer.split_to(FRAME_BYTES).freeze()))
         }
 
         fn order(&self, _request: &Bytes) -> Order {
@@ -253,14 +258,20 @@ mod tests {
                 send_timeout: patience,
                 idle_timeout: patience,
             };
-            Connection::new(session, BytesMut::new(), Echo, pushes, limits).run(pending()).await
+            let pool = BufferPool::new(Memory::of(&Config::default()));
+            Connection::new(session, BytesMut::new(), Echo, pushes, (limits, pool))
+                .run(pending())
+                .await
         };
         let calling = async move {
             let socket = TcpStream::connect(address).await.unwrap();
             let name = "broker".try_into().unwrap();
             let stream = TlsConnector::from(Arc::new(client)).connect(name, socket).await.unwrap();
             let (mut reader, mut writer) = tokio::io::split(stream);
-            let sent: Vec<u8> = (0..251).cycle().take(ECHOED_BYTES).collect();
+            let mut sent: Vec<u8> = (0..251).cycle().take(ECHOED_BYTES).collect();
+            for frame in sent.chunks_mut(FRAME_BYTES) {
+                frame[..4].copy_from_slice(&u32::try_from(FRAME_BYTES - 4).unwrap().to_be_bytes());
+            }
             let mut received = Vec::new();
             let writing = async {
                 writer.write_all(&sent).await.unwrap();

@@ -1,19 +1,20 @@
 //! Whom a broker lets in when it has more connections than it wants.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use tidemark_controller::AccessChange;
 use tidemark_protocol::{
     frame::{PREFACE_BYTES, Preface},
-    messages::Operation,
+    messages::{ChangeAccessRequest, MetadataRequest, Operation, Quota, QuotaEntity},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream},
+    time::timeout,
 };
 
 use super::{
-    harness::TestBroker,
+    harness::{Client, TestBroker},
     rights::{allow, change, until_enforced},
 };
 
@@ -83,5 +84,48 @@ async fn clients_that_never_log_in_do_not_lock_out_other_nodes() {
     let other = TestBroker::start_with(dirs[1].path(), &settings).await;
     assert_eq!(strangers.len(), 400, "each was let in, in place of an earlier one");
     other.stop().await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_may_connect_long_before_its_first_request_unless_it_has_to_log_in() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let open = TestBroker::start(dirs[0].path()).await;
+    let secure = [("security_dir", dirs[2].path().to_str().unwrap())];
+    let secured = TestBroker::start_with(dirs[1].path(), &secure).await;
+    let mut early = TcpStream::connect(open.address).await.unwrap();
+    let mut unauthenticated = TcpStream::connect(secured.address).await.unwrap();
+    let closed = timeout(Duration::from_secs(20), unauthenticated.read_u8()).await;
+    closed.expect("it may stay").expect_err("the broker speaks first");
+    assert!(timeout(Duration::from_secs(1), early.read_u8()).await.is_err(), "it is closed, too");
+    Client::greet(early).await.unwrap().ask(&MetadataRequest::default()).await.unwrap();
+    open.stop().await;
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_connects_although_its_address_is_over_its_connection_quota() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let broker = TestBroker::start(dirs[0].path()).await;
+    let controllers = format!("1@{}", broker.address);
+    let settings = [("node_id", "2"), ("roles", "broker"), ("controllers", &*controllers)];
+    let other = TestBroker::start_with(dirs[1].path(), &settings).await;
+    let mut admin = broker.connect().await;
+    let entity = QuotaEntity { ip: Some("127.0.0.1".to_owned()), ..QuotaEntity::default() };
+    let quota = Quota { connection_creation_rate: Some(1), ..Quota::default() };
+    let (set_quotas, timeout_ms) = (vec![(entity, quota)], 9_000);
+    let set = ChangeAccessRequest { set_quotas, timeout_ms, ..ChangeAccessRequest::default() };
+    assert_eq!(admin.ask(&set).await.unwrap().changes, [Ok(())]);
+    let inner = broker.inner();
+    let account = inner.quotas.of_address(&inner.image(), broker.address.ip(), inner.clock.now());
+    account.unwrap().reserve(1000, inner.clock.now());
+
+    let mut client = broker.connect().await;
+    client.send(&MetadataRequest::default(), bytes::Bytes::new()).await;
+    client.closed_by_broker().await;
+    assert!(broker.metrics().contains("tidemark_connections_rejected_total{reason=\"quota\"} 1"));
+    other.stop().await;
+    // It is ready once it has registered.
+    TestBroker::start_with(dirs[1].path(), &settings).await.stop().await;
     broker.stop().await;
 }

@@ -1,0 +1,246 @@
+//! Admits the next request of a connection: first by its client's quota, then by the memory for its bytes.
+//!
+//! While a request waits here, the socket is not read, and TCP holds the client back. A request gets the memory for all its
+//! bytes at once, so partial requests cannot deadlock by each waiting for more.
+
+use std::{
+    future::poll_fn,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::BytesMut;
+use futures_util::{FutureExt, future::BoxFuture};
+use tokio::time::Instant;
+
+use super::{Closed, Door, Inspection, LENGTH_FIELD_BYTES, claimed_bytes, read_buffer::ReadBuffer};
+use crate::memory::{Claim, Lease, Memory};
+
+/// A client that delivers this much of its request within [`PROBE_TIME`] may use the pool for fast uploads. It fits into a
+/// socket's receive buffer, so the test costs no memory of the broker.
+const PROBE_BYTES: usize = 32 << 10;
+const PROBE_TIME: Duration = Duration::from_millis(50);
+/// While others wait for that pool, an upload in it must deliver this much in each [`FAST_WINDOW`].
+const FAST_BYTES_MIN: usize = 128 << 10;
+const FAST_WINDOW: Duration = Duration::from_millis(500);
+/// While memory for responses is short, this many requests with potentially large responses run at a time.
+const LARGE_RESPONSES_MAX: usize = 8;
+
+/// The state of the frame at the front of the read buffer.
+#[derive(Default)]
+pub(super) struct Intake {
+    step: Step,
+    /// Its length with the length field, from the end of [`Step::Head`] on.
+    frame_bytes: usize,
+    /// Memory that the request holds until its response is ready.
+    leases: Vec<Lease>,
+}
+
+#[derive(Default)]
+enum Step {
+    /// Too little has arrived to tell what it is.
+    #[default]
+    Head,
+    AwaitsQuota(BoxFuture<'static, ()>),
+    AwaitsResponseMemory(Claim),
+    /// It is read into the connection's buffer.
+    Body,
+    /// No buffer was large enough, and none was to be had.
+    AwaitsMemory(Box<Waiting>),
+    /// It is read into memory of its own.
+    Upload(Upload),
+}
+
+struct Waiting {
+    since: Instant,
+    upload: Claim,
+    fast_upload: Option<Claim>,
+    probe_at: Option<Instant>,
+}
+
+struct Upload {
+    since: Instant,
+    /// In the pool for fast uploads: when the current window ends, and how much had arrived at its start.
+    window: Option<(Instant, usize)>,
+}
+
+impl Intake {
+    /// Whether the door may decode now. It never has to enlarge the buffer then.
+    pub(super) fn admits(
+        &mut self,
+        door: &mut impl Door,
+        received: &BytesMut,
+        memory: &Memory,
+    ) -> bool {
+        if let Step::Head = self.step {
+            let Some(claimed) = claimed_bytes(received) else { return false };
+            if claimed > door.frame_bytes_max() {
+                // The door words the refusal.
+                return true;
+            }
+            self.frame_bytes = LENGTH_FIELD_BYTES + claimed;
+            let head = &received[..self.frame_bytes.min(received.len())];
+            self.step = match door.inspect(head, self.frame_bytes) {
+                Inspection::Incomplete if head.len() < self.frame_bytes => return false,
+                Inspection::Throttled(turn) => Step::AwaitsQuota(turn),
+                Inspection::LargeResponse if memory.responses.is_exhausted() && !door.is_node() => {
+                    let bytes = memory.responses.capacity_bytes() / LARGE_RESPONSES_MAX;
+                    Step::AwaitsResponseMemory(memory.responses.claim(bytes))
+                }
+                _ => Step::Body,
+            };
+        }
+        !self.is_waiting() && received.capacity() >= self.frame_bytes
+    }
+
+    /// The door has taken the frame.
+    pub(super) fn decoded(&mut self, buffer: &mut ReadBuffer) {
+        let was_upload = matches!(std::mem::take(&mut self.step), Step::Upload(_));
+        buffer.finish_frame(self.frame_bytes, was_upload);
+    }
+
+    /// What the request that was decoded last holds.
+    pub(super) fn take_leases(&mut self) -> Vec<Lease> {
+        std::mem::take(&mut self.leases)
+    }
+
+    /// Makes room for the rest of the frame, or begins to wait for it. Returns whether there is room where there was none.
+    pub(super) fn make_room(
+        &mut self,
+        buffer: &mut ReadBuffer,
+        may_borrow: bool,
+        door: &impl Door,
+        memory: &Memory,
+    ) -> bool {
+        if !matches!(self.step, Step::Body) || buffer.received.capacity() >= self.frame_bytes {
+            return false;
+        }
+        if buffer.fit(self.frame_bytes, may_borrow) {
+            return true;
+        }
+        if door.is_node() {
+            self.begin_upload(memory.replication.charge(self.frame_bytes), false, buffer);
+            return true;
+        }
+        let (since, upload) = (Instant::now(), memory.uploads.claim(self.frame_bytes));
+        let waiting = Waiting { since, upload, fast_upload: None, probe_at: Some(since) };
+        self.step = Step::AwaitsMemory(Box::new(waiting));
+        false
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(
+            self.step,
+            Step::AwaitsQuota(_) | Step::AwaitsResponseMemory(_) | Step::AwaitsMemory(_)
+        )
+    }
+
+    /// Whether the frame is read into memory of its own.
+    pub(super) fn is_upload(&self) -> bool {
+        matches!(self.step, Step::Upload(_))
+    }
+
+    /// Completes when the wait is over. Pass the outcome to [`Self::resume`]. Dropping the future loses nothing.
+    pub(super) async fn granted(&mut self) -> Granted {
+        poll_fn(|context| self.poll_granted(context)).await
+    }
+
+    fn poll_granted(&mut self, context: &mut Context<'_>) -> Poll<Granted> {
+        match &mut self.step {
+            Step::AwaitsQuota(turn) => turn.poll_unpin(context).map(|()| Granted::Turn),
+            Step::AwaitsResponseMemory(claim) => claim.poll_unpin(context).map(Granted::Response),
+            Step::AwaitsMemory(waiting) => {
+                match (waiting.upload.poll_unpin(context), &mut waiting.fast_upload) {
+                    (Poll::Pending, Some(claim)) => {
+                        claim.poll_unpin(context).map(Granted::FastUpload)
+                    }
+                    (outcome, _) => outcome.map(Granted::Upload),
+                }
+            }
+            Step::Head | Step::Body | Step::Upload(_) => Poll::Pending,
+        }
+    }
+
+    pub(super) fn resume(&mut self, granted: Granted, buffer: &mut ReadBuffer) {
+        self.step = Step::Body;
+        match granted {
+            Granted::Turn => {}
+            Granted::Response(lease) => self.leases.push(lease),
+            Granted::Upload(lease) => self.begin_upload(lease, false, buffer),
+            Granted::FastUpload(lease) => self.begin_upload(lease, true, buffer),
+        }
+    }
+
+    fn begin_upload(&mut self, lease: Lease, is_fast: bool, buffer: &mut ReadBuffer) {
+        self.leases.push(lease);
+        buffer.dedicate(self.frame_bytes);
+        let since = Instant::now();
+        let window = is_fast.then(|| (since + FAST_WINDOW, buffer.received.len()));
+        self.step = Step::Upload(Upload { since, window });
+    }
+
+    /// When [`Self::check_speed`] is due.
+    pub(super) fn check_at(&self) -> Option<Instant> {
+        match &self.step {
+            Step::AwaitsMemory(waiting) => waiting.probe_at,
+            Step::Upload(upload) => upload.window.map(|(ends_at, _)| ends_at),
+            _ => None,
+        }
+    }
+
+    /// Lets a fast client into the pool for fast uploads, and evicts one that has slowed down there. `arrived_bytes`
+    /// includes what waits in the socket, so a client is not blamed for a busy broker.
+    pub(super) fn check_speed(
+        &mut self,
+        arrived_bytes: usize,
+        memory: &Memory,
+    ) -> Result<(), Closed> {
+        let (now, pool) = (Instant::now(), &memory.fast_uploads);
+        match &mut self.step {
+            Step::AwaitsMemory(waiting) => {
+                let is_fast = arrived_bytes >= PROBE_BYTES.min(self.frame_bytes / 2);
+                if is_fast && self.frame_bytes <= pool.capacity_bytes() {
+                    waiting.fast_upload = Some(pool.claim(self.frame_bytes));
+                }
+                let last_probe_at = waiting.since + PROBE_TIME;
+                waiting.probe_at = (!is_fast && now < last_probe_at).then_some(last_probe_at);
+            }
+            Step::Upload(Upload { window: Some((ends_at, before)), .. }) => {
+                let due_bytes = (*before + FAST_BYTES_MIN).min(self.frame_bytes);
+                if arrived_bytes < due_bytes && pool.waiting() > 0 {
+                    return Err(Closed::SlowRequest);
+                }
+                (*ends_at, *before) = (now + FAST_WINDOW, arrived_bytes);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// For times when requests wait for memory. Ends a wait that has lasted for `patience`, and evicts a partial request
+    /// that is `stalled`, or has held its memory for that long.
+    pub(super) fn check_patience(
+        &self,
+        patience: Duration,
+        (buffer, stalled): (&ReadBuffer, bool),
+    ) -> Result<(), Closed> {
+        match &self.step {
+            Step::AwaitsMemory(waiting) if waiting.since.elapsed() >= patience => {
+                Err(Closed::NoMemory)
+            }
+            Step::Upload(upload) if stalled || upload.since.elapsed() >= patience => {
+                Err(Closed::SlowRequest)
+            }
+            Step::Body if stalled && buffer.is_leased() => Err(Closed::SlowRequest),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// What a wait has ended with.
+pub(super) enum Granted {
+    Turn,
+    Response(Lease),
+    Upload(Lease),
+    FastUpload(Lease),
+}

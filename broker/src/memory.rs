@@ -1,0 +1,152 @@
+//! The broker-wide memory budget, `memory_bytes`, divided into one pool for each purpose.
+//!
+//! The shares are fixed, so that a request that holds memory of one pool and waits for another cannot deadlock, and so that
+//! one kind of load cannot starve the others. `docs/design/memory-budget.md` has the rules.
+
+mod pool;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidemark_protocol::{ErrorCode, Failure, limits::BATCH_DECOMPRESSED_BYTES_MAX};
+use tokio::sync::oneshot;
+
+use self::pool::Queue;
+pub(crate) use self::pool::{Claim, Lease, Pool};
+use crate::{
+    config::Config,
+    metrics::{Scrape, table},
+    process::tasks::Tasks,
+};
+
+/// What each connection may hold outside the pools: in its read buffer, in requests in progress, and in unsent responses.
+/// Heartbeats and other small requests therefore never wait for memory.
+pub(crate) const CONNECTION_RESERVE_BYTES: usize = 32 << 10;
+/// Bounds on what one batch may decompress to on a network thread. Kafka's producers default to batches of at most 1 MiB.
+pub(crate) const INLINE_DECOMPRESSION_BYTES_MIN: usize = 2 << 20;
+const INLINE_DECOMPRESSION_BYTES_MAX: usize = 16 << 20;
+/// Most larger batches that are decompressed at the same time, however large the budget is. Each keeps a core busy.
+const DECOMPRESSIONS_MAX: usize = 2;
+
+/// The pools. Their shares add up to 100%.
+#[derive(Debug)]
+pub(crate) struct Memory {
+    /// Large read buffers, in use or cached. Nothing waits for them: a connection without one uses the next two pools.
+    pub(crate) read_buffers: Pool,
+    /// Whole requests, from their first byte to their response, for clients of any speed.
+    pub(crate) uploads: Pool,
+    /// The same for clients that send quickly.
+    pub(crate) fast_uploads: Pool,
+    /// Other requests in progress.
+    pub(crate) requests: Pool,
+    /// Unsent responses, without the records, which are sent from the page cache.
+    pub(crate) responses: Pool,
+    /// Records converted for consumers from before Kafka 0.11, until they are sent.
+    pub(crate) conversion: Pool,
+    decompression: Pool,
+    /// The table of keys of the running compaction.
+    pub(crate) compaction: Pool,
+    /// What other nodes have sent. No client can use it.
+    pub(crate) replication: Pool,
+    inline_decompression_bytes: usize,
+}
+
+struct Leased {
+    bytes: Bytes,
+    _lease: Lease,
+}
+
+impl AsRef<[u8]> for Leased {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Memory {
+    pub(crate) fn of(config: &Config) -> Arc<Self> {
+        let budget_bytes = usize::try_from(config.added.memory_bytes).unwrap_or(usize::MAX);
+        let share = |percent, queue| Pool::new(budget_bytes / 100 * percent, queue);
+        let decompression = share(10, Queue::Fifo);
+        let inline_bytes = decompression.capacity_bytes() / config.network_threads as usize;
+        Arc::new(Self {
+            read_buffers: share(20, Queue::Fifo),
+            uploads: share(15, Queue::Fifo),
+            fast_uploads: share(10, Queue::SmallestNewest),
+            requests: share(10, Queue::Fifo),
+            responses: share(10, Queue::SmallestNewest),
+            conversion: share(10, Queue::SmallestNewest),
+            decompression,
+            compaction: share(5, Queue::Fifo),
+            replication: share(10, Queue::Fifo),
+            inline_decompression_bytes: inline_bytes
+                .clamp(INLINE_DECOMPRESSION_BYTES_MIN, INLINE_DECOMPRESSION_BYTES_MAX),
+        })
+    }
+
+    /// Most bytes that one batch may decompress to without [`Self::decompress`]. The number of threads bounds their sum.
+    pub(crate) fn inline_decompression_bytes(&self) -> usize {
+        self.inline_decompression_bytes
+    }
+
+    /// Waits for the memory to decompress one batch of the largest size.
+    pub(crate) fn claim_decompression(&self) -> Claim {
+        let share_bytes = self.decompression.capacity_bytes() / DECOMPRESSIONS_MAX;
+        self.decompression.claim(share_bytes.max(BATCH_DECOMPRESSED_BYTES_MAX))
+    }
+
+    /// Runs `work` on a blocking thread, with the memory to decompress one batch of the largest size.
+    pub(crate) async fn decompress<T: Send + 'static>(
+        &self,
+        tasks: &Tasks,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (mut finish, finished) = oneshot::channel();
+        let (claim, blocking, stop) =
+            (self.claim_decompression(), tasks.blocking(), tasks.shutdown().clone());
+        // In a task of its own: a stalled connection does not poll its requests, and would keep the memory once it is granted.
+        tasks.spawn("decompression", async move {
+            let _lease = tokio::select! {
+                biased;
+                () = stop.started() => return,
+                () = finish.closed() => return,
+                lease = claim => lease,
+            };
+            if let Some(outcome) = blocking.run("decompression", work).await {
+                drop(finish.send(outcome));
+            }
+        });
+        finished
+            .await
+            .map_err(|_stopped| Failure::new(ErrorCode::NotReady, "the broker is stopping"))
+    }
+
+    /// Waits until batches from a leader fit the pool for replication, where they count until the shards have appended them.
+    pub(crate) async fn hold_replicated(&self, batches: Bytes) -> Bytes {
+        if batches.len() <= CONNECTION_RESERVE_BYTES {
+            return batches;
+        }
+        let lease = match self.replication.try_lease(batches.len()) {
+            Some(lease) => lease,
+            None => self.replication.claim(batches.len()).await,
+        };
+        Bytes::from_owner(Leased { bytes: batches, _lease: lease })
+    }
+
+    pub(crate) fn scrape(&self, scrape: &Scrape) {
+        for (purpose, pool) in [
+            ("read_buffers", &self.read_buffers),
+            ("uploads", &self.uploads),
+            ("fast_uploads", &self.fast_uploads),
+            ("requests", &self.requests),
+            ("responses", &self.responses),
+            ("conversion", &self.conversion),
+            ("decompression", &self.decompression),
+            ("compaction", &self.compaction),
+            ("replication", &self.replication),
+        ] {
+            scrape.gauge(&table::MEMORY_USED, &[purpose], pool.used_bytes() as u64);
+            scrape.gauge(&table::MEMORY_LIMIT, &[purpose], pool.capacity_bytes() as u64);
+            scrape.gauge(&table::MEMORY_WAITING, &[purpose], pool.waiting() as u64);
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! What the prefix of a frame tells before the rest is read: whether a quota applies, and whether the response may be large.
+
+use tidemark_protocol::{
+    frame::{FRAME_PREFIX_BYTES, FrameKind},
+    message::Api,
+};
+
+use super::NativeDoor;
+use crate::{connection::Inspection, service::throttle::reserve_produce};
+
+pub(super) fn inspect(door: &mut NativeDoor, head: &[u8], frame_bytes: usize) -> Inspection {
+    let Some(&[_, _, _, _, kind, _flags, api_high, api_low, ..]) =
+        head.first_chunk::<FRAME_PREFIX_BYTES>()
+    else {
+        return Inspection::Incomplete;
+    };
+    if kind != FrameKind::Request.number() {
+        return Inspection::Plain;
+    }
+    match Api::from_number(u16::from_be_bytes([api_high, api_low])) {
+        Some(Api::Produce) if door.broker.has_quotas() => {
+            reserve_produce(&door.broker, "", frame_bytes, &mut door.reservation)
+                .map_or(Inspection::Plain, Inspection::Throttled)
+        }
+        Some(
+            Api::Metadata
+            | Api::DescribeTopic
+            | Api::DescribeLogDirs
+            | Api::DescribeReplicas
+            | Api::DescribeAccess
+            | Api::PlanMoves
+            | Api::ListGroups
+            | Api::DescribeGroup
+            | Api::DescribeLag
+            | Api::FetchOffsets
+            | Api::SeekHistory
+            | Api::ListTransactions
+            | Api::ListOpenTransactions,
+        ) => Inspection::LargeResponse,
+        _ => Inspection::Plain,
+    }
+}

@@ -1,0 +1,238 @@
+//! What a broker still serves when parts of its memory budget are exhausted, and whom it evicts.
+
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use tidemark_protocol::{
+    TopicPartition,
+    batch::{BatchBuilder, Compression},
+    kafka::{
+        apis,
+        messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse},
+    },
+    messages::{
+        Acks, Isolation, ListOffsetsPartition, ListOffsetsRequest, MetadataRequest, OffsetQuery,
+        ProduceRequest,
+    },
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+
+use super::{
+    harness::{Client, PATIENCE, TestBroker, now_ms, produce_request, recent},
+    kafka::Kafka,
+};
+use crate::{
+    disk::FaultyDisk,
+    memory::{CONNECTION_RESERVE_BYTES, Lease, Pool},
+};
+
+const SMALLEST: &[(&str, &str)] = &[("memory_bytes", "32MiB")];
+
+fn exhaust(pool: &Pool) -> Lease {
+    pool.charge(pool.capacity_bytes())
+}
+
+/// Pools announce nothing to those that do not claim.
+async fn until(mut holds: impl FnMut() -> bool) {
+    let polling = async {
+        while !holds() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(PATIENCE, polling).await.expect("it does not happen");
+}
+
+fn sized(value_bytes: usize) -> Bytes {
+    recent(&[&"x".repeat(value_bytes)])
+}
+
+async fn with_topic(dir: &tempfile::TempDir) -> (TestBroker, Client, TopicPartition) {
+    let broker = TestBroker::start_with(dir.path(), SMALLEST).await;
+    let mut client = broker.connect().await;
+    let partition = client.create_topic_with("abc", 1, &[("max_batch_bytes", "16MiB")]).await;
+    (broker, client, partition)
+}
+
+/// Sends `Fetch` 0 for offset 0 of the topic `abc`.
+async fn ask_for_messages(client: &mut Kafka) {
+    let terms = b"\xff\xff\xff\xff\0\0\0\x64\0\0\0\x01";
+    let partition = b"\0\0\0\x01\0\x03abc\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\x01\0\0\0";
+    client.send(apis::find(1).unwrap(), 0, &[&terms[..], partition].concat()).await;
+}
+
+/// The length of the message set in the response.
+async fn messages_bytes(client: &mut Kafka) -> usize {
+    let mut response = client.receive(0, 0).await.split_off(17);
+    assert_eq!(response.get_i16(), 0);
+    response.advance(8);
+    response.get_u32() as usize
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_request_waits_for_memory_while_small_ones_pass() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut large, partition) = with_topic(&dir).await;
+    let memory = &broker.inner().memory;
+    let held = [&memory.read_buffers, &memory.uploads, &memory.requests].map(exhaust);
+    // More than any one pool has.
+    let waiting = large.produce(partition, sized(8 << 20));
+    let meanwhile = async {
+        until(|| memory.uploads.waiting() == 1).await;
+        assert!(
+            broker.metrics().contains("tidemark_memory_waiting_requests{purpose=\"uploads\"} 1")
+        );
+        let small = broker.connect().await.produce(partition, sized(20_000)).await;
+        let fast = broker.connect().await.produce(partition, sized(1 << 20)).await;
+        drop(held);
+        [small, fast].map(|receipt| receipt.unwrap().base_offset)
+    };
+    let (waited, passed) = tokio::join!(waiting, meanwhile);
+    assert_eq!((passed, waited.unwrap().base_offset), ([0, 1], 2));
+    assert_eq!((memory.uploads.used_bytes(), memory.fast_uploads.used_bytes()), (0, 0));
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_that_stalls_is_evicted_for_one_that_does_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut client, partition) = with_topic(&dir).await;
+    let memory = &broker.inner().memory;
+    let _held = [&memory.read_buffers, &memory.uploads].map(exhaust);
+    let mut stalled = TcpStream::connect(broker.address).await.unwrap();
+    let head = [&(3_u32 << 20).to_be_bytes()[..], &vec![0; 40_000]].concat();
+    stalled.write_all(&head).await.unwrap();
+    until(|| memory.fast_uploads.used_bytes() > 0).await;
+    timeout(PATIENCE, client.produce(partition, sized(1 << 20))).await.unwrap().unwrap();
+    assert!(stalled.read_u8().await.is_err());
+    until(|| broker.metric("tidemark_memory_evictions_total") > 0.0).await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replication_and_pipelined_writes_go_on_when_clients_hold_all_memory() {
+    let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
+    let nodes = TestBroker::start_cluster(&disks, 9_730, SMALLEST).await;
+    let mut client = nodes[0].connect().await;
+    let partition = client.create_topic_with("abc", 1, &[("min_insync_replicas", "3")]).await;
+    let metadata = client.ask(&MetadataRequest::default()).await.unwrap();
+    let leader = &nodes[metadata.topics[0].partitions[0].leader.unwrap() as usize - 1];
+    let exhausted = |node: &TestBroker| {
+        let memory = &node.inner().memory;
+        [
+            &memory.read_buffers,
+            &memory.uploads,
+            &memory.fast_uploads,
+            &memory.requests,
+            &memory.responses,
+        ]
+        .map(exhaust)
+    };
+    let held: Vec<_> = nodes.iter().map(exhausted).collect();
+    let (mut producer, batch) = (leader.connect().await, sized(30_000));
+    let writing = async {
+        for _ in 0..20 {
+            producer.send(&produce_request(partition, Acks::All, &batch), batch.clone()).await;
+        }
+        for offset in 0..20 {
+            let receipt =
+                producer.receive::<ProduceRequest>().await.0.unwrap().partitions.remove(0);
+            assert_eq!(receipt.unwrap().base_offset, offset);
+        }
+    };
+    timeout(PATIENCE, writing).await.expect("acks=all does not finish");
+    drop(held);
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_that_expands_beyond_a_network_threads_share_waits_and_is_served_in_every_way() {
+    const VALUE_BYTES: usize = 6 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut client, partition) = with_topic(&dir).await;
+    let mut builder = BatchBuilder::new(Compression::Zstd);
+    builder.push(now_ms(), None, Some(&vec![0; VALUE_BYTES]), &[]);
+    let held = broker.inner().memory.claim_decompression().await;
+    let releasing = async {
+        let waits = "tidemark_memory_waiting_requests{purpose=\"decompression\"} 1";
+        until(|| broker.metrics().contains(waits)).await;
+        drop(held);
+    };
+    let (receipt, ()) =
+        tokio::join!(client.produce(partition, builder.build().unwrap()), releasing);
+    receipt.unwrap();
+
+    let query = OffsetQuery::Timestamp;
+    let partitions =
+        vec![ListOffsetsPartition { partition, leader_epoch: None, query, timestamp_ms: 1 }];
+    let search = ListOffsetsRequest { partitions, isolation: Isolation::ReadUncommitted };
+    assert_eq!(client.ask(&search).await.unwrap().partitions.remove(0).unwrap().offset, 0);
+    let mut old = Kafka::connect(broker.address).await;
+    ask_for_messages(&mut old).await;
+    assert!(messages_bytes(&mut old).await > VALUE_BYTES);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn converted_responses_shrink_when_memory_is_short() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut client, partition) = with_topic(&dir).await;
+    client.produce(partition, sized(10_000).repeat(50).into()).await.unwrap();
+    let (memory, mut old) = (&broker.inner().memory, Kafka::connect(broker.address).await);
+    let held = exhaust(&memory.conversion);
+    ask_for_messages(&mut old).await;
+    assert!((10_000..=CONNECTION_RESERVE_BYTES).contains(&messages_bytes(&mut old).await));
+    drop(held);
+    ask_for_messages(&mut old).await;
+    assert!(messages_bytes(&mut old).await > 500_000);
+    until(|| memory.conversion.used_bytes() == 0).await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stalled_consumer_is_evicted_for_one_that_needs_its_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut client, partition) = with_topic(&dir).await;
+    client.produce(partition, sized(12 << 20)).await.unwrap();
+    let (mut stalled, mut reading) =
+        (Kafka::connect(broker.address).await, Kafka::connect(broker.address).await);
+    ask_for_messages(&mut stalled).await;
+    until(|| broker.inner().memory.conversion.used_bytes() > 0).await;
+    // A response is empty if the memory does not come in time.
+    let fetching = async {
+        loop {
+            ask_for_messages(&mut reading).await;
+            if messages_bytes(&mut reading).await > 12 << 20 {
+                break;
+            }
+        }
+    };
+    // Less than `send_timeout`, after which it would be closed anyway.
+    timeout(Duration::from_secs(20), fetching).await.expect("the memory is not freed");
+    until(|| broker.metric("tidemark_memory_evictions_total") > 0.0).await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_response_waits_for_memory_while_small_ones_pass() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut client, _) = with_topic(&dir).await;
+    let memory = &broker.inner().memory;
+    let (held, all_topics) = (exhaust(&memory.responses), MetadataRequest::default());
+    let meanwhile = async {
+        until(|| memory.responses.waiting() == 1).await;
+        let mut other = Kafka::connect(broker.address).await;
+        let _: ApiVersionsResponse =
+            other.call(ApiKey::ApiVersions, 0, &ApiVersionsRequest::default()).await;
+        drop(held);
+    };
+    let (metadata, ()) = tokio::join!(client.ask(&all_topics), meanwhile);
+    assert_eq!(metadata.unwrap().topics.len(), 1);
+    assert_eq!(memory.responses.used_bytes(), 0);
+    broker.stop().await;
+}

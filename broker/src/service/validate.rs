@@ -1,0 +1,155 @@
+//! Validates the batches of a produce request against a topic's settings, in bounded memory.
+
+use bytes::Bytes;
+use tidemark_controller::TopicConfig;
+use tidemark_protocol::{
+    ErrorCode, Failure, TimestampMs,
+    batch::{Batch, BatchError, batches},
+};
+
+use super::record_times::{RefusedRecord, Times, records_that};
+use crate::{
+    memory::{INLINE_DECOMPRESSION_BYTES_MIN, Memory},
+    metrics::Protocol,
+    partitions::shard::Batches,
+};
+
+/// Compression ratio up to which a request is validated on its network thread, however large it is.
+const INLINE_RATIO_MAX: usize = 16;
+/// After decompressing this much, a connection lets others run.
+const YIELD_BYTES: usize = 512 << 10;
+
+/// Why batches are not accepted.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    pub(super) failure: Failure,
+    pub(super) records: Vec<RefusedRecord>,
+}
+
+impl From<Failure> for Refusal {
+    fn from(failure: Failure) -> Self {
+        Self { failure, records: Vec::new() }
+    }
+}
+
+/// How much one request may still decompress. It bounds the memory of a network thread, and its time in proportion to the
+/// bytes that the client has sent.
+#[derive(Debug)]
+pub(crate) struct Expansion {
+    batch_bytes_max: usize,
+    left_bytes: usize,
+    unyielded_bytes: usize,
+    is_exceeded: bool,
+}
+
+impl Expansion {
+    /// For a request of `request_bytes` on a network thread.
+    pub(crate) fn inline(memory: &Memory, request_bytes: usize) -> Self {
+        let left_bytes = INLINE_DECOMPRESSION_BYTES_MIN + request_bytes * INLINE_RATIO_MAX;
+        Self {
+            batch_bytes_max: memory.inline_decompression_bytes(),
+            left_bytes,
+            ..Self::unlimited()
+        }
+    }
+
+    /// For work under [`Memory::decompress`].
+    pub(super) fn unlimited() -> Self {
+        Self {
+            batch_bytes_max: usize::MAX,
+            left_bytes: usize::MAX,
+            unyielded_bytes: 0,
+            is_exceeded: false,
+        }
+    }
+
+    /// Most bytes that the next batch may decompress to.
+    pub(crate) fn limit_bytes(&self) -> usize {
+        self.batch_bytes_max.min(self.left_bytes)
+    }
+
+    fn spend(&mut self, bytes: usize) {
+        self.left_bytes = self.left_bytes.saturating_sub(bytes);
+        self.unyielded_bytes += bytes;
+    }
+
+    /// Whether the last refusal was due to this bound, so that the batch deserves a second attempt.
+    pub(super) fn take_exceeded(&mut self) -> bool {
+        std::mem::take(&mut self.is_exceeded)
+    }
+
+    /// Whether the connection should let others run now.
+    pub(super) fn take_yield(&mut self) -> bool {
+        let is_due = self.unyielded_bytes >= YIELD_BYTES;
+        if is_due {
+            self.unyielded_bytes = 0;
+        }
+        is_due
+    }
+
+    fn check(
+        &mut self,
+        batch: Batch,
+        max_bytes: usize,
+        protocol: Protocol,
+    ) -> Result<Batch, BatchError> {
+        let checked =
+            batch.check_for_append(max_bytes, self.limit_bytes()).inspect_err(|error| {
+                if error.exceeds_decompression_limit() {
+                    self.is_exceeded = true;
+                    self.spend(self.limit_bytes());
+                }
+            })?;
+        self.spend(checked.record_bytes.saturating_sub(batch.header.batch_bytes));
+        match protocol {
+            Protocol::Native => batch.require_max_timestamp(checked).map(|()| batch),
+            Protocol::Kafka => Ok(batch.correct_max_timestamp(checked)),
+        }
+    }
+}
+
+/// Parses the batches that arrive at `now_ms`, if a topic with these settings accepts all of them.
+pub(super) fn validate(
+    bytes: &Bytes,
+    config: &TopicConfig,
+    protocol: Protocol,
+    now_ms: TimestampMs,
+    expansion: &mut Expansion,
+) -> Result<Batches, Refusal> {
+    if bytes.is_empty() {
+        let message = "there is no batch to append";
+        return Err(Failure::new(ErrorCode::InvalidBatch, message).into());
+    }
+    let times = Times::accepted(config, protocol, now_ms);
+    let mut found = Batches::new();
+    let mut records_before = 0;
+    for (index, batch) in batches(bytes.clone()).enumerate() {
+        let max_bytes = config.max_batch_bytes as usize;
+        let batch = batch.and_then(|batch| expansion.check(batch, max_bytes, protocol));
+        let batch = batch.map_err(|error| {
+            Failure::new(error.code(), format!("batch {index} of the request: {error}"))
+        })?;
+        let refused = |code, why: String, records: Vec<RefusedRecord>| {
+            let failure = Failure::new(code, format!("batch {index} of the request has {why}"));
+            let records = records.into_iter().map(|(at, why)| (records_before + at, why)).collect();
+            Refusal { failure, records }
+        };
+        if config.cleanup_policy.compact {
+            let without_key = records_that(&batch, |record| {
+                record.key.is_none().then(|| "it has no key, and the topic is compacted".to_owned())
+            });
+            if !without_key.is_empty() {
+                let why = "a record without a key; the topic is compacted by key".to_owned();
+                return Err(refused(ErrorCode::InvalidBatch, why, without_key));
+            }
+        }
+        let (stamped, untimely) = times.apply(batch);
+        if !untimely.is_empty() {
+            let why = format!("a record whose timestamp is not {times}");
+            return Err(refused(ErrorCode::InvalidTimestamp, why, untimely));
+        }
+        records_before += stamped.header.record_count;
+        found.push(stamped);
+    }
+    Ok(found)
+}
