@@ -267,6 +267,14 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
           description: Raise the limit (LimitNOFILE, ulimits) before it is reached.
 
+      - alert: TidemarkMemoryBudgetExhausted
+        expr: tidemark_memory_waiting_requests > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Requests wait for {{ $labels.purpose }} memory on {{ $labels.instance }}"
+          description: Raise the memory limit or memory_bytes, or find the slow clients in the broker's log.
+
       - alert: TidemarkManyMappings
         expr: tidemark_mmap_regions > 50000
         for: 5m
