@@ -115,7 +115,9 @@ async fn serve(config: &Config, stop_with_stdin: bool) -> anyhow::Result<()> {
     let outside = Tasks::new(Shutdown::new());
     report_to_supervisor(config, &health, &outside);
     let console = console::console(config, &health);
-    let (gate, address) = (Gate::new(config.security_dir.is_some()), &config.http_listen);
+    let (is_secured, address) = (config.security_dir.is_some(), &config.http_listen);
+    let gate =
+        Gate::new(is_secured).with_anonymous_local_metrics(config.added.anonymous_local_metrics);
     let (state, counters) = (health.clone(), metrics.clone());
     let http =
         HttpServer::bind_with(address, state, counters, console.clone(), gate.clone()).await?;
@@ -127,7 +129,8 @@ async fn serve(config: &Config, stop_with_stdin: bool) -> anyhow::Result<()> {
         server::run_with_gate(config.clone(), metrics, health.clone(), gate, shutdown.clone());
     let announce = async {
         let state = health.ready().await;
-        say(&banner(config, &state, is_new).to_string());
+        let scheme = if is_secured { "https" } else { "http" };
+        say(&banner(config, &state, is_new).with_console_scheme(scheme).to_string());
         future::pending::<()>().await;
     };
     let outcome = tokio::select! {

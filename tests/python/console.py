@@ -76,7 +76,7 @@ def text_stays_text(page):
     page.goto(HTTP + "#/topics/misleading")
     rows = page.locator(".row")
     rows.nth(3).wait_for()
-    for at, text in enumerate(MISLEADING):
+    for at, text in enumerate([*MISLEADING[:2], r"\x1b[2J"]):
         row = rows.nth(3 - at)
         assert row.locator(".key").text_content() == text, row.inner_text()
         assert row.locator(".value").text_content() == text, row.inner_text()
@@ -97,6 +97,18 @@ def text_stays_text(page):
         page.get_by_role("heading", level=1).filter(has_text=group).wait_for()
         page.get_by_text("0 records unread").wait_for()
     assert page.title() != "gone", "text of a user became a program"
+
+
+def binary_that_is_utf8_is_escaped(page):
+    page.goto(HTTP + "#/topics/payments")
+    row = page.locator(".row")
+    shown = r"\x00\x00\x00\x00\x07a\\b\u{85}\u{e000}é"
+    assert row.locator(".value").text_content() == shown, row.inner_text()
+    row.locator("summary").click()
+    assert row.locator("pre").last.text_content() == shown, row.inner_text()
+    row.get_by_role("button", name="Send again").click()
+    assert page.get_by_label("exactly as it was").is_disabled(), "a form cannot edit such bytes"
+    page.keyboard.press("Escape")
 
 
 def download_whole_or_not_at_all(page):
@@ -193,6 +205,7 @@ def main():
                     page = context.new_page()
                     search_and_open(page)
                     text_stays_text(page)
+                    binary_that_is_utf8_is_escaped(page)
                     download_whole_or_not_at_all(page)
                     set_back_and_undo(page)
                     write_and_follow(page)

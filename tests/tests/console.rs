@@ -42,6 +42,8 @@ async fn fill(address: &str) -> Result<()> {
     send("\x1b[2J", &[0, 159, 146, 150]).await?;
     send("large", &vec![b'x'; 900_000]).await?;
     send("customer-1", b"last of all").await?;
+    let binary = "\0\0\0\0\x07a\\b\u{85}\u{e000}é";
+    producer.send(ProducerRecord::to("payments").value(binary)).await?.await?;
     for text in MISLEADING {
         let record = ProducerRecord::to("misleading").key(text).value(text);
         producer.send(record.header(text, text)).await?.await?;

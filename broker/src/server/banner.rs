@@ -28,6 +28,17 @@ pub struct Banner {
 
 impl fmt::Display for Banner {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(out, "http")
+    }
+}
+
+impl Banner {
+    /// The banner with `scheme` in the console's URL.
+    pub(crate) fn with_console_scheme(&self, scheme: &str) -> impl fmt::Display {
+        fmt::from_fn(move |out| self.write(out, scheme))
+    }
+
+    fn write(&self, out: &mut fmt::Formatter<'_>, scheme: &str) -> fmt::Result {
         let Self { version, client, client_options, .. } = self;
         writeln!(out, "tidemarkd {version} is ready")?;
         writeln!(out)?;
@@ -36,7 +47,7 @@ impl fmt::Display for Banner {
         }
         if let Some(address) = self.http_address {
             writeln!(out, "  metrics and health        http://{address}/")?;
-            writeln!(out, "  in a browser              http://{address}/")?;
+            writeln!(out, "  in a browser              {scheme}://{address}/")?;
         }
         let new = if self.is_new { " (new, and empty)" } else { "" };
         writeln!(out, "  stored in                 {}{new}", self.data_dir.display())?;

@@ -16,6 +16,16 @@ pub fn console(config: &Config, health: &Health) -> Console {
     let health = health.clone();
     let address = move || health.state().data_address.map(|address| local(address).to_string());
     Console::secured(access(config), config.node_id, address, config.security_dir.clone())
+        .with_hosts(hosts(config))
+}
+
+/// The names that this node is configured to be reached by.
+fn hosts(config: &Config) -> impl Iterator<Item = String> {
+    let advertised =
+        config.advertised_address.iter().chain(config.controllers.get(&config.node_id));
+    let addresses = advertised.chain([&config.http_listen]);
+    let hosts = addresses.filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()));
+    hosts.chain(config.added.console_hosts.iter().chain(&config.added.tls_names).cloned())
 }
 
 fn access(config: &Config) -> Access {
@@ -28,8 +38,8 @@ fn access(config: &Config) -> Access {
         {
             Access::Read
         }
-        // What others can reach shows no records unless it was asked to. Where clients have to log in, each user of
-        // this machine is another.
+        // What others can reach shows no records unless it was asked to. Nor does a secured node, which may not
+        // enforce ACLs yet.
         ConsoleAccess::Overview | ConsoleAccess::Auto => Access::Overview,
     }
 }

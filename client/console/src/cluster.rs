@@ -1,13 +1,12 @@
 //! "Is all well?": the cluster's health and its brokers.
 
-use axum::extract::State;
 use futures_util::future::join_all;
 use serde::Serialize;
-use tidemark_client::{Admin, protocol::messages::BrokerMetadata};
+use tidemark_client::{Admin, Health, protocol::messages::BrokerMetadata};
 
 use crate::{
-    Console,
     failure::{Answer, answer},
+    session::Session,
 };
 
 #[derive(Serialize)]
@@ -19,7 +18,10 @@ struct Cluster {
     /// Where programs connect to it.
     address: String,
     access: &'static str,
-    is_healthy: bool,
+    /// Who is logged in.
+    user: Option<String>,
+    /// `None`: the user may not describe the cluster.
+    is_healthy: Option<bool>,
     problems: Vec<String>,
     notes: Vec<String>,
     topics: usize,
@@ -38,19 +40,28 @@ struct Broker {
     disk_total_bytes: Option<u64>,
 }
 
-pub(crate) async fn show(State(console): State<Console>) -> Answer {
-    let admin = console.admin().await?;
-    let metadata = admin.metadata(Some(Vec::new())).await?;
-    let health = admin.health().await?;
+pub(crate) async fn show(session: Session) -> Answer {
+    let admin = session.admin().await?;
+    let may_describe = session.may_describe_cluster();
+    let (metadata, health) = if may_describe {
+        (admin.metadata(Some(Vec::new())).await?, admin.health().await?)
+    } else {
+        let metadata = admin.metadata(None).await?;
+        let partitions = metadata.topics.iter().map(|topic| topic.partitions.len()).sum();
+        let counts = Health { topics: metadata.topics.len(), partitions, ..Health::default() };
+        (metadata, counts)
+    };
     let brokers = metadata.brokers.iter();
-    let brokers = brokers.map(|broker| describe(&admin, broker, metadata.controller_id));
+    let admin = may_describe.then_some(&admin);
+    let brokers = brokers.map(|broker| describe(admin, broker, metadata.controller_id));
     answer(&Cluster {
         version: env!("CARGO_PKG_VERSION"),
         // Any broker may have answered.
-        broker_id: console.shared.broker_id,
-        address: console.address()?,
-        access: console.access().name(),
-        is_healthy: health.problems.is_empty(),
+        broker_id: session.console.shared.broker_id,
+        address: session.console.address()?,
+        access: session.console.access().name(),
+        user: session.user_name().map(str::to_owned),
+        is_healthy: may_describe.then_some(health.problems.is_empty()),
         problems: health.problems,
         notes: health.notes,
         topics: health.topics,
@@ -60,10 +71,17 @@ pub(crate) async fn show(State(console): State<Console>) -> Answer {
     })
 }
 
-async fn describe(admin: &Admin, broker: &BrokerMetadata, controller: Option<u32>) -> Broker {
+/// Without `admin` the disk is left out.
+async fn describe(
+    admin: Option<&Admin>,
+    broker: &BrokerMetadata,
+    controller: Option<u32>,
+) -> Broker {
     // The row of a broker that does not answer has no disk.
-    let dirs =
-        if broker.fenced { None } else { admin.describe_log_dirs(Some(broker.id)).await.ok() };
+    let dirs = match admin.filter(|_| !broker.fenced) {
+        Some(admin) => admin.describe_log_dirs(Some(broker.id)).await.ok(),
+        None => None,
+    };
     let disk = dirs.as_ref().and_then(|answer| answer.dirs.first());
     let host = &broker.host;
     let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };

@@ -1,14 +1,16 @@
 //! Errors of the page's requests: a status, a sentence, and what to do about it.
 
 use axum::{
-    http::{StatusCode, header},
+    http::{HeaderName, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use serde::Serialize;
 use serde_json::json;
 use tidemark_client::{AdminError, ConnectError, ConsumeError, ErrorCode, ProduceError};
 
-const JSON: &str = "application/json";
+/// A response depends on its user, so neither a proxy nor the browser may keep it.
+const HEADERS: [(HeaderName, &str); 2] =
+    [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
 
 /// An answer that the page shows as an error.
 #[derive(Debug)]
@@ -39,6 +41,12 @@ impl Failure {
                 StatusCode::NOT_FOUND
             }
             Some(ErrorCode::GroupNotEmpty) => StatusCode::CONFLICT,
+            Some(
+                ErrorCode::NotAuthenticated
+                | ErrorCode::NotAuthorized
+                | ErrorCode::TopicNotAuthorized
+                | ErrorCode::GroupNotAuthorized,
+            ) => StatusCode::FORBIDDEN,
             _ => StatusCode::BAD_GATEWAY,
         };
         Self::new(status, message)
@@ -48,7 +56,7 @@ impl Failure {
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         let body = json!({ "error": self.message }).to_string();
-        (self.status, [(header::CONTENT_TYPE, JSON)], body).into_response()
+        (self.status, HEADERS, body).into_response()
     }
 }
 
@@ -57,7 +65,7 @@ pub(crate) fn answer(value: &impl Serialize) -> Answer {
     let body = serde_json::to_vec(value).map_err(|error| {
         Failure::new(StatusCode::INTERNAL_SERVER_ERROR, format!("no JSON for this: {error}"))
     })?;
-    Ok(([(header::CONTENT_TYPE, JSON)], body).into_response())
+    Ok((HEADERS, body).into_response())
 }
 
 impl From<AdminError> for Failure {

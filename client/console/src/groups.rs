@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tidemark_client::{
@@ -16,8 +16,8 @@ use tidemark_client::{
 };
 
 use crate::{
-    Console,
     failure::{Answer, answer},
+    session::Session,
 };
 
 /// Groups whose lag is looked up for the list. Further ones are listed without.
@@ -66,12 +66,12 @@ impl Sum {
     }
 }
 
-pub(crate) async fn list(State(console): State<Console>) -> Answer {
-    let admin = console.admin().await?;
+pub(crate) async fn list(session: Session) -> Answer {
+    let admin = session.admin().await?;
     let list = admin.list_groups().await?;
     let is_complete = list.unavailable.is_empty() && list.unreachable.is_empty();
     let listed = list.groups.into_iter().enumerate().map(async |(at, group)| {
-        let lags = if at < LAGS_MAX { lags(&console, &group.group).await } else { None };
+        let lags = if at < LAGS_MAX { lags(&session, &group.group).await } else { None };
         Listed {
             name: group.group,
             state: state(group.state),
@@ -84,9 +84,9 @@ pub(crate) async fn list(State(console): State<Console>) -> Answer {
 }
 
 /// `None`: the coordinator does not answer.
-async fn lags(console: &Console, group: &str) -> Option<Vec<GroupLag>> {
+async fn lags(session: &Session, group: &str) -> Option<Vec<GroupLag>> {
     // An `Admin` remembers the coordinator of one group only.
-    console.admin().await.ok()?.group_lag(group).await.ok()
+    session.admin().await.ok()?.group_lag(group).await.ok()
 }
 
 #[derive(Serialize)]
@@ -106,15 +106,15 @@ struct Reader {
 }
 
 /// The groups that have committed offsets of a topic, or whose members read it.
-pub(crate) async fn readers(State(console): State<Console>, Query(query): Query<Name>) -> Answer {
-    let admin = console.admin().await?;
+pub(crate) async fn readers(session: Session, Query(query): Query<Name>) -> Answer {
+    let admin = session.admin().await?;
     let topics = admin.metadata(Some(vec![query.name])).await?.topics;
     let id = topics.first().map(|topic| topic.id);
     let list = admin.list_groups().await?;
     let has_all = list.unavailable.is_empty() && list.unreachable.is_empty();
     let is_complete = has_all && list.groups.len() <= LAGS_MAX;
     let asked = list.groups.into_iter().take(LAGS_MAX).map(async |group| {
-        let mut lags = lags(&console, &group.group).await?;
+        let mut lags = lags(&session, &group.group).await?;
         lags.retain(|lag| Some(lag.partition.topic_id) == id);
         let lag = (!lags.is_empty()).then(|| Sum::of(&lags))?;
         Some(Reader { name: group.group, state: state(group.state), lag })
@@ -200,8 +200,8 @@ struct Change {
     after: Option<u64>,
 }
 
-pub(crate) async fn show(State(console): State<Console>, Query(query): Query<Name>) -> Answer {
-    let admin = console.admin().await?;
+pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer {
+    let admin = session.admin().await?;
     let group = admin.describe_group(&query.name).await?;
     let lags = admin.group_lag(&query.name).await?;
     let seeks = admin.seek_history(&query.name).await?;

@@ -1,7 +1,8 @@
 //! Refuses requests that a page of another site could make a browser send.
 //!
-//! The port has no login. A site that a user visits can have the browser send requests to this machine, and with a
-//! name of its own that leads to 127.0.0.1 (DNS rebinding) it can read the answers, too.
+//! A site that a user visits can have the browser send requests to this machine, and with a name of its own that leads
+//! to 127.0.0.1 (DNS rebinding) it can read the responses, too. That does not give it the credentials that the browser
+//! keeps for the console's real name, so the name matters only for requests without a login.
 
 use std::net::IpAddr;
 
@@ -12,19 +13,23 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use crate::{Console, failure::Failure};
+use crate::{Console, User, failure::Failure};
 
 /// The page sends this header with each request that changes something. Other sites' pages cannot.
 const OWN_HEADER: &str = "x-tidemark-console";
 /// Domains for private networks.
 const PRIVATE: &[&str] = &[".localhost", ".local", ".internal", ".lan", ".home.arpa"];
 
-pub(crate) async fn check(_: State<Console>, request: Request, next: Next) -> Response {
+pub(crate) async fn check(
+    State(console): State<Console>,
+    request: Request,
+    next: Next,
+) -> Response {
     let headers = request.headers();
     let is_change = request.method() != Method::GET && request.method() != Method::HEAD;
-    if !is_own_host(headers) {
-        let message = "this name is not one of this machine's: open the console by its IP address, \
-                       or set the header Host to it where a proxy stands in front";
+    if request.extensions().get::<User>().is_none() && !is_own_host(headers, &console.hosts) {
+        let message = "unknown host name, refused to prevent DNS rebinding: add it to the broker's \
+                       setting `console_hosts`, or open the console by its IP address";
         return Failure::new(StatusCode::FORBIDDEN, message).into_response();
     }
     if is_change && !headers.contains_key(OWN_HEADER) {
@@ -35,9 +40,9 @@ pub(crate) async fn check(_: State<Console>, request: Request, next: Next) -> Re
     next.run(request).await
 }
 
-/// Whether the browser was sent here by an address, or by a name that no other site can own: one without a dot, or
-/// in a domain for private networks.
-fn is_own_host(headers: &HeaderMap) -> bool {
+/// Whether the browser was sent here by an address, or by a name that no other site can own: one without a dot, in
+/// a domain for private networks, or among the `configured` ones.
+fn is_own_host(headers: &HeaderMap, configured: &[String]) -> bool {
     let Some(host) = headers.get(header::HOST) else { return true };
     let Ok(host) = host.to_str() else { return false };
     let name = match host.strip_prefix('[') {
@@ -48,6 +53,7 @@ fn is_own_host(headers: &HeaderMap) -> bool {
     name.parse::<IpAddr>().is_ok()
         || !name.contains('.')
         || PRIVATE.iter().any(|domain| name.ends_with(domain))
+        || configured.iter().any(|host| host.trim_end_matches('.').eq_ignore_ascii_case(&name))
 }
 
 #[cfg(test)]
@@ -60,15 +66,16 @@ mod tests {
     fn names_that_a_foreign_site_could_own_are_refused() {
         let is_own = |host: &str| {
             let host = HeaderValue::from_str(host).unwrap();
-            is_own_host(&HeaderMap::from_iter([(header::HOST, host)]))
+            is_own_host(&HeaderMap::from_iter([(header::HOST, host)]), &["ui.example".to_owned()])
         };
         for host in ["127.0.0.1:9644", "[::1]:9644", "10.0.0.7", "localhost:1", "broker-1:9644"] {
             assert!(is_own(host), "{host}");
         }
+        assert!(is_own("UI.example:443") && !is_own("evil.ui.example"));
         assert!(is_own("tidemark.kafka.svc.cluster.local:9644"));
         for host in ["evil.example:9644", "127.0.0.1.evil.example", "localhost.evil.example"] {
             assert!(!is_own(host), "{host}");
         }
-        assert!(is_own_host(&HeaderMap::new()), "HTTP/1.0 has no such header");
+        assert!(is_own_host(&HeaderMap::new(), &[]), "HTTP/1.0 has no such header");
     }
 }

@@ -2,13 +2,13 @@
 
 use std::{collections::VecDeque, sync::PoisonError, time::Duration};
 
-use axum::extract::State;
+use axum::http::StatusCode;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::{
-    Console,
-    failure::{Answer, answer},
+    failure::{Answer, Failure, answer},
+    session::Session,
 };
 
 /// Time between two points.
@@ -82,8 +82,12 @@ struct Curves<'a> {
     points: &'a VecDeque<Point>,
 }
 
-pub(crate) async fn show(State(console): State<Console>) -> Answer {
-    let history = console.shared.history.lock().unwrap_or_else(PoisonError::into_inner);
+pub(crate) async fn show(session: Session) -> Answer {
+    if !session.may_describe_cluster() {
+        let message = "the broker's traffic is shown only to users with the ACL `describe cluster`";
+        return Err(Failure::new(StatusCode::FORBIDDEN, message));
+    }
+    let history = session.console.shared.history.lock().unwrap_or_else(PoisonError::into_inner);
     answer(&Curves { interval_ms: INTERVAL.as_millis(), points: &history.points })
 }
 

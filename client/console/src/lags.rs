@@ -5,14 +5,15 @@ use std::{
     sync::PoisonError,
 };
 
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use serde::Serialize;
+use tidemark_protocol::messages::{Operation, ResourceKind};
 
 use crate::{
-    Console,
     failure::{Answer, answer},
     groups::Name,
     history::{INTERVAL, POINTS_MAX},
+    session::Session,
 };
 
 /// Groups with a curve: 4 MiB at most. Further ones have none until others are gone for an hour.
@@ -50,14 +51,44 @@ struct Curve<'a> {
     points: Option<&'a VecDeque<Option<u64>>>,
 }
 
-pub(crate) async fn show(State(console): State<Console>, Query(query): Query<Name>) -> Answer {
-    let lags = console.shared.lags.lock().unwrap_or_else(PoisonError::into_inner);
-    answer(&Curve { interval_ms: INTERVAL.as_millis(), points: lags.groups.get(&query.name) })
+/// A curve adds up all topics of its group, also those that the user may not describe. So it needs the
+/// right that shows the same numbers in `/metrics`, besides that to the group.
+pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer {
+    let lags = session.console.shared.lags.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_allowed = session.may_describe_cluster()
+        && session.may(Operation::Describe, ResourceKind::Group, &query.name);
+    let points = lags.groups.get(&query.name).filter(|_| is_allowed);
+    answer(&Curve { interval_ms: INTERVAL.as_millis(), points })
 }
 
 #[cfg(test)]
 mod tests {
+    use tidemark_protocol::messages::ActForRequest;
+
     use super::*;
+    use crate::{Access, Console, User};
+
+    #[tokio::test]
+    async fn a_curve_needs_the_rights_to_the_cluster_and_the_group() {
+        use ResourceKind::{Cluster, Group};
+
+        let console = Console::new(Access::Overview, 1, || None);
+        console.record_lags([("hr".to_owned(), 7)].into_iter());
+        for (allowed, points) in
+            [(&[Cluster, Group][..], "[7]"), (&[Cluster], "null"), (&[Group], "null")]
+        {
+            let principal = ActForRequest::user("shop", [10, 0, 0, 1].into());
+            let user = Some(User::new(principal, move |_, kind, _| allowed.contains(&kind)));
+            let session = Session { console: console.clone(), user };
+            let response = show(session, Query(Name { name: "hr".to_owned() })).await.unwrap();
+            let body = axum::body::to_bytes(response.into_body(), 1024).await.unwrap();
+            assert_eq!(
+                body,
+                format!(r#"{{"interval_ms":10000,"points":{points}}}"#),
+                "{allowed:?}"
+            );
+        }
+    }
 
     #[test]
     fn a_group_that_is_gone_for_an_hour_makes_room_for_another() {

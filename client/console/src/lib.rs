@@ -7,6 +7,7 @@
 //! Paths below `/console/` belong to the page and change with it. Programs use the protocol, or `tidemark -o json`.
 
 mod assets;
+mod clients;
 mod cluster;
 mod failure;
 mod groups;
@@ -14,6 +15,7 @@ mod guard;
 mod history;
 mod lags;
 mod records;
+mod session;
 mod text;
 mod topics;
 mod write;
@@ -21,7 +23,7 @@ mod write;
 use std::{
     fmt,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -32,19 +34,15 @@ use axum::{
     response::Response,
     routing::{get, post},
 };
-use tidemark_client::{Admin, Client, ClientConfig, Security};
-use tokio::{
-    sync::{Mutex as AsyncMutex, Semaphore},
-    time::Instant,
-};
+use tidemark_client::{Client, ClientConfig, Security};
+use tidemark_protocol::messages::ActForRequest;
+use tokio::sync::Semaphore;
 
-pub use self::history::Totals;
-use self::{failure::Failure, history::History, lags::Lags};
+use self::{clients::Clients, failure::Failure, history::History, lags::Lags};
+pub use self::{history::Totals, session::User};
 
 /// Longest wait for the cluster's answer to one request of the page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The connections are closed when no page has asked for so long.
-const IDLE_MAX: Duration = Duration::from_mins(1);
 /// Pages that read records at the same time. More wait: a search reads much.
 const READERS_MAX: usize = 4;
 
@@ -76,6 +74,8 @@ impl Access {
 #[derive(Clone, Debug)]
 pub struct Console {
     shared: Arc<Shared>,
+    /// Host names that are accepted without a login, besides addresses and private names.
+    hosts: Arc<[String]>,
 }
 
 struct Shared {
@@ -85,8 +85,7 @@ struct Shared {
     /// Where the broker listens, once it does.
     broker: Box<dyn Fn() -> Option<String> + Send + Sync>,
     security_dir: Option<PathBuf>,
-    connected: AsyncMutex<Option<Client>>,
-    used_at: Mutex<Instant>,
+    clients: Mutex<Clients>,
     readers: Semaphore,
     history: Mutex<History>,
     lags: Mutex<Lags>,
@@ -112,7 +111,8 @@ impl Console {
         Self::secured(access, broker_id, broker, None)
     }
 
-    /// As [`Self::new`], for a broker with a `security_dir`: the console connects as the administrator.
+    /// As [`Self::new`], for a broker with a `security_dir`: the console connects as the administrator, and acts for
+    /// the [`User`] of each request that has one.
     ///
     /// # Panics
     /// Outside a Tokio runtime.
@@ -127,13 +127,18 @@ impl Console {
             broker_id,
             broker: Box::new(broker),
             security_dir,
-            connected: AsyncMutex::new(None),
-            used_at: Mutex::new(Instant::now()),
+            clients: Mutex::default(),
             readers: Semaphore::new(READERS_MAX),
             history: Mutex::default(),
             lags: Mutex::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), hosts: Arc::default() }
+    }
+
+    /// Also serves requests without a login that name one of these hosts.
+    #[must_use]
+    pub fn with_hosts(self, hosts: impl IntoIterator<Item = String>) -> Self {
+        Self { hosts: hosts.into_iter().collect(), ..self }
     }
 
     /// The console's pages and their JSON, below `/console/`. Empty with [`Access::Off`].
@@ -179,12 +184,7 @@ impl Console {
     /// It also closes connections that no page has needed for a while.
     pub fn record(&self, totals: Totals) {
         self.shared.history.lock().unwrap_or_else(PoisonError::into_inner).record(totals);
-        let used_at = *self.shared.used_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if used_at.elapsed() > IDLE_MAX
-            && let Ok(mut connected) = self.shared.connected.try_lock()
-        {
-            *connected = None;
-        }
+        self.clients().drop_idle();
     }
 
     /// Takes the unread records of the groups that this broker coordinates, each time that [`Self::record`] is called.
@@ -206,12 +206,12 @@ impl Console {
         (self.shared.broker)().ok_or_else(Failure::starting)
     }
 
-    async fn client(&self) -> Result<Client, Failure> {
-        *self.shared.used_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
-        let mut connected = self.shared.connected.lock().await;
-        if let Some(client) = &*connected {
-            return Ok(client.clone());
-        }
+    fn clients(&self) -> MutexGuard<'_, Clients> {
+        self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A new client that acts for `principal`, or else with the console's own rights.
+    async fn connect(&self, principal: Option<&ActForRequest>) -> Result<Client, Failure> {
         let config = ClientConfig {
             client_id: "tidemark-console".to_owned(),
             connect_timeout: REQUEST_TIMEOUT,
@@ -225,10 +225,9 @@ impl Console {
             })?,
             None => Security::default(),
         };
-        Ok(connected.insert(Client::connect_with(config, security).await?).clone())
-    }
-
-    async fn admin(&self) -> Result<Admin, Failure> {
-        Ok(self.client().await?.admin())
+        Ok(match principal {
+            Some(user) => Client::connect_for(config, security, user.clone()).await?,
+            None => Client::connect_with(config, security).await?,
+        })
     }
 }

@@ -10,10 +10,7 @@ mod view;
 
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
-use axum::{
-    extract::{Query, State},
-    http::StatusCode,
-};
+use axum::{extract::Query, http::StatusCode};
 use serde::{Deserialize, Serialize};
 use tidemark_client::{Admin, OffsetSpec, protocol::PartitionIndex};
 use tokio::{sync::SemaphorePermit, time::Instant};
@@ -25,8 +22,8 @@ use self::{
     view::{Filter, RecordView},
 };
 use crate::{
-    Console,
     failure::{Answer, Failure, answer},
+    session::Session,
     text::Extent,
 };
 
@@ -95,10 +92,10 @@ struct List {
     reached_ms: Option<i64>,
 }
 
-pub(crate) async fn list(State(console): State<Console>, Query(query): Query<ListQuery>) -> Answer {
-    let _permit = permit(&console).await?;
+pub(crate) async fn list(session: Session, Query(query): Query<ListQuery>) -> Answer {
+    let _permit = permit(&session).await?;
     let until = Instant::now() + READ_TIME_MAX;
-    let client = console.client().await?;
+    let client = session.client().await?;
     let admin = client.admin();
     let partitions = partitions(&admin, &query.topic, query.partition).await?;
     let starts = offsets(&admin, &query.topic, &partitions, OffsetSpec::Earliest).await?;
@@ -162,12 +159,9 @@ struct News {
 
 /// New records since the last request. Of a busy topic it reads the newest only, so that a page costs the broker the
 /// same whatever is written.
-pub(crate) async fn follow(
-    State(console): State<Console>,
-    Query(query): Query<FollowQuery>,
-) -> Answer {
-    let _permit = permit(&console).await?;
-    let client = console.client().await?;
+pub(crate) async fn follow(session: Session, Query(query): Query<FollowQuery>) -> Answer {
+    let _permit = permit(&session).await?;
+    let client = session.client().await?;
     let admin = client.admin();
     let partitions = partitions(&admin, &query.topic, query.partition).await?;
     let ends = offsets(&admin, &query.topic, &partitions, OffsetSpec::Latest).await?;
@@ -201,15 +195,15 @@ pub(crate) struct Place {
     offset: u64,
 }
 
-pub(crate) async fn show(State(console): State<Console>, Query(place): Query<Place>) -> Answer {
-    let _permit = permit(&console).await?;
-    let client = console.client().await?;
+pub(crate) async fn show(session: Session, Query(place): Query<Place>) -> Answer {
+    let _permit = permit(&session).await?;
+    let client = session.client().await?;
     let record = read_one(&client, &place.topic, place.partition, place.offset).await?;
     answer(&RecordView::new(&record, ALONE))
 }
 
-async fn permit(console: &Console) -> Result<SemaphorePermit<'_>, Failure> {
-    console.shared.readers.acquire().await.map_err(|_closed| Failure::starting())
+async fn permit(session: &Session) -> Result<SemaphorePermit<'_>, Failure> {
+    session.console.shared.readers.acquire().await.map_err(|_closed| Failure::starting())
 }
 
 /// One partition of a topic, or all.

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use serde::{Deserialize, Serialize};
 use tidemark_client::{
     Admin, AdminError, OffsetSpec,
     protocol::{
         is_internal_topic,
-        messages::{ListedOffset, SettingValue, TopicMetadata},
+        messages::{ListedOffset, Operation, ResourceKind, SettingValue, TopicMetadata},
     },
 };
 
 use crate::{
-    Console,
     failure::{Answer, Failure, answer},
+    session::Session,
 };
 
 /// Most topics in one request for figures, and most partitions that they may have together.
@@ -26,31 +26,38 @@ struct Listed<'a> {
     name: &'a str,
     partitions: usize,
     replicas: usize,
-    size_bytes: u64,
-    /// `retention_ms`; `None`: only compaction removes records, or nothing does.
+    /// `None`: the user may not describe the cluster.
+    size_bytes: Option<u64>,
+    /// `retention_ms`; `None`: only compaction removes records, nothing does, or the user may not see
+    /// the topic's settings.
     retention: Option<&'a str>,
     is_internal: bool,
     without_leader: usize,
 }
 
-pub(crate) async fn list(State(console): State<Console>) -> Answer {
-    let admin = console.admin().await?;
+pub(crate) async fn list(session: Session) -> Answer {
+    let admin = session.admin().await?;
     let metadata = admin.metadata(None).await?;
     let mut sizes: BTreeMap<String, u64> = BTreeMap::new();
-    for broker in metadata.brokers.iter().filter(|broker| !broker.fenced) {
+    let has_sizes = session.may_describe_cluster();
+    for broker in metadata.brokers.iter().filter(|broker| has_sizes && !broker.fenced) {
         // The sizes lack the replicas of brokers that do not answer; the list is useful anyway.
         let Ok(answer) = admin.describe_log_dirs(Some(broker.id)).await else { continue };
         for topic in answer.dirs.into_iter().flat_map(|dir| dir.topics) {
             *sizes.entry(topic.name).or_default() += topic.size_bytes;
         }
     }
-    let retention_default = retention_default(&admin, &metadata.topics).await;
+    let has_settings = |topic: &TopicMetadata| {
+        session.may(Operation::DescribeConfigs, ResourceKind::Topic, &topic.name)
+    };
+    let sample = metadata.topics.iter().find(|topic| has_settings(topic));
+    let retention_default = retention_default(&admin, sample).await;
     let listed = metadata.topics.iter().map(|topic| Listed {
         name: &topic.name,
         partitions: topic.partitions.len(),
         replicas: topic.partitions.first().map_or(0, |partition| partition.replicas.len()),
-        size_bytes: sizes.get(&topic.name).copied().unwrap_or(0),
-        retention: retention(topic, retention_default.as_deref()),
+        size_bytes: has_sizes.then(|| sizes.get(&topic.name).copied().unwrap_or(0)),
+        retention: retention(topic, retention_default.as_deref()).filter(|_| has_settings(topic)),
         is_internal: is_internal_topic(&topic.name),
         without_leader: topic.partitions.iter().filter(|one| one.leader.is_none()).count(),
     });
@@ -58,8 +65,8 @@ pub(crate) async fn list(State(console): State<Console>) -> Answer {
 }
 
 /// What topics have that do not set it: the metadata has only what differs.
-async fn retention_default(admin: &Admin, topics: &[TopicMetadata]) -> Option<String> {
-    let described = admin.describe_topic(&topics.first()?.name).await.ok()?;
+async fn retention_default(admin: &Admin, sample: Option<&TopicMetadata>) -> Option<String> {
+    let described = admin.describe_topic(&sample?.name).await.ok()?;
     let mut settings = described.settings.into_iter();
     settings.find(|setting| setting.name == "retention_ms").map(|setting| setting.default)
 }
@@ -86,13 +93,13 @@ pub(crate) struct Figures {
     newest_ms: Option<i64>,
 }
 
-pub(crate) async fn figures(State(console): State<Console>, Query(names): Query<Names>) -> Answer {
+pub(crate) async fn figures(session: Session, Query(names): Query<Names>) -> Answer {
     let names = names.topics.split(',').filter(|name| !name.is_empty()).map(str::to_owned);
     let names: Vec<_> = names.take(FIGURES_TOPICS_MAX + 1).collect();
     if names.len() > FIGURES_TOPICS_MAX {
         return Err(Failure::bad_request(format!("at most {FIGURES_TOPICS_MAX} topics at once")));
     }
-    let admin = console.admin().await?;
+    let admin = session.admin().await?;
     let topics = admin.metadata(Some(names)).await?.topics;
     let mut figures: BTreeMap<&str, Figures> = BTreeMap::new();
     let mut questions = Vec::new();
@@ -150,8 +157,8 @@ struct Partition {
     end: Option<u64>,
 }
 
-pub(crate) async fn show(State(console): State<Console>, Query(query): Query<Name>) -> Answer {
-    let admin = console.admin().await?;
+pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer {
+    let admin = session.admin().await?;
     let described = admin.describe_topic(&query.name).await?;
     let mut settings = described.settings;
     settings.sort_by_key(|setting| setting.value == setting.default);

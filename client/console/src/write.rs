@@ -1,6 +1,6 @@
 //! What changes something: records that are written or sent again, and offsets of groups that are set.
 
-use axum::{body::Bytes, extract::State};
+use axum::body::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tidemark_client::{
@@ -9,16 +9,14 @@ use tidemark_client::{
 };
 
 use crate::{
-    Console,
     failure::{Answer, Failure, answer},
     groups::Names,
     records::read_one,
+    session::Session,
 };
 
 /// Most records in one request.
 const RECORDS_MAX: usize = 1_000;
-/// The author of changes in a group's history.
-const AUTHOR: &str = "console";
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     serde_json::from_slice(body).map_err(|error| Failure::bad_request(error.to_string()))
@@ -58,12 +56,12 @@ struct Written {
     offset: Option<Offset>,
 }
 
-pub(crate) async fn records(State(console): State<Console>, body: Bytes) -> Answer {
+pub(crate) async fn records(session: Session, body: Bytes) -> Answer {
     let write: Write = parse(&body)?;
     if write.records.len() + write.copies.len() > RECORDS_MAX {
         return Err(Failure::bad_request(format!("at most {RECORDS_MAX} records at once")));
     }
-    let client = console.client().await?;
+    let client = session.client().await?;
     let mut records = Vec::new();
     for new in write.records {
         let header = |(key, value): (String, Option<String>)| RecordHeader {
@@ -129,16 +127,16 @@ enum Target {
     TimestampMs(i64),
 }
 
-pub(crate) async fn seek(State(console): State<Console>, body: Bytes) -> Answer {
+pub(crate) async fn seek(session: Session, body: Bytes) -> Answer {
     let seek: SeekTo = parse(&body)?;
-    let admin = console.admin().await?;
+    let admin = session.admin().await?;
     let spec = match seek.to {
         Target::Earliest => OffsetSpec::Earliest,
         Target::Latest => OffsetSpec::Latest,
         Target::TimestampMs(ms) => OffsetSpec::Timestamp(ms),
     };
     let offsets = offsets(&admin, seek.topics, spec).await?;
-    let done = admin.seek_group(&seek.group, AUTHOR, offsets, seek.dry_run).await?;
+    let done = admin.seek_group(&seek.group, &session.author(), offsets, seek.dry_run).await?;
     let names = Names::of(&admin, done.changes.iter().map(|change| change.partition)).await?;
     answer(&names.seek(done))
 }
@@ -172,10 +170,10 @@ struct Undo {
     dry_run: bool,
 }
 
-pub(crate) async fn undo(State(console): State<Console>, body: Bytes) -> Answer {
+pub(crate) async fn undo(session: Session, body: Bytes) -> Answer {
     let undo: Undo = parse(&body)?;
-    let admin = console.admin().await?;
-    let done = admin.undo_seek(&undo.group, AUTHOR, undo.id, undo.dry_run).await?;
+    let admin = session.admin().await?;
+    let done = admin.undo_seek(&undo.group, &session.author(), undo.id, undo.dry_run).await?;
     let names = Names::of(&admin, done.changes.iter().map(|change| change.partition)).await?;
     answer(&names.seek(done))
 }

@@ -57,6 +57,20 @@ export function setting(name, value) {
   return name.endsWith('_ms') ? span(Number(value)).replace(/ 0[hms]$/, '') : value;
 }
 
+/** Characters without a glyph: controls other than white space, private use, and unassigned ones. */
+const UNPRINTABLE = /[^\P{Cc}\t\n\r]|[\p{Co}\p{Cn}]/gu;
+
+export const isPrintable = (text) => text.search(UNPRINTABLE) < 0;
+
+/** Writes characters without a glyph as `\x1b` or `\u{e000}`. */
+export const visible = (text) => text.replace(UNPRINTABLE, (character) => {
+  const code = character.codePointAt(0);
+  return code < 0x80 ? `\\x${code.toString(16).padStart(2, '0')}` : `\\u{${code.toString(16)}}`;
+});
+
+/** Text as it is or, if it has characters without a glyph, with escapes for them and for its backslashes. */
+export const escaped = (text) => (isPrintable(text) ? text : visible(text.replaceAll('\\', '\\\\')));
+
 /** A word for a POSIX shell. */
 export const shell = (text) =>
   /^[\w./:@%+=,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;

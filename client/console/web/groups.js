@@ -140,7 +140,7 @@ function LastHour({ name, coordinator, cluster }) {
       <${Curve} title="Unread" points=${data.points} intervalMs=${data.interval_ms} pick=${(it) => it} show=${(it) => counted(it, 'record')} />
     </section>`;
   }
-  const isElsewhere = data && cluster && coordinator !== cluster.broker_id;
+  const isElsewhere = data && cluster?.is_healthy != null && coordinator !== cluster.broker_id;
   return isElsewhere && html`<p><small>The console of broker ${coordinator} shows the last hour of this group.</small></p>`;
 }
 

@@ -74,7 +74,10 @@ function App({ first }) {
     <header class="top">
       <a class="brand" href="#/" aria-label="Tidemark"><svg viewBox="0 0 16 16" aria-hidden="true"><path d="M1 6q3.5-4 7 0t7 0M1 11q3.5-4 7 0t7 0" /></svg><span>Tidemark</span></a>
       <nav>${link('', 'Cluster')} ${link('topics', 'Topics')} ${link('groups', 'Groups')}</nav>
-      ${cluster && html`<a href="#/" class="health"><span class="pill ${health}">${cluster.is_healthy ? 'healthy' : 'degraded'}</span></a>`}
+      <div class="status">
+        ${cluster?.user && html`<span class="user" title="Logged in as ${cluster.user}">${cluster.user}</span>`}
+        ${cluster?.is_healthy != null && html`<a href="#/" class="health"><span class="pill ${health}">${cluster.is_healthy ? 'healthy' : 'degraded'}</span></a>`}
+      </div>
     </header>
     <main>
       <${Problem} text=${error} />

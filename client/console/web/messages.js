@@ -1,7 +1,7 @@
 // A topic: its messages, newest first, and its partitions and settings.
 
 import { useEffect, useRef, useState } from './hooks.mjs';
-import { ago, count, counted, csvRow, setting, span, time } from './format.js';
+import { ago, count, counted, csvRow, escaped, setting, span, time } from './format.js';
 import { State } from './groups.js';
 import { Command, Dialog, Problem, api, html, query, useApi } from './parts.js';
 import { Whole, WriteDialog, plain } from './record.js';
@@ -125,8 +125,8 @@ function Row({ topic, record, canWrite, isChosen, choose }) {
       ${canWrite && html`<input type="checkbox" checked=${isChosen} onClick=${(event) => event.stopPropagation()} onChange=${choose} aria-label="Choose ${placeOf(record)}" />`}
       <time>${time(record.timestamp_ms)}</time>
       <span class="place" title="partition ${record.partition}, offset ${record.offset}">${placeOf(record)}</span>
-      <span class="key">${plain(record.key) ?? ''}</span>
-      <span class="value">${value == null ? html`<em>tombstone</em>` : value.slice(0, 300)}</span>
+      <span class="key">${escaped(plain(record.key)?.slice(0, 300) ?? '')}</span>
+      <span class="value">${value == null ? html`<em>tombstone</em>` : escaped(value.slice(0, 300))}</span>
     </summary>
     ${isOpen && html`<${Whole} topic=${topic} listed=${record} place=${record} canWrite=${canWrite} />`}
   </details>`;
@@ -241,6 +241,7 @@ function Details({ name, cluster }) {
   const { data, error } = useApi(`topic?${query({ name })}`, 5000);
   if (!data) return html`<${Problem} text=${error} />`;
   const changed = data.settings.filter((setting) => setting.value !== setting.default);
+  const isHidden = data.settings.length === 0;
   return html`
     <h2>Partitions</h2>
     <div class="scroll"><table>
@@ -252,8 +253,9 @@ function Details({ name, cluster }) {
     </table></div>
     <${Readers} name=${name} />
     <h2>Settings</h2>
-    ${changed.length === 0 && html`<p>All have their defaults.</p>`}
-    <div class="card settings">
+    ${isHidden && html`<p>They need the ACL <code>describe-configs</code> for this topic.</p>`}
+    ${!isHidden && changed.length === 0 && html`<p>All have their defaults.</p>`}
+    <div class="card settings" hidden=${isHidden}>
       ${changed.length > 0 && html`<${Settings} of=${changed} />`}
       <details><summary>${changed.length ? 'Those with their defaults' : 'Show them'}</summary>
         <${Settings} of=${data.settings.filter((one) => one.value === one.default)} /></details>

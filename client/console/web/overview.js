@@ -49,11 +49,25 @@ const Broker = ({ broker, isThis }) => html`<tr class=${broker.state === 'ok' ? 
   <td class="number wide"><${Disk} free=${broker.disk_free_bytes} total=${broker.disk_total_bytes} /></td>
 </tr>`;
 
+const Brokers = ({ cluster }) => html`
+  <h2>Brokers</h2>
+  <div class="scroll"><table>
+    <thead><tr><th>Id</th><th>Address</th><th>State</th><th class="wide">Rack</th><th class="number wide">Disk</th></tr></thead>
+    <tbody>${cluster.brokers.map((broker) => html`<${Broker} key=${broker.id} broker=${broker} isThis=${broker.id === cluster.broker_id} />`)}</tbody>
+  </table></div>`;
+
+/** For a user who may not describe the cluster. */
+const Restricted = ({ cluster }) => html`
+  <h1>Cluster</h1>
+  <p class="about">You can see <a href="#/topics">${counted(cluster.topics, 'topic')}</a>. Health, traffic and disks need the ACL <code>describe cluster</code>.</p>
+  <${Brokers} cluster=${cluster} />`;
+
 export function Overview({ cluster }) {
   // The first topic does not take away the lines that are being followed.
   const isNew = useRef(false);
   isNew.current ||= cluster?.topics === 0;
   if (!cluster) return html`<p class="loading">Asking the brokers…</p>`;
+  if (cluster.is_healthy === null) return html`<${Restricted} cluster=${cluster} />`;
   const tone = cluster.is_healthy ? 'good' : 'bad';
   return html`
     <div class="state">
@@ -65,13 +79,9 @@ export function Overview({ cluster }) {
     </div>
     <ul class="problems">${cluster.problems.map((text) => html`<li class="bad">${text}</li>`)}${cluster.notes.map((text) => html`<li>${text}</li>`)}</ul>
     <${Command} cluster=${cluster} words=${['cluster', 'health']} />
-    ${isNew.current && html`<${Begin} address=${cluster.address} />`}
+    ${isNew.current && !cluster.user && html`<${Begin} address=${cluster.address} />`}
     <h2>The last hour <small>of broker ${cluster.broker_id}</small></h2>
     <${Curves} />
-    <h2>Brokers</h2>
-    <div class="scroll"><table>
-      <thead><tr><th>Id</th><th>Address</th><th>State</th><th class="wide">Rack</th><th class="number wide">Disk</th></tr></thead>
-      <tbody>${cluster.brokers.map((broker) => html`<${Broker} key=${broker.id} broker=${broker} isThis=${broker.id === cluster.broker_id} />`)}</tbody>
-    </table></div>
+    <${Brokers} cluster=${cluster} />
     <${Command} cluster=${cluster} words=${['broker', 'list']} />`;
 }

@@ -20,6 +20,9 @@ export async function api(path, change) {
   } catch {
     throw new Error('the broker does not answer');
   }
+  // Refusals of a login are plain text.
+  const isPlain = response.headers.get('content-type')?.startsWith('text/plain');
+  if (!response.ok && isPlain) throw new Error(await response.text());
   const answer = await response.json().catch(() => null);
   if (response.ok && answer !== null) return answer;
   throw new Error(answer?.error ?? `the broker answered with status ${response.status}`);

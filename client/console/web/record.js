@@ -1,7 +1,7 @@
 // One record: folded in a list, or whole; and the form that writes one.
 
 import { useState } from './hooks.mjs';
-import { bytes, counted, time } from './format.js';
+import { bytes, counted, escaped, isPrintable, time, visible } from './format.js';
 import { Dialog, Problem, api, html, query, useApi } from './parts.js';
 
 /** Text, or the digits of bytes that are none. */
@@ -10,7 +10,7 @@ export const plain = (text) => (text == null ? null : text.text ?? text.hex);
 /** JSON in colours, folded below the second level. */
 function Json({ value, level = 0 }) {
   if (value === null || typeof value !== 'object') {
-    return html`<span class="json-${value === null ? 'null' : typeof value}">${JSON.stringify(value)}</span>`;
+    return html`<span class="json-${value === null ? 'null' : typeof value}">${visible(JSON.stringify(value))}</span>`;
   }
   const isList = Array.isArray(value);
   const entries = Object.entries(value);
@@ -19,7 +19,7 @@ function Json({ value, level = 0 }) {
   return html`<details open=${level < 2} class="json">
     <summary>${open}<span class="folded"> ${counted(entries.length, isList ? 'item' : 'field')} ${close}</span></summary>
     <div>${entries.map(([name, one]) => html`<div key=${name}>
-      ${!isList && html`<span class="json-key">${JSON.stringify(name)}</span>: `}<${Json} value=${one} level=${level + 1} />
+      ${!isList && html`<span class="json-key">${visible(JSON.stringify(name))}</span>: `}<${Json} value=${one} level=${level + 1} />
     </div>`)}</div>${close}
   </details>`;
 }
@@ -49,7 +49,8 @@ function Value({ name, text }) {
     }
   }
   const shown = value === undefined
-    ? html`<pre>${text.text ?? dump(text.hex)}</pre>`
+    ? html`<pre>${text.text == null ? dump(text.hex) : escaped(text.text)}</pre>
+      ${!isPrintable(text.text ?? '') && html`<p><em>unprintable characters are escaped</em></p>`}`
     : html`<div class="tree"><${Json} value=${value} /></div>`;
   return html`${shown}${text.is_cut && html`<p><em>cut: the whole ${name} has ${bytes(text.size)}</em></p>`}`;
 }
@@ -72,7 +73,7 @@ export function Whole({ topic, listed, place, canWrite, isAlone }) {
       <dt>Time</dt><dd>${time(record.timestamp_ms, true)}</dd>
       <dt>Key</dt><dd><${Value} name="key" text=${record.key} /></dd>
       ${record.headers.length > 0 && html`<dt>Headers</dt><dd><dl class="pairs">
-        ${record.headers.map(([name, value], at) => html`<dt key=${`${at}n`}>${name}</dt><dd key=${at}>${plain(value) ?? html`<em>null</em>`}</dd>`)}
+        ${record.headers.map(([name, value], at) => html`<dt key=${`${at}n`}>${escaped(name)}</dt><dd key=${at}>${value ? escaped(plain(value)) : html`<em>null</em>`}</dd>`)}
       </dl></dd>`}
       <dt>Value</dt><dd>${record.value ? html`<${Value} name="value" text=${record.value} />` : html`<em>none: a tombstone, which deletes the key in compacted topics</em>`}</dd>
     </dl>
@@ -90,7 +91,7 @@ const parseHeaders = (text) =>
 
 /** Writes a new record, or an old one again: as it was, byte for byte, or changed. */
 export function WriteDialog({ topic, original, record, onClose }) {
-  const isText = !record || !record.is_cut && [record.key, record.value, ...record.headers.map(([, value]) => value)].every((text) => text == null || text.text != null);
+  const isText = !record || !record.is_cut && [record.key, record.value, ...record.headers.map(([, value]) => value)].every((text) => text == null || (text.text != null && isPrintable(text.text)));
   const [isSame, setSame] = useState(Boolean(original));
   const [state, setState] = useState({});
   const send = async (event) => {

@@ -1,19 +1,25 @@
-//! Who may use the HTTP port of a secured broker: callers on this machine, and users that may see the cluster.
+//! Who may use the HTTP port where ACLs are enforced.
 //!
-//! `/health` is for all: the probes of an orchestrator have no password.
+//! - `/health` is open: the probes of an orchestrator have no password.
+//! - `/metrics` needs the ACL `describe cluster`, except for direct requests from localhost.
+//! - Everything else needs a login, and the console acts with that user's ACLs.
 
 use std::{
-    net::SocketAddr,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{Arc, OnceLock, Weak},
 };
 
 use axum::{
     extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, HeaderValue, Method, StatusCode, header, request::Parts},
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts},
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use tidemark_protocol::{messages::Operation, scram::from_text};
+use tidemark_console::User;
+use tidemark_protocol::{
+    messages::{ActForRequest, Operation},
+    scram::from_text,
+};
 
 use super::entrance::Visitor;
 use crate::{
@@ -25,18 +31,35 @@ use crate::{
 
 /// Asks a browser for a password, and tells Prometheus that it needs one.
 const CHALLENGE: &str = "Basic realm=\"tidemark\", charset=\"UTF-8\"";
+/// Headers by which a proxy shows that it forwards a request, and beginnings of further ones.
+const FORWARDING_HEADERS: [&str; 6] =
+    ["forwarded", "via", "x-real-ip", "x-client-ip", "true-client-ip", "cf-connecting-ip"];
+const FORWARDING_PREFIXES: [&str; 3] = ["x-forwarded", "x-original-", "x-envoy-"];
+
+const LOG_IN: &str = "log in as a user of the cluster; `tidemark user create` makes one";
+const USE_HTTPS: &str =
+    "this cluster enforces ACLs: use https:// at the same address, and log in as one of its users";
+const NO_TLS: &str = "this cluster enforces ACLs, so this page needs a login, and a login needs HTTPS: \
+                      set `security_dir` on the broker";
 
 /// Decides for the HTTP port, which serves before there is a broker. Clones are the same gate.
 #[derive(Clone, Debug, Default)]
 pub struct Gate {
     is_secured: bool,
+    closes_local_metrics: bool,
     broker: Arc<OnceLock<Weak<Broker>>>,
 }
 
 impl Gate {
-    /// `is_secured`: whether the broker has a `security_dir`. Without one all callers may do everything.
+    /// `is_secured`: whether the broker has a `security_dir`. Without one nobody can log in.
     pub fn new(is_secured: bool) -> Self {
-        Self { is_secured, broker: Arc::default() }
+        Self { is_secured, ..Self::default() }
+    }
+
+    /// Applies the setting `anonymous_local_metrics`, which is on by default.
+    #[must_use]
+    pub fn with_anonymous_local_metrics(self, is_allowed: bool) -> Self {
+        Self { closes_local_metrics: !is_allowed, ..self }
     }
 
     /// From now on this broker decides.
@@ -58,48 +81,85 @@ impl Gate {
         self.broker.get()?.upgrade()
     }
 
-    async fn check(&self, visitor: &Visitor, request: &Parts) -> Result<(), Refusal> {
-        let is_local = visitor.address.ip().to_canonical().is_loopback();
-        if !self.is_secured || is_local || request.uri.path().starts_with("/health/") {
-            return Ok(());
+    /// The user whose ACLs apply to the request; `None`: no ACL does.
+    async fn check(&self, visitor: &Visitor, request: &Parts) -> Result<Option<User>, Refusal> {
+        let is_metrics = request.uri.path() == "/metrics";
+        // Without certificates no scraper could log in.
+        let is_exempt =
+            !self.is_secured || is_direct_and_local(visitor.address.ip(), &request.headers);
+        if request.uri.path().starts_with("/health/")
+            || (is_metrics && is_exempt && !self.closes_local_metrics)
+        {
+            return Ok(None);
         }
         let Some(broker) = self.broker() else {
             let why = "the broker is starting or stopping; until it serves, only /health answers";
-            return Err(Refusal(StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
+            let refusal = Refusal(StatusCode::SERVICE_UNAVAILABLE, why.to_owned());
+            return if self.is_secured { Err(refusal) } else { Ok(None) };
         };
         // Metrics are needed most when a node finds no controller. For them the rules at hand will do.
-        if request.uri.path() != "/metrics" {
+        if !is_metrics {
             let known = broker.require_rules(&visitor.identity);
             known.map_err(|failure| Refusal(StatusCode::SERVICE_UNAVAILABLE, failure.message))?;
         }
         if !broker.demands_certificates() && !broker.image().access().enforced {
-            return Ok(());
+            return Ok(None);
         }
-        let mut caller = Caller {
-            local_address: visitor.reached,
-            peer_ip: visitor.address.ip(),
-            identity: visitor.identity.clone(),
+        let caller = self.authenticate(&broker, visitor, &request.headers).await?;
+        let access = Arc::clone(broker.image().access());
+        if is_metrics && caller.may(&access, Operation::Describe, CLUSTER) {
+            return Ok(None);
+        }
+        let principal = match &caller.identity {
+            Identity::Anonymous => return Err(self.demand_login(visitor)),
+            Identity::Administrator | Identity::Node(_) => return Ok(None),
+            Identity::User(name, _) => ActForRequest::user(&**name, caller.peer_ip),
+            Identity::External(name) => ActForRequest::external(&**name, caller.peer_ip),
         };
-        if let Some(message) = credentials(&request.headers) {
-            if !visitor.is_secure {
-                return Err(Refusal::insecure());
-            }
-            caller.identity = log_in(&broker, &message, visitor.address).await?;
+        if is_metrics {
+            let why = caller.refusal(Operation::Describe, CLUSTER).message;
+            return Err(Refusal(StatusCode::FORBIDDEN, why));
         }
-        // The console acts as the administrator.
-        let is_read = matches!(request.method, Method::GET | Method::HEAD);
-        let operation = if is_read { Operation::Describe } else { Operation::Alter };
-        if caller.may(broker.image().access(), operation, CLUSTER) {
-            return Ok(());
-        }
-        Err(match caller.identity {
-            Identity::Anonymous if !visitor.is_secure => Refusal::insecure(),
-            Identity::Anonymous => {
-                Refusal(StatusCode::UNAUTHORIZED, "log in as a user of the cluster".to_owned())
-            }
-            _ => Refusal(StatusCode::FORBIDDEN, caller.refusal(operation, CLUSTER).message),
-        })
+        let may = move |operation, kind, name: &str| caller.may(&access, operation, (kind, name));
+        Ok(Some(User::new(principal, may)))
     }
+
+    /// The caller, by its password or else by its certificate.
+    async fn authenticate(
+        &self,
+        broker: &Broker,
+        visitor: &Visitor,
+        headers: &HeaderMap,
+    ) -> Result<Caller, Refusal> {
+        let identity = match credentials(headers) {
+            Some(_) if !visitor.is_secure => return Err(self.demand_login(visitor)),
+            Some(message) => log_in(broker, &message, visitor.address).await?,
+            None => visitor.identity.clone(),
+        };
+        Ok(Caller { local_address: visitor.reached, peer_ip: visitor.address.ip(), identity })
+    }
+
+    /// Asks for a password only where it would be encrypted.
+    fn demand_login(&self, visitor: &Visitor) -> Refusal {
+        let (status, why) = if visitor.is_secure {
+            (StatusCode::UNAUTHORIZED, LOG_IN)
+        } else {
+            (StatusCode::FORBIDDEN, if self.is_secured { USE_HTTPS } else { NO_TLS })
+        };
+        Refusal(status, why.to_owned())
+    }
+}
+
+/// Whether a program on this machine sent the request itself. Other loopback addresses do not count:
+/// Istio's sidecar forwards from 127.0.0.6.
+fn is_direct_and_local(peer: IpAddr, headers: &HeaderMap) -> bool {
+    let is_forwarding = |name: &HeaderName| {
+        FORWARDING_HEADERS.contains(&name.as_str())
+            || FORWARDING_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix))
+    };
+    let peer = peer.to_canonical();
+    (peer == Ipv4Addr::LOCALHOST || peer == Ipv6Addr::LOCALHOST)
+        && !headers.keys().any(is_forwarding)
 }
 
 pub(super) async fn check(
@@ -109,23 +169,20 @@ pub(super) async fn check(
     next: Next,
 ) -> Response {
     let _in_progress = visitor.visit.request();
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     match gate.check(&visitor, &parts).await {
-        Ok(()) => next.run(Request::from_parts(parts, body)).await,
+        Ok(user) => {
+            if let Some(user) = user {
+                parts.extensions.insert(user);
+            }
+            next.run(Request::from_parts(parts, body)).await
+        }
         Err(refusal) => refusal.into_response(),
     }
 }
 
 /// Why a caller gets nothing, and what to do.
 struct Refusal(StatusCode, String);
-
-impl Refusal {
-    fn insecure() -> Self {
-        let why =
-            "this cluster enforces its rules: connect by https, as a user that may see the cluster";
-        Self(StatusCode::FORBIDDEN, why.to_owned())
-    }
-}
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
@@ -154,4 +211,16 @@ async fn log_in(broker: &Broker, message: &[u8], client: SocketAddr) -> Result<I
     let Step::End(end) = step else { unreachable!("PLAIN has one message") };
     let decided = Arc::clone(&broker.logins).decide(end, Sasl::Plain, client.ip()).await;
     decided.map(|accepted| accepted.identity).map_err(|why| Refusal(StatusCode::UNAUTHORIZED, why))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_two_localhost_addresses_are_local() {
+        let is_local = |peer: &str| is_direct_and_local(peer.parse().unwrap(), &HeaderMap::new());
+        assert!(["127.0.0.1", "::1", "::ffff:127.0.0.1"].into_iter().all(is_local));
+        assert!(!["127.0.0.6", "::ffff:127.0.0.6", "::6", "10.0.0.1"].into_iter().any(is_local));
+    }
 }

@@ -1,0 +1,91 @@
+//! Whom a request is served for, and the client that acts with that user's ACLs.
+
+use std::{convert::Infallible, fmt, sync::Arc};
+
+use axum::{extract::FromRequestParts, http::request::Parts};
+use tidemark_client::{Admin, Client};
+use tidemark_protocol::messages::{ActForRequest, Operation, ResourceKind};
+
+use crate::{Console, failure::Failure};
+
+/// The cluster's name in ACLs.
+const CLUSTER: &str = "kafka-cluster";
+/// Longest part of a user's name in a group's history of offset changes, which takes 249 bytes.
+const AUTHOR_BYTES_MAX: usize = 200;
+
+type Authorizer = dyn Fn(Operation, ResourceKind, &str) -> bool + Send + Sync;
+
+/// An authenticated user. The server in front of [`Console::router`] adds it to the extensions of a
+/// request, and the console then acts with this user's ACLs instead of its own.
+#[derive(Clone)]
+pub struct User {
+    principal: ActForRequest,
+    authorizer: Arc<Authorizer>,
+}
+
+impl User {
+    /// `authorizer` tells whether ACLs allow the user an operation on a resource. It guards what the
+    /// console serves from its own memory; the brokers authorize everything else.
+    pub fn new(
+        principal: ActForRequest,
+        authorizer: impl Fn(Operation, ResourceKind, &str) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self { principal, authorizer: Arc::new(authorizer) }
+    }
+}
+
+impl fmt::Debug for User {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("User").field("principal", &self.principal).finish_non_exhaustive()
+    }
+}
+
+/// The console as the sender of one request may use it. Handlers get their client only from here.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) console: Console,
+    /// `None`: no login is required, or the sender is the administrator.
+    pub(crate) user: Option<User>,
+}
+
+impl FromRequestParts<Console> for Session {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Infallible> {
+        Ok(Self { console: console.clone(), user: parts.extensions.get().cloned() })
+    }
+}
+
+impl Session {
+    pub(crate) async fn client(&self) -> Result<Client, Failure> {
+        let principal = self.user.as_ref().map(|user| &user.principal);
+        let slot = self.console.clients().slot(principal);
+        slot.get_or_try_init(|| self.console.connect(principal)).await.cloned()
+    }
+
+    pub(crate) async fn admin(&self) -> Result<Admin, Failure> {
+        Ok(self.client().await?.admin())
+    }
+
+    pub(crate) fn user_name(&self) -> Option<&str> {
+        self.user.as_ref().map(|user| user.principal.user.as_str())
+    }
+
+    /// Who made a change, for a group's history.
+    pub(crate) fn author(&self) -> String {
+        self.user_name().map_or_else(
+            || "console".to_owned(),
+            |name| format!("{} (console)", &name[..name.floor_char_boundary(AUTHOR_BYTES_MAX)]),
+        )
+    }
+
+    /// Asking first also keeps a page that polls from filling the brokers' logs with refusals.
+    pub(crate) fn may(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
+        self.user.as_ref().is_none_or(|user| (user.authorizer)(operation, kind, name))
+    }
+
+    /// The right that `/metrics` needs, too.
+    pub(crate) fn may_describe_cluster(&self) -> bool {
+        self.may(Operation::Describe, ResourceKind::Cluster, CLUSTER)
+    }
+}
