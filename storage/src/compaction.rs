@@ -14,9 +14,11 @@
 //! This module only writes smaller copies of segments, one for several neighbours where the caller
 //! asks for it. `log::compact` decides when and which, and replaces the segments. The caller passes
 //! the aborted transactions, and only segments without open ones.
-//! Records of aborted transactions are removed, and the markers that end transactions are kept.
+//! Records of aborted transactions are removed, and markers some time after the last record of
+//! their transaction; see [`markers`].
 
 mod latest;
+mod markers;
 mod rewrite;
 
 use std::{
@@ -34,6 +36,7 @@ pub use self::rewrite::AbortedRange;
 use self::rewrite::is_aborted;
 pub(crate) use self::{
     latest::LatestOffsets,
+    markers::{LastBatches, Rewriter},
     rewrite::{Rules, Tombstones, empty_from},
 };
 use crate::{
@@ -95,6 +98,18 @@ pub(crate) fn note_keys<D: Disk>(
     Ok(None)
 }
 
+/// Adds the batches of a segment to `last`. Reads only their headers.
+pub(crate) fn note_last_batches<D: Disk>(
+    segment: &Arc<Segment<D>>,
+    last: &mut LastBatches,
+) -> Result<(), StorageError> {
+    let mut batches = Batches::new(segment)?;
+    while let Some(header) = batches.next_header()? {
+        last.note(&header);
+    }
+    Ok(())
+}
+
 /// What the rules leave of a segment.
 #[derive(Debug, Default)]
 pub(crate) struct Preview {
@@ -105,18 +120,21 @@ pub(crate) struct Preview {
     /// The time of the oldest batch that has records. `None`: no records are left.
     pub oldest_ms: Option<TimestampMs>,
     pub tombstones: Tombstones,
+    /// The rewriter as it was at the start of the segment.
+    pub rewriter: Rewriter,
 }
 
-/// Applies the rules to a segment, and writes nothing.
+/// Applies the rules to a segment, and writes nothing. `rewriter` has seen all segments before it.
 pub(crate) fn preview<D: Disk>(
     segment: &Arc<Segment<D>>,
+    rewriter: &mut Rewriter,
     rules: &Rules<'_>,
 ) -> Result<Preview, StorageError> {
     let (mut batches, mut joined) = (Batches::new(segment)?, Joined::default());
-    let mut preview = Preview::default();
+    let mut preview = Preview { rewriter: rewriter.clone(), ..Preview::default() };
     while let Some(batch) = batches.next()? {
         let rewritten =
-            rewrite::rewrite(&batch, rules).map_err(|error| unreadable(&batch, &error))?;
+            rewriter.rewrite(&batch, rules).map_err(|error| unreadable(&batch, &error))?;
         preview.changes |= rewritten.changed;
         preview.tombstones = preview.tombstones.and(rewritten.tombstones);
         let header = parse(&rewritten.bytes);
@@ -124,7 +142,7 @@ pub(crate) fn preview<D: Disk>(
             let oldest_ms = preview.oldest_ms.unwrap_or(TimestampMs::MAX);
             preview.oldest_ms = Some(oldest_ms.min(header.max_timestamp));
         }
-        let complete = joined.push(rewritten.bytes);
+        let complete = joined.push(rewritten.bytes, rules);
         preview.bytes += complete.iter().flatten().map(|batch| batch.len() as u64).sum::<u64>();
     }
     preview.bytes += joined.empty.map_or(0, |batch| batch.len() as u64);
@@ -132,11 +150,13 @@ pub(crate) fn preview<D: Disk>(
 }
 
 /// Applies the rules to segments that follow each other without a gap, and writes what is left of
-/// them into one file. `bytes` is the sum of their [`Preview::bytes`].
+/// them into one file. `bytes` is the sum of their [`Preview::bytes`], and `rewriter` the
+/// [`Preview::rewriter`] of the first.
 pub(crate) fn clean<D: Disk>(
     disk: &D,
     segments: &[Arc<Segment<D>>],
     bytes: u64,
+    mut rewriter: Rewriter,
     rules: &Rules<'_>,
     index_interval_bytes: u64,
 ) -> Result<CleanedSegment<D::File>, StorageError> {
@@ -161,8 +181,8 @@ pub(crate) fn clean<D: Disk>(
         let mut batches = Batches::new(segment)?;
         while let Some(batch) = batches.next()? {
             let rewritten =
-                rewrite::rewrite(&batch, rules).map_err(|error| unreadable(&batch, &error))?;
-            output.push(rewritten.bytes)?;
+                rewriter.rewrite(&batch, rules).map_err(|error| unreadable(&batch, &error))?;
+            output.push(rewritten.bytes, rules)?;
         }
     }
     let old_bytes = first.file()?.file.len();
@@ -178,6 +198,13 @@ fn corrupt(start: Offset, end: Offset) -> StorageError {
     ReadError::Corrupt { range: start..end }.into()
 }
 
+fn walk_failed(error: WalkError, offset: Offset) -> StorageError {
+    match error {
+        WalkError::Disk(error) => StorageError::Disk(error),
+        WalkError::NoBatch => corrupt(offset, offset + 1),
+    }
+}
+
 /// Iterates over the batches of a sealed segment. Verifies them, and that there are no gaps.
 struct Batches<D: Disk> {
     walk: Walk<D>,
@@ -190,12 +217,19 @@ impl<D: Disk> Batches<D> {
         Ok(Self { walk, expected: segment.base })
     }
 
+    /// Moves past the next batch without verifying it.
+    fn next_header(&mut self) -> Result<Option<BatchHeader>, StorageError> {
+        let header = self.walk.peek().map_err(|error| walk_failed(error, self.expected))?;
+        if let Some(header) = &header {
+            self.walk.skip(header);
+            self.expected = header.next_offset();
+        }
+        Ok(header)
+    }
+
     fn next(&mut self) -> Result<Option<Batch>, StorageError> {
         let expected = self.expected;
-        let failed = |error| match error {
-            WalkError::Disk(error) => StorageError::Disk(error),
-            WalkError::NoBatch => corrupt(expected, expected + 1),
-        };
+        let failed = |error| walk_failed(error, expected);
         let Some(header) = self.walk.peek().map_err(failed)? else { return Ok(None) };
         let batch = self.walk.batch(&header).map_err(failed)?;
         if header.base_offset != expected || batch.verify_crc().is_err() {
@@ -220,7 +254,7 @@ struct Output<F> {
     joined: Joined,
 }
 
-/// Merges neighbouring empty batches.
+/// Merges neighbouring empty batches, except for the last one of an active producer.
 #[derive(Default)]
 struct Joined {
     /// The last batch if it is empty. It is held back, because it can be merged with the next one
@@ -230,26 +264,26 @@ struct Joined {
 
 impl Joined {
     /// Adds a batch. Returns those that are complete.
-    fn push(&mut self, batch: Bytes) -> [Option<Bytes>; 2] {
+    fn push(&mut self, batch: Bytes, rules: &Rules<'_>) -> [Option<Bytes>; 2] {
         let header = parse(&batch);
         let before = self.empty.take();
+        if header.record_count > 0 || rules.last_batches.contains(&header) {
+            return [before, Some(batch)];
+        }
         let merged =
             before.as_ref().and_then(|before| rewrite::merge_empty(&parse(before), &header));
         if merged.is_some() {
             self.empty = merged;
             return [None, None];
         }
-        if header.record_count == 0 {
-            self.empty = Some(batch);
-            return [before, None];
-        }
-        [before, Some(batch)]
+        self.empty = Some(batch);
+        [before, None]
     }
 }
 
 impl<F: DiskFile> Output<F> {
-    fn push(&mut self, batch: Bytes) -> Result<(), StorageError> {
-        self.joined.push(batch).iter().flatten().try_for_each(|batch| self.put(batch))
+    fn push(&mut self, batch: Bytes, rules: &Rules<'_>) -> Result<(), StorageError> {
+        self.joined.push(batch, rules).iter().flatten().try_for_each(|batch| self.put(batch))
     }
 
     fn put(&mut self, batch: &[u8]) -> Result<(), StorageError> {

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use tidemark_controller::{Feature, FeatureLevel};
 use tidemark_protocol::TopicPartition;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -16,6 +17,10 @@ use crate::{
         tasks::Shutdown,
     },
 };
+
+/// An earlier release that opens the log again would trust a summary from before the removal.
+const MARKER_REMOVAL: Feature = Feature::new(FeatureLevel::V3, "removing transaction markers");
+const RAISE_LEVEL_TIMEOUT_MS: u32 = 2_000;
 
 /// Compacts every `retention_interval`, until shutdown.
 pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
@@ -44,10 +49,22 @@ fn compacted(node: &Node) -> Vec<TopicPartition> {
     ids.collect()
 }
 
+/// Raises the feature level only when there is a marker to remove: until then a downgrade works.
+async fn may_remove_markers(node: &Node, is_needed: bool) -> bool {
+    if !is_needed {
+        return node.image().has_feature(&MARKER_REMOVAL);
+    }
+    let raised = node.require_feature(&MARKER_REMOVAL, RAISE_LEVEL_TIMEOUT_MS).await;
+    raised.inspect_err(|failure| tracing::info!(%failure, "compaction keeps markers")).is_ok()
+}
+
 async fn compact(node: &Node, partition: TopicPartition) {
     let Some(view) = node.partitions.get(partition) else { return };
     let begun = view.shard.ask(|reply| Command::BeginCompaction { partition, reply }).await;
-    let Ok(Some(job)) = begun else { return };
+    let Ok(Some(mut job)) = begun else { return };
+    if may_remove_markers(node, job.has_expired_markers()).await {
+        job = job.removing_markers();
+    }
     let tasks = node.tasks.clone();
     let rewrite = move || {
         let rewritten = |end| tasks.report(Report::Compacted(Compacted::Rewritten(partition, end)));

@@ -116,8 +116,13 @@ impl Producers {
         self.stored_end = 0;
         if let Some(Summary { end_offset, content }) = log.summary() {
             match ProducerStates::from_snapshot(&content) {
+                // Compaction may have removed the marker of such a transaction since.
+                Ok(states)
+                    if end_offset < log.removals_end()
+                        && states.open_transactions().next().is_some() => {}
                 Ok(states) if states.next_offset() <= end_offset => {
                     self.states = states;
+                    self.forget_aborted_without_marker(log)?;
                     (offset, self.stored_end) = (end_offset, end_offset);
                     self.summary_bytes = content.len() as u64;
                 }
@@ -148,6 +153,29 @@ impl Producers {
             }
         }
         Ok(())
+    }
+
+    /// Forgets the aborted transactions of a summary whose marker compaction has removed since. A
+    /// Kafka consumer that is told of one skips all of its producer's batches up to the next abort
+    /// marker, committed ones included.
+    fn forget_aborted_without_marker(&mut self, log: &Log) -> Result<(), DiskError> {
+        let (reader, removals_end, mut outcome) = (log.reader(), log.removals_end(), Ok(()));
+        self.states.retain_aborted(|&AbortedTransaction { last_offset: marker, .. }| {
+            if marker >= removals_end || outcome.is_err() {
+                return true;
+            }
+            match reader.read(marker, log.log_end_offset(), 1, Residency::Any) {
+                Ok(ReadOutcome::Batches { bytes, .. }) => {
+                    BatchHeader::parse(&bytes).ok().is_none_or(|header| header.is_control())
+                }
+                Err(ReadError::Disk(error)) => {
+                    outcome = Err(error);
+                    true
+                }
+                Ok(ReadOutcome::Cold) | Err(_) => true,
+            }
+        });
+        outcome
     }
 
     /// Whether a leader appends these batches, or has them already. `guard`: the coordinator of their transaction has
@@ -262,6 +290,17 @@ impl Producers {
         self.states.all_aborted()
     }
 
+    pub(crate) fn ids(&self) -> Vec<i64> {
+        self.states.producers().map(|(producer_id, _)| producer_id).collect()
+    }
+
+    /// Forgets the aborted transactions whose records compaction has removed. A later pass may then
+    /// remove their markers.
+    pub(crate) fn compacted(&mut self, log: &Log) {
+        let cleaned_end = log.cleaned_end();
+        self.states.retain_aborted(|one| one.last_offset >= cleaned_end);
+    }
+
     /// Records what a leader appended from `base_offset` on.
     pub(crate) fn appended(&mut self, batches: &[Batch], base_offset: Offset) {
         let mut base_offset = base_offset;
@@ -313,7 +352,11 @@ impl Producers {
         let end_offset = log.log_end_offset();
         let every = SUMMARY_EVERY_BYTES.max(SUMMARY_EVERY_LENGTHS * self.summary_bytes);
         let is_early = may_be_early && was_quiet && !self.states.is_empty();
-        let is_due = self.bytes_since >= every || (is_early && self.stored_end < end_offset);
+        // A restart may have to ignore a summary from before a removed marker.
+        let is_outdated = !self.states.is_empty()
+            && (self.stored_end + 1..=end_offset).contains(&log.removals_end());
+        let is_due =
+            self.bytes_since >= every || is_outdated || (is_early && self.stored_end < end_offset);
         if is_due && self.prepared.is_none() && end_offset > self.stored_end {
             let content = self.states.to_snapshot();
             (self.bytes_since, self.summary_bytes) = (0, content.len() as u64);

@@ -107,7 +107,7 @@ pub(crate) async fn read_replica(
     let last_stable_offset = view.last_stable_offset();
     let high_watermark = view.high_watermark();
     let log_start_offset = view.reader.log_start_offset();
-    let (end, stable) = match isolation {
+    let (end, mut stable) = match isolation {
         Isolation::ReadUncommitted => (high_watermark, None),
         Isolation::ReadCommitted => {
             (last_stable_offset, Some(StablePart { last_stable_offset, aborted: Vec::new() }))
@@ -122,11 +122,21 @@ pub(crate) async fn read_replica(
         // under an earlier leader must wait, and not be told that its offset is out of range.
         return Ok(Read::new((FileSlice::default(), offset), ends, leader_epoch, stable));
     }
-    let (bytes, next_offset) =
-        read_batches(pool, view, Reader::slice_records, offset..end, max_bytes, metrics).await?;
-    let stable = stable
-        .map(|stable| StablePart { aborted: aborted(view, &bytes, offset, next_offset), ..stable });
-    Ok(Read::new((bytes, next_offset), ends, leader_epoch, stable))
+    loop {
+        let version = view.aborted_version();
+        let (bytes, next_offset) =
+            read_batches(pool, view, Reader::slice_records, offset..end, max_bytes, metrics)
+                .await?;
+        if let Some(stable) = &mut stable {
+            stable.aborted = aborted(view, &bytes, offset, next_offset);
+            if view.aborted_version() != version {
+                // Compaction or retention has replaced what was read, and the list may lack
+                // transactions that have records in it.
+                continue;
+            }
+        }
+        return Ok(Read::new((bytes, next_offset), ends, leader_epoch, stable));
+    }
 }
 
 impl Read {

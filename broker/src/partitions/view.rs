@@ -44,6 +44,7 @@ pub(crate) struct PartitionView {
     /// Aborted transactions, ordered by their end. Most partitions never have any.
     aborted: RwLock<VecDeque<AbortedTransaction>>,
     has_aborted: AtomicBool,
+    aborted_version: AtomicU64,
     /// The epoch in which this broker leads, plus one.
     leadership: AtomicU64,
     /// Whether the high watermark has reached what consumers may have seen under an earlier leader.
@@ -75,6 +76,7 @@ impl PartitionView {
             acknowledged: AtomicU64::new(0),
             aborted: RwLock::default(),
             has_aborted: AtomicBool::new(false),
+            aborted_version: AtomicU64::new(0),
             leadership: AtomicU64::new(NOT_LEADING),
             watermark_known: AtomicBool::new(false),
             followers: Mutex::default(),
@@ -139,6 +141,12 @@ impl PartitionView {
         let first = aborted.partition_point(|one| one.last_offset < offsets.start);
         let rest = aborted.iter().skip(first);
         rest.filter(|one| one.first_offset < offsets.end).copied().collect()
+    }
+
+    /// Changes whenever aborted transactions are forgotten. That happens after their records have
+    /// left the log, but a read that began earlier may still hold them.
+    pub(crate) fn aborted_version(&self) -> u64 {
+        self.aborted_version.load(Ordering::Acquire)
     }
 
     /// Checks that this broker leads the partition, and in the expected epoch if the caller names
@@ -231,7 +239,8 @@ impl PartitionView {
     /// moves past them.
     pub(crate) fn set_aborted(&self, all: &VecDeque<AbortedTransaction>) {
         let mut aborted = self.aborted.write().unwrap_or_else(PoisonError::into_inner);
-        aborted.clone_from(all);
+        self.aborted_version.fetch_add(1, Ordering::Release);
+        *aborted = all.clone();
         self.has_aborted.store(!aborted.is_empty(), Ordering::Release);
     }
 

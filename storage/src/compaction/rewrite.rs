@@ -20,7 +20,7 @@ use tidemark_protocol::{
     limits,
 };
 
-use super::latest::LatestOffsets;
+use super::{latest::LatestOffsets, markers::LastBatches};
 
 /// Records of an aborted transaction: those of one producer in a range of offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,12 +30,16 @@ pub struct AbortedRange {
 }
 
 /// Whether a batch belongs to an aborted transaction. A batch belongs to one transaction or to
-/// none.
+/// none. `aborted` is sorted by producer and first offset.
 pub(crate) fn is_aborted(aborted: &[AbortedRange], header: &BatchHeader) -> bool {
+    let batch = (header.producer_id, header.base_offset);
+    let before = || aborted.partition_point(|one| (one.producer_id, one.offsets.start) <= batch);
     let is_its = |one: &AbortedRange| {
         one.producer_id == header.producer_id && one.offsets.contains(&header.base_offset)
     };
-    header.is_transactional() && !header.is_control() && aborted.iter().any(is_its)
+    header.is_transactional()
+        && !header.is_control()
+        && aborted[..before()].last().is_some_and(is_its)
 }
 
 /// The rules that decide which records are kept.
@@ -44,6 +48,9 @@ pub(crate) struct Rules<'a> {
     pub latest: &'a LatestOffsets,
     /// Records of aborted transactions are removed, whatever their keys are.
     pub aborted: &'a [AbortedRange],
+    pub last_batches: &'a LastBatches,
+    /// Whether transaction markers are dropped after their delete horizon, like tombstones.
+    pub removes_markers: bool,
     /// `latest` was made from the records below this offset. Batches after it do not change.
     pub latest_end: Offset,
     /// For a tombstone below this offset no older record of its key is left. It may be dropped
@@ -64,7 +71,7 @@ pub(crate) struct Rewritten {
     pub tombstones: Tombstones,
 }
 
-/// What happened to the tombstones that are not superseded.
+/// What happened to the tombstones that are not superseded, and to markers without records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tombstones {
     /// The earliest delete horizon that has not passed yet.
@@ -74,6 +81,8 @@ pub(crate) struct Tombstones {
     /// The offset after the last one that was kept although its delete horizon has passed. The next
     /// pass is due when all of these may be dropped.
     pub held_end: Option<Offset>,
+    /// The earliest delete horizon of a marker, whether it has passed or not.
+    pub marker_horizon: Option<TimestampMs>,
 }
 
 impl Tombstones {
@@ -83,6 +92,7 @@ impl Tombstones {
             delete_horizon: self.delete_horizon.into_iter().chain(other.delete_horizon).min(),
             dropped_end: self.dropped_end.max(other.dropped_end),
             held_end: self.held_end.max(other.held_end),
+            marker_horizon: self.marker_horizon.into_iter().chain(other.marker_horizon).min(),
         }
     }
 }
@@ -91,8 +101,7 @@ impl Tombstones {
 pub(crate) fn rewrite(batch: &Batch, rules: &Rules<'_>) -> Result<Rewritten, BatchError> {
     let header = &batch.header;
     let same = |tombstones| Rewritten { bytes: batch.bytes().clone(), changed: false, tombstones };
-    // Markers that end transactions are kept: a replica that reads the log from its start learns
-    // from them which transactions were aborted.
+    // Markers have rules of their own, in `markers.rs`.
     let is_kept = header.record_count == 0 || header.is_control();
     if is_kept || header.next_offset() > rules.latest_end {
         return Ok(same(Tombstones::default()));
@@ -132,6 +141,7 @@ pub(crate) fn rewrite(batch: &Batch, rules: &Rules<'_>) -> Result<Rewritten, Bat
         delete_horizon: horizon.filter(|_| !expired),
         dropped_end,
         held_end: (has_tombstone && expired).then_some(end),
+        marker_horizon: None,
     };
     let complete = kept.len() == header.record_count as usize;
     if complete && (horizon.is_none() || known_horizon.is_some()) {
@@ -152,6 +162,36 @@ pub(crate) fn rewrite(batch: &Batch, rules: &Rules<'_>) -> Result<Rewritten, Bat
         changed: true,
         tombstones: Tombstones { delete_horizon: None, ..tombstones },
     })
+}
+
+/// The batch with all its records and a delete horizon. `None`: they do not fit.
+pub(super) fn with_delete_horizon(
+    batch: &Batch,
+    horizon: TimestampMs,
+    now_ms: TimestampMs,
+) -> Result<Option<Bytes>, BatchError> {
+    let (mut records, mut kept) = (batch.iter_records()?, Vec::new());
+    while let Some(record) = records.next() {
+        kept.push((record?, records.raw_headers()));
+    }
+    encode(batch, &kept, Some(horizon), now_ms)
+}
+
+/// The batch as one that belongs to no transaction. It keeps its producer and its sequences.
+pub(super) fn without_transaction(batch: &[u8]) -> Result<Bytes, BatchError> {
+    let BatchHeader {
+        attributes,
+        last_offset_delta,
+        base_timestamp,
+        max_timestamp,
+        record_count,
+        ..
+    } = BatchHeader::parse(batch)?;
+    let attributes = attributes & !TRANSACTIONAL_BIT;
+    let mut bytes = batch.to_vec();
+    Patch { attributes, last_offset_delta, base_timestamp, max_timestamp, record_count }
+        .apply(&mut bytes);
+    Ok(bytes.into())
 }
 
 const TOO_LARGE: &str = "the batch is too large after compaction, although records were removed";
@@ -222,6 +262,7 @@ fn encode(
 }
 
 const CODEC_BITS: u16 = 0x07;
+const TRANSACTIONAL_BIT: u16 = 0x10;
 
 /// Merges two consecutive empty batches into one. `None` if one of them is not empty, if their
 /// leader epochs differ, or if they cover too many offsets for one batch. Their producers are lost.
@@ -253,7 +294,8 @@ pub(crate) fn empty_from(header: &BatchHeader, offset: Offset) -> Option<Batch> 
     Batch::parse(&mut bytes).ok()
 }
 
-fn empty(
+/// A batch without records or producer.
+pub(super) fn empty(
     base_offset: Offset,
     leader_epoch: LeaderEpoch,
     last_offset_delta: u32,
@@ -347,11 +389,14 @@ fn signed(len: usize) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use tidemark_protocol::batch::{BatchBuilder, Compression, RecordHeader, stamp};
 
     use super::*;
 
     const NOW: TimestampMs = 1_000_000;
+    static NO_PRODUCERS: LazyLock<LastBatches> = LazyLock::new(LastBatches::default);
 
     /// Offsets from 100: a=1, b=2, (no key)=3, a=tombstone, c=4.
     fn batch(codec: Compression) -> Batch {
@@ -380,6 +425,8 @@ mod tests {
         Rules {
             latest,
             aborted: &[],
+            last_batches: &NO_PRODUCERS,
+            removes_markers: false,
             latest_end,
             cleaned_end,
             removals_max,

@@ -30,7 +30,8 @@ use tidemark_protocol::Offset;
 use super::{Log, SegmentList, Shared};
 use crate::{
     compaction::{
-        self, AbortedRange, CleanedSegment, LatestOffsets, Rules, Tombstones, cleaned_path,
+        self, AbortedRange, CleanedSegment, LastBatches, LatestOffsets, Rewriter, Rules,
+        Tombstones, cleaned_path,
     },
     disk::{Disk, DiskError},
     error::StorageError,
@@ -83,6 +84,9 @@ pub struct CompactionJob<D: Disk> {
     limits: Limits,
     keys_max: usize,
     aborted: Vec<AbortedRange>,
+    producer_ids: Vec<i64>,
+    has_expired_markers: bool,
+    removes_markers: bool,
 }
 
 /// Neighbouring segments, and the one that replaces them.
@@ -106,8 +110,8 @@ pub struct CompactionOutcome<D: Disk> {
 pub struct CompactionBounds {
     /// Everything below is committed, and before the start of every open transaction.
     pub decided: Offset,
-    /// Tombstones from here on are kept, because a follower that is copying the log has yet to read
-    /// them. [`Offset::MAX`] if there is none.
+    /// Tombstones and markers from here on are kept, because a follower that is copying the log has
+    /// yet to read them. [`Offset::MAX`] if there is none.
     pub removals_max: Offset,
 }
 
@@ -155,6 +159,30 @@ impl<D: Disk> CompactionJob<D> {
     #[must_use]
     pub fn without(mut self, aborted: Vec<AbortedRange>) -> Self {
         self.aborted = aborted;
+        self.aborted.sort_unstable_by_key(|one| (one.producer_id, one.offsets.start));
+        self
+    }
+
+    /// Keeps the header of the last data batch of these producers, and their last transaction
+    /// marker, so that their state can be rebuilt from the log.
+    #[must_use]
+    pub fn keeping_producers(mut self, producer_ids: Vec<i64>) -> Self {
+        self.producer_ids = producer_ids;
+        self
+    }
+
+    /// Whether the last pass has left transaction markers that are old enough for
+    /// [`Self::removing_markers`] by now.
+    pub fn has_expired_markers(&self) -> bool {
+        self.has_expired_markers
+    }
+
+    /// Removes transaction markers `delete_retention_ms` after the last record of their
+    /// transaction, and raises [`Log::removals_end`] past them. The caller must have stopped telling
+    /// readers of the aborted transactions below [`Log::cleaned_end`].
+    #[must_use]
+    pub fn removing_markers(mut self) -> Self {
+        self.removes_markers = true;
         self
     }
 
@@ -183,9 +211,17 @@ impl<D: Disk> CompactionJob<D> {
                 break;
             }
         }
+        let mut last_batches = LastBatches::of(&self.producer_ids);
+        if last_batches.has_producers() {
+            for segment in &self.segments {
+                compaction::note_last_batches(segment, &mut last_batches)?;
+            }
+        }
         let rules = Rules {
             latest: &latest,
             aborted: &self.aborted,
+            last_batches: &last_batches,
+            removes_markers: self.removes_markers,
             latest_end,
             cleaned_end: self.cleaned_end,
             removals_max: self.removals_max,
@@ -194,12 +230,13 @@ impl<D: Disk> CompactionJob<D> {
         };
         let (mut segments, mut tombstones) = (Vec::new(), Tombstones::default());
         let mut open: Option<Group<D>> = None;
+        let mut rewriter = Rewriter::default();
         for old in self.segments.iter().filter(|segment| segment.base < latest_end) {
-            let preview = compaction::preview(old, &rules)?;
+            let preview = compaction::preview(old, &mut rewriter, &rules)?;
             tombstones = tombstones.and(preview.tombstones);
             // The rest of a segment that has more keys than there is room for is still dirty.
             let end = old.sealed().map(|end| end.offset).filter(|end| *end <= latest_end);
-            let next = Group::new(old, end.unwrap_or(Offset::MAX), &preview);
+            let next = Group::new(old, end.unwrap_or(Offset::MAX), preview);
             let apart = match &mut open {
                 Some(open) if end.is_some() => open.merge(next, self.limits),
                 _ => Some(next),
@@ -233,7 +270,14 @@ impl<D: Disk> CompactionJob<D> {
             return Ok(None);
         }
         let (disk, old) = (self.shared.disk(), group.segments);
-        let cleaned = compaction::clean(disk, &old, group.bytes, rules, self.index_interval_bytes)?;
+        let cleaned = compaction::clean(
+            disk,
+            &old,
+            group.bytes,
+            group.rewriter,
+            rules,
+            self.index_interval_bytes,
+        )?;
         let CleanedSegment { file, file_bytes, end, entries } = cleaned;
         let first = &old[0];
         let index = IndexFile { salt: first.salt, seal: end, entries };
@@ -296,7 +340,8 @@ impl<D: Disk> Log<D> {
             segment.sealed().is_some_and(|end| end.offset <= cleaned_end)
         });
         let dirty = bytes(&segments[cleaned..]);
-        let Tombstones { delete_horizon, held_end, .. } = self.compaction.tombstones;
+        let Tombstones { delete_horizon, held_end, marker_horizon, .. } =
+            self.compaction.tombstones;
         let expired = delete_horizon.is_some_and(|horizon| horizon <= now_ms)
             || held_end.is_some_and(|end| end <= removals_max);
         let is_worth_while = || {
@@ -323,7 +368,17 @@ impl<D: Disk> Log<D> {
             limits: Limits::new(&self.config, self.segment_ms()),
             keys_max: KEYS_MAX,
             aborted: Vec::new(),
+            producer_ids: Vec::new(),
+            has_expired_markers: marker_horizon.is_some_and(|horizon| horizon <= now_ms),
+            removes_markers: false,
         })
+    }
+
+    /// Below this offset every key has at most one record, and aborted transactions have none. It is
+    /// 0 after the log was opened or truncated, until a pass is installed.
+    pub fn cleaned_end(&self) -> Offset {
+        let is_current = self.compaction.truncations == self.truncations.count();
+        if is_current { self.compaction.cleaned_end } else { 0 }
     }
 
     /// Whether records that were never compacted may be older than `max_compaction_lag_ms`. They are

@@ -45,6 +45,13 @@ impl ProducerStates {
         &self.log.aborted
     }
 
+    /// Forgets the aborted transactions for which `is_needed` returns `false`, because compaction
+    /// has removed their records.
+    pub fn retain_aborted(&mut self, is_needed: impl FnMut(&AbortedTransaction) -> bool) {
+        self.log.aborted.retain(is_needed);
+        self.log.aborted.shrink_to(2 * self.log.aborted.len());
+    }
+
     /// Forgets transactions below a new log start.
     pub fn log_start_reached(&mut self, log_start_offset: Offset) {
         while self.log.aborted.front().is_some_and(|one| one.last_offset < log_start_offset) {

@@ -1,6 +1,7 @@
 //! Replication between two shards with real logs: what is in the machine's tests as effects, here as bytes.
 
 mod blocking;
+mod marker_removal;
 mod markers;
 mod pair;
 mod producers;

@@ -6,8 +6,9 @@ use tidemark_storage::{AbortedRange, CompactionBounds};
 
 use super::{Shard, ShardContext, partition::Partition};
 use crate::{
-    disk::{CompactionJob, CompactionOutcome, watch::DiskState},
+    disk::{CompactionJob, CompactionOutcome, Log, watch::DiskState},
     metrics::disk::Deletion,
+    partitions::producers::Producers,
 };
 
 impl Shard {
@@ -35,7 +36,7 @@ impl Shard {
             producer_id: one.producer_id,
             offsets: one.first_offset..one.last_offset + 1,
         });
-        Some(job.without(aborted.collect()))
+        Some(job.without(aborted.collect()).keeping_producers(partition.producers.ids()))
     }
 
     pub(super) fn install_compaction(&mut self, id: TopicPartition, done: CompactionOutcome) {
@@ -60,15 +61,21 @@ impl Partition {
             Ok(_nothing) => {}
             Err(error) => drop(self.storage_failure("compaction", &error, context)),
         }
+        self.forget_aborted(Producers::compacted);
+    }
+
+    /// Tells readers if `forget` removes aborted transactions.
+    fn forget_aborted(&mut self, forget: impl FnOnce(&mut Producers, &Log)) {
+        let before = self.producers.aborted().len();
+        forget(&mut self.producers, &self.log);
+        if self.producers.aborted().len() != before {
+            self.view.set_aborted(self.producers.aborted());
+        }
     }
 
     fn upkeep(&mut self, context: &mut ShardContext) {
         self.log.roll_if_due(context.wall_ms);
-        let aborted = self.producers.aborted().len();
-        self.producers.upkeep(context.wall_ms, &self.log);
-        if self.producers.aborted().len() != aborted {
-            self.view.set_aborted(self.producers.aborted());
-        }
+        self.forget_aborted(|producers, log| producers.upkeep(context.wall_ms, log));
         if self.replica.leader_epoch().is_none() {
             // A follower deletes only what its leader has deleted.
             return;

@@ -8,7 +8,12 @@ use std::sync::Arc;
 
 use tidemark_protocol::{Offset, TimestampMs};
 
-use crate::{compaction::Preview, config::LogConfig, disk::Disk, segment::Segment};
+use crate::{
+    compaction::{Preview, Rewriter},
+    config::LogConfig,
+    disk::Disk,
+    segment::Segment,
+};
 
 /// A segment counts as at least this large where sizes are compared, so that little ones are always
 /// merged.
@@ -42,6 +47,8 @@ pub(super) struct Group<D: Disk> {
     pub bytes: u64,
     /// Whether the pass changes anything in them.
     pub changes: bool,
+    /// As it was at the start of the first segment.
+    pub rewriter: Rewriter,
     end: Offset,
     oldest_ms: Option<TimestampMs>,
     newest_ms: TimestampMs,
@@ -49,11 +56,12 @@ pub(super) struct Group<D: Disk> {
 
 impl<D: Disk> Group<D> {
     /// A group of one. `end` is where the segment ends.
-    pub(super) fn new(segment: &Arc<Segment<D>>, end: Offset, preview: &Preview) -> Self {
+    pub(super) fn new(segment: &Arc<Segment<D>>, end: Offset, preview: Preview) -> Self {
         Self {
             segments: vec![Arc::clone(segment)],
             bytes: preview.bytes,
             changes: preview.changes,
+            rewriter: preview.rewriter,
             end,
             oldest_ms: preview.oldest_ms,
             newest_ms: segment.max_timestamp(),
