@@ -1,4 +1,4 @@
-//! Properties that must hold, one file each, numbered as in `docs/simulator.md` (S1 to S28; L1 to
+//! Properties that must hold, one file each, numbered as in `docs/simulator.md` (S1 to S30; L1 to
 //! L12).
 //!
 //! The oracles see what no node can: every log at once, everything that was ever committed, and who
@@ -25,6 +25,7 @@ mod isr_cas;
 mod leader_completeness;
 pub mod liveness;
 mod log_matching;
+pub mod markers;
 mod marks;
 mod metadata;
 mod metadata_matching;
@@ -41,6 +42,7 @@ mod single_leader;
 mod stable_offset;
 mod unclean_exclusion;
 mod verified;
+pub mod waiting;
 mod watermark;
 
 use std::fmt;

@@ -5,7 +5,10 @@ use std::sync::{Arc, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
 use tidemark_controller::{Image, IncarnationId, Quorum, QuorumStatus};
-use tidemark_protocol::{BrokerEpoch, Offset, TopicPartition};
+use tidemark_protocol::{
+    BrokerEpoch, LeaderEpoch, Offset, TopicPartition,
+    messages::{AbortedRecords, Isolation, StablePart},
+};
 use tidemark_replication::FollowerStatus;
 use tidemark_storage::{ReadError, ReadOutcome, Residency};
 
@@ -88,6 +91,40 @@ impl SimBroker {
     /// Whether the log of a partition is here, open or not.
     pub fn holds(&self, id: TopicPartition) -> bool {
         self.broker.partitions.get(id).is_some() || self.broker.partitions.is_unopened(id)
+    }
+
+    /// How far a consumer can read. `None`: the broker does not lead the partition in this epoch.
+    pub fn readable_end(
+        &self,
+        id: TopicPartition,
+        leader_epoch: Option<LeaderEpoch>,
+        isolation: Isolation,
+    ) -> Option<Offset> {
+        let view = self.broker.partitions.get(id)?;
+        view.leader_epoch(leader_epoch).ok()?;
+        Some(match isolation {
+            Isolation::ReadUncommitted => view.high_watermark(),
+            Isolation::ReadCommitted => view.last_stable_offset(),
+        })
+    }
+
+    /// Whether records were acknowledged above the high watermark. Readers wait for their fsync.
+    pub fn has_acknowledged_early(&self, id: TopicPartition) -> bool {
+        let view = self.broker.partitions.get(id);
+        view.is_some_and(|view| view.has_acknowledged_from(view.high_watermark()))
+    }
+
+    /// What a replica would tell a consumer that reads all its committed transactions at once.
+    pub fn stable_part(&self, id: TopicPartition) -> Option<StablePart> {
+        let view = self.broker.partitions.get(id)?;
+        let aborted = view.aborted(view.reader.log_start_offset()..Offset::MAX);
+        let aborted = aborted.into_iter().map(|one| AbortedRecords {
+            producer_id: one.producer_id,
+            first_offset: one.first_offset,
+            last_offset: one.last_offset,
+        });
+        let last_stable_offset = view.last_stable_offset();
+        Some(StablePart { last_stable_offset, aborted: aborted.collect() })
     }
 
     /// What the log holds from one offset to another, committed or not: as much of it as can be

@@ -17,11 +17,13 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Verdict, atomicity,
+    Verdict, Violation, atomicity,
     compaction::{Kind, Whole},
     exactly_once::ExactlyOnce,
     group_log::{Around, GroupLog, Said},
-    idempotence, producer_fencing, stable_offset, verified, violation,
+    idempotence,
+    markers::{self, Ended, Replica},
+    producer_fencing, stable_offset, verified, violation,
 };
 use crate::sim::{client::Written, core::Micros};
 
@@ -50,6 +52,10 @@ pub(super) struct Committed {
     pub(super) open: BTreeMap<i64, Offset>,
     /// Ends of transactions, with the decision.
     pub(super) markers: BTreeMap<Epoch, bool>,
+    /// The same by producer and offset.
+    pub(super) ended: BTreeMap<(i64, Offset), Ended>,
+    /// Whether some batches could not be read.
+    has_gap: bool,
     /// The coordinator epoch that ended each producer's last transaction, and when its commit was
     /// seen.
     pub(super) coordinators: BTreeMap<i64, (i32, Micros)>,
@@ -125,6 +131,7 @@ impl Scan {
             }
             let is_gap = batch.header.base_offset > committed.end;
             committed.end = batch.header.next_offset();
+            committed.has_gap |= is_gap;
             if is_gap {
                 self.missed(partition);
             }
@@ -350,6 +357,17 @@ impl Scan {
         whole.compare((partition, kind), bytes, keeps_removals_us, self.now_us)
     }
 
+    /// Compares the transactions of a replica with the committed ones. Returns how many markers it
+    /// has removed.
+    pub fn compare_markers(&self, replica: &Replica) -> Result<usize, Violation> {
+        let committed = self.partitions.get(&replica.key.1);
+        let Some(committed) = committed.filter(|committed| !committed.has_gap) else {
+            return Ok(0);
+        };
+        markers::check(committed, replica)?;
+        Ok(markers::count_removed(committed, replica))
+    }
+
     /// Checks the answer of a partition's leader that a transaction has ended there.
     pub fn told_ended(&self, told: &ToldEnded) -> Verdict {
         producer_fencing::check_coordinator(self, told)
@@ -415,7 +433,8 @@ impl Committed {
 
     fn ended(&mut self, header: &BatchHeader, commit: bool) {
         let epoch = (header.producer_id, header.producer_epoch);
-        self.open.remove(&header.producer_id);
+        let first_offset = self.open.remove(&header.producer_id);
+        self.ended.insert((header.producer_id, header.base_offset), Ended { first_offset, commit });
         self.markers.insert(epoch, commit);
         let last_offset = header.last_offset();
         let producer = Producer { epoch: header.producer_epoch, next_sequence: None, last_offset };
@@ -423,7 +442,7 @@ impl Committed {
     }
 }
 
-fn marker(batch: &Batch) -> Option<Marker> {
+pub(super) fn marker(batch: &Batch) -> Option<Marker> {
     let record = batch.iter_records().ok()?.next()?.ok()?;
     Marker::decode(&record.key?, &record.value?).ok().flatten()
 }

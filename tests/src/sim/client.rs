@@ -5,7 +5,7 @@ pub mod admin;
 pub mod classic;
 pub mod consumer;
 pub mod copier;
-mod kafka;
+pub(super) mod kafka;
 pub mod member;
 mod native;
 mod numbers;
@@ -45,6 +45,12 @@ const BROKER_TIMEOUT_MS: u32 = 3_000;
 const METADATA_AGE_US: Micros = 1_000 * MS;
 /// How long a client waits before it looks for leaders again.
 pub const REFRESH_US: Micros = 80 * MS;
+
+/// So many of a thousand clients produce and fetch in Kafka's protocol.
+const KAFKA_PER_MILLE: u64 = 400;
+/// So many of a thousand fetches of consumers and readers wait for records, and for how long at most.
+const WAITS_PER_MILLE: u64 = 400;
+const WAIT_MS_MAX: u64 = 500;
 
 /// How a question ended.
 #[derive(Debug)]
@@ -109,6 +115,8 @@ pub struct Caller {
     learned_us: Micros,
     learned_index: u64,
     nodes: Vec<NodeId>,
+    /// Whether it produces and fetches in Kafka's protocol. Drawn with its first request.
+    speaks_kafka: Option<bool>,
 }
 
 /// What a client acts through.
@@ -128,6 +136,7 @@ impl Caller {
             learned_us: 0,
             learned_index: 0,
             nodes,
+            speaks_kafka: None,
         }
     }
 
@@ -148,6 +157,10 @@ impl Caller {
         self.next += 1;
         let from = Address::Client(self.id);
         let Reach { core, net } = reach;
+        let speaks_kafka = *self.speaks_kafka.get_or_insert_with(|| core.chance(KAFKA_PER_MILLE));
+        let translated =
+            speaks_kafka.then(|| kafka::records::translate(&request, &self.topics, core));
+        let request = translated.flatten().map_or(request, Request::Kafka);
         let link = self.links.entry((to, request.protocol())).or_insert_with(|| Link {
             connection: net.dial(core, from, to),
             is_open: false,
@@ -346,6 +359,12 @@ impl Caller {
 fn partitions_of(topic: &TopicView) -> impl Iterator<Item = TopicPartition> + use<> {
     let (topic_id, count) = (topic.id, topic.partitions.len());
     (0..).take(count).map(move |partition| TopicPartition { topic_id, partition })
+}
+
+/// How long a fetch waits for records. The client must send nothing else to that broker meanwhile.
+fn draw_wait_ms(core: &mut Core) -> u32 {
+    let wait_ms = if core.chance(WAITS_PER_MILLE) { core.draw(1, WAIT_MS_MAX) } else { 0 };
+    u32::try_from(wait_ms).expect("less than a second")
 }
 
 /// The user as which a client is logged in.

@@ -20,7 +20,7 @@ use super::{
     world::{FIRST_CLASSIC, FIRST_COPIER, FIRST_MEMBER, FIRST_READER, FIRST_TRANSACTOR, World},
 };
 use crate::oracle::{
-    Ghost, Roles, Truth, Verdict, keeps_removals_us, liveness, retention, violation,
+    Ghost, Roles, Truth, Verdict, keeps_removals_us, liveness, markers, retention, violation,
 };
 
 impl World {
@@ -114,6 +114,7 @@ impl World {
                 Compacted::Installed(partition) => {
                     self.core.figures.happened("compactions");
                     self.compare_compacted(id, partition)?;
+                    self.compare_markers(id, partition)?;
                 }
             }
         }
@@ -127,7 +128,37 @@ impl World {
         for id in self.shape.nodes.clone() {
             for partition in partitions.clone() {
                 self.compare_compacted(id, partition)?;
+                self.compare_markers(id, partition)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Compares the transactions in a replica of the copies with those that were committed.
+    fn compare_markers(&mut self, id: NodeId, partition: TopicPartition) -> Verdict {
+        let Self { nodes, ghost, core, .. } = self;
+        let key = (id, partition);
+        let (Some(process), Some(shadow)) =
+            (nodes.get(&id).and_then(Node::process), ghost.replicas.get(&key))
+        else {
+            return Ok(());
+        };
+        let offsets = shadow.start..shadow.agrees_to.min(ghost.scan.end(partition));
+        let is_sound = ghost.scan.topics.copies == Some(partition.topic_id)
+            && shadow.is_running
+            && shadow.damaged == 0
+            && shadow.high_watermark <= offsets.end
+            && !ghost.damaged.contains(&key)
+            && !ghost.unsynced.contains(&id)
+            && !ghost.is_beyond_promise(partition);
+        let stable = is_sound.then(|| process.broker.stable_part(partition)).flatten();
+        let Some(stable) = stable else { return Ok(()) };
+        core.figures.check("markers of compacted logs");
+        let bytes = process.broker.read_log(partition, offsets.start, offsets.end);
+        let high_watermark = shadow.high_watermark;
+        let replica = markers::Replica { key, offsets, bytes, high_watermark, stable };
+        if ghost.scan.compare_markers(&replica)? > 0 {
+            core.figures.happened("logs with removed markers");
         }
         Ok(())
     }

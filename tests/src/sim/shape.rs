@@ -321,6 +321,13 @@ impl Shape {
         if self.transactors >= 2 && self.transactional_ids_max < usize::MAX {
             self.faults.push(FaultClass::ForgottenId);
         }
+        if let Some(copies) = self.coordinated.iter_mut().find(|topic| topic.name == COPIES)
+            && !apart.one_in(3)
+        {
+            // Markers are removed while a replica is away for a few seconds.
+            copies.delete_retention_ms = Some(apart.between(0, 500));
+            (copies.segment_ms, copies.retention_ms) = (apart.between(1_000, 2_000), None);
+        }
     }
 
     /// Draws topics that lose what is old, and who writes there.

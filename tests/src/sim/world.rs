@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     history::History,
-    oracle::{Ghost, Observed, Verdict, rights, violation},
+    oracle::{Ghost, Observed, Verdict, rights, violation, waiting},
     random::Random,
 };
 
@@ -422,6 +422,10 @@ impl World {
             let is_refused = decision.granted == rights::Granted::No;
             self.core.figures.check(if is_refused { "rights refused" } else { "rights granted" });
             rights::check(&self.ghost.metadata, id, &decision)?;
+        }
+        for (partition, fetch) in process.served.waiting() {
+            self.core.figures.check("waiting fetches");
+            waiting::check((id, &process.broker), partition, fetch)?;
         }
         Ok(())
     }

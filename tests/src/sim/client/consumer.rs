@@ -8,7 +8,8 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Answer, Caller, ClientId, Correlation, Fetched, REFRESH_US, Reach, Request, Response, named,
+    Answer, Caller, ClientId, Correlation, Fetched, REFRESH_US, Reach, Request, Response,
+    draw_wait_ms, named,
 };
 use crate::{
     history::{Action, History, OpId, Outcome, Poll, Read, Value},
@@ -37,6 +38,7 @@ struct Fetching {
 pub struct Consumer {
     caller: Caller,
     max_bytes: usize,
+    is_hurried: bool,
     positions: BTreeMap<TopicPartition, Offset>,
     fetching: Option<Fetching>,
     refreshing: Option<Correlation>,
@@ -49,6 +51,7 @@ impl Consumer {
         Self {
             caller: Caller::new(id, nodes),
             max_bytes,
+            is_hurried: false,
             positions: BTreeMap::new(),
             fetching: None,
             refreshing: None,
@@ -56,9 +59,9 @@ impl Consumer {
         }
     }
 
-    /// Reads as much as it is given from now on.
+    /// Reads as much as it is given from now on, and waits at no partition.
     pub fn hurry(&mut self) {
-        self.max_bytes = 1 << 20;
+        (self.max_bytes, self.is_hurried) = (1 << 20, true);
     }
 
     /// How far it has read.
@@ -123,6 +126,7 @@ impl Consumer {
                 offset: position.unwrap_or(0),
                 max_bytes: self.max_bytes,
                 isolation: Isolation::ReadUncommitted,
+                max_wait_ms: if self.is_hurried { 0 } else { draw_wait_ms(reach.core) },
             }
         };
         let action = if is_list {

@@ -319,6 +319,7 @@ impl Copier {
             offset: self.position(partition),
             max_bytes: self.max_bytes,
             isolation: Isolation::ReadCommitted,
+            max_wait_ms: 0,
         };
         self.fetching = Some(partition);
         self.asked = Some(self.caller.ask(leader, request, reach));

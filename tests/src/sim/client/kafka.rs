@@ -1,9 +1,11 @@
-//! Requests of classic members and their answers, in Kafka's protocol.
+//! Requests and their answers in Kafka's protocol.
+
+pub(in crate::sim) mod records;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use kafka_protocol::protocol::Request;
 use tidemark_protocol::{
-    ErrorCode, Failure, TopicPartition,
+    ErrorCode, Failure, LeaderEpoch, TopicPartition,
     kafka::{
         Decodable, Encodable as _, HeaderVersion, ResponseError, StrBytes,
         error::to_kafka,
@@ -41,6 +43,8 @@ pub(super) fn encode(client: ClientId, correlation: Correlation, request: &Kafka
         .with_correlation_id(i32::try_from(correlation).expect("a run is short"))
         .with_client_id(Some(text(&user_name(client))));
     match request {
+        KafkaRequest::Produce(version, produce) => frame(header, *version, produce),
+        KafkaRequest::Fetch(version, fetch) => frame(header, *version, fetch),
         KafkaRequest::Join(version, join) => frame(header, *version, join),
         KafkaRequest::Sync(sync) => frame(header, SYNC, sync),
         KafkaRequest::Heartbeat(heartbeat) => frame(header, HEARTBEAT, heartbeat),
@@ -51,7 +55,7 @@ pub(super) fn encode(client: ClientId, correlation: Correlation, request: &Kafka
 }
 
 /// The responses that a broker has written at once, without their lengths.
-pub(super) fn responses(mut bytes: Bytes) -> impl Iterator<Item = (Correlation, Bytes)> {
+pub(in crate::sim) fn responses(mut bytes: Bytes) -> impl Iterator<Item = (Correlation, Bytes)> {
     std::iter::from_fn(move || {
         let length = bytes.try_get_u32().ok()?;
         let response = bytes.split_to(length as usize);
@@ -61,6 +65,13 @@ pub(super) fn responses(mut bytes: Bytes) -> impl Iterator<Item = (Correlation, 
 
 pub(super) fn decode(request: &KafkaRequest, bytes: Bytes) -> Result<Response, Failure> {
     match request {
+        KafkaRequest::Produce(version, _) => {
+            let base_offset = records::produced(*version, bytes)?;
+            Ok(Response::Produce { base_offset, leader_epoch: LeaderEpoch::MAX })
+        }
+        KafkaRequest::Fetch(version, fetch) => {
+            records::fetched(*version, fetch, bytes).map(Response::Fetch)
+        }
         KafkaRequest::Join(version, _) => {
             let joined: JoinGroupResponse = response(*version, bytes);
             if joined.error_code == ResponseError::MemberIdRequired.code() {
@@ -161,9 +172,11 @@ fn outcome(code: i16) -> Result<(), ErrorCode> {
     match ResponseError::try_from_code(code) {
         None => Ok(()),
         Some(ResponseError::CoordinatorNotAvailable) => Err(ErrorCode::Timeout),
+        Some(ResponseError::UnknownTopicId) => Err(ErrorCode::UnknownTopicOrPartition),
+        Some(ResponseError::KafkaStorageError) => Err(ErrorCode::StorageFailed),
         Some(error) => {
             let ours = ErrorCode::ALL.iter().find(|ours| to_kafka(**ours) == error);
-            Err(*ours.unwrap_or_else(|| panic!("no member expects {error:?}")))
+            Err(*ours.unwrap_or_else(|| panic!("no client expects {error:?}")))
         }
     }
 }

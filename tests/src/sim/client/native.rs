@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use tidemark_protocol::{
     Failure, Offset,
-    batch::batches,
     frame::{Frame, FrameKind, encode_head},
     message,
     messages::{
@@ -11,7 +10,8 @@ use tidemark_protocol::{
         DeleteOffsetsRequest, Durability, EndTransactionRequest, FetchOffsetsRequest,
         FetchPartition, FetchRequest, FetchedOffset, FetchedPartition, GroupHeartbeatRequest,
         InitProducerIdRequest, Isolation, ListOffsetsPartition, ListOffsetsRequest, ListedOffset,
-        MetadataRequest, OffsetQuery, ProducePartition, ProduceRequest, TopicMetadata,
+        MetadataRequest, OffsetQuery, ProducePartition, ProduceReceipt, ProduceRequest,
+        TopicMetadata,
     },
 };
 
@@ -43,11 +43,11 @@ pub(super) fn encode(correlation: Correlation, request: &Request) -> Bytes {
                 ProduceRequest { acks, durability, timeout_ms, partitions, transactional_id };
             frame(correlation, &produce, &batches)
         }
-        Request::Fetch { partition, leader_epoch, offset, max_bytes, isolation } => {
+        Request::Fetch { partition, leader_epoch, offset, max_bytes, isolation, max_wait_ms } => {
             let max_bytes = u32::try_from(max_bytes).unwrap_or(u32::MAX);
             let partitions = vec![FetchPartition { partition, leader_epoch, offset, max_bytes }];
             let fetch =
-                FetchRequest { max_wait_ms: 0, min_bytes: 0, max_bytes, partitions, isolation };
+                FetchRequest { max_wait_ms, min_bytes: 1, max_bytes, partitions, isolation };
             frame(correlation, &fetch, &[])
         }
         Request::LatestOffset(partition) => {
@@ -77,7 +77,9 @@ pub(super) fn decode(request: &Request, frame: &Frame) -> Result<Response, Failu
             Response::Metadata(known.metadata_index, known.topics.into_iter().map(view).collect())
         }
         Request::Produce { .. } => {
-            Response::Produce(answer::<ProduceRequest>(frame)?.partitions.remove(0)?)
+            let ProduceReceipt { base_offset, leader_epoch, .. } =
+                answer::<ProduceRequest>(frame)?.partitions.remove(0)?;
+            Response::Produce { base_offset, leader_epoch }
         }
         Request::Fetch { offset, .. } => Response::Fetch(fetched(*offset, frame)?),
         Request::LatestOffset(_) => {
@@ -122,10 +124,7 @@ fn answer<R: message::Request>(frame: &Frame) -> Result<R::Response, Failure> {
 fn fetched(offset: Offset, frame: &Frame) -> Result<Fetched, Failure> {
     let FetchedPartition { high_watermark, stable, .. } =
         answer::<FetchRequest>(frame)?.partitions.remove(0)?;
-    let bytes = frame.payload.clone();
-    let last = batches(bytes.clone()).map_while(Result::ok).last();
-    let next_offset = last.map_or(offset, |batch| batch.header.next_offset());
-    Ok(Fetched { bytes, high_watermark, next_offset, stable })
+    Ok(Fetched::new(offset, frame.payload.clone(), high_watermark, stable))
 }
 
 fn committed(outcomes: Vec<Result<(), Failure>>) -> Response {

@@ -109,14 +109,13 @@ impl Pipeline {
         answer: &Answer,
     ) -> Option<Outcome> {
         let at = self.batches.iter().position(|it| it.state == State::Asked(correlation))?;
-        if let Answer::Response(Response::Produce(receipt)) = answer {
+        if let Answer::Response(Response::Produce { base_offset: offset, .. }) = *answer {
             let Batch { partition, number, .. } = self.batches.remove(at);
             let next = self.batches.iter_mut().find(|it| it.partition == partition);
             if let Some(next) = next.filter(|next| next.state == State::OutOfOrder) {
                 next.state = State::Refused;
                 self.wronged.push((partition, next.number));
             }
-            let offset = receipt.base_offset;
             return Some(Outcome::Written(Written { partition, number, offset }));
         }
         let (partition, number) = (self.batches[at].partition, self.batches[at].number);

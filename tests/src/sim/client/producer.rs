@@ -264,9 +264,10 @@ impl Producer {
         }
         let mine = self.sending.iter().position(|sending| sending.asked == Some(correlation));
         let Some(at) = mine else { return };
-        if let Answer::Response(Response::Produce(receipt)) = answer {
+        if let Answer::Response(Response::Produce { base_offset: offset, leader_epoch: epoch }) =
+            answer
+        {
             let sending = self.sending.remove(at);
-            let (offset, epoch) = (receipt.base_offset, receipt.leader_epoch);
             if let Some(number) = sending.number.filter(|_| self.acks == Acks::All) {
                 self.written.push(Written { partition: sending.partition, number, offset });
             }
@@ -337,7 +338,10 @@ pub(super) fn build(
         bytes.resize(8 + padding, 0xa5);
         // Some producers take microseconds for milliseconds.
         let unit = if core.now_ms().is_multiple_of(50) { 1000 } else { 1 };
-        builder.push(timestamp_ms(core) * unit, None, Some(&bytes), &[]);
+        // Transactions may go to a compacted topic.
+        let key = [(value % KEYS).to_le_bytes()[0]];
+        let key = is_transactional.then_some(&key[..]);
+        builder.push(timestamp_ms(core) * unit, key, Some(&bytes), &[]);
     }
     builder.build().expect("a few small records are a batch")
 }

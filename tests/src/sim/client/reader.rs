@@ -9,7 +9,9 @@ use tidemark_protocol::{
     messages::{AbortedRecords, Isolation},
 };
 
-use super::{Answer, Caller, ClientId, Correlation, Fetched, Reach, Request, Response};
+use super::{
+    Answer, Caller, ClientId, Correlation, Fetched, Reach, Request, Response, draw_wait_ms,
+};
 use crate::{
     oracle::{Verdict, violation},
     sim::{
@@ -95,6 +97,7 @@ impl Reader {
             offset: self.position(partition),
             max_bytes: self.max_bytes,
             isolation: Isolation::ReadCommitted,
+            max_wait_ms: draw_wait_ms(reach.core),
         };
         self.fetching = Some((self.caller.ask(leader, request, reach), partition));
     }

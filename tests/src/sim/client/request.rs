@@ -4,13 +4,15 @@ use bytes::Bytes;
 use tidemark_controller::Command;
 use tidemark_protocol::{
     ErrorCode, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition,
+    batch::batches,
     kafka::messages::{
-        HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, SyncGroupRequest,
+        FetchRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest,
+        ProduceRequest, SyncGroupRequest,
     },
     messages::{
         Acks, CommitOffsetsRequest, CommitTransactionalOffsetsRequest, DeleteOffsetsRequest,
         EndTransactionRequest, FetchOffsetsRequest, GroupHeartbeatRequest, GroupHeartbeatResponse,
-        Isolation, ProduceReceipt, ProducerIdentity, StablePart, TransactionalProducer,
+        Isolation, ProducerIdentity, StablePart, TransactionalProducer,
     },
 };
 
@@ -45,6 +47,8 @@ pub enum Request {
         offset: Offset,
         max_bytes: usize,
         isolation: Isolation,
+        /// How long it waits if there is nothing to read.
+        max_wait_ms: u32,
     },
     LatestOffset(TopicPartition),
     /// `None`: for a producer without transactions.
@@ -58,10 +62,12 @@ pub enum Request {
     Kafka(KafkaRequest),
 }
 
-/// What a member of a classic group asks its coordinator. All offsets are those of the ledger.
+/// A request in Kafka's protocol. The offsets of groups are those of the ledger.
 #[derive(Clone, Debug)]
 pub enum KafkaRequest {
-    /// In this version.
+    /// In this version, like the next two.
+    Produce(i16, ProduceRequest),
+    Fetch(i16, FetchRequest),
     Join(i16, JoinGroupRequest),
     Sync(SyncGroupRequest),
     Heartbeat(HeartbeatRequest),
@@ -82,7 +88,11 @@ pub enum Response {
     Done,
     /// With the index of the metadata that says so.
     Metadata(u64, Vec<TopicView>),
-    Produce(ProduceReceipt),
+    Produce {
+        base_offset: Offset,
+        /// Kafka's protocol does not name it. There it is the highest, which implies nothing.
+        leader_epoch: LeaderEpoch,
+    },
     Fetch(Fetched),
     LatestOffset {
         offset: Offset,
@@ -112,6 +122,20 @@ pub struct Fetched {
     pub high_watermark: Offset,
     pub next_offset: Offset,
     pub stable: Option<StablePart>,
+}
+
+impl Fetched {
+    /// The result of a read from `offset`.
+    pub(super) fn new(
+        offset: Offset,
+        bytes: Bytes,
+        high_watermark: Offset,
+        stable: Option<StablePart>,
+    ) -> Self {
+        let last = batches(bytes.clone()).map_while(Result::ok).last();
+        let next_offset = last.map_or(offset, |batch| batch.header.next_offset());
+        Self { bytes, high_watermark, next_offset, stable }
+    }
 }
 
 /// A topic as a client sees it.

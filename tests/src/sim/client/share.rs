@@ -145,6 +145,7 @@ impl Share {
             offset,
             max_bytes: self.max_bytes,
             isolation: Isolation::ReadUncommitted,
+            max_wait_ms: 0,
         };
         let correlation = self.caller.ask(leader, request, reach);
         let asked = Asked::Records(partition, offset);

@@ -95,9 +95,7 @@ impl Process {
         io.disk.set_time(wall_ms.unsigned_abs());
         match input {
             Input::Delivery(delivery) => {
-                let is_produce = matches!((&delivery.parcel, delivery.from), (Parcel::Message(message), Address::Client(_))
-                    if !frames(message, FrameKind::Request, Api::Produce).is_empty());
-                self.deliver(delivery);
+                let is_produce = self.deliver(delivery);
                 if is_produce && io.core.chance(500) {
                     // As when a connection reads several requests at once: the shard appends them
                     // as a group.
@@ -140,12 +138,15 @@ impl Process {
         }
     }
 
-    fn deliver(&mut self, Delivery { connection, from, parcel, .. }: Delivery) {
+    /// Returns whether it is a produce request.
+    fn deliver(&mut self, Delivery { connection, from, parcel, .. }: Delivery) -> bool {
+        let mut is_produce = false;
         match (parcel, from) {
             (Parcel::Open, Address::Node { node, .. }) => self.broker.accept_node(connection, node),
             // Its commands come as those of an operator do: through a broker.
             (Parcel::Open, Address::Client(ADMIN)) => self.broker.accept_node(connection, ADMIN),
             (Parcel::Open, Address::Client(id)) => {
+                self.served.opened(connection);
                 self.broker.accept_client(connection, &user_name(id));
             }
             (Parcel::Accepted, _) => {
@@ -154,17 +155,19 @@ impl Process {
             }
             (Parcel::Message(message), from) => {
                 if let Address::Client(id) = from {
-                    self.served.asked(connection, id, &message, &self.broker);
+                    is_produce = self.served.asked(connection, id, &message, &self.broker);
                 }
                 self.broker.received(connection, message);
             }
             (Parcel::Closed, _) => self.closed(connection),
         }
+        is_produce
     }
 
     fn closed(&mut self, connection: ConnectionId) {
         self.dialling.remove(&connection);
         self.last_sent.remove(&connection);
+        self.served.closed(connection);
         self.broker.closed(connection);
     }
 

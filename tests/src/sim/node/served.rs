@@ -1,5 +1,7 @@
 //! Notes how a broker answers produce and fetch requests, for the oracles.
 
+mod kafka;
+
 use std::collections::BTreeMap;
 
 use tidemark_broker::simulation::SimBroker;
@@ -10,10 +12,14 @@ use tidemark_protocol::{
     messages::{Acks, FetchRequest, FetchResponse, Operation, ProduceRequest, ProduceResponse},
 };
 
+use self::kafka::Original;
 use crate::{
-    oracle::rights::{Decision, Granted},
+    oracle::{
+        rights::{Decision, Granted},
+        waiting::Waiting,
+    },
     sim::{
-        client::ClientId,
+        client::{ClientId, kafka::responses},
         message::{Message, all_frames},
         network::ConnectionId,
     },
@@ -22,16 +28,36 @@ use crate::{
 #[derive(Debug)]
 struct Asked {
     client: ClientId,
-    partition: TopicPartition,
-    /// `None`: it is a fetch.
-    acks: Option<Acks>,
+    request: Request,
     metadata_index: u64,
+}
+
+#[derive(Debug)]
+struct Request {
+    partition: TopicPartition,
+    kind: Kind,
+    /// `None`: it came in Tidemark's protocol.
+    kafka: Option<Original>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Produce { is_for_all: bool },
+    Fetch(Option<Waiting>),
+}
+
+/// What a successful response promises.
+struct Promise {
+    /// The end of the produced records, or the last stable offset for a reader that asked for it.
+    offset: Option<Offset>,
+    granted: Granted,
 }
 
 /// The oracles take out what they have checked.
 #[derive(Debug, Default)]
 pub struct Served {
-    asked: BTreeMap<(ConnectionId, u32), Asked>,
+    /// The unanswered requests of each open connection of a client.
+    asked: BTreeMap<ConnectionId, BTreeMap<u64, Asked>>,
     /// The ends of what all in-sync replicas have acknowledged.
     pub acknowledged: Vec<(TopicPartition, Offset)>,
     /// Last stable offsets that readers got.
@@ -40,29 +66,40 @@ pub struct Served {
 }
 
 impl Served {
+    pub(super) fn opened(&mut self, connection: ConnectionId) {
+        self.asked.insert(connection, BTreeMap::new());
+    }
+
+    pub(super) fn closed(&mut self, connection: ConnectionId) {
+        self.asked.remove(&connection);
+    }
+
+    /// Notes the requests in a message. Returns whether one is a produce request.
     pub(super) fn asked(
         &mut self,
         connection: ConnectionId,
         client: ClientId,
         message: &Message,
         broker: &SimBroker,
-    ) {
-        for frame in all_frames(message) {
-            let (partition, acks) = match Api::from_number(frame.api) {
-                Some(Api::Produce) => {
-                    let request: ProduceRequest = frame.message().expect("a client has encoded it");
-                    (request.partitions[0].partition, Some(request.acks))
-                }
-                Some(Api::Fetch) => {
-                    let request: FetchRequest = frame.message().expect("a client has encoded it");
-                    (request.partitions[0].partition, None)
-                }
-                _ => continue,
-            };
-            let metadata_index = broker.image().metadata_index();
-            let asked = Asked { client, partition, acks, metadata_index };
-            self.asked.insert((connection, frame.correlation), asked);
+    ) -> bool {
+        let Some(asked) = self.asked.get_mut(&connection) else { return false };
+        let (image, mut is_produce) = (broker.image(), false);
+        let native = all_frames(message).filter_map(|frame| native_request(&frame));
+        for (correlation, request) in native.chain(kafka::request(message, &image)) {
+            is_produce |= matches!(request.kind, Kind::Produce { .. });
+            let metadata_index = image.metadata_index();
+            asked.insert(correlation, Asked { client, request, metadata_index });
         }
+        is_produce
+    }
+
+    /// The unanswered fetches that may wait for records.
+    pub fn waiting(&self) -> impl Iterator<Item = (TopicPartition, Waiting)> {
+        let requests = self.asked.values().flat_map(BTreeMap::values).map(|asked| &asked.request);
+        requests.filter_map(|request| match request.kind {
+            Kind::Fetch(waiting) => Some((request.partition, waiting?)),
+            Kind::Produce { .. } => None,
+        })
     }
 
     pub(super) fn answered(
@@ -71,37 +108,83 @@ impl Served {
         message: &Message,
         broker: &SimBroker,
     ) {
-        if self.asked.range((connection, 0)..=(connection, u32::MAX)).next().is_none() {
-            return;
-        }
-        for frame in all_frames(message) {
-            let Some(asked) = self.asked.remove(&(connection, frame.correlation)) else { continue };
-            let granted = match self.note(&asked, &frame) {
-                Ok(granted) => granted,
-                Err(Failure { code: ErrorCode::TopicNotAuthorized, .. }) => Granted::No,
-                Err(_) => continue,
-            };
-            let Asked { client, partition, acks, metadata_index } = asked;
-            let operation = if acks.is_some() { Operation::Write } else { Operation::Read };
-            let metadata = metadata_index..=broker.image().metadata_index();
-            self.decisions.push(Decision { client, operation, partition, metadata, granted });
+        let Some(asked) = self.asked.get_mut(&connection) else { return };
+        let Some((_, first)) = asked.first_key_value() else { return };
+        let answers: Vec<_> = if first.request.kafka.is_some() {
+            let answers = responses(message.clone()).filter_map(|(correlation, response)| {
+                let asked = asked.remove(&correlation)?;
+                let promise = asked.request.kafka.as_ref()?.promise(response);
+                Some((asked, promise))
+            });
+            answers.collect()
+        } else {
+            let answers = all_frames(message).filter_map(|frame| {
+                let asked = asked.remove(&frame.correlation.into())?;
+                let promise = native_promise(asked.request.kind, &frame);
+                Some((asked, promise))
+            });
+            answers.collect()
+        };
+        for (asked, promise) in answers {
+            self.note(&asked, promise, broker);
         }
     }
 
-    /// Notes what an answer promises.
-    fn note(&mut self, asked: &Asked, frame: &Frame) -> Result<Granted, Failure> {
-        let Some(acks) = asked.acks else {
-            let answer: Result<FetchResponse, Failure> =
-                frame.message().expect("a broker has encoded it");
-            let fetched = answer?.partitions.remove(0)?;
-            self.shown.extend(fetched.stable.map(|it| (asked.partition, it.last_stable_offset)));
-            return Ok(Granted::InEpoch(fetched.leader_epoch));
+    fn note(&mut self, asked: &Asked, promise: Result<Promise, Failure>, broker: &SimBroker) {
+        let Promise { offset, granted } = match promise {
+            Ok(promise) => promise,
+            Err(Failure { code: ErrorCode::TopicNotAuthorized, .. }) => {
+                Promise { offset: None, granted: Granted::No }
+            }
+            Err(_) => return,
         };
-        let answer: Result<ProduceResponse, Failure> =
-            frame.message().expect("a broker has encoded it");
-        let receipt = answer?.partitions.remove(0)?;
-        let end = receipt.base_offset + u64::from(receipt.record_count);
-        self.acknowledged.extend((acks == Acks::All).then_some((asked.partition, end)));
-        Ok(Granted::InEpoch(receipt.leader_epoch))
+        let (client, partition) = (asked.client, asked.request.partition);
+        let promised = offset.map(|offset| (partition, offset));
+        let operation = match asked.request.kind {
+            Kind::Produce { is_for_all } => {
+                self.acknowledged.extend(promised.filter(|_| is_for_all));
+                Operation::Write
+            }
+            Kind::Fetch(_) => {
+                self.shown.extend(promised);
+                Operation::Read
+            }
+        };
+        let metadata = asked.metadata_index..=broker.image().metadata_index();
+        self.decisions.push(Decision { client, operation, partition, metadata, granted });
     }
+}
+
+fn native_request(frame: &Frame) -> Option<(u64, Request)> {
+    let (partition, kind) = match Api::from_number(frame.api)? {
+        Api::Produce => {
+            let request: ProduceRequest = frame.message().expect("a client has encoded it");
+            let is_for_all = request.acks == Acks::All;
+            (request.partitions[0].partition, Kind::Produce { is_for_all })
+        }
+        Api::Fetch => {
+            let request: FetchRequest = frame.message().expect("a client has encoded it");
+            let (wanted, isolation) = (&request.partitions[0], request.isolation);
+            let waiting =
+                Waiting { leader_epoch: wanted.leader_epoch, offset: wanted.offset, isolation };
+            (wanted.partition, Kind::Fetch((request.max_wait_ms > 0).then_some(waiting)))
+        }
+        _ => return None,
+    };
+    Some((frame.correlation.into(), Request { partition, kind, kafka: None }))
+}
+
+fn native_promise(kind: Kind, frame: &Frame) -> Result<Promise, Failure> {
+    if let Kind::Fetch(_) = kind {
+        let answer: Result<FetchResponse, Failure> =
+            frame.message().expect("a broker has encoded it");
+        let fetched = answer?.partitions.remove(0)?;
+        let offset = fetched.stable.map(|stable| stable.last_stable_offset);
+        return Ok(Promise { offset, granted: Granted::InEpoch(fetched.leader_epoch) });
+    }
+    let answer: Result<ProduceResponse, Failure> =
+        frame.message().expect("a broker has encoded it");
+    let receipt = answer?.partitions.remove(0)?;
+    let offset = Some(receipt.base_offset + u64::from(receipt.record_count));
+    Ok(Promise { offset, granted: Granted::InEpoch(receipt.leader_epoch) })
 }
