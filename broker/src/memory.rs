@@ -4,6 +4,7 @@
 //! one kind of load cannot starve the others. `docs/design/memory-budget.md` has the rules.
 
 mod pool;
+mod threads;
 
 use std::sync::Arc;
 
@@ -11,8 +12,8 @@ use bytes::Bytes;
 use tidemark_protocol::{ErrorCode, Failure, limits::BATCH_DECOMPRESSED_BYTES_MAX};
 use tokio::sync::oneshot;
 
-use self::pool::Queue;
 pub(crate) use self::pool::{Claim, Lease, Pool};
+use self::{pool::Queue, threads::Threads};
 use crate::{
     config::Config,
     metrics::{Scrape, table},
@@ -25,8 +26,6 @@ pub(crate) const CONNECTION_RESERVE_BYTES: usize = 32 << 10;
 /// Bounds on what one batch may decompress to on a network thread. Kafka's producers default to batches of at most 1 MiB.
 pub(crate) const INLINE_DECOMPRESSION_BYTES_MIN: usize = 2 << 20;
 const INLINE_DECOMPRESSION_BYTES_MAX: usize = 16 << 20;
-/// Most larger batches that are decompressed at the same time, however large the budget is. Each keeps a core busy.
-const DECOMPRESSIONS_MAX: usize = 2;
 
 /// The pools. Their shares add up to 100%.
 #[derive(Debug)]
@@ -49,6 +48,9 @@ pub(crate) struct Memory {
     /// What other nodes have sent. No client can use it.
     pub(crate) replication: Pool,
     inline_decompression_bytes: usize,
+    /// The lease for one larger batch.
+    large_decompression_bytes: usize,
+    threads: Threads,
 }
 
 struct Leased {
@@ -68,7 +70,12 @@ impl Memory {
         let share = |percent, queue| Pool::new(budget_bytes / 100 * percent, queue);
         let decompression = share(10, Queue::Fifo);
         let inline_bytes = decompression.capacity_bytes() / config.network_threads as usize;
+        // Each keeps a core busy, so however large the budget is, they get half as many as the network threads.
+        let large_batches_max = config.network_threads.div_ceil(2) as usize;
+        let large_bytes = decompression.capacity_bytes() / large_batches_max;
         Arc::new(Self {
+            large_decompression_bytes: large_bytes.max(BATCH_DECOMPRESSED_BYTES_MAX),
+            threads: Threads::default(),
             read_buffers: share(20, Queue::Fifo),
             uploads: share(15, Queue::Fifo),
             fast_uploads: share(10, Queue::SmallestNewest),
@@ -90,8 +97,16 @@ impl Memory {
 
     /// Waits for the memory to decompress one batch of the largest size.
     pub(crate) fn claim_decompression(&self) -> Claim {
-        let share_bytes = self.decompression.capacity_bytes() / DECOMPRESSIONS_MAX;
-        self.decompression.claim(share_bytes.max(BATCH_DECOMPRESSED_BYTES_MAX))
+        self.decompression.claim(self.large_decompression_bytes)
+    }
+
+    /// Runs `work`, which blocks and allocates much, without a lease. `None`: the broker is stopping.
+    pub(crate) async fn run_large<T: Send + 'static>(
+        &self,
+        tasks: &Tasks,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        self.threads.run(tasks, work).await
     }
 
     /// Runs `work` on a blocking thread, with the memory to decompress one batch of the largest size.
@@ -101,17 +116,17 @@ impl Memory {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
         let (mut finish, finished) = oneshot::channel();
-        let (claim, blocking, stop) =
-            (self.claim_decompression(), tasks.blocking(), tasks.shutdown().clone());
+        let (claim, threads, own_tasks) =
+            (self.claim_decompression(), self.threads.clone(), tasks.clone());
         // In a task of its own: a stalled connection does not poll its requests, and would keep the memory once it is granted.
         tasks.spawn("decompression", async move {
             let _lease = tokio::select! {
                 biased;
-                () = stop.started() => return,
+                () = own_tasks.shutdown().started() => return,
                 () = finish.closed() => return,
                 lease = claim => lease,
             };
-            if let Some(outcome) = blocking.run("decompression", work).await {
+            if let Some(outcome) = threads.run(&own_tasks, work).await {
                 drop(finish.send(outcome));
             }
         });

@@ -17,6 +17,7 @@
 //! Records of aborted transactions are removed, and markers some time after the last record of
 //! their transaction; see [`markers`].
 
+mod gate;
 mod latest;
 mod markers;
 mod rewrite;
@@ -35,6 +36,7 @@ use tidemark_protocol::{
 pub use self::rewrite::AbortedRange;
 use self::rewrite::is_aborted;
 pub(crate) use self::{
+    gate::Gate,
     latest::LatestOffsets,
     markers::{LastBatches, Rewriter},
     rewrite::{Rules, Tombstones, empty_from},
@@ -76,6 +78,7 @@ pub(crate) fn note_keys<D: Disk>(
     from: Offset,
     aborted: &[AbortedRange],
     latest: &mut LatestOffsets,
+    gate: Gate<'_>,
 ) -> Result<Option<Offset>, StorageError> {
     let mut batches = Batches::new(segment)?;
     while let Some(batch) = batches.next()? {
@@ -87,6 +90,9 @@ pub(crate) fn note_keys<D: Disk>(
             continue;
         }
         let corrupt = |_| corrupt(header.base_offset, header.next_offset());
+        let _memory = gate.enter(&batch);
+        // A pass ends between batches, so it would never get past one that does not fit.
+        latest.make_room_if_empty(header.record_count as usize);
         for record in batch.iter_records().map_err(corrupt)? {
             let record = record.map_err(corrupt)?;
             let Some(key) = &record.key else { continue };
@@ -133,6 +139,7 @@ pub(crate) fn preview<D: Disk>(
     let (mut batches, mut joined) = (Batches::new(segment)?, Joined::default());
     let mut preview = Preview { rewriter: rewriter.clone(), ..Preview::default() };
     while let Some(batch) = batches.next()? {
+        let _memory = rules.gate.enter(&batch);
         let rewritten =
             rewriter.rewrite(&batch, rules).map_err(|error| unreadable(&batch, &error))?;
         preview.changes |= rewritten.changed;
@@ -180,6 +187,7 @@ pub(crate) fn clean<D: Disk>(
     for segment in segments {
         let mut batches = Batches::new(segment)?;
         while let Some(batch) = batches.next()? {
+            let _memory = rules.gate.enter(&batch);
             let rewritten =
                 rewriter.rewrite(&batch, rules).map_err(|error| unreadable(&batch, &error))?;
             output.push(rewritten.bytes, rules)?;

@@ -2,11 +2,15 @@
 //! stream. Storage decides when and what to compact; the shard only begins the job and installs its
 //! result.
 
-use std::sync::Arc;
+use std::{any::Any, sync::Arc};
 
+use futures_util::FutureExt;
 use tidemark_controller::{Feature, FeatureLevel};
 use tidemark_protocol::TopicPartition;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, MissedTickBehavior},
+};
 
 use crate::{
     disk::watch::DiskState,
@@ -14,13 +18,17 @@ use crate::{
     partitions::shard::Command,
     process::{
         sandbox::{Compacted, Report},
-        tasks::Shutdown,
+        tasks::{BlockingWork, Shutdown, simulate_long_work},
     },
 };
 
 /// An earlier release that opens the log again would trust a summary from before the removal.
 const MARKER_REMOVAL: Feature = Feature::new(FeatureLevel::V3, "removing transaction markers");
 const RAISE_LEVEL_TIMEOUT_MS: u32 = 2_000;
+
+/// Most keys in one pass, if the memory budget allows them, and what a key takes in the table at worst.
+const KEYS_MAX: usize = 1 << 20;
+const KEY_BYTES: usize = 80;
 
 /// Compacts every `retention_interval`, until shutdown.
 pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
@@ -65,12 +73,28 @@ async fn compact(node: &Node, partition: TopicPartition) {
     if may_remove_markers(node, job.has_expired_markers()).await {
         job = job.removing_markers();
     }
-    let tasks = node.tasks.clone();
+    let table = node
+        .memory
+        .compaction
+        .charge(node.memory.compaction.capacity_bytes().min(KEYS_MAX * KEY_BYTES));
+    let job = job.with_keys_max(table.bytes() / KEY_BYTES);
+    let (tasks, memory, runtime) =
+        (node.tasks.clone(), Arc::clone(&node.memory), Handle::current());
     let rewrite = move || {
+        let _table = table;
+        let reserve = || -> Box<dyn Any> {
+            let mut claim = memory.claim_decompression();
+            // In the simulator it is granted at once.
+            Box::new((&mut claim).now_or_never().unwrap_or_else(|| runtime.block_on(claim)))
+        };
         let rewritten = |end| tasks.report(Report::Compacted(Compacted::Rewritten(partition, end)));
-        job.run().inspect(|done| rewritten(done.cleaned_end()))
+        job.run_reserving(&reserve).inspect(|done| rewritten(done.cleaned_end()))
     };
-    let Some(outcome) = node.tasks.blocking().run_long("compaction", rewrite).await else { return };
+    let outcome = match node.tasks.blocking() {
+        BlockingWork::OnThreads => node.memory.run_large(&node.tasks, rewrite).await,
+        BlockingWork::Inline => Some(simulate_long_work(rewrite).await),
+    };
+    let Some(outcome) = outcome else { return };
     let done = match outcome {
         Ok(done) => done,
         Err(error) => {

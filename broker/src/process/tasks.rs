@@ -96,22 +96,15 @@ impl BlockingWork {
         let done = tokio::task::spawn_blocking(work).await;
         done.inspect_err(|error| tracing::error!(%error, work = name, "work did not end")).ok()
     }
+}
 
-    /// Like [`Self::run`], for work that takes seconds. In the simulator time passes before and
-    /// after it, so that much can happen meanwhile.
-    pub(crate) async fn run_long<T, F>(self, name: &str, work: F) -> Option<T>
-    where
-        T: Send + 'static,
-        F: FnOnce() -> T + Send + 'static,
-    {
-        if self == Self::OnThreads {
-            return self.run(name, work).await;
-        }
-        sleep(sandbox::LONG_WORK_PAUSE).await;
-        let done = work();
-        sleep(sandbox::LONG_WORK_PAUSE).await;
-        Some(done)
-    }
+/// Runs work that would take seconds on a real disk. Simulated time passes before and after it, so
+/// that much can happen meanwhile.
+pub(crate) async fn simulate_long_work<T>(work: impl FnOnce() -> T) -> T {
+    sleep(sandbox::LONG_WORK_PAUSE).await;
+    let done = work();
+    sleep(sandbox::LONG_WORK_PAUSE).await;
+    done
 }
 
 /// Some tasks did not stop in time: their names, and how many of each.

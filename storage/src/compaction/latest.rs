@@ -23,6 +23,13 @@ impl LatestOffsets {
         Self { hashers, offsets: HashMap::new(), keys_max: keys_max.max(1) }
     }
 
+    /// Raises the bound to `keys`, unless keys were added already.
+    pub(crate) fn make_room_if_empty(&mut self, keys: usize) {
+        if self.offsets.is_empty() {
+            self.keys_max = self.keys_max.max(keys);
+        }
+    }
+
     /// Adds a record. Offsets must be added in increasing order. Returns `false` if there is no
     /// room for another key.
     pub(crate) fn note(&mut self, key: &[u8], offset: Offset) -> bool {

@@ -61,6 +61,7 @@ pub(crate) struct Rules<'a> {
     pub removals_max: Offset,
     pub now_ms: TimestampMs,
     pub delete_retention_ms: TimestampMs,
+    pub gate: super::Gate<'a>,
 }
 
 /// A batch after the rules were applied.
@@ -432,6 +433,7 @@ mod tests {
             removals_max,
             now_ms,
             delete_retention_ms,
+            gate: crate::compaction::Gate::OPEN,
         }
     }
 

@@ -18,6 +18,7 @@
 mod group;
 
 use std::{
+    any::Any,
     fmt,
     path::Path,
     sync::{Arc, Weak, atomic::Ordering},
@@ -30,7 +31,7 @@ use tidemark_protocol::Offset;
 use super::{Log, SegmentList, Shared};
 use crate::{
     compaction::{
-        self, AbortedRange, CleanedSegment, LastBatches, LatestOffsets, Rewriter, Rules,
+        self, AbortedRange, CleanedSegment, Gate, LastBatches, LatestOffsets, Rewriter, Rules,
         Tombstones, cleaned_path,
     },
     disk::{Disk, DiskError},
@@ -146,8 +147,8 @@ impl<D: Disk> CompactionOutcome<D> {
 }
 
 impl<D: Disk> CompactionJob<D> {
-    /// Limits the keys in memory: fewer keys need less memory but more passes. A batch with more
-    /// keys than this is never compacted.
+    /// Limits the keys in memory: fewer keys need less memory but more passes. The first batch of a
+    /// pass may exceed the limit.
     #[must_use]
     pub fn with_keys_max(mut self, keys_max: usize) -> Self {
         self.keys_max = keys_max;
@@ -188,8 +189,16 @@ impl<D: Disk> CompactionJob<D> {
 
     /// Writes new files beside the old ones. Neither success nor an error changes the log.
     pub fn run(self) -> Result<CompactionOutcome<D>, StorageError> {
+        self.run_reserving(Gate::OPEN.0)
+    }
+
+    /// Like [`Self::run`]. Calls `reserve` before it decompresses a batch, and drops the result afterwards.
+    pub fn run_reserving(
+        self,
+        reserve: &dyn Fn() -> Box<dyn Any>,
+    ) -> Result<CompactionOutcome<D>, StorageError> {
         let (shared, segments) = (Arc::clone(&self.shared), self.segments.clone());
-        let outcome = self.rewrite();
+        let outcome = self.rewrite(Gate(reserve));
         if outcome.is_err() {
             for segment in &segments {
                 discard(&shared, segment);
@@ -198,14 +207,19 @@ impl<D: Disk> CompactionJob<D> {
         outcome
     }
 
-    fn rewrite(self) -> Result<CompactionOutcome<D>, StorageError> {
+    fn rewrite(self, gate: Gate<'_>) -> Result<CompactionOutcome<D>, StorageError> {
         let mut latest = LatestOffsets::new(self.keys_max);
         let mut latest_end = self.end;
         for segment in &self.segments {
             let dirty = segment.sealed().is_some_and(|end| end.offset > self.cleaned_end);
             if dirty
-                && let Some(stop) =
-                    compaction::note_keys(segment, self.cleaned_end, &self.aborted, &mut latest)?
+                && let Some(stop) = compaction::note_keys(
+                    segment,
+                    self.cleaned_end,
+                    &self.aborted,
+                    &mut latest,
+                    gate,
+                )?
             {
                 latest_end = stop;
                 break;
@@ -218,6 +232,7 @@ impl<D: Disk> CompactionJob<D> {
             }
         }
         let rules = Rules {
+            gate,
             latest: &latest,
             aborted: &self.aborted,
             last_batches: &last_batches,

@@ -192,6 +192,23 @@ pub(crate) fn fill<D: Disk>(log: &mut Log<D>, history: &mut History, now_ms: &mu
 }
 
 #[test]
+fn a_batch_with_more_keys_than_the_limit_is_compacted_in_reserved_memory() {
+    let place = Place::prepare(SimDisk::new(1), Path::new("/"));
+    let (mut log, mut history, mut now_ms) = (place.create(&config()), History::default(), 1000);
+    let entries = [1, 2, 3, 1].map(|key| (Some(key), Some(50)));
+    history.append(&mut log, &keyed(Compression::Gzip, 1000, &entries), now_ms).unwrap();
+    roll(&mut log, &mut now_ms);
+    history.append(&mut log, &keyed(Compression::None, 1000, &[(None, None)]), now_ms).unwrap();
+    flush(&mut log).unwrap();
+    let reserved = std::cell::Cell::new(0);
+    let job = log.compaction_job(all(&log), now_ms).unwrap().with_keys_max(1);
+    let done = job.run_reserving(&|| Box::new(reserved.replace(reserved.get() + 1))).unwrap();
+    log.install_compaction(done).unwrap();
+    assert_eq!(duplicates(&contents(&log), 4), Vec::<Bytes>::new());
+    assert_eq!(reserved.get(), 3, "to read its keys, to measure it and to rewrite it");
+}
+
+#[test]
 fn one_pass_keeps_the_newest_record_of_each_key_and_all_records_without_a_key() {
     let place = Place::prepare(SimDisk::new(1), Path::new("/"));
     let (mut log, mut history, mut now_ms) = (place.create(&config()), History::default(), 1000);
