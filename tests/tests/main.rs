@@ -21,6 +21,7 @@ mod judge;
 mod kafka_clients;
 mod kafka_logins;
 mod mistakes;
+mod overload;
 mod prometheus;
 mod refusals;
 mod runbooks;
