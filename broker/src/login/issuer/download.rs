@@ -1,6 +1,6 @@
 //! Downloads an issuer's keys with one HTTP request. Redirects are not followed.
 
-use std::{fmt, net::IpAddr, sync::Arc};
+use std::{error::Error, fmt, future::pending, net::IpAddr, sync::Arc};
 
 use http_body_util::{BodyExt as _, Empty, LengthLimitError, Limited};
 use hyper::{
@@ -100,7 +100,8 @@ impl KeysUrl {
         let handshake = builder.max_buf_size(HEADER_BYTES_MAX).handshake(TokioIo::new(stream));
         let (mut sender, connection) = handshake.await.map_err(|error| error.to_string())?;
         let response = async {
-            let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+            let response =
+                sender.send_request(request).await.map_err(|error| with_cause(&error))?;
             if response.status() != StatusCode::OK {
                 return Err(format!("the response has the status {}", response.status()));
             }
@@ -109,16 +110,26 @@ impl KeysUrl {
                 Err(error) if error.is::<LengthLimitError>() => {
                     Err(format!("the response is larger than {BODY_BYTES_MAX} bytes"))
                 }
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(with_cause(&*error)),
             }
+        };
+        // An error that affects the response is reported through it. Others do not matter: many servers close the
+        // connection after the response without TLS's `close_notify`.
+        let connection = async {
+            connection.await.ok();
+            pending().await
         };
         tokio::select! {
             biased;
             body = response => body,
-            // After a clean close, `response` still has the rest of the body to collect.
-            Err(error) = connection => Err(error.to_string()),
+            never = connection => never,
         }
     }
+}
+
+/// `hyper` keeps the reason in the source of its errors.
+fn with_cause(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
 }
 
 impl fmt::Display for KeysUrl {
