@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_controller::access::{ANY, CHANGES_MAX};
+use tidemark_controller::access::{ANY, CHANGES_MAX, is_same_principal};
 use tidemark_protocol::{
     ErrorCode, Failure,
     kafka::{
@@ -47,7 +47,7 @@ struct Filter<'a> {
 }
 
 impl Filter<'_> {
-    /// As `AclBindingFilter.matches` in Kafka.
+    /// As `AclBindingFilter.matches` in Kafka, except that a certificate subject matches in any spelling.
     fn matches(&self, rule: &Rule) -> bool {
         let is = |wanted: i8, code: u8| wanted == EACH || u8::try_from(wanted) == Ok(code);
         let has_name = self.name.is_none_or(|name| match (self.pattern, rule.pattern) {
@@ -58,10 +58,12 @@ impl Filter<'_> {
         has_name
             && is(self.resource, rule.resource.into())
             && (self.pattern == MATCH || is(self.pattern, rule.pattern.into()))
-            && self.principal.is_none_or(|wanted| wanted.strip_prefix(USER) == Some(&rule.user))
             && self.host.is_none_or(|host| host == rule.host)
             && is(self.operation, rule.operation.into())
             && is(self.permission, rule.permission.into())
+            && self.principal.is_none_or(|wanted| {
+                wanted.strip_prefix(USER).is_some_and(|user| is_same_principal(user, &rule.user))
+            })
     }
 }
 

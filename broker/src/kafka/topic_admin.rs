@@ -30,7 +30,10 @@ use super::{
     signed, timeout_ms, unsigned,
 };
 use crate::service::{
-    self, add_partitions::add_placed, delete_records, delete_topic::delete_topic,
+    self,
+    add_partitions::add_placed,
+    delete_records,
+    delete_topic::{delete_topic, may_delete_any},
     offset_for_epoch::offset_for_epoch,
 };
 
@@ -101,7 +104,9 @@ async fn delete(
     let known = || {
         let image = context.broker.image();
         // Its name is for those alone who may see it.
-        context.broker.require_id(&image, Operation::Describe, id).ok()?;
+        if !may_delete_any(&context.broker) {
+            context.broker.require_id(&image, Operation::Describe, id).ok()?;
+        }
         let name = image.topic_by_id(id)?.name.to_string();
         Some(TopicName(StrBytes::from_string(name)))
     };

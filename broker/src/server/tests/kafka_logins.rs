@@ -1,5 +1,8 @@
 //! Kafka's clients log in, and are refused, message by message.
 
+mod acls;
+mod without_tls;
+
 use std::time::Duration;
 
 use bytes::Bytes;
