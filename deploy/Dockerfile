@@ -20,9 +20,13 @@ RUN if command -v cargo; then \
       cargo build --release --locked --bin tidemarkd --bin tidemark && mkdir -p target/image && \
       for program in tidemarkd tidemark; do strip --strip-debug -o target/image/$program target/release/$program; done; \
     fi && install --mode 0755 -D --target-directory /programs target/image/tidemarkd target/image/tidemark
+# Public CAs, for the `keys_url` of token issuers. The slim image has none.
+RUN mkdir /authorities && \
+    if [ -f /etc/ssl/certs/ca-certificates.crt ]; then cp /etc/ssl/certs/ca-certificates.crt /authorities/; fi
 
 FROM debian:bookworm-slim
 COPY --from=build /programs/ /usr/local/bin/
+COPY --from=build /authorities/ /etc/ssl/certs/
 # Kubernetes needs the number of the user to see that it is not root. A new volume gets the owner of the directory that it is
 # mounted on.
 RUN groupadd --gid 10001 tidemark \
