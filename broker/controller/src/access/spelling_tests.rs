@@ -28,7 +28,7 @@ fn set_quota(user: &str, rate: Option<u64>) -> AccessChange {
 /// Decides and applies each change, as the controller does.
 fn after(changes: impl IntoIterator<Item = AccessChange>) -> Access {
     let mut image = Image::default();
-    for (index, change) in (1..).zip(changes) {
+    for (index, change) in (0..).zip(changes) {
         let (records, _) = image.decide(&Command::ChangeAccess { changes: vec![change] }).unwrap();
         image.apply(index, &records).unwrap();
     }
