@@ -169,7 +169,7 @@ pub struct Rule {
     /// A user's name, [`ANONYMOUS`] for clients that have not logged in, or `*`: this allows something to each user that
     /// has logged in, and denies it to each client.
     pub user: String,
-    /// The only IP address for which it counts, or `*`.
+    /// The IP address or CIDR block of the clients to which it applies, or `*`.
     pub host: String,
     pub operation: Operation,
     pub permission: Permission,
