@@ -80,7 +80,7 @@ impl Memory {
             uploads: share(15, Queue::Fifo),
             fast_uploads: share(10, Queue::SmallestNewest),
             requests: share(10, Queue::Fifo),
-            responses: share(10, Queue::SmallestNewest),
+            responses: share(10, Queue::BothEnds),
             conversion: share(10, Queue::SmallestNewest),
             decompression,
             compaction: share(5, Queue::Fifo),

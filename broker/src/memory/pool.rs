@@ -1,7 +1,7 @@
 //! A share of the memory budget: counts leased bytes, and queues those who wait for more.
 //!
 //! `tokio::sync::Semaphore` cannot serve here: memory that is already allocated must be counted beyond the limit, a claim may
-//! exceed the whole pool, and one of the two queue orders is not FIFO.
+//! exceed the whole pool, and not every queue is FIFO.
 
 use std::{
     collections::BTreeMap,
@@ -24,6 +24,8 @@ pub(super) enum Queue {
     /// By size class, and the newest first within a class, so that a backlog of stalled clients does not delay a new one.
     /// Claims can starve, and need a deadline or a second queue.
     SmallestNewest,
+    /// The oldest and the newest in turn: a new claim usually passes a backlog, and none starves.
+    BothEnds,
 }
 
 /// Clones share the pool.
@@ -44,6 +46,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Waiters {
     arrivals: u64,
+    grants: u64,
     claims: BTreeMap<Rank, (usize, oneshot::Sender<Lease>)>,
 }
 
@@ -109,7 +112,7 @@ impl Pool {
         let mut waiters = self.waiters();
         waiters.arrivals += 1;
         let rank = match self.0.queue {
-            Queue::Fifo => (0, waiters.arrivals),
+            Queue::Fifo | Queue::BothEnds => (0, waiters.arrivals),
             Queue::SmallestNewest => (bytes.max(1).ilog2(), !waiters.arrivals),
         };
         waiters.claims.insert(rank, (bytes, grant));
@@ -121,7 +124,14 @@ impl Pool {
     fn grant(&self, mut waiters: MutexGuard<'_, Waiters>) {
         self.0.waiting.store(waiters.claims.len(), SeqCst);
         let mut granted = Vec::new();
-        while let Some(head) = waiters.claims.first_entry() {
+        loop {
+            let is_from_back = matches!(self.0.queue, Queue::BothEnds) && waiters.grants % 2 == 1;
+            let head = if is_from_back {
+                waiters.claims.last_entry()
+            } else {
+                waiters.claims.first_entry()
+            };
+            let Some(head) = head else { break };
             let bytes = head.get().0;
             let fits = |used: usize| {
                 used.checked_add(bytes).filter(|sum| used == 0 || *sum <= self.capacity_bytes())
@@ -130,6 +140,7 @@ impl Pool {
                 break;
             }
             granted.push((head.remove().1, Lease { pool: self.clone(), bytes }));
+            waiters.grants += 1;
         }
         self.0.waiting.store(waiters.claims.len(), SeqCst);
         // A lease whose claim was just dropped is released here, which takes the lock.
@@ -254,6 +265,19 @@ mod tests {
         held.resize(80);
         let lease = granted(&mut new);
         assert!(lease.is_some() && granted(&mut old).is_none() && granted(&mut large).is_none());
+    }
+
+    #[test]
+    fn an_old_claim_is_not_starved_by_clients_that_keep_claiming() {
+        let pool = Pool::new(100, Queue::BothEnds);
+        let held = pool.charge(100);
+        let [mut oldest, mut middle, mut newest] = [(); 3].map(|()| pool.claim(100));
+        drop(held);
+        drop(granted(&mut oldest).unwrap());
+        let lease = granted(&mut newest).unwrap();
+        let _again = pool.claim(100);
+        drop(lease);
+        assert!(granted(&mut middle).is_some());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
