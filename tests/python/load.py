@@ -91,7 +91,7 @@ def broker(programs: Path, flags: list[str], cgroup: Path | None = None, tls: bo
                 started = Broker(process, programs, port, http_port, security_dir)
                 if security_dir:
                     started.command("cluster", "enforce-access", "--off", "--yes")
-                    started.tls = ssl.create_default_context(cafile=security_dir / "ca.crt")
+                    started.tls = ssl.create_default_context(cafile=security_dir / "cluster.pem")
                 yield started
             finally:
                 process.kill()

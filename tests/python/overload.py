@@ -28,16 +28,14 @@ PATIENCE_S = 30
 Behaviour = Callable[[load.Streams], Awaitable[None]]
 
 
-async def repeat(broker: Broker, behaviour: Behaviour) -> None:
+async def repeat(broker: Broker, behaviour: Behaviour, streams: load.Streams) -> None:
     """Connects again whenever the broker closes the connection, as clients do."""
     while True:
         with contextlib.suppress(*load.CLOSED):
-            streams = await broker.connect(SOCKET_BUFFER)
-            try:
-                await behaviour(streams)
-            finally:
-                streams[1].transport.abort()
+            await behaviour(streams)
+        streams[1].transport.abort()
         await asyncio.sleep(1)
+        streams = await broker.connect(SOCKET_BUFFER)
 
 
 async def upload(head: bytes, size: int, chunk: int, pause: float, streams: load.Streams) -> None:
@@ -111,7 +109,7 @@ def normal_client(broker: Broker, seconds: float) -> list[float]:
     """Again and again, new clients on default settings write 2 MB and read them back. Returns how long each round took."""
     settings: dict[str, str | int] = {"bootstrap.servers": f"{load.HOST}:{broker.port}", "log_level": 0}
     if broker.security_dir:
-        settings |= {"security.protocol": "ssl", "ssl.ca.location": str(broker.security_dir / "ca.crt")}
+        settings |= {"security.protocol": "ssl", "ssl.ca.location": str(broker.security_dir / "cluster.pem")}
     until, rounds = time.monotonic() + seconds, list[float]()
     while time.monotonic() < until or len(rounds) < 2:
         begun, values = time.monotonic(), [os.urandom(10_000) for _ in range(200)]
@@ -124,7 +122,7 @@ def normal_client(broker: Broker, seconds: float) -> list[float]:
         consumer.assign([TopicPartition("normal", 0, min(offsets))])
         read = [record.value() for record in consumer.consume(len(values), PATIENCE_S)]
         consumer.close()
-        assert read == values, "the normal client cannot consume"
+        assert read == values, f"the normal client has consumed {len(read)} of {len(values)} records"
         rounds.append(time.monotonic() - begun)
     return rounds
 
@@ -150,7 +148,8 @@ async def overload(broker: Broker, options: argparse.Namespace) -> None:
     idle = peak = broker.anonymous_rss()
     crowds = [(slow_producers(), 1), (stalled_consumers(topic_id), 1), (compressors(expanded), 20)]
     behaviours = [kinds[at % len(kinds)] for kinds, share in crowds for at in range(options.clients // share)]
-    clients = [asyncio.create_task(repeat(broker, behaviour)) for behaviour in behaviours]
+    connected = [(behaviour, await broker.connect(SOCKET_BUFFER)) for behaviour in behaviours]
+    clients = [asyncio.create_task(repeat(broker, *client)) for client in connected]
     normal = asyncio.create_task(asyncio.to_thread(normal_client, broker, options.seconds))
     try:
         while not normal.done():
@@ -162,7 +161,8 @@ async def overload(broker: Broker, options: argparse.Namespace) -> None:
         failed = [client.exception() for client in clients if client.done()]
         assert not failed, f"the load has failed: {failed[0]!r}"
         evictions = await asyncio.to_thread(broker.metric, "tidemark_memory_evictions_total")
-        assert evictions > 0, "the load did not exhaust the budget"
+        connections = await asyncio.to_thread(broker.metric, "tidemark_connections ")
+        assert evictions > 0 and connections > len(clients) / 2, f"too little load: {connections:.0f} connections"
     finally:
         for client in clients:
             client.cancel()
