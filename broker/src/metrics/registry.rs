@@ -88,8 +88,11 @@ impl Registry {
 fn key(metric: &Metric, values: &[&str]) -> Key {
     assert_eq!(metric.labels.len(), values.len(), "{} takes {:?}", metric.name, metric.labels);
     let pairs = metric.labels.iter().zip(values);
-    let labels =
-        pairs.map(|(name, value)| Label::new(*name, (*value).to_owned())).collect::<Vec<_>>();
+    // The exporter takes a backslash before another, or before a quote, for an existing escape, so
+    // different values would share a series. It passes doubled backslashes on unchanged.
+    let labels = pairs
+        .map(|(name, value)| Label::new(*name, value.replace('\\', r"\\")))
+        .collect::<Vec<_>>();
     Key::from_parts(metric.name, labels)
 }
 
@@ -97,6 +100,29 @@ fn key(metric: &Metric, values: &[&str]) -> Key {
 mod tests {
     use super::*;
     use crate::metrics::table::THROTTLE_SECONDS;
+
+    #[test]
+    fn backslashes_in_label_values_are_escaped_exactly_once() {
+        let metric = METRICS.iter().find(|it| it.kind == Kind::Gauge && it.labels == ["group"]);
+        for (value, escaped) in [
+            (r"CORP\app", r"CORP\\app"),
+            (r"CORP\\app", r"CORP\\\\app"),
+            (r#"a\"b"#, r#"a\\\"b"#),
+            ("a\\\nb", r"a\\\nb"),
+            (r"end\", r"end\\"),
+        ] {
+            let registry = Registry::new();
+            registry.gauge(metric.unwrap(), &[value]).set(1);
+            registry.histogram(&THROTTLE_SECONDS, &[value]).record(1.0);
+            let text = registry.render();
+            let mut series = text.lines().filter(|line| line.starts_with("tidemark_"));
+            assert!(series.clone().count() > 2, "{text}");
+            assert!(
+                series.all(|line| line.contains(&format!("=\"{escaped}\""))),
+                "{value}: {text}"
+            );
+        }
+    }
 
     #[test]
     fn a_histogram_reads_as_one_of_the_exporter() {
