@@ -5,10 +5,15 @@
 //! delimiter prints the same bytes; only the text forms (keys, JSON, CSV) lose a byte-order mark.
 //! Memory is bounded by [`CHUNK_BYTES`] and the largest record.
 
+mod binary;
 mod charset;
+mod columns;
 mod csv;
 mod document;
 mod json;
+mod kcat;
+mod preamble;
+mod remark;
 
 use std::io::{self, Read};
 
@@ -18,6 +23,7 @@ use tidemark_protocol::{PartitionIndex, TimestampMs, batch::RecordHeader};
 
 use charset::{Mark, TextReader};
 use document::{Part, Scanner};
+pub(crate) use remark::Remark;
 
 /// Most bytes read from the input at once.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -25,6 +31,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 const BUFFER_BYTES: usize = 1 << 20;
 /// Minimum free space for a read.
 const ROOM_BYTES_MIN: usize = 16 << 10;
+/// The header of a table is looked for within so many bytes.
+const PREAMBLE_BYTES_MAX: usize = 4 << 20;
 
 /// A record without a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,9 +56,27 @@ pub(crate) enum Shape {
     /// JSON objects that are values; this field of them is the key.
     JsonValues(String),
     /// A header row, and a row for each record. A column may be the key.
-    Csv { separator: Option<u8>, key_field: Option<String> },
+    Csv(CsvOptions),
     /// The whole input is one value.
     Whole,
+}
+
+/// How to read a table. What is `None` is detected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CsvOptions {
+    pub separator: Option<u8>,
+    /// The line with the column names, from 1.
+    pub header_line: Option<u64>,
+    /// Whether quotation marks enclose fields, or are ordinary characters.
+    pub has_quoting: bool,
+    /// The column of the key; `None`: records have no key.
+    pub key_field: Option<String>,
+}
+
+impl Default for CsvOptions {
+    fn default() -> Self {
+        Self { separator: None, header_line: None, has_quoting: true, key_field: None }
+    }
 }
 
 /// How to read the input.
@@ -76,31 +102,6 @@ pub(crate) struct Chunk {
     pub remarks: Vec<Remark>,
 }
 
-/// Something about the input that its author may not know.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Remark {
-    Utf16,
-    ByteOrderMark,
-    CarriageReturns,
-}
-
-impl Remark {
-    pub(crate) fn text(self) -> &'static str {
-        match self {
-            Self::Utf16 => {
-                "the input is UTF-16; its lines are sent as UTF-8 (-D '\\n' sends the bytes as they are)"
-            }
-            Self::ByteOrderMark => {
-                "the first value begins with a byte-order mark (U+FEFF), which editors on Windows \
-                 write; `tail -c +4 FILE` leaves it out"
-            }
-            Self::CarriageReturns => {
-                "the lines end with \\r\\n, and the \\r is part of each value; -D '\\r\\n' leaves it out"
-            }
-        }
-    }
-}
-
 /// Why reading stopped. `record` and `line` count from 1.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InputError {
@@ -112,6 +113,8 @@ pub(crate) enum InputError {
     NoKey { record: u64 },
     #[error("line {line}: {detail}")]
     Text { line: u64, detail: String },
+    #[error("the input is {0}")]
+    NotText(&'static str),
     /// The receiver of the records wants no more.
     #[error("stopped")]
     Stopped,
@@ -131,15 +134,23 @@ pub(crate) fn read_records(
         TextReader::new(reader, is_plain)
     };
     let mut splitter = Splitter::new(options);
+    let is_lines = matches!(options.shape, Shape::Delimited(_));
     loop {
         let bytes = splitter.fill(&mut reader)?;
+        if !is_lines
+            && options.shape != Shape::Whole
+            && let Some(format) = binary::not_text(&splitter.head)
+        {
+            return Err(InputError::NotText(format));
+        }
         let mut chunk = Chunk { bytes: bytes as u64, ..Chunk::default() };
         let is_first = splitter.records == 0;
-        let outcome = splitter.drain(bytes == 0, &mut chunk.records);
-        if is_first && matches!(options.shape, Shape::Delimited(_)) && !options.verbatim {
+        let outcome = splitter.drain(bytes == 0, &mut chunk);
+        if is_first && splitter.records > 0 && is_lines && !options.verbatim {
             // Keys lose a byte-order mark.
             let mark = if is_plain { reader.mark() } else { Mark::None };
             chunk.remarks = remarks(mark, &chunk.records);
+            chunk.remarks.extend(binary::format(&splitter.head).map(Remark::Binary));
         }
         // Records before a bad one are valid.
         if !emit(chunk) {
@@ -170,7 +181,10 @@ struct Splitter<'a> {
     /// `None`: the whole input is one record, or has no delimiter.
     finder: Option<memmem::Finder<'a>>,
     key_finder: Option<memmem::Finder<'a>>,
+    /// For a table, once its header is found.
     rows: Option<csv::Rows>,
+    /// The first bytes of the input.
+    head: Vec<u8>,
     /// For JSON that is not one object a line.
     document: Option<Scanner>,
     buffer: BytesMut,
@@ -184,21 +198,18 @@ struct Splitter<'a> {
 
 impl<'a> Splitter<'a> {
     fn new(options: &'a InputOptions) -> Self {
-        let (mut finder, mut rows) = (None, None);
-        match &options.shape {
-            Shape::Delimited(delimiter) => finder = Some(memmem::Finder::new(delimiter)),
-            Shape::JsonRecords | Shape::JsonValues(_) => finder = Some(memmem::Finder::new("\n")),
-            Shape::Csv { separator, key_field } => {
-                rows = Some(csv::Rows::new(*separator, key_field.as_deref()));
-            }
-            Shape::Whole => {}
-        }
+        let finder = match &options.shape {
+            Shape::Delimited(delimiter) => Some(memmem::Finder::new(delimiter)),
+            Shape::JsonRecords | Shape::JsonValues(_) => Some(memmem::Finder::new("\n")),
+            Shape::Csv(_) | Shape::Whole => None,
+        };
         let key_finder = options.key_delimiter.as_deref().map(memmem::Finder::new);
         Self {
             options,
             finder,
             key_finder,
-            rows,
+            rows: None,
+            head: Vec::new(),
             document: None,
             buffer: BytesMut::new(),
             searched: 0,
@@ -221,14 +232,16 @@ impl<'a> Splitter<'a> {
             }
         };
         self.buffer.truncate(old + result.as_ref().copied().unwrap_or(0));
+        self.head.extend(self.buffer[old..].iter().take(binary::HEAD_BYTES - self.head.len()));
         result
     }
 
     /// Takes all complete records out of the buffer; at the end of the input, also the rest.
-    fn drain(&mut self, at_end: bool, records: &mut Vec<InputRecord>) -> Result<(), InputError> {
-        if self.rows.is_some() {
-            return self.drain_rows(at_end, records);
+    fn drain(&mut self, at_end: bool, chunk: &mut Chunk) -> Result<(), InputError> {
+        if let Shape::Csv(options) = &self.options.shape {
+            return self.drain_rows(options, at_end, chunk);
         }
+        let records = &mut chunk.records;
         if self.document.is_some() {
             return self.drain_document(at_end, records);
         }
@@ -311,34 +324,41 @@ impl<'a> Splitter<'a> {
     /// Takes the rows of a table.
     fn drain_rows(
         &mut self,
+        options: &CsvOptions,
         at_end: bool,
-        records: &mut Vec<InputRecord>,
+        chunk: &mut Chunk,
     ) -> Result<(), InputError> {
-        let rows = self.rows.as_mut().expect("the caller has found a table");
-        if !rows.has_separator() {
-            let line_end = memchr::memchr(b'\n', &self.buffer);
-            if line_end.is_none() && !at_end && self.buffer.len() < CHUNK_BYTES {
+        if self.rows.is_none() {
+            let is_complete = at_end || self.buffer.len() >= PREAMBLE_BYTES_MAX;
+            let Some(start) = preamble::find(&self.buffer, is_complete, options)? else {
                 return Ok(());
+            };
+            if start.offset == self.buffer.len() && !at_end {
+                let detail = format!("no header within the first {PREAMBLE_BYTES_MAX} bytes");
+                return Err(InputError::Text { line: 1, detail });
             }
-            let line_bytes = line_end.map_or(self.buffer.len(), |end| end + 1);
-            let taken = rows.find_separator(&self.buffer[..line_bytes]);
-            self.buffer.advance(taken);
+            let preamble = self.buffer.split_to(start.offset);
+            self.rows = Some(csv::Rows::new(start.separator, options, &preamble));
+            chunk.remarks.extend(start.remark);
         }
+        let rows = self.rows.as_mut().expect("the header was just found");
         loop {
             if self.buffer.is_empty() && !at_end {
                 return Ok(());
             }
+            let known_remarks = rows.remarks().len();
             let (taken, record) = rows
                 .next(&self.buffer)
                 .map_err(|detail| InputError::Text { line: rows.line(), detail })?;
             self.buffer.advance(taken);
+            chunk.remarks.extend_from_slice(&rows.remarks()[known_remarks..]);
             if rows.unfinished_bytes() > self.options.record_bytes_max {
-                let detail = "the row does not end; is a quotation mark missing?".to_owned();
+                let detail = csv::UNCLOSED.to_owned();
                 return Err(InputError::Text { line: rows.line(), detail });
             }
             let is_end = taken == 0 && record.is_none();
             self.records += u64::from(record.is_some());
-            records.extend(record);
+            chunk.records.extend(record);
             if is_end {
                 return Ok(());
             }
@@ -390,200 +410,4 @@ impl<'a> Splitter<'a> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns few bytes per read, so that every delimiter is split everywhere.
-    struct Dribble<'a>(&'a [u8], usize);
-
-    impl Read for Dribble<'_> {
-        fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-            let count = self.1.min(self.0.len()).min(out.len());
-            out[..count].copy_from_slice(&self.0[..count]);
-            self.0 = &self.0[count..];
-            Ok(count)
-        }
-    }
-
-    fn options(shape: Shape) -> InputOptions {
-        InputOptions {
-            shape,
-            verbatim: false,
-            key_delimiter: None,
-            empty_is_tombstone: false,
-            record_bytes_max: 1 << 20,
-        }
-    }
-
-    fn lines() -> InputOptions {
-        options(Shape::Delimited(b"\n".to_vec()))
-    }
-
-    fn read(input: &[u8], options: &InputOptions) -> Result<Vec<InputRecord>, InputError> {
-        let mut expected: Option<Vec<InputRecord>> = None;
-        for step in [1, 2, 3, 7, 1 << 20] {
-            let mut records = Vec::new();
-            read_records(Dribble(input, step), options, |chunk| {
-                records.extend(chunk.records);
-                true
-            })?;
-            if let Some(expected) = &expected {
-                assert_eq!(&records, expected, "reading {step} bytes at a time differs");
-            }
-            expected = Some(records);
-        }
-        Ok(expected.expect("at least one pass"))
-    }
-
-    fn values(input: &[u8], options: &InputOptions) -> Vec<Vec<u8>> {
-        let records = read(input, options).unwrap();
-        records.into_iter().map(|record| record.value.expect("a value").to_vec()).collect()
-    }
-
-    #[test]
-    fn every_line_is_a_record_even_if_empty_or_without_a_line_end() {
-        assert_eq!(values(b"a\n\nb\r\nlast", &lines()), [&b"a"[..], b"", b"b\r", b"last"]);
-        assert_eq!(values(b"a\n", &lines()), [b"a"]);
-        assert_eq!(values(b"\n", &lines()), [b""]);
-        assert!(values(b"", &lines()).is_empty());
-    }
-
-    #[test]
-    fn bytes_that_are_not_text_stay_unchanged() {
-        assert_eq!(values(b"\xff\x00\xfe\n\x80", &lines()), [&b"\xff\x00\xfe"[..], b"\x80"]);
-    }
-
-    #[test]
-    fn a_delimiter_of_several_bytes_is_found_across_reads() {
-        let options = options(Shape::Delimited(b"--END--".to_vec()));
-        assert_eq!(
-            values(b"one--END--two--EN--END--three", &options),
-            [&b"one"[..], b"two--EN", b"three"]
-        );
-    }
-
-    #[test]
-    fn keys_end_at_the_first_delimiter_and_are_required() {
-        let options = InputOptions { key_delimiter: Some(b":".to_vec()), ..lines() };
-        let records = read(b"k:v:w\n:only value\nonly key:", &options).unwrap();
-        let pairs: Vec<_> = records
-            .iter()
-            .map(|record| (record.key.as_deref().unwrap(), record.value.as_deref().unwrap()))
-            .collect();
-        assert_eq!(pairs, [(&b"k"[..], &b"v:w"[..]), (b"", b"only value"), (b"only key", b"")]);
-        assert!(matches!(read(b"k:v\nbare\n", &options), Err(InputError::NoKey { record: 2 })));
-    }
-
-    #[test]
-    fn empty_values_are_tombstones_only_when_asked() {
-        let options = InputOptions {
-            key_delimiter: Some(b"=".to_vec()),
-            empty_is_tombstone: true,
-            ..lines()
-        };
-        let records = read(b"k=\nk=v\n", &options).unwrap();
-        assert_eq!(records[0].value, None);
-        assert_eq!(records[1].value.as_deref(), Some(&b"v"[..]));
-    }
-
-    #[test]
-    fn a_whole_input_is_one_record_even_if_empty() {
-        assert_eq!(values(b"a\nb\n", &options(Shape::Whole)), [b"a\nb\n"]);
-        assert_eq!(values(b"", &options(Shape::Whole)), [b""]);
-    }
-
-    #[test]
-    fn json_lines_are_records_and_blank_lines_are_not() {
-        let records =
-            read(b"{\"value\":\"a\"}\n\n {\"value\":null}", &options(Shape::JsonRecords)).unwrap();
-        assert_eq!(records.len(), 2);
-        assert_eq!(records[1].value, None);
-        let error = read(b"{\"value\":\"a\"}\nnope\n", &options(Shape::JsonRecords)).unwrap_err();
-        assert!(error.to_string().starts_with("line 2: "), "{error}");
-    }
-
-    #[test]
-    fn json_may_be_an_array_or_indented() {
-        let expected =
-            read(b"{\"value\":\"a\"}\n{\"value\":\"b\"}\n", &options(Shape::JsonRecords));
-        let expected = expected.unwrap();
-        for text in [
-            "[{\"value\":\"a\"},{\"value\":\"b\"}]",
-            "[\n  {\n    \"value\": \"a\"\n  },\n  {\n    \"value\": \"b\"\n  }\n]\n",
-            "{\n  \"value\": \"a\"\n}\n{\n  \"value\": \"b\"\n}\n",
-            "\u{feff}{\"value\":\"a\"}\r\n{\"value\":\"b\"}\r\n",
-        ] {
-            let records = read(text.as_bytes(), &options(Shape::JsonRecords)).unwrap();
-            assert_eq!(records, expected, "{text}");
-        }
-        let wrong = b"[\n {\"value\":\"a\"},\n {\"valeu\":\"b\"}]";
-        let error = read(wrong, &options(Shape::JsonRecords)).unwrap_err().to_string();
-        assert!(error.starts_with("line 3: ") && error.contains("valeu"), "{error}");
-        let cut = read(b"[{\"value\":\"a\"}", &options(Shape::JsonRecords)).unwrap_err();
-        assert!(cut.to_string().contains("is the file complete?"), "{cut}");
-    }
-
-    #[test]
-    fn a_table_names_its_lines() {
-        let shape = Shape::Csv { separator: None, key_field: Some("id".to_owned()) };
-        let records = read(b"id,n\r\n1,a\r\n2,\"b\"", &options(shape.clone())).unwrap();
-        assert_eq!(records[1].value.as_deref(), Some(&br#"{"id":"2","n":"b"}"#[..]));
-        let error = read(b"id,n\n\n1,a\n2\n", &options(shape)).unwrap_err().to_string();
-        assert!(error.starts_with("line 4: the row has 1 field"), "{error}");
-    }
-
-    #[test]
-    fn marks_of_editors_are_no_part_of_keys_and_are_named_otherwise() {
-        let keyed = InputOptions { key_delimiter: Some(b":".to_vec()), ..lines() };
-        let records = read(b"\xef\xbb\xbfk:v\n\n \r\n", &keyed).unwrap();
-        assert_eq!((records.len(), records[0].key.as_deref()), (1, Some(&b"k"[..])));
-        let remark = |input: &[u8], options: &InputOptions| {
-            let mut remarks = Vec::new();
-            read_records(input, options, |chunk| {
-                remarks.extend(chunk.remarks);
-                true
-            })
-            .unwrap();
-            remarks
-        };
-        assert_eq!(remark(b"\xef\xbb\xbfa\n", &lines()), [Remark::ByteOrderMark]);
-        assert_eq!(remark(b"a\r\nb\r\n", &lines()), [Remark::CarriageReturns]);
-        assert_eq!(remark(b"\xef\xbb\xbfk:v\r\n", &keyed), [Remark::CarriageReturns]);
-        let both = [Remark::ByteOrderMark, Remark::CarriageReturns];
-        assert_eq!(remark(b"\xef\xbb\xbfa\r\n", &lines()), both);
-        assert_eq!(remark(b"\xff\xfea\0\n\0", &lines()), [Remark::Utf16]);
-        assert_eq!(values(b"\xff\xfea\0\n\0", &lines()), [b"a"]);
-        let verbatim = InputOptions { verbatim: true, ..lines() };
-        assert_eq!(remark(b"\xff\xfea\0\n\0", &verbatim), []);
-        assert_eq!(values(b"\xff\xfea\0\n\0", &verbatim), [&b"\xff\xfea\0"[..], b"\0"]);
-    }
-
-    #[test]
-    fn a_record_over_the_limit_is_refused_before_it_is_all_read() {
-        let options = InputOptions { record_bytes_max: 4, ..lines() };
-        assert_eq!(values(b"1234\n", &options), [b"1234"]);
-        let error = read(b"1\n12345\n", &options).unwrap_err();
-        assert!(matches!(error, InputError::TooLarge { record: 2, limit: 4 }), "{error}");
-        // Endless input without a delimiter is not read for ever.
-        let error = read_records(io::repeat(b'x'), &options, |_| true).unwrap_err();
-        assert!(matches!(error, InputError::TooLarge { record: 1, .. }), "{error}");
-    }
-
-    #[test]
-    fn records_before_a_bad_one_are_emitted() {
-        let options = InputOptions { key_delimiter: Some(b":".to_vec()), ..lines() };
-        let mut records = 0;
-        let outcome = read_records(&b"a:1\nb:2\nbad\nc:3\n"[..], &options, |chunk| {
-            records += chunk.records.len();
-            true
-        });
-        assert!(outcome.is_err());
-        assert_eq!(records, 2);
-    }
-
-    #[test]
-    fn reading_stops_when_emit_returns_false() {
-        let outcome = read_records(io::repeat(b'\n'), &lines(), |_| false);
-        assert!(matches!(outcome, Err(InputError::Stopped)));
-    }
-}
+mod tests;

@@ -21,7 +21,7 @@ use tidemark_protocol::{
 use crate::{
     escape,
     exit::{CliError, Exit},
-    input::{InputOptions, InputRecord, Shape},
+    input::{CsvOptions, InputOptions, InputRecord, Shape},
     output::{self, Format, Page, Report, Tone},
     quantity,
     session::{self, Session},
@@ -39,8 +39,9 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
 /// object is a record as `tidemark consume -o json`, `kcat -J` or `rpk` print it:
 /// `{"key":…,"value":…,"headers":[{"key":…,"value":…}],"timestamp_ms":…}`, with `key_base64` and
 /// `value_base64` for bytes that are not text. With --csv, each row becomes a JSON object; the
-/// apostrophe that keeps a spreadsheet from taking '=1+1 for a formula is left out. Reading stops at
-/// the first record that is wrong; --skip goes on after it is mended.
+/// apostrophe that keeps a spreadsheet from taking '=1+1 for a formula is left out. Lines with `#`
+/// above the header are skipped; unnamed and repeated columns become `column_1` and `name_2`.
+/// Reading stops at the first record that is wrong; --skip goes on after it is mended.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -119,6 +120,14 @@ struct InputArgs {
     /// Character between the columns of --csv, such as ';' or '\t' [default: as the first line has it]
     #[arg(long, value_name = "CHARACTER", requires = "csv", value_parser = parse_separator)]
     separator: Option<u8>,
+
+    /// Line of --csv that names the columns; lines above it are skipped [default: the first that is no comment]
+    #[arg(long, value_name = "NUMBER", requires = "csv", value_parser = clap::value_parser!(u64).range(1..))]
+    header_line: Option<u64>,
+
+    /// Quotation marks in --csv are ordinary characters, as in many tab-separated files
+    #[arg(long, requires = "csv")]
+    no_quoting: bool,
 
     /// Field or column that is the key; without --csv, the input is JSON objects to send as values
     #[arg(long, value_name = "NAME")]
@@ -236,7 +245,12 @@ impl InputArgs {
         let only = |bytes: &[Bytes]| bytes.first().map(|bytes| bytes.to_vec());
         let key_delimiter = only(&self.key_delimiter);
         let shape = if self.csv {
-            Shape::Csv { separator: self.separator, key_field: self.key_field.clone() }
+            Shape::Csv(CsvOptions {
+                separator: self.separator,
+                header_line: self.header_line,
+                has_quoting: !self.no_quoting,
+                key_field: self.key_field.clone(),
+            })
         } else if let Some(field) = &self.key_field {
             Shape::JsonValues(field.clone())
         } else if self.json {
@@ -352,7 +366,11 @@ async fn check(session: &Session, args: &ProduceArgs, source: Source) -> Result<
     let mut chunks = source.start(args.input.options());
     let mut records = 0;
     while let Some(chunk) = chunks.recv().await {
-        records += chunk?.records.len() as u64;
+        let chunk = chunk?;
+        records += chunk.records.len() as u64;
+        for remark in chunk.remarks.iter().filter(|_| !args.quiet) {
+            output::note(format_args!("note: {remark}"));
+        }
     }
     if !args.quiet && session.output.format == Format::Table {
         output::note(format_args!(
@@ -504,75 +522,4 @@ impl Report for Summary {
 }
 
 #[cfg(test)]
-mod tests {
-    use clap::Parser as _;
-
-    use super::*;
-    use crate::args::{Cli, Command};
-
-    fn parsed(line: &[&str]) -> ProduceArgs {
-        let cli = Cli::try_parse_from([&["tidemark", "produce", "t"], line].concat())
-            .unwrap_or_else(|error| panic!("{line:?}: {error}"));
-        match cli.command {
-            Command::Produce(args) => *args,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn the_flags_choose_the_shape_of_the_input() {
-        assert_eq!(parsed(&[]).input.options().shape, Shape::Delimited(b"\n".to_vec()));
-        assert_eq!(parsed(&["-0"]).input.options().shape, Shape::Delimited(b"\0".to_vec()));
-        assert_eq!(
-            parsed(&["-D", r"\x1e;"]).input.options().shape,
-            Shape::Delimited(b"\x1e;".to_vec())
-        );
-        assert_eq!(parsed(&["--json"]).input.options().shape, Shape::JsonRecords);
-        let csv = parsed(&["--csv", "--separator", r"\t", "--key-field", "id"]).input.options();
-        assert_eq!(
-            csv.shape,
-            Shape::Csv { separator: Some(b'\t'), key_field: Some("id".to_owned()) }
-        );
-        let keyed = Shape::JsonValues("id".to_owned());
-        assert_eq!(parsed(&["-j", "--key-field", "id"]).input.options().shape, keyed);
-        assert_eq!(parsed(&["--whole"]).input.options().shape, Shape::Whole);
-        assert_eq!(parsed(&["-K", r"\t"]).input.options().key_delimiter, Some(b"\t".to_vec()));
-    }
-
-    #[test]
-    fn flags_that_contradict_each_other_are_refused() {
-        for line in [
-            &["--json", "--whole"][..],
-            &["-0", "-D", ","],
-            &["--key", "k", "-K", ":"],
-            &["-q", "-v"],
-            &["-D", ""],
-            &["-H", "novalue"],
-            &["--acks", "2"],
-            &["--compression", "rar"],
-            &["--csv", "--json"],
-            &["--separator", ";"],
-            &["--keep-partitions"],
-            &["--value", "v", "file"],
-        ] {
-            let words = [&["tidemark", "produce", "t"], line].concat();
-            assert!(Cli::try_parse_from(&words).is_err(), "{line:?} was accepted");
-        }
-    }
-
-    #[test]
-    fn a_record_keeps_its_key_and_gets_both_kinds_of_headers() {
-        let args = parsed(&["--key", "k", "-H", "a=1", "-H", "b=2=3", "-p", "4"]);
-        let header = RecordHeader { key: "c".to_owned(), value: None };
-        let record = RecordTemplate::new(&args).record(InputRecord {
-            value: Some(Bytes::from_static(b"v")),
-            headers: vec![header],
-            ..InputRecord::default()
-        });
-        assert_eq!(record.key.as_deref(), Some(&b"k"[..]));
-        assert_eq!(record.partition, Some(4));
-        let names: Vec<_> = record.headers.iter().map(|header| header.key.as_str()).collect();
-        assert_eq!(names, ["a", "b", "c"]);
-        assert_eq!(record.headers[1].value.as_deref(), Some(&b"2=3"[..]));
-    }
-}
+mod tests;

@@ -96,7 +96,7 @@ impl Rows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::input::{InputOptions, Shape, read_records};
+    use crate::input::{CsvOptions, InputOptions, Shape, read_records};
 
     fn record(offset: u64, key: &'static str, value: Option<&'static str>) -> Record {
         let (key, value) = (Some(key.into()), value.map(Into::into));
@@ -122,7 +122,10 @@ mod tests {
         let csv = printed(&records).unwrap();
         assert!(csv.starts_with("id,note\n1,'=1+1\n'-2,"), "{csv}");
         let options = InputOptions {
-            shape: Shape::Csv { separator: None, key_field: Some("id".to_owned()) },
+            shape: Shape::Csv(CsvOptions {
+                key_field: Some("id".to_owned()),
+                ..Default::default()
+            }),
             verbatim: false,
             key_delimiter: None,
             empty_is_tombstone: false,

@@ -1,7 +1,7 @@
 //! Byte-order marks, and UTF-16, which PowerShell's `>` and Excel's "Unicode text" write.
 
 use std::{
-    char::{REPLACEMENT_CHARACTER, decode_utf16},
+    char::decode_utf16,
     io::{self, Read},
 };
 
@@ -95,16 +95,21 @@ impl<R: Read> TextReader<R> {
             }
             self.undecoded.drain(..2 * units.len());
             let text: String =
-                decode_utf16(units).map(|it| it.unwrap_or(REPLACEMENT_CHARACTER)).collect();
+                decode_utf16(units).collect::<Result<_, _>>().map_err(|_| invalid())?;
             self.ready = text.into_bytes();
             if at_end {
                 // Half a unit is left if the file was cut off.
-                self.undecoded.clear();
-                return Ok(());
+                return if self.undecoded.is_empty() { Ok(()) } else { Err(invalid()) };
             }
         }
         Ok(())
     }
+}
+
+fn invalid() -> io::Error {
+    let message = "the input has the byte-order mark of UTF-16, but is truncated or not UTF-16; \
+                   -D '\\n' or --whole sends bytes as they are";
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 impl<R: Read> Read for TextReader<R> {

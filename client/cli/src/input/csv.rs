@@ -1,23 +1,22 @@
 //! CSV with a header row: each further row becomes a JSON object with the columns as fields.
 
-use std::collections::BTreeSet;
-
-use bytes::Bytes;
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
-use super::{InputRecord, json::not_utf8};
+use super::{CsvOptions, InputRecord, Remark, binary::not_utf8, columns::Columns};
 use crate::csv::from_cell;
 
-/// What separates columns in the files that people have, the most usual one first.
-const SEPARATORS: [u8; 4] = *b",;\t|";
+pub(super) const UNCLOSED: &str = "the row does not end; is a quotation mark missing? Pass \
+                                   --no-quoting if the file does not use quoting";
 
 /// Parses rows as their bytes arrive.
 pub(super) struct Rows {
-    /// `None` until the separator is known.
-    parser: Option<Reader>,
-    key_field: Option<String>,
-    /// The names of the columns, once the first row is read.
-    header: Option<Header>,
+    parser: Reader,
+    separator: u8,
+    options: CsvOptions,
+    /// Known once the first row is read.
+    columns: Option<Columns>,
+    /// The current row as it is written.
+    raw: Vec<u8>,
     /// Fields of the current row, one after the other, and where each ends.
     fields: Vec<u8>,
     ends: Vec<usize>,
@@ -28,52 +27,33 @@ pub(super) struct Rows {
     /// Line ends taken so far, and the line on which the current row begins, from 1.
     line_ends: u64,
     row_line: u64,
-}
-
-struct Header {
-    names: Vec<String>,
-    /// The column of the key.
-    key: Option<usize>,
-    /// Whether each row ends with a separator, as some programs write it.
-    has_tail: bool,
+    /// Each kind once.
+    remarks: Vec<Remark>,
 }
 
 impl Rows {
-    pub(super) fn new(separator: Option<u8>, key_field: Option<&str>) -> Self {
+    /// For the input after `preamble`, which is what precedes the header.
+    pub(super) fn new(separator: u8, options: &CsvOptions, preamble: &[u8]) -> Self {
         Self {
-            parser: separator.map(parser),
-            key_field: key_field.map(str::to_owned),
-            header: None,
+            parser: ReaderBuilder::new().delimiter(separator).quoting(options.has_quoting).build(),
+            separator,
+            options: options.clone(),
+            columns: None,
+            raw: Vec::new(),
             fields: vec![0; 4096],
             ends: vec![0; 64],
             field_bytes: 0,
             field_count: 0,
             has_begun: false,
-            line_ends: 0,
+            line_ends: line_ends(preamble),
             row_line: 1,
+            remarks: Vec::new(),
         }
     }
 
-    pub(super) fn has_separator(&self) -> bool {
-        self.parser.is_some()
-    }
-
-    /// Finds the separator in the first line. Returns how many bytes of it are no header: Excel
-    /// writes and reads a line `sep=;` before it.
-    pub(super) fn find_separator(&mut self, line: &[u8]) -> usize {
-        if let [b's', b'e', b'p', b'=', separator] = line.trim_ascii_end() {
-            self.parser = Some(parser(*separator));
-            self.line_ends += line_ends(line);
-            return line.len();
-        }
-        let is_quoted = |at: usize| memchr::memchr_iter(b'"', &line[..at]).count() % 2 == 1;
-        let count = |separator: u8| {
-            memchr::memchr_iter(separator, line).filter(|at| !is_quoted(*at)).count()
-        };
-        // A comma decides even where others are more frequent: they may be part of names.
-        let found = SEPARATORS.into_iter().find(|separator| count(*separator) > 0);
-        self.parser = Some(parser(found.unwrap_or(SEPARATORS[0])));
-        0
+    /// All remarks so far.
+    pub(super) fn remarks(&self) -> &[Remark] {
+        &self.remarks
     }
 
     /// The line on which the current row begins, from 1.
@@ -83,7 +63,7 @@ impl Rows {
 
     /// Bytes of the row that is not complete yet.
     pub(super) fn unfinished_bytes(&self) -> usize {
-        self.field_bytes + self.field_count
+        self.raw.len()
     }
 
     /// Takes bytes from the beginning of `input`; an empty one is the end. Returns how many, and a
@@ -92,8 +72,7 @@ impl Rows {
         if input.is_empty() && self.has_begun {
             // At the end of its input the parser would close an open quotation, with all further rows in it.
             let (_, record) = self.next(b"\n")?;
-            let open = "the row does not end; is a quotation mark missing?";
-            return if self.has_begun { Err(open.to_owned()) } else { Ok((0, record)) };
+            return if self.has_begun { Err(UNCLOSED.to_owned()) } else { Ok((0, record)) };
         }
         let mut taken = 0;
         if !self.has_begun && !input.is_empty() {
@@ -104,14 +83,14 @@ impl Rows {
                 return Ok((taken, None));
             }
         }
-        let parser = self.parser.get_or_insert_with(|| parser(SEPARATORS[0]));
         loop {
-            let (result, read, bytes, ends) = parser.read_record(
+            let (result, read, bytes, ends) = self.parser.read_record(
                 &input[taken..],
                 &mut self.fields[self.field_bytes..],
                 &mut self.ends[self.field_count..],
             );
             self.line_ends += line_ends(&input[taken..taken + read]);
+            self.raw.extend_from_slice(&input[taken..taken + read]);
             taken += read;
             self.has_begun |= read > 0;
             self.field_bytes += bytes;
@@ -122,6 +101,7 @@ impl Rows {
                 ReadRecordResult::OutputEndsFull => self.ends.resize(2 * self.ends.len(), 0),
                 ReadRecordResult::Record => {
                     let record = self.row();
+                    self.raw.clear();
                     (self.field_bytes, self.field_count, self.has_begun) = (0, 0, false);
                     return Ok((taken, record?));
                 }
@@ -131,160 +111,81 @@ impl Rows {
 
     /// Turns the current row into a record, or remembers it as the header.
     fn row(&mut self) -> Result<Option<InputRecord>, String> {
-        let text = &self.fields[..self.field_bytes];
+        std::str::from_utf8(&self.raw).map_err(|_| not_utf8(&self.raw))?;
         let ends = &self.ends[..self.field_count];
         let starts = std::iter::once(0).chain(ends.iter().copied());
-        // Each by itself: the end of one and the beginning of the next may look like a character.
-        let fields = starts.zip(ends).map(|(start, end)| {
-            std::str::from_utf8(&text[start..*end])
-                .map(from_cell)
-                .map_err(|_| not_utf8(&text[..*end]))
-        });
-        let fields = fields.collect::<Result<Vec<_>, _>>()?;
-        // Spreadsheets leave rows without content, and editors lines with blanks.
-        if fields.iter().all(|field| field.trim().is_empty()) {
+        let mut fields: Vec<_> =
+            starts.zip(ends).map(|(start, end)| &self.fields[start..*end]).collect();
+        if self.options.has_quoting && self.raw.contains(&b'"') {
+            let has_quoted = check_quotes(&self.raw, self.separator, &mut fields)?;
+            if has_quoted && self.separator == b'\t' {
+                remark_once(&mut self.remarks, Remark::QuotesInTsv);
+            }
+        }
+        let text = |field| std::str::from_utf8(field).map(from_cell).map_err(|_| not_utf8(field));
+        let fields = fields.into_iter().map(text).collect::<Result<Vec<_>, _>>()?;
+        // Spreadsheets leave rows without content, and editors lines with blanks. DOS ends files with Ctrl-Z.
+        if fields.iter().all(|field| field.trim().is_empty()) || fields == ["\x1a"] {
             return Ok(None);
         }
-        let Some(header) = &self.header else {
-            self.header = Some(Header::new(&fields, self.key_field.as_deref())?);
+        let Some(columns) = &self.columns else {
+            let columns = Columns::new(&fields, self.options.key_field.as_deref())?;
+            self.remarks.extend(columns.remarks());
+            self.columns = Some(columns);
             return Ok(None);
         };
-        let has_tail = header.has_tail && fields.last().is_some_and(|field| field.is_empty());
-        let count = fields.len() - usize::from(has_tail);
-        if count != header.names.len() {
+        if columns.is_repeated_by(&fields) {
+            remark_once(&mut self.remarks, Remark::RepeatedHeader);
+            return Ok(None);
+        }
+        columns.record(&fields).map(Some)
+    }
+}
+
+/// The parser drops the quotation marks of `"Weird" Al`, which is not a quoted field. Tab-separated
+/// files often have no quoting, so there such a field stays as `raw` has it; elsewhere it is an error.
+/// Returns whether any field was properly quoted.
+fn check_quotes<'a>(
+    mut raw: &'a [u8],
+    separator: u8,
+    fields: &mut [&'a [u8]],
+) -> Result<bool, String> {
+    let is_end = |byte: &u8| [separator, b'\r', b'\n'].contains(byte);
+    let mut has_quoted = false;
+    for (field, column) in fields.iter_mut().zip(1..) {
+        let quoted = quoted_bytes(raw);
+        let end = quoted + raw[quoted..].iter().take_while(|byte| !is_end(byte)).count();
+        if quoted > 0 && raw[quoted..end].trim_ascii().is_empty() {
+            has_quoted = true;
+        } else if quoted > 0 && separator == b'\t' && !field.iter().any(is_end) {
+            *field = &raw[..end];
+        } else if quoted > 0 {
             return Err(format!(
-                "the row has {count} fields, and the header names {}",
-                header.names.len()
+                "field {column} has text after its closing quotation mark; quote the whole field and \
+                 double the marks inside it, or pass --no-quoting if the file does not use quoting"
             ));
         }
-        let mut value = String::from("{");
-        for (name, field) in header.names.iter().zip(&fields) {
-            let comma = if value.len() > 1 { "," } else { "" };
-            value.extend([comma, &quoted(name), ":", &quoted(field)]);
-        }
-        value.push('}');
-        let key = header.key.map(|at| Bytes::copy_from_slice(fields[at].as_bytes()));
-        Ok(Some(InputRecord { key, value: Some(value.into()), ..InputRecord::default() }))
+        raw = raw.get(end + 1..).unwrap_or_default();
     }
+    Ok(has_quoted)
 }
 
-impl Header {
-    fn new(names: &[&str], key_field: Option<&str>) -> Result<Self, String> {
-        let mut names: Vec<String> = names.iter().map(|name| name.trim().to_owned()).collect();
-        let has_tail = names.last().is_some_and(String::is_empty);
-        names.truncate(names.len() - usize::from(has_tail));
-        let mut known = BTreeSet::new();
-        for (at, name) in names.iter().enumerate() {
-            if name.is_empty() {
-                return Err(format!(
-                    "column {} has no name; the first row must name the columns",
-                    at + 1
-                ));
-            }
-            if !known.insert(name) {
-                return Err(format!("two columns are named `{name}`"));
-            }
-        }
-        let column = |field: &str| {
-            let exact = names.iter().position(|name| name == field);
-            exact.or_else(|| names.iter().position(|name| name.eq_ignore_ascii_case(field)))
-        };
-        let key = match key_field {
-            None => None,
-            Some(field) => Some(column(field).ok_or_else(|| {
-                format!("no column `{field}`; the columns are {}", names.join(", "))
-            })?),
-        };
-        Ok(Self { names, key, has_tail })
+/// The length of the quotation at the beginning of `raw`, with its marks; 0 if there is none.
+fn quoted_bytes(raw: &[u8]) -> usize {
+    let mut end = 0;
+    // A doubled mark closes one quotation and opens the next.
+    while raw.get(end) == Some(&b'"') {
+        end = memchr::memchr(b'"', &raw[end + 1..]).map_or(raw.len(), |at| end + at + 2);
     }
+    end
 }
 
-fn parser(separator: u8) -> Reader {
-    ReaderBuilder::new().delimiter(separator).build()
+fn remark_once(remarks: &mut Vec<Remark>, remark: Remark) {
+    if !remarks.contains(&remark) {
+        remarks.push(remark);
+    }
 }
 
 fn line_ends(bytes: &[u8]) -> u64 {
     memchr::memchr_iter(b'\n', bytes).count() as u64
-}
-
-fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Reads `step` bytes at a time.
-    fn read(text: &[u8], step: usize, rows: &mut Rows) -> Result<Vec<(String, String)>, String> {
-        let mut found = Vec::new();
-        let chunks = text.chunks(step).chain([&b""[..], b""]);
-        for mut chunk in chunks {
-            loop {
-                let (taken, record) = rows.next(chunk)?;
-                if let Some(InputRecord { key, value, .. }) = record {
-                    let text = |bytes: Option<Bytes>| {
-                        String::from_utf8(bytes.unwrap_or_default().to_vec()).unwrap()
-                    };
-                    found.push((text(key), text(value)));
-                }
-                chunk = &chunk[taken..];
-                if chunk.is_empty() {
-                    break;
-                }
-            }
-        }
-        Ok(found)
-    }
-
-    #[test]
-    fn rows_are_objects_with_text_as_it_stands() {
-        let text = b"id,note\r\n1,\"two\nlines, \"\"quoted\"\"\"\r\n\r\n\"\n3\",\n2,=1+1";
-        for step in [1, 2, 7, 1000] {
-            let rows = read(text, step, &mut Rows::new(Some(b','), Some("id"))).unwrap();
-            let expected = [
-                ("1", r#"{"id":"1","note":"two\nlines, \"quoted\""}"#),
-                ("\n3", r#"{"id":"\n3","note":""}"#),
-                ("2", r#"{"id":"2","note":"=1+1"}"#),
-            ];
-            assert_eq!(rows, expected.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        }
-    }
-
-    #[test]
-    fn the_first_line_tells_the_separator() {
-        let read_line = |line: &[u8]| {
-            let mut rows = Rows::new(None, Some("ID"));
-            let taken = rows.find_separator(&line[..=memchr::memchr(b'\n', line).unwrap()]);
-            read(&line[taken..], 1000, &mut rows).unwrap()
-        };
-        let expected = [("1".to_owned(), r#"{"id":"1","b":"x"}"#.to_owned())];
-        for table in [
-            &b"id,b\n1,x\n"[..],
-            b"id;b\r\n1;x\r\n",
-            b"id\tb\n1\tx\n",
-            b"sep=;\r\nid;b\r\n1;x\r\n;\r\n",
-            b"\"id\";\"b\"\n1;x",
-            b"id,b,\n1,x,\n,,\n",
-        ] {
-            assert_eq!(read_line(table), expected, "{}", String::from_utf8_lossy(table));
-        }
-    }
-
-    #[test]
-    fn a_table_that_is_misread_is_refused_with_its_cause() {
-        for (text, says) in [
-            (&b"a,b\n1,2,3\n"[..], "the row has 3 fields, and the header names 2"),
-            (b"a,,c\n", "column 2 has no name"),
-            (b"a,a\n", "two columns are named `a`"),
-            (b"b\ncaf\xe9\n", "iconv"),
-            (b"a,b\nCAF\xc9,\x80\n", "byte 0xc9"),
-            (b"a,b\n1,\"open\n2,two\n", "is a quotation mark missing?"),
-        ] {
-            let error = read(text, 1000, &mut Rows::new(Some(b','), None)).unwrap_err();
-            assert!(error.contains(says), "{error}");
-        }
-        let error = read(b"a,b\n1,2\n", 9, &mut Rows::new(Some(b','), Some("id"))).unwrap_err();
-        assert!(error.contains("the columns are a, b"), "{error}");
-    }
 }

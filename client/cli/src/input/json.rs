@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
 use tidemark_protocol::{PartitionIndex, TimestampMs, batch::RecordHeader};
 
-use super::{InputRecord, document::compact};
+use super::{InputRecord, binary::not_utf8, document::compact, kcat};
 use crate::encoding;
 
 #[derive(Deserialize)]
@@ -73,8 +73,11 @@ struct JsonHeader {
 
 /// Parses one record.
 pub(super) fn parse(object: &[u8]) -> Result<InputRecord, String> {
-    let record: JsonRecord<'_> = serde_json::from_slice(object).map_err(|error| {
-        let mut problem = format!("not a JSON record: {}", explain(object, &error));
+    let Ok(text) = std::str::from_utf8(object) else {
+        return kcat::parse(object).ok_or_else(|| not_utf8(object));
+    };
+    let record: JsonRecord<'_> = serde_json::from_str(text).map_err(|error| {
+        let mut problem = format!("not a JSON record: {}", explain(&error));
         if error.is_data() && problem.contains("unknown field") {
             problem += "; --key-field in place of --json sends whole objects as values";
         }
@@ -92,10 +95,7 @@ pub(super) fn parse(object: &[u8]) -> Result<InputRecord, String> {
                         \"value\":\"\" for an empty value"
                 .to_owned());
         }
-        (Some(raw), None) => match serde_json::from_str::<Option<String>>(raw.get()) {
-            Ok(text) => text.map(Bytes::from),
-            Err(_) => Some(one_line(raw.get().as_bytes())),
-        },
+        (Some(raw), None) => string_or_json(raw, "value")?,
     };
     let timestamp_ms = match (record.timestamp_ms, record.timestamp) {
         (None, Some(JsonTime::Ms(ms))) => Some(ms),
@@ -120,7 +120,7 @@ pub(super) fn keyed_value(object: &[u8], field: &str) -> Result<InputRecord, Str
     let mut path = field;
     let key = loop {
         let fields: BTreeMap<String, &RawValue> = serde_json::from_str(raw).map_err(|error| {
-            format!("not a JSON object with the field `{field}`: {}", explain(object, &error))
+            format!("not a JSON object with the field `{field}`: {}", explain(&error))
         })?;
         if let Some(found) = fields.get(path) {
             break *found;
@@ -132,11 +132,17 @@ pub(super) fn keyed_value(object: &[u8], field: &str) -> Result<InputRecord, Str
         };
         (raw, path) = (outer.get(), rest);
     };
-    let key = match serde_json::from_str::<Option<String>>(key.get()) {
-        Ok(text) => text.map(Bytes::from),
-        Err(_) => Some(one_line(key.get().as_bytes())),
-    };
+    let key = string_or_json(key, field)?;
     Ok(InputRecord { key, value: Some(one_line(object)), ..InputRecord::default() })
+}
+
+/// The text of a string, and anything else as it is written.
+fn string_or_json(json: &RawValue, field: &str) -> Result<Option<Bytes>, String> {
+    if json.get().starts_with('"') || json.get() == "null" {
+        text_of(json, field)
+    } else {
+        Ok(Some(one_line(json.get().as_bytes())))
+    }
 }
 
 /// The JSON text as it is written, unless it takes several lines.
@@ -146,27 +152,13 @@ fn one_line(json: &[u8]) -> Bytes {
 }
 
 /// The parser's message, with the column but without a line: the caller names the line.
-fn explain(object: &[u8], error: &serde_json::Error) -> String {
-    if std::str::from_utf8(object).is_err() {
-        return not_utf8(object);
-    }
+fn explain(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let message = text.rsplit_once(" at line ").map_or(text.as_str(), |(message, _)| message);
     match error.column() {
         0 => message.to_owned(),
         column => format!("{message} at column {column}"),
     }
-}
-
-/// Names the first byte that is not UTF-8, and what to do.
-pub(super) fn not_utf8(text: &[u8]) -> String {
-    let valid = std::str::from_utf8(text).map_or_else(|error| error.valid_up_to(), str::len);
-    let byte = text.get(valid).copied().unwrap_or_default();
-    format!(
-        "byte {byte:#04x} at column {} is not UTF-8; if the file comes from Windows, convert it \
-         with `iconv -f WINDOWS-1252 -t UTF-8`",
-        valid + 1
-    )
 }
 
 fn headers(json: &RawValue) -> Result<Vec<RecordHeader>, String> {
@@ -204,9 +196,8 @@ fn headers(json: &RawValue) -> Result<Vec<RecordHeader>, String> {
 /// that way stays as it is written.
 fn text_of(json: &RawValue, field: &str) -> Result<Option<Bytes>, String> {
     let written = json.get();
-    let value = serde_json::from_str(written).map_err(|error| {
-        format!("`{field}`: {} of its text", explain(written.as_bytes(), &error))
-    })?;
+    let value = serde_json::from_str(written)
+        .map_err(|error| format!("`{field}`: {} of its text", explain(&error)))?;
     Ok(match value {
         Value::Null => None,
         Value::String(text) => Some(text.into()),

@@ -97,7 +97,7 @@ async fn send(
             Some(Ok(chunk)) => {
                 read_bytes += chunk.bytes;
                 for remark in chunk.remarks.iter().filter(|_| !quiet) {
-                    output::note(format_args!("note: {}", remark.text()));
+                    output::note(format_args!("note: {remark}"));
                 }
                 tokio::select! {
                     sent = sender.send(chunk.records) => {

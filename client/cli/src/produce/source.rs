@@ -152,7 +152,7 @@ fn bad_input(path: &Path, error: &InputError, passed: u64) -> CliError {
             "`tidemark produce --help` shows the form of --json, --csv and --key-field"
         }
         InputError::Text { .. } => "mend it",
-        InputError::Io(_) | InputError::Stopped => return report,
+        InputError::Io(_) | InputError::NotText(_) | InputError::Stopped => return report,
     };
     match passed {
         0 => report.with_hint(cure),

@@ -1,0 +1,216 @@
+//! Finds the header row and the separator of a CSV file, which may begin with comments or a title.
+
+use super::{CsvOptions, InputError, Remark};
+
+/// What separates columns in the files that people have, the most usual one first.
+const SEPARATORS: [u8; 4] = *b",;\t|";
+/// Lines that are examined, not counting comments.
+const SAMPLE_LINES: usize = 20;
+
+/// Where a table begins.
+#[derive(Debug)]
+pub(super) struct Start {
+    pub(super) separator: u8,
+    /// Bytes before the header row.
+    pub(super) offset: usize,
+    pub(super) remark: Option<Remark>,
+}
+
+/// Examines the beginning of the input. `None`: more of it is needed, which never happens if
+/// `is_complete`. It waits for the first row, and further only if the header is in doubt.
+pub(super) fn find(
+    text: &[u8],
+    is_complete: bool,
+    options: &CsvOptions,
+) -> Result<Option<Start>, InputError> {
+    let sample = Sample::read(text, is_complete, options);
+    let lines = &sample.lines[..];
+    let plain = lines.iter().position(|line| !line.is_comment);
+    let at = match plain {
+        _ if options.header_line.is_some() => 0,
+        None if !is_complete => return Ok(None),
+        _ => sample.skip_comments(plain.unwrap_or(lines.len()))?,
+    };
+    let (header, row) = (lines.get(at), lines.get(at + 1));
+    if row.is_none() && !is_complete {
+        return Ok(None);
+    }
+    let remark = (at > 0).then_some(Remark::Comments { lines: at });
+    let Some(header) = header else {
+        if let Some(line) = options.header_line {
+            let detail = "--header-line names this line, but the input ends before".to_owned();
+            return Err(InputError::Text { line, detail });
+        }
+        return Ok(Some(Start { separator: SEPARATORS[0], offset: text.len(), remark }));
+    };
+    if options.header_line.is_none() {
+        match sample.header_below_title(&lines[at..]) {
+            Some((_, [])) if !is_complete => return Ok(None),
+            Some((below, [_, ..])) => return Err(ambiguous(header, "a title", below)),
+            _ => {}
+        }
+    }
+    Ok(Some(Start { separator: sample.separator(header, row), offset: header.offset, remark }))
+}
+
+fn ambiguous(line: &Line, kind: &str, below: &Line) -> InputError {
+    let (line, below) = (line.number, below.number);
+    let detail = format!(
+        "this may be {kind} or the header; pass --header-line {below} if line {below} names the \
+         columns, or --header-line {line} if this one does"
+    );
+    InputError::Text { line, detail }
+}
+
+/// The first lines that have content.
+struct Sample {
+    lines: Vec<Line>,
+    /// The separator, if an option or the file names it.
+    given: Option<u8>,
+}
+
+impl Sample {
+    fn read(text: &[u8], is_complete: bool, options: &CsvOptions) -> Self {
+        let mut sample = Self { lines: Vec::new(), given: options.separator };
+        let (mut offset, mut number, mut plain) = (0, 1, 0);
+        while offset < text.len() && plain < SAMPLE_LINES {
+            let rest = &text[offset..];
+            let (is_comment, is_skipped) = (rest[0] == b'#', Some(number) < options.header_line);
+            let has_quoting = options.has_quoting && !is_comment && !is_skipped;
+            let (masked, end) = mask(rest, sample.candidates(), has_quoting);
+            let Some(end) = end.or(is_complete.then_some(rest.len())) else { break };
+            let is_filler =
+                |byte: &u8| byte.is_ascii_whitespace() || sample.candidates().contains(byte);
+            if let (0, [b's', b'e', b'p', b'=', separator]) = (offset, &masked[..]) {
+                // Excel's way to name the separator.
+                sample.given = sample.given.or(Some(*separator));
+            } else if !is_skipped && !masked.iter().all(is_filler) {
+                plain += usize::from(!is_comment);
+                sample.lines.push(Line { number, offset, is_comment, masked });
+            }
+            number += memchr::memchr_iter(b'\n', &rest[..end]).count().max(1) as u64;
+            offset += end;
+        }
+        sample
+    }
+
+    fn candidates(&self) -> &[u8] {
+        if self.given.is_some() { self.given.as_slice() } else { &SEPARATORS }
+    }
+
+    /// The first candidate that splits `header` and `row` alike, or else the first one in `header`.
+    fn separator(&self, header: &Line, row: Option<&Line>) -> u8 {
+        let mut present = self.candidates().iter().copied().filter(|it| header.width(*it) > 1);
+        let fitting = present.clone().find(|it| row.is_some_and(|row| header.fits(row, *it)));
+        fitting.or_else(|| present.next()).unwrap_or(self.candidates()[0])
+    }
+
+    /// Whether `header` could name the columns of `row`.
+    fn could_name(&self, header: &Line, row: &Line) -> bool {
+        let separator = self.separator(header, Some(row));
+        let is_split = |line: &Line| self.candidates().iter().any(|it| line.width(*it) > 1);
+        header.fits(row, separator) && is_split(header) == is_split(row)
+    }
+
+    /// The index of the header, if the first `count` lines begin with `#`. One of them may be the
+    /// header itself, as in `#id,name` or NumPy's `# x,y`.
+    fn skip_comments(&self, count: usize) -> Result<usize, InputError> {
+        let (comments, rest) = self.lines.split_at(count);
+        let Some(last) = comments.last() else { return Ok(0) };
+        let row = rest.first().unwrap_or(last);
+        if !self.could_name(last, row) {
+            return Ok(count);
+        }
+        let separator = self.separator(last, Some(row));
+        let is_cells = |line: &&Line| {
+            let first = line.cells(separator).next().unwrap_or_default();
+            let is_word = !first.contains(&b' ') && !first.starts_with(b"##");
+            is_word && (line.masked.len() > 1 || count == 1) && self.could_name(line, row)
+        };
+        // Rows may begin with `#`, too.
+        let in_table = comments.iter().rev().take_while(is_cells).count();
+        if in_table > 0 {
+            Ok(count - in_table)
+        } else if row.cells(separator).next().is_some_and(is_number) {
+            Ok(count - 1)
+        } else if rest.is_empty() || last.width(separator) == 1 {
+            Ok(count)
+        } else {
+            Err(ambiguous(last, "a comment", row))
+        }
+    }
+
+    /// A later line that looks like the real header, and the rows below it: it fills at least twice
+    /// as many columns as each line above it, and most rows have its width.
+    fn header_below_title<'a>(&self, lines: &'a [Line]) -> Option<(&'a Line, &'a [Line])> {
+        let own = self.separator(&lines[0], lines.get(1));
+        let is_settled = lines[0].width(own) > 1 && lines[0].fits(lines.get(1)?, own);
+        (1..lines.len().min(SAMPLE_LINES / 2)).find_map(|at| {
+            let (header, rows) = (&lines[at], &lines[at + 1..]);
+            let separator = if is_settled { own } else { self.separator(header, rows.first()) };
+            let (filled, width) = (header.filled(separator), header.width(separator));
+            let alike = rows.iter().filter(|row| row.width(separator) == width).count();
+            let is_header = lines[..at].iter().all(|above| 2 * above.filled(separator) <= filled)
+                && !header.cells(separator).next().is_some_and(is_number)
+                && (rows.is_empty() || 2 * alike > rows.len());
+            is_header.then_some((header, rows))
+        })
+    }
+}
+
+/// A line, or several that a quoted field joins.
+struct Line {
+    /// From 1.
+    number: u64,
+    offset: usize,
+    is_comment: bool,
+    /// See [`mask`].
+    masked: Vec<u8>,
+}
+
+impl Line {
+    fn cells(&self, separator: u8) -> impl Iterator<Item = &[u8]> {
+        self.masked.split(move |byte| *byte == separator).map(<[u8]>::trim_ascii)
+    }
+
+    fn width(&self, separator: u8) -> usize {
+        self.cells(separator).count()
+    }
+
+    /// The width without the empty cells at the end, with which spreadsheets pad lines.
+    fn filled(&self, separator: u8) -> usize {
+        let filled = self.cells(separator).zip(1..).filter(|(cell, _)| !cell.is_empty());
+        filled.last().map_or(0, |(_, width)| width)
+    }
+
+    /// Whether `separator` splits this line as it splits `row`. If a space follows it only here, it is
+    /// punctuation.
+    fn fits(&self, row: &Self, separator: u8) -> bool {
+        let is_spaced = |line: &Self| line.masked.windows(2).any(|pair| pair == [separator, b' ']);
+        self.width(separator) == row.width(separator) && (!is_spaced(self) || is_spaced(row))
+    }
+}
+
+/// The first line of `text` without its quoting and with `_` for quoted separators, and the offset of
+/// the next line if the end of this one is there.
+fn mask(text: &[u8], separators: &[u8], has_quoting: bool) -> (Vec<u8>, Option<usize>) {
+    let (mut masked, mut is_quoted, mut may_open) = (Vec::new(), false, true);
+    for (at, byte) in text.iter().enumerate() {
+        let is_quote = *byte == b'"' && has_quoting && (is_quoted || may_open);
+        let is_separator = separators.contains(byte);
+        match byte {
+            _ if is_quote => is_quoted = !is_quoted,
+            _ if is_quoted => masked.push(if is_separator { b'_' } else { *byte }),
+            b'\r' if matches!(text.get(at + 1), None | Some(b'\n')) => {}
+            b'\r' | b'\n' => return (masked, Some(at + 1)),
+            _ => masked.push(*byte),
+        }
+        may_open = is_quote || is_separator;
+    }
+    (masked, None)
+}
+
+pub(super) fn is_number(cell: &[u8]) -> bool {
+    let is_finite = |text: &str| text.parse().is_ok_and(f64::is_finite);
+    std::str::from_utf8(cell).is_ok_and(is_finite)
+}

@@ -1,0 +1,258 @@
+//! Files as other programs write them are read correctly, or refused before a wrong record is sent.
+
+use super::*;
+
+fn csv() -> InputOptions {
+    options(Shape::Csv(CsvOptions::default()))
+}
+
+/// The values, separated by spaces and with `'` for the quotation marks of JSON.
+fn objects(input: &str, options: &InputOptions) -> String {
+    let records =
+        read(input.as_bytes(), options).unwrap_or_else(|error| panic!("{input:?}: {error}"));
+    let text = |record: InputRecord| String::from_utf8(record.value.unwrap().into()).unwrap();
+    records.into_iter().map(text).collect::<Vec<_>>().join(" ").replace('"', "'")
+}
+
+/// The error for an input of which no record is sent.
+fn refusal(input: &[u8], options: &InputOptions) -> String {
+    let outcome = read_records(input, options, |chunk| {
+        assert_eq!(chunk.records, [], "{}", input.escape_ascii());
+        true
+    });
+    outcome.expect_err(&input.escape_ascii().to_string()).to_string()
+}
+
+fn remarks_on(input: &[u8], options: &InputOptions) -> Vec<Remark> {
+    let mut remarks = Vec::new();
+    let outcome = read_records(input, options, |chunk| {
+        remarks.extend(chunk.remarks);
+        true
+    });
+    outcome.map(|()| remarks).unwrap()
+}
+
+#[test]
+fn rows_are_objects_with_text_as_it_stands() {
+    let text = "id,note\r\n1,\"two\nlines, \"\"quoted\"\"\"\r\n\r\n\"\n3\",\n2,=1+1";
+    let expected = r"{'id':'1','note':'two\nlines, \'quoted\''} {'id':'\n3','note':''} {'id':'2','note':'=1+1'}";
+    assert_eq!(objects(text, &csv()), expected);
+}
+
+#[test]
+fn the_header_and_the_separator_are_found() {
+    let keyed =
+        options(Shape::Csv(CsvOptions { key_field: Some("ID".into()), ..Default::default() }));
+    for table in [
+        "id,b\n1,x\n",
+        "id;b\r\n1;x\r\n",
+        "id\tb\n1\tx\n",
+        "id|b\r1|x\r",
+        "sep=;\r\nid;b\r\n1;x\r\n;\r\n",
+        "\"id\";\"b\"\n1;x",
+        "id,b,\n1,x,\n,,\n",
+        "id,b,,,\n1,x,,,\n\x1a",
+        "\n \nid;b\n1;x\n",
+        "# one\n# two\nid,b\n1,x\n",
+        "# one, with a comma\n#\n\n# a \"quote\nid;b\n1;x\n",
+        "# exported today, by Ann\nid,b\n1,x\n",
+        "#one\n#two\nid\tb\n1\tx\n",
+        "id,b\n1,x\n\u{feff}id,b\n",
+    ] {
+        assert_eq!(objects(table, &keyed), "{'id':'1','b':'x'}", "{table:?}");
+        assert_eq!(read(table.as_bytes(), &keyed).unwrap()[0].key.as_deref(), Some(&b"1"[..]));
+    }
+    for (table, expected) in [
+        ("id;price, EUR\n1;2,50\n", "{'id':'1','price, EUR':'2,50'}"),
+        ("\"two\nlines\";b\n1;x\n", r"{'two\nlines':'1','b':'x'}"),
+        ("id;tags\nx;a,b\ny;c,d\n", "{'id':'x','tags':'a,b'} {'id':'y','tags':'c,d'}"),
+        ("# one\n# two\nid\n1\n", "{'id':'1'}"),
+        ("name\nAnn\na;b\n", "{'name':'Ann'} {'name':'a;b'}"),
+        ("# only a comment\n", ""),
+    ] {
+        assert_eq!(objects(table, &csv()), expected, "{table:?}");
+    }
+    assert_eq!(remarks_on(b"# a\n# b\nid,b\n1,x\n", &csv()), [Remark::Comments { lines: 2 }]);
+    let error = read(b"# a\n\n# b\nid,b\n1\n", &csv()).unwrap_err().to_string();
+    assert!(error.starts_with("line 5: "), "{error}");
+}
+
+#[test]
+fn a_header_and_rows_may_begin_with_a_hash() {
+    for (table, expected) in [
+        ("#,name\n1,x\n", "{'#':'1','name':'x'}"),
+        ("#id,name\n#1,x\n#2,y\n", "{'#id':'#1','name':'x'} {'#id':'#2','name':'y'}"),
+        ("##format=VCF\n#CHROM\tPOS\nchr1\t7\n", "{'#CHROM':'chr1','POS':'7'}"),
+        ("# x,y\n1.5,2\n", "{'# x':'1.5','y':'2'}"),
+        ("color\n#fff\n", "{'color':'#fff'}"),
+    ] {
+        assert_eq!(objects(table, &csv()), expected, "{table:?}");
+    }
+}
+
+#[test]
+fn a_doubtful_header_has_to_be_named() {
+    for (above, line) in [
+        ("Orders\n", 2),
+        ("Orders\nMarch\n\n", 4),
+        ("Orders;;;\n;;;\n", 3),
+        ("Orders, by day\n", 2),
+        ("Exported;today;;\n", 2),
+        ("# one\n# a;b;c;d\n", 3),
+    ] {
+        let table = format!("{above}id;b;c;d\n1;x;y;z\n");
+        let error = refusal(table.as_bytes(), &csv());
+        assert!(error.contains(&format!("--header-line {line} if line")), "{table:?}: {error}");
+        let named = Shape::Csv(CsvOptions { header_line: Some(line), ..CsvOptions::default() });
+        assert_eq!(objects(&table, &options(named)), "{'id':'1','b':'x','c':'y','d':'z'}");
+    }
+    let at =
+        |line| options(Shape::Csv(CsvOptions { header_line: Some(line), ..Default::default() }));
+    assert_eq!(objects("tags\na;b\nc;d\n", &at(1)), "{'tags':'a;b'} {'tags':'c;d'}");
+    assert!(refusal(b"a,b\n1,2\n", &at(9)).contains("ends before"));
+}
+
+#[test]
+fn unnamed_and_repeated_columns_get_names() {
+    for (table, expected) in [
+        (",a\n0,x\n", "{'column_1':'0','a':'x'}"),
+        ("\"\",\"a\"\n\"1\",\"x\"\n", "{'column_1':'1','a':'x'}"),
+        ("a,,c\nx,y,z\nx,,z\n", "{'a':'x','column_2':'y','c':'z'} {'a':'x','column_2':'','c':'z'}"),
+        ("a,b,\nx,y,z\nx,y,\n", "{'a':'x','b':'y','column_3':'z'} {'a':'x','b':'y'}"),
+        ("a,a,a_2,a\n1,2,3,4\n", "{'a':'1','a_3':'2','a_2':'3','a_4':'4'}"),
+        (",column_1\n1,2\n", "{'column_1_2':'1','column_1':'2'}"),
+    ] {
+        assert_eq!(objects(table, &csv()), expected, "{table:?}");
+    }
+    let names = vec!["column_1".to_owned(), "a_2".to_owned()];
+    assert_eq!(remarks_on(b",a,a\n1,2,3\n", &csv()), [Remark::GeneratedNames(names)]);
+    assert_eq!(remarks_on(b"1,x\n2,y\n", &csv()), [Remark::NumericHeader]);
+}
+
+#[test]
+fn no_quotation_mark_is_lost_silently() {
+    let tsv = "a\tb\n\"Weird\" Al\t12\" single\n\"x\ty\"\t\"\" \"\"\n";
+    let expected = r"{'a':'\'Weird\' Al','b':'12\' single'} {'a':'x\ty','b':'\'\' \'\''}";
+    assert_eq!(objects(tsv, &csv()), expected);
+    assert_eq!(remarks_on(tsv.as_bytes(), &csv()), [Remark::QuotesInTsv]);
+    for table in ["a,b\n\"Weird\" Al,x\n", "a,b\n\"say \\\"hi\\\"\",x\n", "a\tb\n1\t\"x\n2\t\"y\n"]
+    {
+        assert!(refusal(table.as_bytes(), &csv()).contains("--no-quoting"), "{table:?}");
+    }
+    let literal = options(Shape::Csv(CsvOptions { has_quoting: false, ..CsvOptions::default() }));
+    assert_eq!(objects("a\tb\n\"x\"\t\"y\n", &literal), r"{'a':'\'x\'','b':'\'y'}");
+}
+
+#[test]
+fn a_bad_table_is_refused_with_its_cause() {
+    for (text, says) in [
+        (&b"a,b\n1,2,3\n"[..], "the row has 3 fields, and the header names 2"),
+        (b"b\ncaf\xe9\n", "iconv"),
+        (b"a,b\nCAF\xc9,\x80\n", "byte 0xc9"),
+        (b"a,b\n1,\"open\n2,two\n", "is a quotation mark missing?"),
+        (b"a\0,\0b\0\n\0x\0,\0y\0\n\0", "without a byte-order mark"),
+        (b"\xff\xfea\0\n\0\0\xd8b\0\n\0", "not UTF-16"),
+        (b"\xff\xfea\0\n\0b", "truncated"),
+    ] {
+        let error = refusal(text, &csv());
+        assert!(error.contains(says), "{error}");
+    }
+    let keyed =
+        options(Shape::Csv(CsvOptions { key_field: Some("id".into()), ..Default::default() }));
+    assert!(refusal(b"a,b\n1,2\n", &keyed).contains("the columns are a, b"));
+}
+
+#[test]
+fn every_byte_of_a_kcat_dump_is_kept() {
+    let all: Vec<u8> = (0..=u8::MAX).collect();
+    let escape = |byte: &u8| match byte {
+        b'"' | b'\\' => vec![b'\\', *byte],
+        ..b' ' => format!("\\u{byte:04X}").into_bytes(),
+        _ => vec![*byte],
+    };
+    let string: Vec<u8> = all.iter().flat_map(escape).collect();
+    let line = r#"{"topic":"t","partition":1,"offset":5,"tstype":"create","ts":7,"broker":1,"headers":["h","@","n",null],"key":"@","payload":"@"}"#;
+    let dump = line.split('@').map(str::as_bytes).collect::<Vec<_>>().join(&string[..]);
+    let bytes = Some(Bytes::from(all));
+    let header = |key: &str, value| RecordHeader { key: key.to_owned(), value };
+    let expected = InputRecord {
+        key: bytes.clone(),
+        value: bytes.clone(),
+        headers: vec![header("h", bytes), header("n", None)],
+        timestamp_ms: Some(7),
+        partition: Some(1),
+    };
+    assert_eq!(read(&dump, &options(Shape::JsonRecords)).unwrap(), [expected]);
+    let tombstone = read(b"{\"key\":\"\xff\",\"payload\":null}", &options(Shape::JsonRecords));
+    assert_eq!(tombstone.unwrap()[0].value, None);
+    assert!(refusal(b"{\"key\":\"\xff\"}", &options(Shape::JsonRecords)).contains("not UTF-8"));
+}
+
+#[test]
+fn no_advice_corrupts_binary_data() {
+    let gzip = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xab\n\xe9";
+    for shape in [Shape::JsonRecords, Shape::JsonValues("id".into()), csv().shape] {
+        assert_eq!(
+            refusal(gzip, &options(shape)),
+            "the input is gzip-compressed; pipe it through `gzip -dc`"
+        );
+    }
+    assert!(matches!(remarks_on(gzip, &lines())[..], [Remark::Binary(_)]));
+    for value in [&b"\\u0000\xe9"[..], b"\xff\xd8\xff", b"a\x81", b"\xc3\xa9 and \xe9"] {
+        let line = [b"{\"value\":\"", value, b"\"}"].concat();
+        let error = refusal(&line, &options(Shape::JsonRecords));
+        assert!(error.contains("value_base64") && !error.contains("iconv"), "{error}");
+    }
+}
+
+#[test]
+fn a_string_with_half_a_character_is_not_sent_as_json() {
+    for shape in [Shape::JsonRecords, Shape::JsonValues("value".into())] {
+        assert!(refusal(br#"{"value":"\ud83d"}"#, &options(shape)).contains("`value`"));
+    }
+}
+
+/// Random sequences of the bytes that the parsers treat specially.
+#[test]
+fn no_input_makes_a_parser_panic() {
+    const PIECES: [&[u8]; 16] = [
+        b"a",
+        b"1",
+        b",",
+        b";",
+        b"\t",
+        b"\"",
+        b"\"\"",
+        b"\n",
+        b"\r",
+        b"#",
+        b" ",
+        b"\xe9",
+        b"\xef\xbb\xbf",
+        b"sep=",
+        b"{\"payload\":\"",
+        b"\"}",
+    ];
+    let (mut state, mut accepted) = (1_u64, 0);
+    let mut random = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 60) as usize
+    };
+    for _ in 0..20_000 {
+        let input: Vec<u8> = (0..2 * random()).flat_map(|_| PIECES[random()]).copied().collect();
+        let _either = json::parse(&input);
+        let options = CsvOptions::default();
+        let Ok(start) = preamble::find(&input, true, &options) else { continue };
+        let start = start.expect("complete input is decided on");
+        let (preamble, mut rest) = input.split_at(start.offset);
+        let mut rows = csv::Rows::new(start.separator, &options, preamble);
+        while let Ok((taken @ 1.., record)) = rows.next(rest) {
+            rest = &rest[taken..];
+            if let Some(value) = record.and_then(|record| record.value) {
+                serde_json::from_slice::<serde_json::Value>(&value).unwrap();
+                accepted += 1;
+            }
+        }
+    }
+    assert!(accepted > 100, "{accepted}");
+}
