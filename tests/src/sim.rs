@@ -22,6 +22,7 @@ mod faults;
 pub mod figures;
 pub mod heal;
 pub mod message;
+mod missed_marker;
 pub mod network;
 pub mod node;
 pub mod run;

@@ -121,6 +121,10 @@ impl Scan {
         self.partitions.get(&partition).map(Committed::last_stable_offset)
     }
 
+    pub fn has_open_transaction(&self, partition: TopicPartition) -> bool {
+        self.partitions.get(&partition).is_some_and(|committed| !committed.open.is_empty())
+    }
+
     /// Processes newly committed records, up to `end`.
     pub fn take(&mut self, partition: TopicPartition, bytes: &Bytes, end: Offset) -> Verdict {
         for batch in batches(bytes.clone()) {

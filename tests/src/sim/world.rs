@@ -478,6 +478,7 @@ impl World {
         self.ghost.check_no_loss()?;
         self.tend_voters();
         self.tend_rules();
+        self.miss_marker();
         self.tend_failed()
     }
 

@@ -31,6 +31,8 @@ const DELIVERY_US: Micros = 6 * SECOND;
 const PADDING_MAX: u64 = 600;
 /// Keys that are in use at one time.
 const KEYS: u64 = 12;
+/// Keys of transactions: so few that most transactions soon have no record left.
+const TRANSACTIONAL_KEYS: u64 = 3;
 /// Timers: the next operation, and another try of what waits.
 const NEXT: u64 = 1;
 const AGAIN: u64 = 2;
@@ -339,7 +341,7 @@ pub(super) fn build(
         // Some producers take microseconds for milliseconds.
         let unit = if core.now_ms().is_multiple_of(50) { 1000 } else { 1 };
         // Transactions may go to a compacted topic.
-        let key = [(value % KEYS).to_le_bytes()[0]];
+        let key = [(value % TRANSACTIONAL_KEYS).to_le_bytes()[0]];
         let key = is_transactional.then_some(&key[..]);
         builder.push(timestamp_ms(core) * unit, key, Some(&bytes), &[]);
     }

@@ -1,0 +1,35 @@
+//! A fault: the leader of a compacted partition is killed during a transaction, and stays away until
+//! the others may have removed its marker. The next leader has not heard from it, and keeps nothing
+//! for it.
+
+use tidemark_protocol::TopicPartition;
+
+use super::{
+    core::{Event, Mend, SECOND},
+    node::Node,
+    shape::COPIES,
+    world::World,
+};
+
+impl World {
+    pub(super) fn miss_marker(&mut self) {
+        let copies = self.ghost.metadata.image.topic(COPIES);
+        let Some(topic) = copies.filter(|topic| topic.config.cleanup_policy.compact) else {
+            return;
+        };
+        let mut ids = (0..topic.partition_count())
+            .map(|partition| TopicPartition { topic_id: topic.id, partition });
+        let open = ids.find(|id| self.ghost.scan.has_open_transaction(*id));
+        let leader = open.and_then(|id| self.ghost.metadata.partition(id)?.leader);
+        if let Some(node) = leader
+            && self.are_faults_on
+            && self.nodes.values().all(Node::is_up)
+            && self.core.chance(200)
+        {
+            self.core.figures.fault("leader killed before a marker");
+            self.crash(node);
+            let away_us = self.core.draw(8 * SECOND, 16 * SECOND);
+            self.core.after(away_us, Event::Mend { mend: Mend::Start { node } });
+        }
+    }
+}
