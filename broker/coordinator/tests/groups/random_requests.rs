@@ -10,7 +10,7 @@ use tidemark_coordinator::{
     groups::{
         ClassicHeartbeat, CommitOffsets, Committer, DeleteOffsets, GroupRequest, Heartbeat,
         JoinGroup, LeaveGroup, LeavingMember, MemberName, NO_OFFSET, RemoveMember, SeekOffsets,
-        Subscription, SyncGroup, UndoSeek,
+        Subscription, SyncGroup, UndoSeek, signed_offset,
     },
 };
 use tidemark_protocol::{
@@ -145,8 +145,12 @@ fn offsets() -> impl Strategy<Value = GroupRequest> {
         (member(), 0..12_i32, instance()).prop_map(|(member, epoch, instance)| {
             Committer::Member { member, epoch, instance }
         }),
+        (member(), -1..3_i32, instance()).prop_map(|(member, epoch, instance)| {
+            Committer::KafkaMember { member, epoch, instance }
+        }),
     ];
-    let offset = prop_oneof![8 => 0..9_u64, 1 => Just(NO_OFFSET)];
+    let offset =
+        prop_oneof![8 => 0..9_u64, 1 => Just(NO_OFFSET), 1 => Just(signed_offset::encode(-2))];
     let commit =
         (group(), committer, 0..5_u32, offset).prop_map(|(group, committer, number, offset)| {
             let partition = partition(1, number);
@@ -197,6 +201,14 @@ fn topics(partitions: u32) -> Topics {
     [topic(1, "a", partitions), topic(2, "b", 2)].into_iter().collect()
 }
 
+/// Whether a client without an epoch commits for a group that has members.
+fn is_commit_beside_members(world: &World, request: &GroupRequest) -> bool {
+    let GroupRequest::CommitOffsets(commit) = request else { return false };
+    let groups = world.coordinator.list_groups();
+    matches!(commit.committer, Committer::NonMember | Committer::KafkaMember { epoch: ..0, .. })
+        && groups.iter().any(|one| one.group == commit.group && one.members > 0)
+}
+
 proptest! {
     #![proptest_config(cases())]
 
@@ -219,10 +231,11 @@ proptest! {
             match step {
                 Step::Request(request) => {
                     let before = world.end_offset;
+                    let is_fenced = is_commit_beside_members(&world, &request);
                     let token = world.send(*request);
                     match world.answer(token) {
                         Some(Err(_)) => assert_eq!(before, world.end_offset),
-                        Some(Ok(_)) => {}
+                        Some(Ok(_)) => assert!(!is_fenced, "a commit without an epoch was accepted"),
                         None => waiting.push(token),
                     }
                 }
