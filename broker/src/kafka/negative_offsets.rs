@@ -1,7 +1,7 @@
 //! Commits of negative offsets in a cluster that may have nodes of an earlier release.
 //!
-//! `KafkaJS` resets a group by committing -2 for the log start or -1 for the log end, and resolves
-//! these when it next consumes. Earlier releases would take the stored form for a huge offset.
+//! The admin client of `KafkaJS` resets a group by committing -2 for the log start or -1 for the log end,
+//! and later replaces these by real offsets. Earlier releases would take the stored form for a huge offset.
 
 use tidemark_controller::{Feature, FeatureLevel};
 use tidemark_coordinator::groups::{NO_OFFSET, signed_offset};
