@@ -4,6 +4,7 @@
 mod either;
 #[cfg(test)]
 mod faulty;
+pub(crate) mod probe;
 pub mod watch;
 
 use tidemark_storage as storage;

@@ -25,7 +25,7 @@ use std::{
 
 use bytes::Bytes;
 
-pub use real::{MappedFile, RealDisk, RealLock};
+pub use real::{Capabilities, MappedFile, RealDisk, RealLock};
 pub use sim::{FaultCounts, Faults, SimDisk, SimFile, SimLock};
 pub(crate) use slice::{BatchStart, Verifier};
 pub use slice::{FileSlice, Tally};
@@ -120,7 +120,8 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
 /// and panics. One thread writes, and any number may read what it has written, provided that it
 /// never writes again to bytes that readers can reach.
 pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
-    /// Allocated bytes. Writing to any of `0..len()` never runs out of space.
+    /// Allocated bytes. Writing to any of `0..len()` never runs out of space, unless the file system
+    /// cannot reserve it.
     fn len(&self) -> u64;
 
     /// Whether no bytes are allocated.

@@ -1,6 +1,6 @@
 //! A full file system causes errors, never signals.
 
-use std::{path::Path, process::Command};
+use std::{io::Write as _, path::Path, process::Command};
 
 use tidemark_storage::disk::{Disk, DiskFile, PAGE_BYTES, RealDisk};
 
@@ -29,7 +29,10 @@ fn an_allocation_larger_than_the_file_system_is_refused_and_changes_nothing() {
 fn a_full_file_system_causes_errors_and_no_signals() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let Some(mounted) = SmallFileSystem::mount(dir.path()) else {
-        println!("no right to mount a file system here: the last page is not tested");
+        // Not `eprintln!`, whose output the test harness hides when a test passes.
+        let notice =
+            b"SKIPPED a_full_file_system_causes_errors_and_no_signals: mounting needs root\n";
+        std::io::stderr().write_all(notice).expect("report the skip");
         return;
     };
     let disk = RealDisk::new();

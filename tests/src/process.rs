@@ -144,6 +144,8 @@ pub enum Mount {
     Memory(String),
     /// In an image, see [`crate::image`].
     Image(PathBuf),
+    /// Another type that needs no device and no root, with its options.
+    Other { kind: &'static str, options: String },
 }
 
 impl Mount {
@@ -152,6 +154,9 @@ impl Mount {
         // A mount namespace of its own, and a user namespace with it where that is enough: no other process sees the mount.
         let (namespaces, kind, options, source) = match self {
             Self::Memory(options) => ("-rm", "tmpfs", options.as_str(), Path::new("tidemark")),
+            Self::Other { kind, options } => {
+                ("-rm", *kind, options.as_str(), Path::new("tidemark"))
+            }
             Self::Image(image) => ("-m", "ext4", image::MOUNT_OPTIONS, image.as_path()),
         };
         let script = "mount -t \"$1\" -o \"$2\" \"$3\" \"$4\" || exit 1

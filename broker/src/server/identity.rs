@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use super::ServerError;
 use crate::{
     config::Config,
-    disk::Disk,
+    disk::{Disk, probe},
     process::{health::Health, tasks::Shutdown},
     server::bootstrap::{self, Membership, Newcomer},
     tls::Tls,
@@ -33,6 +33,7 @@ pub(super) async fn lock(disk: Disk, config: &Config) -> Result<Claimed, ServerE
             node_id,
             directory_id: uuid::Uuid::new_v4().into_bytes(),
         })?;
+        probe::run(dir.disk(), &root)?;
         Ok::<_, ServerError>(Claimed { dir, identity })
     };
     tokio::task::spawn_blocking(lock).await.map_err(io::Error::other)?

@@ -2,7 +2,7 @@
 //!
 //! It follows these rules, so that its callers need not know them:
 //! - writes go through the descriptor, reads through the mapping;
-//! - space is allocated before anything is written;
+//! - space is allocated before anything is written, if the file system can do that;
 //! - a mapped file never becomes shorter;
 //! - data is synced through the descriptor that wrote it, because the kernel reports write-back
 //!   errors to that one.
@@ -12,6 +12,7 @@
 mod append;
 mod deleted;
 mod mapped;
+mod probe;
 mod resident;
 mod stored;
 
@@ -30,8 +31,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use rustix::fs::FallocateFlags;
+use rustix::{fs::FallocateFlags, io::Errno};
 
+pub use self::probe::Capabilities;
 use self::{deleted::DeletedFiles, mapped::Mapping};
 use super::{DirEntry, Disk, DiskError, DiskFile, FileSlice, Operation, Result, Space};
 
@@ -76,6 +78,8 @@ impl RealDisk {
             path: path.into(),
             mapping: Arc::new(mapping),
             poisoned: AtomicBool::new(false),
+            needs_mincore: AtomicBool::new(false),
+            growing: Mutex::default(),
         })
     }
 }
@@ -91,7 +95,7 @@ impl Disk for RealDisk {
             .create_new(true)
             .open(path)
             .map_err(|source| DiskError::from_io(Operation::Create, path, source))?;
-        let created = allocate(&file, 0, reserve_bytes)
+        let created = allocate(&file, 0..reserve_bytes, &Mutex::default())
             .map_err(|source| DiskError::from_io(Operation::Create, path, source))
             .and_then(|()| self.map(file, path, capacity_bytes.max(reserve_bytes)));
         if created.is_err() {
@@ -262,11 +266,21 @@ pub struct MappedFile {
     path: Box<Path>,
     mapping: Arc<Mapping>,
     poisoned: AtomicBool,
+    /// `cachestat` has failed for this file, or has missed pages that `mincore` found.
+    needs_mincore: AtomicBool,
+    /// See [`allocate`].
+    growing: Mutex<()>,
 }
 
 impl MappedFile {
     fn failed(&self, operation: Operation) -> impl FnOnce(io::Error) -> DiskError {
         move |source| DiskError::from_io(operation, &self.path, source)
+    }
+
+    /// Whether the file has these bytes at `offset`.
+    fn has(&self, offset: u64, bytes: &[u8]) -> bool {
+        let mut found = vec![0; bytes.len()];
+        self.read_at(offset, &mut found).is_ok() && found == bytes
     }
 }
 
@@ -281,7 +295,7 @@ impl DiskFile for MappedFile {
             return Ok(());
         }
         assert!(len <= self.mapping.capacity_bytes(), "growth stays within the capacity");
-        allocate(&self.file, from, len).map_err(self.failed(Operation::Grow))?;
+        allocate(&self.file, from..len, &self.growing).map_err(self.failed(Operation::Grow))?;
         self.mapping.set_allocated_bytes(len);
         Ok(())
     }
@@ -305,7 +319,12 @@ impl DiskFile for MappedFile {
         let mut at = range.start;
         while at < range.end {
             let len = (range.end - at).min(ZEROS.len() as u64);
-            self.write_at(at, &ZEROS[..usize::try_from(len).expect("a short array")])?;
+            let zeros = &ZEROS[..usize::try_from(len).expect("a short array")];
+            match self.write_at(at, zeros) {
+                // A hole in a sparse file needs no space to be zero.
+                Err(error) if error.is_full() && self.has(at, zeros) => {}
+                written => written?,
+            }
             at += len;
         }
         Ok(())
@@ -367,12 +386,21 @@ impl DiskFile for MappedFile {
         if range.is_empty() {
             return true;
         }
+        if self.needs_mincore.load(Ordering::Relaxed) {
+            return self.mapping.is_resident(range);
+        }
         let page_bytes = rustix::param::page_size() as u64;
         let pages = range.end.div_ceil(page_bytes) - range.start / page_bytes;
-        match resident::cached_pages(&self.file, range.start, range.end - range.start) {
-            Ok(cached) => cached >= pages,
-            Err(_unsupported) => self.mapping.is_resident(range),
+        let cached = resident::cached_pages(&self.file, range.start, range.end - range.start).ok();
+        if cached.is_some_and(|cached| cached > 0) {
+            return cached >= Some(pages);
         }
+        // On overlayfs `cachestat` succeeds, but looks at a file that has no pages.
+        let is_resident = self.mapping.is_resident(range);
+        if is_resident || cached.is_none() {
+            self.needs_mincore.store(true, Ordering::Relaxed);
+        }
+        is_resident
     }
 }
 
@@ -393,14 +421,26 @@ fn read_through(file: &File, range: Range<u64>) -> io::Result<()> {
     Ok(())
 }
 
-fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
-    if from >= to {
+/// Allocates a range, or only extends the file to its end where `fallocate` is unavailable. `growing`
+/// keeps two threads that do the latter from shortening the file.
+fn allocate(file: &File, range: Range<u64>, growing: &Mutex<()>) -> io::Result<()> {
+    if range.is_empty() {
         return Ok(());
     }
+    match fallocate(file, range.start, range.end) {
+        // The file system or a system call filter.
+        Err(Errno::OPNOTSUPP | Errno::INVAL | Errno::NOSYS | Errno::PERM) => {
+            let _alone = growing.lock().unwrap_or_else(PoisonError::into_inner);
+            if file.metadata()?.len() < range.end { file.set_len(range.end) } else { Ok(()) }
+        }
+        allocated => Ok(allocated?),
+    }
+}
+
+fn fallocate(file: &File, from: u64, to: u64) -> Result<(), Errno> {
     rustix::io::retry_on_intr(|| {
         rustix::fs::fallocate(file, FallocateFlags::empty(), from, to - from)
     })
-    .map_err(io::Error::from)
 }
 
 fn temporary_name(path: &Path) -> PathBuf {
