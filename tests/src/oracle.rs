@@ -13,6 +13,7 @@ mod candidate_completeness;
 mod commit_immutable;
 mod committed_offsets;
 mod compaction;
+pub mod delivered;
 mod epochs;
 mod exactly_once;
 mod generations;

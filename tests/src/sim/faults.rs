@@ -1,8 +1,9 @@
 //! What goes wrong, one fault at a time, as the seed's plan says; and what mends it. A fault is
 //! skipped where it would cost more than Tidemark promises to survive: a disk is wiped, or rots,
-//! only while another replica leads and has everything.
+//! only while another replica has everything.
 
 mod ambushes;
+mod page_cache;
 mod promises;
 mod quorum;
 mod rules;
@@ -74,6 +75,7 @@ impl World {
                 Ok(())
             }
             FaultClass::BitRot => self.rot(id),
+            FaultClass::Eviction => self.evict(id),
             FaultClass::FullDisk => self.fill(id),
             FaultClass::SlowDisk => {
                 self.injected(class, id);

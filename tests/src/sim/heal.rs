@@ -12,7 +12,7 @@ use super::{
 use crate::{
     checker,
     history::{Action, Send},
-    oracle::{Ghost, Verdict, Violation, liveness, violation},
+    oracle::{Ghost, Verdict, Violation, delivered, liveness, violation},
 };
 
 /// How long everything may take to come to order.
@@ -121,6 +121,7 @@ impl World {
         self.core.figures.happened_times("partitions left to the operator", stuck as u64);
         let kept: BTreeSet<_> = served.into_iter().map(named).collect();
         self.forget_what_is_beyond_promise();
+        delivered::check(&self.ghost, &self.history)?;
         for operation in &mut self.history.operations {
             if let Action::Send(send) = &mut operation.action {
                 // What was in a deleted topic need not survive.

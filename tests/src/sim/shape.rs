@@ -76,6 +76,8 @@ pub enum FaultClass {
     LateMarker,
     /// A transactional producer sleeps until its id was taken over and forgotten.
     ForgottenId,
+    /// The page cache is evicted under a running broker, often with corruption on a leader's disk.
+    Eviction,
 }
 
 impl FaultClass {
@@ -134,6 +136,7 @@ impl FaultClass {
             Self::UnseenAbsence => "absence that the leader does not see",
             Self::LateMarker => "late marker",
             Self::ForgottenId => "forgotten id",
+            Self::Eviction => "page cache evicted",
         }
     }
 }
@@ -327,6 +330,10 @@ impl Shape {
             // Markers are removed while a replica is away for a few seconds.
             copies.delete_retention_ms = Some(apart.between(0, 500));
             (copies.segment_ms, copies.retention_ms) = (apart.between(1_000, 2_000), None);
+        }
+        if apart.one_in(3) {
+            // Twice as often as others: consumers must be behind at that moment.
+            self.faults.extend([FaultClass::Eviction; 2]);
         }
     }
 

@@ -68,7 +68,7 @@ impl World {
 
     /// Whether nothing is known to be wrong with a replica. What has rotted under a process that
     /// goes on is found when it is read again; until then it leads, and is in sync.
-    fn is_sound(&self, id: NodeId, partition: TopicPartition) -> bool {
+    pub(super) fn is_sound(&self, id: NodeId, partition: TopicPartition) -> bool {
         !self.ghost.loss.is_flagged(id, partition) && !self.ghost.damaged.contains(&(id, partition))
     }
 

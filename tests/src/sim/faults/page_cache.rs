@@ -1,0 +1,101 @@
+//! The kernel evicts the page cache under a running broker, and the disk may return other bytes for
+//! the committed records that a consumer reads next.
+
+use std::{ops::Range, path::PathBuf};
+
+use tidemark_protocol::{Offset, batch::batches};
+use tidemark_storage::Disk as _;
+
+use super::{FaultClass, NodeId, TopicPartition, Verdict, World};
+use crate::sim::shape::is_plain;
+
+/// Base offset, length and leader epoch, which the CRC of a batch does not cover.
+const UNCOVERED_BYTES: u64 = 16;
+const SEGMENT_BYTES_MAX: usize = 64 << 20;
+
+/// Committed batches on a leader's disk that a consumer has yet to read.
+struct Victim {
+    leader: NodeId,
+    partition: TopicPartition,
+    path: PathBuf,
+    /// Their positions in the file.
+    batches: Vec<Range<u64>>,
+}
+
+impl World {
+    /// On a leader with records that a consumer has yet to read, or else on `id`.
+    pub(super) fn evict(&mut self, mut id: NodeId) -> Verdict {
+        let partitions = self.partitions().into_iter();
+        let victims: Vec<_> = partitions.filter_map(|partition| self.victim(partition)).collect();
+        if !victims.is_empty() && self.core.chance(800) {
+            let victim = self.core.random.pick(&victims);
+            id = victim.leader;
+            self.corrupt(victim);
+        }
+        if self.nodes[&id].is_up() {
+            self.injected(FaultClass::Eviction, id);
+            self.nodes[&id].disk.evict();
+        }
+        Ok(())
+    }
+
+    /// What can be corrupted in a partition without breaking a promise.
+    fn victim(&mut self, partition: TopicPartition) -> Option<Victim> {
+        let positions = self.consumers.values().filter_map(|it| it.positions().get(&partition));
+        let unread = *positions.min()?..self.ghost.true_end(partition);
+        let leader = self.ghost.metadata.partition(partition)?.leader?;
+        if unread.is_empty() || !self.nodes[&leader].is_up() || !self.has_heir(leader, partition) {
+            return None;
+        }
+        let (path, batches) = self.in_last_segment(leader, partition, &unread)?;
+        (!batches.is_empty()).then_some(Victim { leader, partition, path, batches })
+    }
+
+    /// Whether it is a partition of plain consumers, and an in-sync follower has all of it.
+    fn has_heir(&mut self, id: NodeId, partition: TopicPartition) -> bool {
+        let metadata = &self.ghost.metadata;
+        let topic = metadata.image.topic_by_id(partition.topic_id);
+        let Some(assigned) = metadata.partition(partition) else { return false };
+        if !topic.is_some_and(|topic| is_plain(&topic.name)) {
+            return false;
+        }
+        assigned.isr.clone().into_iter().any(|heir| {
+            heir != id
+                && self.nodes[&heir].is_up()
+                && self.is_sound(heir, partition)
+                && self.ghost.is_complete((heir, partition))
+        })
+    }
+
+    fn corrupt(&mut self, victim: &Victim) {
+        let &Victim { leader: id, partition, ref path, ref batches } = victim;
+        let batch = self.core.random.pick(batches);
+        let end = if self.core.chance(300) { batch.start + UNCOVERED_BYTES } else { batch.end };
+        let position = self.core.draw(batch.start, end - 1);
+        let bit = u8::try_from(self.core.draw(0, 7)).expect("one of eight");
+        self.core.figures.happened("leaders corrupted under their page cache");
+        self.ghost.damaged.insert((id, partition));
+        self.ghost.loss.lost_replica(id, partition);
+        self.nodes[&id].disk.bit_rot_on_medium(path, position, bit);
+    }
+
+    /// The last segment of a replica, and where its batches with these offsets are.
+    fn in_last_segment(
+        &self,
+        id: NodeId,
+        partition: TopicPartition,
+        offsets: &Range<Offset>,
+    ) -> Option<(PathBuf, Vec<Range<u64>>)> {
+        let (disk, dir) = (&self.nodes[&id].disk, self.log_dir(partition)?);
+        let mut paths = disk.list(&dir).ok()?.into_iter().map(|entry| dir.join(entry.name));
+        let path = paths.rfind(|path| path.extension().is_some_and(|it| it == "log"))?;
+        let bytes = disk.read_file(&path, SEGMENT_BYTES_MAX).ok()??;
+        let (mut found, mut position) = (Vec::new(), 0);
+        for batch in batches(bytes.into()).map_while(Result::ok) {
+            let end = position + batch.header.batch_bytes as u64;
+            found.extend(offsets.contains(&batch.header.base_offset).then_some(position..end));
+            position = end;
+        }
+        Some((path, found))
+    }
+}
