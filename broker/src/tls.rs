@@ -152,7 +152,7 @@ impl Tls {
             let issuers = Arc::clone(&changes.borrow_and_update());
             let fetching = async {
                 issuers.fetch_keys().await;
-                std::future::pending().await
+                std::future::pending::<()>().await;
             };
             tokio::select! {
                 biased;
@@ -329,12 +329,15 @@ impl Keys {
 
     /// A client whose certificate has no name stays anonymous, and can still authenticate with SASL.
     fn identify(&self, certificate: &CertificateDer<'_>) -> Identity {
-        principal(certificate).map(Identity::External).unwrap_or_else(|error| {
-            self.nameless_client.call_once(|| {
-                tracing::warn!("a client counts as anonymous despite its certificate: {error}");
-            });
-            Identity::Anonymous
-        })
+        match principal(certificate) {
+            Ok(name) => Identity::External(name),
+            Err(error) => {
+                self.nameless_client.call_once(|| {
+                    tracing::warn!("a client counts as anonymous despite its certificate: {error}");
+                });
+                Identity::Anonymous
+            }
+        }
     }
 
     /// Settings with a certificate for the name that the client asks for. Without one it is for all names that this node

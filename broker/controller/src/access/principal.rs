@@ -111,9 +111,10 @@ impl Kind {
     fn parse(text: &str) -> Option<Self> {
         let text = text.strip_prefix("OID.").unwrap_or(text);
         Self::listed(text).or_else(|| {
-            let oid = match text.starts_with(|c: char| c.is_ascii_digit()) {
-                true => ObjectIdentifier::new(text).ok()?,
-                false => *DB.by_name(text)?,
+            let oid = if text.starts_with(|c: char| c.is_ascii_digit()) {
+                ObjectIdentifier::new(text).ok()?
+            } else {
+                *DB.by_name(text)?
             };
             let dotted = oid.to_string();
             Self::listed(&dotted).or_else(|| {

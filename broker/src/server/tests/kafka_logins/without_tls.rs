@@ -11,7 +11,7 @@ use crate::{
     process::tasks::Shutdown,
     server::{
         greeting::{Greeted, Spoken},
-        listener::serve_requests,
+        listener::{Admitted, serve_requests},
     },
 };
 
@@ -25,7 +25,7 @@ async fn connect_as_remote(broker: &TestBroker) -> Kafka {
         received: BytesMut::new(),
         identity: Identity::Anonymous,
     };
-    let addresses = (broker.address, SocketAddr::from(([192, 0, 2, 1], 1)));
+    let addresses = (broker.address, SocketAddr::from(([192, 0, 2, 1], 1)), Admitted::Anyone);
     let (broker, leave) = (broker.inner(), Shutdown::new());
     let place = broker.places.enter(addresses.1.ip(), leave.clone());
     tokio::spawn(async move { serve_requests(&broker, greeted, addresses, (leave, place)).await });
