@@ -21,6 +21,11 @@ use crate::{
 const KAFKA_FIRST_BYTE_MAX: u8 = 16;
 /// First byte of TLS: a handshake record.
 pub(super) const TLS_FIRST_BYTE: u8 = 22;
+/// How the headers of the PROXY protocol begin, in versions 1 and 2. The second looks like the length of a Kafka request.
+/// A proxy sends its header in one segment.
+const PROXY_SIGNATURES: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];
+const PROXY_REFUSAL: &str = "the connection began with a PROXY protocol header, which is not supported; turn the PROXY \
+                             protocol off in the load balancer";
 /// Longest wait for the rest of the native preface, and for the first byte of a client that has to authenticate.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for a TLS handshake and the first bytes after it. When many clients come back at once, each needs its
@@ -55,9 +60,12 @@ pub(super) async fn begin(
     reached: SocketAddr,
     silence: impl Fn(&Identity) -> Option<Duration>,
 ) -> Result<Result<Greeted, GreetError>, Elapsed> {
-    let mut first = [0];
+    let mut first = [0; PROXY_SIGNATURES[1].len()];
     let patience = silence(&Identity::Anonymous).unwrap_or(GREETING_TIMEOUT);
     let first = match timeout(patience, socket.peek(&mut first)).await? {
+        Ok(count) if PROXY_SIGNATURES.iter().any(|it| first[..count].starts_with(it)) => {
+            return Ok(Err(GreetError::Preface(PROXY_REFUSAL.to_owned())));
+        }
         Ok(count) => first[..count].first().copied(),
         Err(error) => return Ok(Err(error.into())),
     };

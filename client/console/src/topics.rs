@@ -40,9 +40,10 @@ pub(crate) async fn list(session: Session) -> Answer {
     let metadata = admin.metadata(None).await?;
     let mut sizes: BTreeMap<String, u64> = BTreeMap::new();
     let has_sizes = session.may_describe_cluster();
-    for broker in metadata.brokers.iter().filter(|broker| has_sizes && !broker.fenced) {
+    let answers = if has_sizes { admin.describe_all_log_dirs().await.ok() } else { None };
+    for (_broker, answer) in answers.into_iter().flatten() {
         // The sizes lack the replicas of brokers that do not answer; the list is useful anyway.
-        let Ok(answer) = admin.describe_log_dirs(Some(broker.id)).await else { continue };
+        let Ok(answer) = answer else { continue };
         for topic in answer.dirs.into_iter().flat_map(|dir| dir.topics) {
             *sizes.entry(topic.name).or_default() += topic.size_bytes;
         }
