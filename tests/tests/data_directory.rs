@@ -1,14 +1,22 @@
-//! Data directories of earlier versions open whole. `tests/data/` has one for each version of the format, written by a broker
-//! of that version which was then killed with `kill -9`.
+//! Data directories and export files of earlier releases open whole. `tests/data/` has a directory for each feature level,
+//! written by the first release of that level, which was then killed with `kill -9`. That of level 3 is the one of level 2,
+//! after an ACL for a CIDR block was added.
 
-use std::{path::Path, process::Command};
+mod levels;
 
-use anyhow::{Result, ensure};
-use tidemark_tests::{cli::Cli, process::BrokerConfig, repository::root};
+use std::{fs, path::Path, process::Command};
 
-/// The directory of this version of the format, in `dir`.
-fn unpack(version: u32, dir: &Path) -> Result<BrokerConfig> {
-    let archive = root().join(format!("tests/data/data-directory-{version}.tar.gz"));
+use anyhow::{Context as _, Result, ensure};
+use serde_json::json;
+use tidemark_tests::{
+    cli::Cli,
+    process::{Broker, BrokerConfig},
+    repository::root,
+};
+
+/// The directory of this feature level, in `dir`.
+fn unpack(level: u32, dir: &Path) -> Result<BrokerConfig> {
+    let archive = root().join(format!("tests/data/data-directory-{level}.tar.gz"));
     let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir).status()?;
     ensure!(status.success(), "tar cannot unpack the directory");
     BrokerConfig::new(&dir.join("data"))
@@ -68,5 +76,119 @@ fn data_directory_1_opens_with_all_that_it_holds() -> Result<()> {
         cli.pipe(&["produce", "ledger"], b"one more\n").exits(0);
         broker.terminate()?;
     }
+    Ok(())
+}
+
+/// The command line of a user of the directories of levels 2 and 3.
+fn logged_in(broker: &Broker, dir: &Path, user: &str) -> Result<Cli> {
+    let (file, address) = (dir.join(format!("{user}.toml")), broker.address());
+    let login = format!(
+        "brokers = [\"{address}\"]\nuser = \"{user}\"\npassword = \"password of {user}\"\n"
+    );
+    fs::write(&file, login)?;
+    Ok(Cli::new(broker).variable("TIDEMARK_LOGIN", file.to_str().context("UTF-8")?))
+}
+
+fn read(cli: &Cli, arguments: &[&str]) -> Vec<String> {
+    let all = [&["consume"], arguments, &["-e"]].concat();
+    cli.done(&all).text().lines().map(str::to_owned).collect()
+}
+
+/// The topic `orders` of level 2, with keys and headers, in its partitions.
+fn check_orders(cli: &Cli) -> Result<()> {
+    for partition in 0..2 {
+        let found = read(cli, &["orders", "-p", &partition.to_string(), "-f", "%k %v %h\n"]);
+        let numbers = (1..=200).filter(|number| number % 2 == partition);
+        let written: Vec<_> = numbers.map(|n| format!("k{n} order {n} n={n}")).collect();
+        ensure!(found == written, "partition {partition}: {found:?}");
+    }
+    Ok(())
+}
+
+fn check_groups_and_transactions(cli: &Cli) -> Result<()> {
+    // Kafka's two group protocols, and the offsets of a committed transaction that an aborted one followed.
+    let groups = [("shop-classic", [10, 20]), ("shop-consumer", [30, 40]), ("shop-copy", [50, 60])];
+    for (name, offsets) in groups {
+        let group = cli.done(&["group", "describe", name, "-o", "json"]).json();
+        let partitions = group["lag"]["partitions"].as_array().context("partitions")?;
+        let committed: Vec<_> = partitions.iter().map(|it| &it["committed"]).collect();
+        ensure!(json!(committed) == json!(offsets), "{name}: {committed:?}");
+    }
+    let transaction = cli.done(&["txn", "describe", "till", "-o", "json"]).json();
+    ensure!(transaction["status"] == "aborted" && transaction["producer_id"] == 4000);
+    let ledger = read(cli, &["ledger", "-f", "%v\n", "--read-committed"]);
+    let written = [lines("committed ", 1..=5), vec!["after the last checkpoint".to_owned()]];
+    ensure!(ledger == written.concat(), "{ledger:?}");
+    Ok(())
+}
+
+/// `shop_acls`: how many ACLs the user `shop` has.
+fn check_access(admin: &Cli, shop: &Cli, shop_acls: u32) -> Result<()> {
+    let users = admin.done(&["user", "list", "-o", "json"]).json();
+    ensure!(users["enforced"] == true, "{users}");
+    let listed = users["users"].as_array().context("users")?;
+    let acls: Vec<_> = listed.iter().map(|user| [&user["name"], &user["rules"]]).collect();
+    ensure!(json!(acls) == json!([["anna", 4], ["shop", shop_acls]]), "{users}");
+    // A wildcard allows the one, and an ACL for this host denies the other.
+    check_orders(shop)?;
+    ensure!(!shop.run(&["consume", "stamped", "-e"]).is_done(), "the denial is gone");
+
+    let quotas = admin.done(&["quota", "list", "-o", "json"]).json();
+    for (entity, name, rate, value) in [
+        ("ip", "192.0.2.7", "connection_creation_rate", 20),
+        ("client_id", "reports", "consumer_byte_rate", 10 << 20),
+        ("user", "shop", "producer_byte_rate", 5 << 20),
+    ] {
+        let mut listed = quotas["quotas"].as_array().context("quotas")?.iter();
+        ensure!(listed.any(|it| it[entity] == name && it[rate] == value), "{name}: {quotas}");
+    }
+    Ok(())
+}
+
+/// Opens the directory of level 2 or 3, which must leave its level and its format version alone.
+fn opens_whole(level: u32, shop_acls: u32, format_version: u8) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let config = unpack(level, dir.path())?;
+    // Twice: the second start reads what the first one wrote.
+    for start in 0..2 {
+        let broker = config.start()?;
+        let admin = logged_in(&broker, dir.path(), "anna")?;
+        check_access(&admin, &logged_in(&broker, dir.path(), "shop")?, shop_acls)?;
+        check_groups_and_transactions(&admin)?;
+
+        let stamped = read(&admin, &["stamped", "-f", "%T %v\n"]);
+        ensure!(stamped[0] == "1798377173416 stamped by the broker", "{stamped:?}");
+        ensure!(stamped.len() == 1 + start, "{stamped:?}");
+        let described = admin.done(&["topic", "describe", "stamped", "-o", "json"]);
+        ensure!(described.text().contains(r#""value": "LogAppendTime""#), "{}", described.text());
+        admin.pipe(&["produce", "stamped"], b"one more\n").exits(0);
+
+        let info = admin.done(&["cluster", "info", "-o", "json"]).json();
+        ensure!(info["feature_level"] == level, "{info}");
+        broker.stop()?;
+        ensure!(fs::read(config.data_dir.join("format"))?[4..6] == [0, format_version]);
+    }
+    Ok(())
+}
+
+#[test]
+fn data_directory_2_opens_with_all_that_it_holds() -> Result<()> {
+    opens_whole(2, 7, 1)
+}
+
+#[test]
+fn data_directory_3_opens_with_all_that_it_holds() -> Result<()> {
+    opens_whole(3, 8, 3)
+}
+
+#[test]
+fn an_export_file_of_level_2_is_imported_whole() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = BrokerConfig::new(&dir.path().join("data"))?.start()?;
+    let (cli, file) = (Cli::new(&broker), root().join("tests/data/export-2.tidemark"));
+    cli.done(&["topic", "import", file.to_str().context("UTF-8")?]);
+    check_orders(&cli)?;
+    let described = cli.done(&["topic", "describe", "orders", "-o", "json"]);
+    ensure!(described.text().contains(r#""value": "unlimited""#), "{}", described.text());
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! The tools of the suites themselves, as far as one broker can show that they work.
 
+mod environment;
+
 use std::time::Duration;
 
 use anyhow::Result;

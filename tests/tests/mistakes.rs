@@ -1,5 +1,7 @@
 //! The usual mistakes with certificates, with Kafka's clients: each client says what is wrong, and the broker's log what to do.
 
+mod diagnostics;
+
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use anyhow::{Context as _, Result, ensure};

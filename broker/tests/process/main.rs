@@ -16,7 +16,7 @@ use std::{
         unix::net::{SocketAddr, UnixDatagram},
     },
     path::Path,
-    process::{Command, Output, Stdio},
+    process::{Output, Stdio},
 };
 
 use rustix::process::Signal;
