@@ -21,7 +21,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use crate::{image, port::Port};
+use crate::{image, isolation::isolated, port::Port};
 
 /// How long a broker may take to say that it is ready, or to end when told to, before a test fails.
 const PATIENCE: Duration = Duration::from_mins(1);
@@ -214,10 +214,9 @@ impl BrokerConfig {
             words.extend(mount.wrap(&self.data_dir));
         }
         words.push(self.program.clone().unwrap_or_else(|| program("tidemarkd")).into());
-        let mut command = Command::new(&words[0]);
+        let mut command = isolated(&words[0]);
         command.args(&words[1..]);
-        // Tests read the log, so its level is not that of the shell they run in.
-        command.arg("--data-dir").arg(&self.data_dir).env_remove("TIDEMARK_LOG");
+        command.arg("--data-dir").arg(&self.data_dir);
         command.args(["--listen", &self.listen.to_string()]);
         command.args(["--http-listen", &self.http_listen.to_string()]);
         for (name, value) in &self.flags {
