@@ -240,7 +240,8 @@ impl PartitionView {
     pub(crate) fn set_aborted(&self, all: &VecDeque<AbortedTransaction>) {
         let mut aborted = self.aborted.write().unwrap_or_else(PoisonError::into_inner);
         self.aborted_version.fetch_add(1, Ordering::Release);
-        *aborted = all.clone();
+        aborted.clone_from(all);
+        aborted.shrink_to(2 * all.len());
         self.has_aborted.store(!aborted.is_empty(), Ordering::Release);
     }
 

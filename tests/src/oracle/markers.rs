@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, ops::Range};
 use bytes::Bytes;
 use tidemark_protocol::{
     Offset,
-    batch::{Batch, batches},
+    batch::{Batch, BatchHeader, batches},
     messages::{AbortedRecords, StablePart},
 };
 
@@ -69,7 +69,7 @@ pub(super) fn check(committed: &Committed, replica: &Replica) -> Verdict {
         let id = header.producer_id;
         let next = committed.ended.range((id, at)..(id, replica.offsets.end)).next();
         let Some((&(_, marker), ended)) = next else { continue };
-        require(held.get(&marker).is_some_and(|header| header.is_control()), "S29", || {
+        require(held.get(&marker).is_some_and(BatchHeader::is_control), "S29", || {
             format!("node {node} has batch {at} of {partition}, but not its marker at {marker}")
         })?;
         let is_skipped = skipped
