@@ -12,6 +12,7 @@ use super::{
     testing::{Signer, TERMS, claims},
     *,
 };
+use crate::process::tasks::{Shutdown, Tasks};
 
 const NEVER: Duration = Duration::from_hours(1);
 /// Fetches only on request.
@@ -43,7 +44,7 @@ impl Server {
         let issuers = Issuers::with_timing(self.configs(""), &Issuers::default(), timing);
         let issuers = Arc::new(issuers.unwrap());
         let fetching = Arc::clone(&issuers);
-        tokio::spawn(async move { fetching.fetch_keys().await });
+        Tasks::new(Shutdown::new()).spawn("token-keys", async move { fetching.fetch_keys().await });
         issuers
     }
 

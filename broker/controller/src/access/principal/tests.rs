@@ -89,14 +89,14 @@ proptest! {
 
     #[test]
     fn the_canonical_form_is_stable(
-        name in r##"(URI:|DNS:|cn=|O =|title=|2\.5\.4\.|1\.2=|#0c01|#1e02|[0-9a-c]|[ ,+"\\#=:ü\n]){0,12}"##,
+        name in r#"(URI:|DNS:|cn=|O =|title=|2\.5\.4\.|1\.2=|#0c01|#1e02|[0-9a-c]|[ ,+"\\#=:ü\n]){0,12}"#,
     ) {
         let canonical = canonical_principal(&name);
         prop_assert_eq!(&canonical_principal(&canonical), &canonical);
     }
 
     #[test]
-    fn any_value_survives_each_encoding(value in r##"[ ,+"\\#=;<a0ü€\x00\n]{0,8}"##) {
+    fn any_value_survives_each_encoding(value in r#"[ ,+"\\#=;<a0ü€\x00\n]{0,8}"#) {
         let escaped = format!("cn={},O=x", hex(value.as_bytes(), "\\"));
         let der = format!("2.5.4.3=#0c{:02x}{},O=x", value.len(), hex(value.as_bytes(), ""));
         let canonical = canonical_principal(&escaped);

@@ -28,7 +28,9 @@ async fn connect_as_remote(broker: &TestBroker) -> Kafka {
     let addresses = (broker.address, SocketAddr::from(([192, 0, 2, 1], 1)), Admitted::Anyone);
     let (broker, leave) = (broker.inner(), Shutdown::new());
     let place = broker.places.enter(addresses.1.ip(), leave.clone());
-    tokio::spawn(async move { serve_requests(&broker, greeted, addresses, (leave, place)).await });
+    broker.tasks.clone().spawn("connection", async move {
+        serve_requests(&broker, greeted, addresses, (leave, place)).await;
+    });
     client
 }
 
