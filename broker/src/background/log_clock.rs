@@ -20,3 +20,38 @@ pub(crate) async fn run(files: SegmentFiles, shutdown: Shutdown) {
         files.set_time(started.elapsed().as_secs() * 1000);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use tidemark_protocol::{
+        TopicId,
+        batch::{Batch, BatchBuilder, Compression},
+    };
+    use tidemark_storage::{LogConfig, LogIdentity, ReadOutcome, Residency, disk::SimDisk};
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::disk::Log;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_is_hot_for_at_most_thirty_seconds() {
+        let files = SegmentFiles::new(SimDisk::new(1).into(), 1);
+        let identity = LogIdentity { partition: (TopicId([7; 16]), 0).into() };
+        let dir = Path::new("/orders/0");
+        let mut log = Log::create(&files, dir, identity, LogConfig::default(), 1).unwrap();
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.push(0, None, Some(b"value"), &[]);
+        let batch = Batch::parse(&mut builder.build().unwrap()).unwrap();
+        tokio::spawn(run(files, Shutdown::new()));
+
+        sleep(Duration::from_secs(61)).await;
+        log.append(&[batch], 0, 1).unwrap();
+        let is_hot = || log.reader().read(0, 1, 1, Residency::Hot).unwrap() != ReadOutcome::Cold;
+        sleep(Duration::from_secs(25)).await;
+        assert!(is_hot());
+        sleep(Duration::from_secs(5)).await;
+        assert!(!is_hot());
+    }
+}

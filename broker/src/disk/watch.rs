@@ -149,7 +149,8 @@ impl DiskWatch {
     pub fn observe(&self, space: DiskSpace) {
         self.inner.free_bytes.store(space.free_bytes, Ordering::Relaxed);
         self.inner.total_bytes.store(space.total_bytes, Ordering::Relaxed);
-        let reserve = self.inner.reserve_bytes;
+        // A file system that reports no size, as ramfs does, is full only when a write fails.
+        let reserve = if space.total_bytes == 0 { 0 } else { self.inner.reserve_bytes };
         let recovered = reserve.saturating_add(reserve / RECOVERY_MARGIN_DIVISOR);
         match self.state() {
             DiskState::Ok if space.free_bytes < reserve => self.fill(),

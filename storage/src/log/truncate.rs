@@ -22,7 +22,7 @@ use crate::{
     error::{FlushError, ReadError, StorageError},
     file_names::{REPLACED_FILE, TRUNCATIONS_FILE},
     index::IndexEntry,
-    segment::{Segment, SegmentStart, first_entry},
+    segment::{OpenFile, Segment, SegmentStart, first_entry},
     state_file::{self, Kind},
     truncations::Truncations,
     walk::{Walk, WalkError},
@@ -199,19 +199,7 @@ impl<D: Disk> Log<D> {
         self.shared.flushed.fetch_min(end, Ordering::Release);
         let rest = Arc::new(self.shortened(last, at));
         let is_copied = copy.is_some();
-        let file = if let Some(copy) = copy {
-            // The file must stay open: it cannot be opened again until it has its final name.
-            rest.set_pinned(true);
-            rest.install(copy)
-        } else {
-            let file = last.file()?;
-            // Zeroing reads the first page from disk if it was evicted.
-            file.forget(0..u64::MAX);
-            if rest.capacity_bytes() == last.capacity_bytes() {
-                rest.adopt(Arc::clone(&file));
-            }
-            file
-        };
+        let file = attach_file(&rest, last, copy)?;
         self.segments_with(|list| {
             list.retain(|segment| segment.base < last.base);
             list.push(Arc::clone(&rest));
@@ -313,6 +301,26 @@ impl<D: Disk> Log<D> {
         };
         Segment::new(&self.shared.files, &self.shared.dir, last.base, start)
     }
+}
+
+/// Gives `rest`, which replaces `last`, its file: the copy if there is one. Returns that file.
+fn attach_file<D: Disk>(
+    rest: &Arc<Segment<D>>,
+    last: &Arc<Segment<D>>,
+    copy: Option<D::File>,
+) -> Result<Arc<OpenFile<D>>, DiskError> {
+    if let Some(copy) = copy {
+        // The file must stay open: it cannot be opened again until it has its final name.
+        rest.set_pinned(true);
+        return Ok(rest.install(copy));
+    }
+    let file = last.file()?;
+    // Zeroing reads the first page from disk if it was evicted.
+    file.forget(0..u64::MAX);
+    if rest.capacity_bytes() == last.capacity_bytes() {
+        rest.adopt(Arc::clone(&file));
+    }
+    Ok(file)
 }
 
 /// The temporary name of a segment's copy. An open deletes such files.

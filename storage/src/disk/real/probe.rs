@@ -13,7 +13,7 @@ use crate::disk::{DiskError, DiskFile, Operation, PAGE_BYTES, Result};
 /// It is deleted as soon as it is open.
 const PROBE_FILE: &str = "probe.tmp";
 
-/// From `linux/magic.h`, and from OpenZFS.
+/// From `linux/magic.h`, which lacks only ZFS.
 const FILE_SYSTEMS: &[(u32, &str)] = &[
     (0x0000_ef53, "ext4"),
     (0x5846_5342, "xfs"),
