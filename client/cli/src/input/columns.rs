@@ -36,14 +36,17 @@ impl Columns {
         Ok(Self { written, names, required, key })
     }
 
-    /// What the user may not expect of these names.
-    pub(super) fn remarks(&self) -> impl Iterator<Item = Remark> {
+    /// What the user may not expect of this header.
+    pub(super) fn remarks(&self, header: &[&str]) -> impl Iterator<Item = Remark> + use<> {
         let pairs = self.names.iter().zip(&self.written).take(self.required);
         let generated: Vec<_> =
             pairs.filter(|(name, written)| name != written).map(|(name, _)| name.clone()).collect();
         let is_data = self.written.first().is_some_and(|name| is_number(name.as_bytes()));
         let generated = (!generated.is_empty()).then_some(Remark::GeneratedNames(generated));
-        generated.into_iter().chain(is_data.then_some(Remark::NumericHeader))
+        let is_padded = header.len() > 1 && header[1..].iter().all(|name| name.starts_with(' '));
+        let others =
+            [is_data.then_some(Remark::NumericHeader), is_padded.then_some(Remark::Padding)];
+        generated.into_iter().chain(others.into_iter().flatten())
     }
 
     /// Whether a row is the header again, as in concatenated files. With one column it may be data.

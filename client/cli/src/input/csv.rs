@@ -130,7 +130,7 @@ impl Rows {
         }
         let Some(columns) = &self.columns else {
             let columns = Columns::new(&fields, self.options.key_field.as_deref())?;
-            self.remarks.extend(columns.remarks());
+            self.remarks.extend(columns.remarks(&fields));
             self.columns = Some(columns);
             return Ok(None);
         };

@@ -1,5 +1,7 @@
 //! Finds the header row and the separator of a CSV file, which may begin with comments or a title.
 
+use std::collections::HashSet;
+
 use super::{CsvOptions, InputError, Remark};
 
 /// What separates columns in the files that people have, the most usual one first.
@@ -43,14 +45,24 @@ pub(super) fn find(
         }
         return Ok(Some(Start { separator: SEPARATORS[0], offset: text.len(), remark }));
     };
+    let separator = sample.separator(header, row);
     if options.header_line.is_none() {
         match sample.header_below_title(&lines[at..]) {
             Some((_, [])) if !is_complete => return Ok(None),
             Some((below, [_, ..])) => return Err(ambiguous(header, "a title", below)),
             _ => {}
         }
+        if let Some(row) = row.filter(|row| header.may_group(row, separator)) {
+            match lines.get(at + 2) {
+                None if !is_complete => return Ok(None),
+                Some(next) if next.cells(separator).any(is_number) => {
+                    return Err(ambiguous(header, "a row of column groups", row));
+                }
+                _ => {}
+            }
+        }
     }
-    Ok(Some(Start { separator: sample.separator(header, row), offset: header.offset, remark }))
+    Ok(Some(Start { separator, offset: header.offset, remark }))
 }
 
 fn ambiguous(line: &Line, kind: &str, below: &Line) -> InputError {
@@ -113,7 +125,7 @@ impl Sample {
     }
 
     /// The index of the header, if the first `count` lines begin with `#`. One of them may be the
-    /// header itself, as in `#id,name` or NumPy's `# x,y`.
+    /// header itself, as in `#id,name` or `numpy`'s `# x,y`.
     fn skip_comments(&self, count: usize) -> Result<usize, InputError> {
         let (comments, rest) = self.lines.split_at(count);
         let Some(last) = comments.last() else { return Ok(0) };
@@ -181,6 +193,16 @@ impl Line {
     fn filled(&self, separator: u8) -> usize {
         let filled = self.cells(separator).zip(1..).filter(|(cell, _)| !cell.is_empty());
         filled.last().map_or(0, |(_, width)| width)
+    }
+
+    /// Whether this could be the upper row of a two-row header: it has gaps or repeated names, as merged
+    /// cells leave them, and `row` has nothing but names.
+    fn may_group(&self, row: &Self, separator: u8) -> bool {
+        let cells = self.cells(separator).take(row.filled(separator));
+        let (mut seen, mut named) = (HashSet::new(), cells.skip_while(|cell| cell.is_empty()));
+        let mut below = row.cells(separator).take(row.filled(separator)).enumerate();
+        named.any(|cell| cell.is_empty() || !seen.insert(cell))
+            && below.all(|(at, cell)| !is_number(cell) && (at == 0 || !cell.is_empty()))
     }
 
     /// Whether `separator` splits this line as it splits `row`. If a space follows it only here, it is

@@ -17,6 +17,7 @@ pub(crate) enum Remark {
     },
     GeneratedNames(Vec<String>),
     NumericHeader,
+    Padding,
     RepeatedHeader,
     QuotesInTsv,
 }
@@ -48,6 +49,9 @@ impl fmt::Display for Remark {
             Self::NumericHeader => out.write_str(
                 "the first row begins with a number, and was taken as the header; add a row of \
                  column names if it is data",
+            ),
+            Self::Padding => out.write_str(
+                "the header has a space after each separator; in rows, such spaces are part of the values",
             ),
             Self::RepeatedHeader => out.write_str("skipped rows that repeat the header"),
             Self::QuotesInTsv => out.write_str(

@@ -99,6 +99,8 @@ fn a_doubtful_header_has_to_be_named() {
         ("Orders, by day\n", 2),
         ("Exported;today;;\n", 2),
         ("# one\n# a;b;c;d\n", 3),
+        ("Keys;;Figures;\n", 2),
+        (";min;min;max\n", 2),
     ] {
         let table = format!("{above}id;b;c;d\n1;x;y;z\n");
         let error = refusal(table.as_bytes(), &csv());
@@ -127,6 +129,7 @@ fn unnamed_and_repeated_columns_get_names() {
     let names = vec!["column_1".to_owned(), "a_2".to_owned()];
     assert_eq!(remarks_on(b",a,a\n1,2,3\n", &csv()), [Remark::GeneratedNames(names)]);
     assert_eq!(remarks_on(b"1,x\n2,y\n", &csv()), [Remark::NumericHeader]);
+    assert_eq!(remarks_on(b"a, b\n1, x\n", &csv()), [Remark::Padding]);
 }
 
 #[test]
