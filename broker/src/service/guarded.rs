@@ -87,7 +87,7 @@ impl Guarded {
 
     /// Like [`Guarded::log_in`], for a user that connects from `peer_ip` through a gateway.
     pub(crate) fn act_for(&mut self, identity: Identity, peer_ip: IpAddr) {
-        let caller = Caller { identity, peer_ip, ..self.0.caller };
+        let caller = Caller { peer_ip, identity, ..self.0.caller };
         *self = Self::with(Arc::clone(&self.0.broker), caller, self.0.names_resource);
     }
 
