@@ -37,9 +37,8 @@ pub(super) async fn heartbeat(
         request.member_id.to_string()
     };
     let wanted = wanted(&context, &request, member.clone());
-    // Such a request is answered with an assignment, even if it is the one that the member reports.
     let is_complete = wanted.rebalance_timeout_ms.is_some() && wanted.subscription.is_some();
-    let reported = wanted.owned.clone().filter(|_| is_complete);
+    let (reported, epoch) = (wanted.owned.clone(), wanted.epoch);
     let heard = match check(&request, context.version) {
         Ok(()) => Ok(beat(&context.broker, wanted).await),
         Err(failure) => Err(failure),
@@ -55,7 +54,11 @@ pub(super) async fn heartbeat(
             }
         };
         let leaves = answer.epoch < JOIN_EPOCH;
-        let assignment = answer.assignment.or(reported.filter(|_| !leaves)).map(|assigned| {
+        // The coordinator leaves out an assignment that equals the reported one. To Kafka's clients
+        // that means "as last sent", which they may not have applied yet. A new epoch may have taken
+        // that assignment back, so it comes with the current one, and so does a complete request.
+        let is_repeated = !leaves && (is_complete || answer.epoch != epoch);
+        let assignment = answer.assignment.or(reported.filter(|_| is_repeated)).map(|assigned| {
             let topics = context.by_topic(assigned).into_iter().map(|(_, id, partitions)| {
                 TopicPartitions::default()
                     .with_topic_id(Uuid::from_bytes(id.0))

@@ -68,3 +68,20 @@ a group of the classic protocol:
     rebalanceTimeoutMs: 10000
     subscribedTopicNames: [$a]
     topicPartitions: []
+
+an assignment that is taken back before the member has applied it:
+- topic: $a
+- given: true # the coordinator knows the topic
+  OffsetCommit@7:
+    groupId: $w
+    generationIdOrMemberEpoch: -1
+    memberId: ""
+    topics: [{name: $a, partitions: [{partitionIndex: 0, committedOffset: 0}]}]
+- ConsumerGroupHeartbeat:
+    groupId: $g
+    memberId: $m
+    memberEpoch: 0
+    rebalanceTimeoutMs: 10000
+    subscribedTopicNames: [$a]
+    topicPartitions: []
+- ConsumerGroupHeartbeat: {groupId: $g, memberId: $m, memberEpoch: <memberEpoch>, subscribedTopicNames: [$b], topicPartitions: []}
