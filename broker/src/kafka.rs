@@ -38,6 +38,7 @@ mod quotas;
 mod reply;
 mod security;
 mod topic_admin;
+mod topic_batch;
 mod topic_configs;
 mod topic_partitions;
 mod transaction_admin;

@@ -1,4 +1,4 @@
-//! `CreateTopics`, one topic after the other, with the replicas that a request may place.
+//! `CreateTopics`, with the replicas that a request may place.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use uuid::Uuid;
 use super::{
     Context,
     reply::refused,
-    timeout_ms,
+    topic_batch::change_all,
     topic_configs::{self, Owned},
 };
 use crate::service::{
@@ -40,22 +40,25 @@ pub(super) async fn create_topics(
     context: Context,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
-    let mut results = Vec::with_capacity(request.topics.len());
-    let twice = named_twice(request.topics.iter().map(|topic| &topic.name));
-    for topic in request.topics.iter().filter(|topic| !twice.contains(&topic.name)) {
-        let made = create(&context, topic, request.validate_only, timeout_ms(request.timeout_ms));
+    let CreateTopicsRequest { mut topics, validate_only, timeout_ms, .. } = request;
+    let twice: BTreeSet<_> =
+        named_twice(topics.iter().map(|topic| &topic.name)).into_iter().cloned().collect();
+    topics.retain(|topic| !twice.contains(&topic.name));
+    let context = &context;
+    let create_one = |topic: CreatableTopic, timeout_ms| async move {
         let result =
             CreatableTopicResult::default().with_name(topic.name.clone()).with_error_message(None);
-        results.push(match made.await {
-            Ok(created) => show(&context, result, topic, &created),
+        match create(context, &topic, validate_only, timeout_ms).await {
+            Ok(created) => show(context, result, &topic, &created),
             Err(failure) => result
-                .with_error_code(refusal(&context, topic, &failure))
+                .with_error_code(refusal(context, &topic, &failure))
                 .with_error_message(Some(StrBytes::from_string(failure.message))),
-        });
-    }
+        }
+    };
+    let mut results = change_all(topics, timeout_ms, create_one).await;
     results.extend(twice.into_iter().map(|name| {
         CreatableTopicResult::default()
-            .with_name(name.clone())
+            .with_name(name)
             .with_error_code(ResponseError::InvalidRequest.code())
             .with_error_message(Some(StrBytes::from_static_str(NAMED_TWICE)))
     }));

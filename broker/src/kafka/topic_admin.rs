@@ -11,6 +11,7 @@ use tidemark_protocol::{
             ApiKey, CreatePartitionsRequest, CreatePartitionsResponse, DeleteRecordsRequest,
             DeleteRecordsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
             OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TopicName,
+            create_partitions_request::CreatePartitionsTopic,
             create_partitions_response::CreatePartitionsTopicResult,
             delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult},
             delete_topics_request::DeleteTopicState,
@@ -27,7 +28,9 @@ use super::{
     create_topics::{NAMED_TWICE, brokers, is_of_placement, named_twice},
     distinct,
     reply::refused,
-    signed, timeout_ms, unsigned,
+    signed, timeout_ms,
+    topic_batch::change_all,
+    unsigned,
 };
 use crate::service::{
     self,
@@ -58,10 +61,11 @@ pub(super) async fn delete_topics(
     for topic in &topics {
         *times.entry(key(topic)).or_default() += 1;
     }
-    let mut results = Vec::with_capacity(times.len());
-    for topic in distinct(topics, key) {
+    let topics: Vec<_> = distinct(topics, key).collect();
+    let (context, times) = (&context, &times);
+    let delete_one = |topic: DeleteTopicState, timeout_ms| async move {
         let (name, outcome) = match check_name(&topic, times[&key(&topic)]) {
-            Ok(()) => delete(&context, &topic, timeout_ms(request.timeout_ms)).await,
+            Ok(()) => delete(context, &topic, timeout_ms).await,
             Err(failure) => (topic.name.clone(), Err(failure)),
         };
         let mut result = DeletableTopicResult::default().with_name(name);
@@ -71,15 +75,16 @@ pub(super) async fn delete_topics(
         }
         if let Err(failure) = outcome {
             let is_unknown_id = result.name.is_none() && !topic.topic_id.is_nil();
-            let code = refused(&context, ApiKey::DeleteTopics, &failure);
+            let code = refused(context, ApiKey::DeleteTopics, &failure);
             let code = if is_unknown_id { ResponseError::UnknownTopicId.code() } else { code };
             let message = StrBytes::from_string(failure.message);
             let has_message = context.version >= DELETE_WITH_MESSAGE;
             result =
                 result.with_error_code(code).with_error_message(has_message.then_some(message));
         }
-        results.push(result);
-    }
+        result
+    };
+    let results = change_all(topics, request.timeout_ms, delete_one).await;
     DeleteTopicsResponse::default().with_responses(results)
 }
 
@@ -134,12 +139,15 @@ pub(super) async fn create_partitions(
             .with_error_code(ResponseError::InvalidRequest.code())
             .with_error_message(Some(StrBytes::from_static_str(NAMED_TWICE)))
     }));
-    for topic in request.topics.into_iter().filter(|topic| !twice.contains(&topic.name)) {
+    let CreatePartitionsRequest { mut topics, validate_only, timeout_ms, .. } = request;
+    topics.retain(|topic| !twice.contains(&topic.name));
+    let context = &context;
+    let grow_one = |topic: CreatePartitionsTopic, timeout_ms| async move {
         let add = AddPartitionsRequest {
             name: topic.name.to_string(),
             partitions: unsigned(topic.count),
-            validate_only: request.validate_only,
-            timeout_ms: timeout_ms(request.timeout_ms),
+            validate_only,
+            timeout_ms,
         };
         let result = CreatePartitionsTopicResult::default().with_name(topic.name);
         let replicas: Vec<_> =
@@ -157,10 +165,10 @@ pub(super) async fn create_partitions(
         } else {
             add_placed(context.broker.clone(), add, replicas).await
         };
-        results.push(match added {
+        match added {
             Ok(_) => result,
             Err(failure) => {
-                let code = refused(&context, ApiKey::CreatePartitions, &failure);
+                let code = refused(context, ApiKey::CreatePartitions, &failure);
                 let is_of_placement =
                     is_placed && now < Some(partitions) && is_of_placement(failure.code);
                 let placement = ResponseError::InvalidReplicaAssignment.code();
@@ -168,8 +176,9 @@ pub(super) async fn create_partitions(
                     .with_error_code(if is_of_placement { placement } else { code })
                     .with_error_message(Some(StrBytes::from_string(failure.message)))
             }
-        });
-    }
+        }
+    };
+    results.extend(change_all(topics, timeout_ms, grow_one).await);
     CreatePartitionsResponse::default().with_results(results)
 }
 

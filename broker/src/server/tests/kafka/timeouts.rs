@@ -10,8 +10,12 @@ use tidemark_protocol::kafka::messages::{
 };
 
 use super::{COORDINATOR_LOADING, Kafka, MEMBER_ID_REQUIRED, NOT_COORDINATOR, TOPIC, text};
-use crate::server::tests::harness::TestBroker;
+use crate::{
+    disk::{Fault, FaultyDisk},
+    server::tests::harness::TestBroker,
+};
 
+const REQUEST_TIMED_OUT: i16 = 7;
 const INVALID_SESSION_TIMEOUT: i16 = 26;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,6 +48,27 @@ async fn admin_requests_without_a_timeout_return_their_result() {
         let deleted: DeleteTopicsResponse = client.call(ApiKey::DeleteTopics, 5, &delete).await;
         assert_eq!(deleted.responses[0].error_code, 0, "{deleted:?}");
     }
+    broker.stop().await;
+}
+
+/// A timeout for each topic would take longer than the test client waits for a response.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_timeout_covers_all_topics_of_a_request() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+    let broker = TestBroker::start_on(disk.clone(), dir.path(), &[]).await;
+    let mut client = Kafka::connect(broker.address).await;
+    let topics = (0..100).map(|number| {
+        CreatableTopic::default()
+            .with_name(text(&format!("topic-{number}")).into())
+            .with_num_partitions(1)
+            .with_replication_factor(1)
+    });
+    let create = CreateTopicsRequest::default().with_topics(topics.collect()).with_timeout_ms(300);
+    disk.set(Fault::SyncsWait("metadata"));
+    let created: CreateTopicsResponse = client.call(ApiKey::CreateTopics, 7, &create).await;
+    disk.set(Fault::None);
+    let results = created.topics.iter().map(|topic| (&topic.name, topic.error_code));
+    assert!(results.eq(create.topics.iter().map(|topic| (&topic.name, REQUEST_TIMED_OUT))));
     broker.stop().await;
 }
 
