@@ -170,7 +170,7 @@ fn codes(api: Api, frame: &Frame) -> Vec<Option<ErrorCode>> {
     }
 }
 
-/// The requests in the samples of the protocol's document, which has one for each [`Api`].
+/// The requests in the samples of the protocol's document, which has at least one for each [`Api`].
 pub(super) fn samples(is_wanted: fn(Api) -> bool) -> Vec<(Api, Vec<u8>)> {
     let seeds = Path::new(env!("CARGO_MANIFEST_DIR")).join("../protocol/fuzz/corpus/message");
     let seeds = fs::read_dir(seeds).unwrap().map(|seed| fs::read(seed.unwrap().path()).unwrap());
@@ -179,8 +179,9 @@ pub(super) fn samples(is_wanted: fn(Api) -> bool) -> Vec<(Api, Vec<u8>)> {
         .filter_map(|seed| Some((Api::from_number(seed[0].into())?, seed[2..].to_vec())))
         .filter(|(api, _)| is_wanted(*api));
     let requests: Vec<_> = requests.collect();
-    let wanted = Api::ALL.iter().filter(|api| is_wanted(**api)).count();
-    assert_eq!(requests.len(), wanted, "not each API has a sample");
+    for wanted in Api::ALL.iter().filter(|api| is_wanted(**api)) {
+        assert!(requests.iter().any(|(api, _)| api == wanted), "{wanted:?} has no sample");
+    }
     requests
 }
 
