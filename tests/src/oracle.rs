@@ -1,4 +1,4 @@
-//! Properties that must hold, one file each, numbered as in `docs/simulator.md` (S1 to S30; L1 to
+//! Properties that must hold, one file each, numbered as in `docs/simulator.md` (S1 to S31; L1 to
 //! L12).
 //!
 //! The oracles see what no node can: every log at once, everything that was ever committed, and who
@@ -24,6 +24,7 @@ mod handed;
 mod idempotence;
 mod isr_cas;
 mod leader_completeness;
+mod levels;
 pub mod liveness;
 mod log_matching;
 pub mod markers;

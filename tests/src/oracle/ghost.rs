@@ -195,6 +195,7 @@ pub struct Ghost {
     pub metadata: Metadata,
     pub raft: Raft,
     pub loss: Loss,
+    pub levels: super::levels::Levels,
     pub acknowledged: Acknowledged,
     /// The leader epochs in which each replica has followed.
     pub(super) followed: BTreeSet<(ReplicaKey, LeaderEpoch)>,

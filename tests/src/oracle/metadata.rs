@@ -68,6 +68,7 @@ impl Ghost {
         self.metadata.images.insert(after.metadata_index(), Arc::clone(&after));
         self.metadata.image = Arc::clone(&after);
         let changed = isr_cas::check(&before, &after, &entry.records, figures)?;
+        self.levels.check((&before, &after), &self.loss, figures)?;
         figures.check("metadata entries");
         self.judge_in_sync(&after, &changed, figures);
         self.draw_conclusions(&before, &after, entry, &changed)

@@ -3,6 +3,7 @@
 //! only while another replica has everything.
 
 mod ambushes;
+mod levels;
 mod page_cache;
 mod promises;
 mod quorum;
@@ -101,6 +102,7 @@ impl World {
                 Ok(())
             }
             FaultClass::LateChange => self.fall_behind(Ambush::LateChange),
+            FaultClass::Release => self.change_release(id),
             FaultClass::Rules => self.change_rules(),
             FaultClass::PowerLossAtVote => self.lose_power_at_vote(),
             FaultClass::PowerLossAtCommit => self.lose_power_at_commit(),

@@ -10,6 +10,7 @@ mod settings;
 use std::{collections::VecDeque, path::Path};
 
 use tidemark_broker::{server::ServerError, simulation::FlushId};
+use tidemark_controller::FeatureLevel;
 use tidemark_protocol::{DirectoryId, NodeId, messages::VoterId};
 use tidemark_storage::disk::{Disk as _, FaultCounts, SimDisk};
 
@@ -55,6 +56,8 @@ pub struct Node {
     pub has_stopped: bool,
     /// Milliseconds its wall clock is ahead of simulated time.
     pub wall_skew_ms: i64,
+    /// The feature level that its next process supports.
+    pub level: FeatureLevel,
     process: Option<Box<Process>>,
     paused: bool,
     backlog: VecDeque<Input>,
@@ -98,6 +101,7 @@ impl Node {
             life: 0,
             has_stopped: false,
             wall_skew_ms: 0,
+            level: FeatureLevel::LATEST,
             process: None,
             paused: false,
             backlog: VecDeque::new(),

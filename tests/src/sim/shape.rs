@@ -64,6 +64,8 @@ pub enum FaultClass {
     LateAnswer,
     /// Rules of access change, often together with a leader.
     Rules,
+    /// A node is upgraded or downgraded, and a broker asks for the newest feature level.
+    Release,
     /// A controller loses power just after it has voted.
     PowerLossAtVote,
     /// All controllers lose power just after a commit.
@@ -129,6 +131,7 @@ impl FaultClass {
             Self::Corruption => "corruption on the way",
             Self::LateChange => "late change of an in-sync set",
             Self::LateAnswer => "late answer of a leader",
+            Self::Release => "release changed",
             Self::Rules => "rules changed",
             Self::PowerLossAtVote => "power loss at a vote",
             Self::PowerLossAtCommit => "power loss at a commit",
@@ -334,6 +337,10 @@ impl Shape {
         if apart.one_in(3) {
             // Twice as often as others: consumers must be behind at that moment.
             self.faults.extend([FaultClass::Eviction; 2]);
+        }
+        if apart.one_in(3) {
+            // Twice as often as others: a level rises only after a downgrade and an upgrade.
+            self.faults.extend([FaultClass::Release; 2]);
         }
     }
 

@@ -279,6 +279,7 @@ impl World {
             Ok(()) => {
                 if let Some(process) = node.process() {
                     self.ghost.loss.started(id, process.broker.incarnation());
+                    self.ghost.levels.started(process.broker.incarnation(), process.level);
                 }
                 self.after_node(id)
             }
@@ -478,6 +479,7 @@ impl World {
         self.ghost.check_no_loss()?;
         self.tend_voters();
         self.tend_rules();
+        self.tend_levels();
         self.miss_marker();
         self.tend_failed()
     }

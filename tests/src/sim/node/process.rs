@@ -7,7 +7,7 @@ use tidemark_broker::{
     server::ServerError,
     simulation::{Dial, Output, SimBroker, SimBrokerConfig},
 };
-use tidemark_controller::{Image, IncarnationId};
+use tidemark_controller::{FeatureLevel, Image, IncarnationId};
 use tidemark_protocol::{frame::FrameKind, message::Api, messages::VoterId};
 use tidemark_storage::DataDirIdentity;
 
@@ -34,6 +34,8 @@ const STALL_US: Micros = 130 * MS;
 #[derive(Debug)]
 pub struct Process {
     pub broker: SimBroker,
+    /// The highest feature level that it supports.
+    pub level: FeatureLevel,
     started_ms: u64,
     wall_skew_ms: i64,
     /// The timer that is set for shards and controller.
@@ -70,7 +72,8 @@ impl Process {
             alarm: io.core.timers.alarm((node.id, node.life)),
         };
         let mut process = Self {
-            broker: SimBroker::start(&node.disk, config)?,
+            broker: SimBroker::start_at_level(&node.disk, config, node.level)?,
+            level: node.level,
             started_ms: io.core.now_ms(),
             wall_skew_ms: node.wall_skew_ms,
             wake_at_us: Micros::MAX,
