@@ -280,10 +280,7 @@ impl<D: Door> Connection<D> {
             // waited for.
             return Ok(());
         }
-        if self.in_flight.is_empty()
-            && !self.owes_bytes()
-            && !self.owes_last_pushes()
-            && !(self.intake.is_waiting() && matches!(self.draining, Some(Closed::ByPeer)))
+        if !self.has_work()
             && let Some(reason) = self.draining.take()
         {
             return Err(reason);
@@ -336,6 +333,15 @@ impl<D: Door> Connection<D> {
         Err(Closed::BadFrame(reason))
     }
 
+    /// Whether something keeps a connection open that takes no more requests. Those that a peer sent
+    /// before it closed are still carried out.
+    fn has_work(&self) -> bool {
+        !self.in_flight.is_empty()
+            || self.owes_bytes()
+            || self.owes_last_pushes()
+            || (self.intake.is_waiting() && matches!(self.draining, Some(Closed::ByPeer)))
+    }
+
     /// Whether the peer has to take bytes that are ready.
     fn owes_bytes(&self) -> bool {
         !self.send_queue.is_empty() || self.stream.owes_bytes()
@@ -376,15 +382,11 @@ impl<D: Door> Connection<D> {
     async fn begin_requests(&mut self) -> Result<(), Closed> {
         while self.can_begin() {
             self.check_stranger()?;
-            let request = match self.waiting.take() {
-                Some(request) => request,
-                None => {
-                    let Some(request) = self.decode()? else {
-                        self.undecoded = false;
-                        return Ok(());
-                    };
-                    request
-                }
+            let Some(request) =
+                self.waiting.take().map_or_else(|| self.decode(), |it| Ok(Some(it)))?
+            else {
+                self.undecoded = false;
+                return Ok(());
             };
             let order = self.door.order(&request);
             if !self.unanswered.admits(order) {

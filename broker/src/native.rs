@@ -41,6 +41,7 @@ use crate::{
     coordinators::markers::write_markers,
     login::Session,
     metrics::Timing,
+    quotas::Admitted,
     service::{
         Guarded,
         access::{change_access, describe_access},
@@ -107,8 +108,7 @@ pub(crate) struct NativeDoor {
     has_heartbeats: bool,
     /// The quota that is reserved for the next request.
     reservation: Option<Reservation>,
-    /// Whether the connection is closed unless the peer is a node.
-    pub(crate) is_for_nodes_only: bool,
+    pub(crate) admitted: Admitted,
 }
 
 impl Drop for NativeDoor {
@@ -139,7 +139,7 @@ impl NativeDoor {
             peer_level: FeatureLevel::V1,
             has_heartbeats: false,
             reservation: None,
-            is_for_nodes_only: false,
+            admitted: Admitted::Anyone,
         }
     }
 
@@ -380,7 +380,10 @@ impl Door for NativeDoor {
 
     /// Credit and cancel frames are not requests, and get no reply.
     async fn begin(&mut self, frame: Frame) -> Begun {
-        if self.is_for_nodes_only && !self.is_node() && frame.api != Api::Introduce.number() {
+        if self.admitted == Admitted::NodesOnly
+            && !self.is_node()
+            && frame.api != Api::Introduce.number()
+        {
             self.broker.metrics.connections().over_quota();
             return closing("the client's address exceeds its connection_creation_rate".to_owned());
         }

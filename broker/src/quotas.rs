@@ -49,6 +49,14 @@ struct Bucket {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Turn(f64);
 
+/// Whom a connection is served for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admitted {
+    Anyone,
+    /// Its address is over its quota for new connections, and is also that of a node. Nodes have no quotas.
+    NodesOnly,
+}
+
 impl Quotas {
     /// The account of a client. `None`: it has no quota for this traffic.
     pub(crate) fn of_client(

@@ -33,7 +33,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::disk::Log;
+    use crate::{disk::Log, process::tasks::Tasks};
 
     #[tokio::test(start_paused = true)]
     async fn a_batch_is_hot_for_at_most_thirty_seconds() {
@@ -44,7 +44,7 @@ mod tests {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(0, None, Some(b"value"), &[]);
         let batch = Batch::parse(&mut builder.build().unwrap()).unwrap();
-        tokio::spawn(run(files, Shutdown::new()));
+        Tasks::new(Shutdown::new()).spawn("log clock", run(files, Shutdown::new()));
 
         sleep(Duration::from_secs(61)).await;
         log.append(&[batch], 0, 1).unwrap();

@@ -4,8 +4,9 @@
 //! partitions in every request.
 
 use bytes::Bytes;
+use tidemark_controller::Image;
 use tidemark_protocol::{
-    ErrorCode, TopicId,
+    ErrorCode, Failure, TopicId, TopicPartition,
     kafka::{
         Request, ResponseError, StrBytes,
         fetch::{FetchedPartition, FetchedTopic, encode_diverging_fetch},
@@ -16,7 +17,7 @@ use tidemark_protocol::{
 use tidemark_storage::disk::FileSlice;
 
 use super::{
-    KafkaDoor, code_by_id, divergence, isolation,
+    Context, KafkaDoor, code_by_id, divergence, isolation,
     leaders::Leaders,
     message_sets, milliseconds, partition,
     reply::{Replier, refused},
@@ -42,7 +43,7 @@ const DEBUGGING_CONSUMER: i32 = -2;
 
 pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
     let replier = Replier::new(&door.broker, &request);
-    let (version, correlation) = (request.version, request.correlation);
+    let header @ (version, _) = (request.version, request.correlation);
     let (held_bytes, context) = (request.wire_bytes, door.context(&request));
     let request: FetchRequest = match request.decode() {
         Ok(request) => request,
@@ -86,16 +87,7 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
                 match outcome {
                     Ok(found) => served(index, &found, records, is_committed),
                     Err(failure) => {
-                        let mut code = refused(&context, ApiKey::Fetch, &failure);
-                        if version >= WITH_TOPIC_IDS {
-                            code = code_by_id(&image, asked.partition.topic_id, code);
-                        }
-                        let has_moved = matches!(
-                            failure.code,
-                            ErrorCode::NotLeader | ErrorCode::FencedLeaderEpoch
-                        );
-                        let leader = has_moved.then(|| leaders.of(asked.partition)).flatten();
-                        FetchedPartition { leader, ..FetchedPartition::failed(index, code) }
+                        failed((&context, &image), asked.partition, &failure, &mut leaders)
                     }
                 }
             });
@@ -108,9 +100,8 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
             })
             .collect();
         let endpoints = leaders.endpoints();
-        let request = (version, correlation);
         let encoded =
-            encode_diverging_fetch(request, milliseconds(pause), &topics, &endpoints, &diverging);
+            encode_diverging_fetch(header, milliseconds(pause), &topics, &endpoints, &diverging);
         let reply = encoded.map(|slices| {
             // Records are in the page cache, unless they were converted.
             let covered_bytes =
@@ -141,6 +132,23 @@ fn with_files(encoded: Vec<Bytes>, payload: &[FileSlice]) -> Vec<FileSlice> {
         left.next_if(is_it).cloned().unwrap_or_else(|| slice.into())
     });
     slices.collect()
+}
+
+/// A partition that was not read.
+fn failed(
+    (context, image): (&Context, &Image),
+    partition: TopicPartition,
+    failure: &Failure,
+    leaders: &mut Leaders<'_>,
+) -> FetchedPartition {
+    let mut code = refused(context, ApiKey::Fetch, failure);
+    if context.version >= WITH_TOPIC_IDS {
+        code = code_by_id(image, partition.topic_id, code);
+    }
+    let has_moved = matches!(failure.code, ErrorCode::NotLeader | ErrorCode::FencedLeaderEpoch);
+    let leader = has_moved.then(|| leaders.of(partition)).flatten();
+    let index = i32::try_from(partition.partition).unwrap_or(-1);
+    FetchedPartition { leader, ..FetchedPartition::failed(index, code) }
 }
 
 /// A partition that was read.

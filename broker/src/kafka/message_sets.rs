@@ -53,7 +53,7 @@ pub(super) async fn convert_produced(
         match outcome {
             Ok(Ok(batch)) => share.batches = batch,
             Ok(Err(error)) => {
-                malformed.push((place, Failure::new(error.code(), error.to_string())))
+                malformed.push((place, Failure::new(error.code(), error.to_string())));
             }
             Err(failure) => malformed.push((place, failure)),
         }

@@ -28,6 +28,7 @@ use crate::{
     metrics::connections::{Ending, OpenConnection, Rejection},
     native::{GreetError, NativeDoor},
     process::tasks::Shutdown,
+    quotas::Admitted,
     server::greeting::{Greeted, Spoken, begin},
 };
 
@@ -137,14 +138,6 @@ fn admit(broker: &Arc<Broker>, nodes: &Arc<Nodes>, stream: TcpStream, peer: Sock
     });
 }
 
-/// Whom a connection is served for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Admitted {
-    Anyone,
-    /// Its address is over its quota for new connections, and is also that of a node. Nodes have no quotas.
-    NodesOnly,
-}
-
 /// Delays a connection to its turn. `None`: its address is too far over its quota.
 async fn await_connection_quota(
     broker: &Broker,
@@ -225,7 +218,7 @@ pub(crate) async fn serve_requests(
     let closed = match spoken {
         Spoken::Native => {
             let mut door = NativeDoor::new(Arc::clone(broker), caller, pushes_in);
-            door.is_for_nodes_only = admitted == Admitted::NodesOnly;
+            door.admitted = admitted;
             Connection::new(stream, received, door, pushes_out, limits)
                 .with_place(place)
                 .run(stop)

@@ -19,9 +19,10 @@ use crate::{
     access::Identity,
     connection::Stream,
     process::sandbox::Halves,
+    quotas::Admitted,
     server::{
         greeting::{Greeted, detect},
-        listener::{Admitted, serve_requests},
+        listener::serve_requests,
     },
 };
 

@@ -155,6 +155,8 @@ fn large_buffers_end_with_their_share_of_the_budget_and_return_to_it() {
     let fitted = lines.iter_mut().map(|line| line.buffer.fit(1 << 20, true)).filter(|fits| *fits);
     assert_eq!(fitted.count(), share.capacity_bytes() / (5 << 18));
     assert!(lines[19].buffer.fit(CONNECTION_RESERVE_BYTES, true), "small requests need no lease");
-    lines.iter_mut().for_each(|line| line.buffer.release());
+    for line in &mut lines {
+        line.buffer.release();
+    }
     assert_eq!(share.used_bytes(), 0);
 }

@@ -19,7 +19,10 @@ use super::{
     fetch_request,
     harness::{Client, PATIENCE, TestBroker, batch, values},
 };
-use crate::disk::{Fault, FaultyDisk};
+use crate::{
+    disk::{Fault, FaultyDisk},
+    process::tasks::{Shutdown, Tasks},
+};
 
 const VALUE_BYTES: usize = 256 << 10;
 /// Three times what the buffers of a socket hold at most by default.
@@ -184,7 +187,8 @@ async fn a_truncation_does_not_change_stalled_responses() {
     assert_eq!(fetch(&mut client, partition, 1).await, Some(ErrorCode::CorruptData));
     // The truncation stops at its sync, before the same records can be copied to their places again.
     disk.holds_up(1).await;
-    let received = tokio::spawn(async move { during.receive::<FetchRequest>().await.1 }).await;
+    let receiving = async move { during.receive::<FetchRequest>().await.1 };
+    let received = Tasks::new(Shutdown::new()).spawn("consumer", receiving).await;
     disk.set(Fault::None);
     assert!(is_whole(received.unwrap()), "the response has changed during the truncation");
 

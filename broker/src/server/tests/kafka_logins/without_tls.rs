@@ -9,9 +9,10 @@ use super::*;
 use crate::{
     access::Identity,
     process::tasks::Shutdown,
+    quotas::Admitted,
     server::{
         greeting::{Greeted, Spoken},
-        listener::{Admitted, serve_requests},
+        listener::serve_requests,
     },
 };
 
