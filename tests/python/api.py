@@ -27,11 +27,13 @@ PARTS = " parts"
 def documented(source: Path) -> dict[str, dict]:
     """Rustdoc's description of each crate that users get."""
     flags = "-Zunstable-options --output-format json --document-hidden-items"
-    settings = {"CARGO_TARGET_DIR": str(WORK / "build"), "RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": flags}
+    # One for each tree: in a shared one, Cargo takes the crates of one tree for those of another.
+    build = WORK / f"build-{source.name}"
+    settings = {"CARGO_TARGET_DIR": str(build), "RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": flags}
     command = "cargo doc --no-deps --lib --workspace --exclude tidemark-tests --exclude tidemark-benches"
     subprocess.run(command.split(), cwd=source, env={**os.environ, **settings}, check=True)
     crates = {}
-    for file in (WORK / "build/doc").glob("*.json"):
+    for file in (build / "doc").glob("*.json"):
         crates[file.stem] = json.loads(file.read_text())
         file.unlink()
     return crates
