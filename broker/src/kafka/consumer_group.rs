@@ -1,7 +1,7 @@
 //! Members of groups with server-side assignment (KIP-848). One API serves to join, stay, report
 //! and leave.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use tidemark_coordinator::groups::{Assignor, Heartbeat, JOIN_EPOCH, Subscription};
@@ -21,10 +21,15 @@ use super::{
     Context,
     group_admin::UNIFORM,
     groups::{REBALANCE_TIMEOUT_MS_MAX, check_instance, shown},
+    milliseconds,
     reply::refused,
     unsigned,
 };
 use crate::service::groups::heartbeat::beat;
+
+/// Shortest heartbeat interval while partitions move. librdkafka uses the interval as the request's timeout, and the response
+/// waits for an fsync. After a timeout it may apply an assignment that the lost response has withdrawn.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 pub(super) async fn heartbeat(
     context: Context,
@@ -66,11 +71,12 @@ pub(super) async fn heartbeat(
             });
             Assignment::default().with_topic_partitions(topics.collect())
         });
-        let interval_ms = if leaves { 0 } else { answer.heartbeat_interval_ms };
+        let shortest = context.broker.config.group_heartbeat_interval.min(INTERVAL_MIN);
+        let interval = Duration::from_millis(answer.heartbeat_interval_ms).max(shortest);
         ConsumerGroupHeartbeatResponse::default()
             .with_member_id(Some(StrBytes::from_string(member)))
             .with_member_epoch(answer.epoch)
-            .with_heartbeat_interval_ms(i32::try_from(interval_ms).unwrap_or(i32::MAX))
+            .with_heartbeat_interval_ms(if leaves { 0 } else { milliseconds(interval) })
             .with_assignment(assignment)
     };
     answer.boxed()

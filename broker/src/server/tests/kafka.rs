@@ -1,6 +1,7 @@
 //! Kafka's door, spoken to with the other side of the codec: every API in every version that is announced.
 
 mod denials;
+mod heartbeats;
 mod read_your_writes;
 mod timeouts;
 
