@@ -1,4 +1,4 @@
-//! Keeps the environment of whoever runs the tests away from the programs under test.
+//! Keeps the environment of the calling shell away from the programs under test.
 
 use std::{env, ffi::OsStr, process::Command};
 

@@ -22,7 +22,7 @@ pub(crate) struct Broker {
     pub(crate) banner: String,
 }
 
-/// `tidemarkd` without arguments, and without the `TIDEMARK_*` variables of whoever runs the tests.
+/// `tidemarkd` without arguments, and without the `TIDEMARK_*` variables of the calling shell.
 pub(crate) fn isolated() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidemarkd"));
     for (name, _) in std::env::vars_os() {

@@ -41,7 +41,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
 /// `value_base64` for bytes that are not text. With --csv, each row becomes a JSON object; the
 /// apostrophe that keeps a spreadsheet from taking '=1+1 for a formula is left out. Lines with `#`
 /// above the header are skipped; unnamed and repeated columns become `column_1` and `name_2`.
-/// Reading stops at the first record that is wrong; --skip goes on after it is mended.
+/// Reading stops at the first record that is wrong; --skip continues after it is corrected.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -16,7 +16,7 @@ const PARTIAL: i32 = 7;
 
 async fn run(broker: &FakeBroker, words: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidemark"));
-    // Without the variables and profiles of whoever runs the tests.
+    // Without the variables and profiles of the calling shell.
     command.env_clear();
     command.args(words).args(["--brokers", &broker.address()]).output().await.unwrap()
 }

@@ -27,7 +27,7 @@ async fn with_topic() -> (FakeBroker, Client) {
 
 fn start(broker: &FakeBroker, words: &[&str]) -> Child {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidemark"));
-    // Without the variables and profiles of whoever runs the tests.
+    // Without the variables and profiles of the calling shell.
     command.env_clear();
     command.args(words).args(["--brokers", &broker.address()]).kill_on_drop(true);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()

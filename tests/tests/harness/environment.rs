@@ -1,4 +1,4 @@
-//! Tests ignore the `TIDEMARK_*` variables and the profiles of whoever runs them.
+//! Tests ignore the `TIDEMARK_*` variables and the profiles of the calling shell.
 
 use std::{env, fs, process::Command};
 

@@ -83,7 +83,7 @@ fn lists_are_limited_before_they_are_decoded() {
     let mut bytes = encode_entry(&vec![record; 200_001]);
     assert!(decode_entry(&bytes).is_err());
     bytes[0] = 9;
-    assert!(decode_entry(&bytes).unwrap_err().to_string().contains("version 9"));
+    assert!(decode_entry(&bytes).unwrap_err().to_string().contains("feature level 9"));
     let mut answer = Vec::new();
     messagepack::encode(&Answer::Reassigned(vec![Ok(()); 10_001]), &mut answer).unwrap();
     assert!(Answer::decode(&answer).is_err());

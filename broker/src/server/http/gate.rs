@@ -51,7 +51,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// `is_secured`: whether the broker has a `security_dir`. Without one nobody can log in.
+    /// `is_secured`: whether the broker has a `security_dir`. Without one, no user can log in.
     pub fn new(is_secured: bool) -> Self {
         Self { is_secured, ..Self::default() }
     }

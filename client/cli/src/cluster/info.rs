@@ -14,7 +14,7 @@ use crate::{
     session::Session,
 };
 
-/// Time limit for the feature levels: without a majority of controllers nobody reports them.
+/// Time limit for the feature levels: they are not reported without a majority of controllers.
 const LEVELS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Show the brokers, the controller, the feature level, and the number of topics
