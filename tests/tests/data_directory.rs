@@ -1,6 +1,6 @@
 //! Data directories and export files of earlier releases open whole. `tests/data/` has a directory for each feature level,
 //! written by the first release of that level, which was then killed with `kill -9`. That of level 3 is the one of level 2,
-//! after an ACL for a CIDR block was added.
+//! after an ACL for a CIDR block was added and a negative offset was committed.
 
 mod levels;
 
@@ -155,6 +155,12 @@ fn opens_whole(level: u32, shop_acls: u32, format_version: u8) -> Result<()> {
         let admin = logged_in(&broker, dir.path(), "anna")?;
         check_access(&admin, &logged_in(&broker, dir.path(), "shop")?, shop_acls)?;
         check_groups_and_transactions(&admin)?;
+        if level >= 3 {
+            // Kafka's -2 is no position, and so the whole partition is unread.
+            let group = admin.done(&["group", "describe", "reset", "-o", "json"]).json();
+            let (lag, first) = (&group["lag"], &group["lag"]["partitions"][0]);
+            ensure!(first["committed"].is_null() && lag["records"] == 193, "{group}");
+        }
 
         let stamped = read(&admin, &["stamped", "-f", "%T %v\n"]);
         ensure!(stamped[0] == "1798377173416 stamped by the broker", "{stamped:?}");
