@@ -74,11 +74,13 @@ fn a_damaged_missing_or_newer_format_file_is_refused() {
     std::fs::remove_file(&path).unwrap();
     assert!(matches!(refusal(), OpenError::Damaged { .. }));
     let mut newer = good[..good.len() - 4].to_vec();
-    newer[5] = 2;
+    newer[4..6].copy_from_slice(&(DIRECTORY_VERSION_MAX + 1).to_be_bytes());
     let crc = crc32fast::hash(&newer).to_be_bytes();
     newer.extend_from_slice(&crc);
     std::fs::write(&path, newer).unwrap();
-    assert!(matches!(refusal(), OpenError::NewerFormat { found: 2, .. }));
+    assert!(
+        matches!(refusal(), OpenError::NewerFormat { found, .. } if found > DIRECTORY_VERSION_MAX)
+    );
 }
 
 #[test]
