@@ -48,6 +48,7 @@ mod transactions;
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::{Future, ready},
+    ops::RangeInclusive,
     sync::Arc,
     time::Duration,
 };
@@ -279,8 +280,8 @@ fn pending<R: Encodable + HeaderVersion + Message + 'static>(
 impl Door for KafkaDoor {
     type Request = Incoming;
 
-    fn frame_bytes_max(&self) -> usize {
-        self.request_bytes_max
+    fn frame_lengths(&self) -> RangeInclusive<usize> {
+        0..=self.request_bytes_max
     }
 
     fn inspect(&mut self, head: &[u8], frame_bytes: usize) -> Inspection {

@@ -17,13 +17,13 @@ mod reply;
 mod starting;
 mod subscribe;
 
-use std::{collections::HashMap, future::Future, sync::Arc, time::Instant};
+use std::{collections::HashMap, future::Future, ops::RangeInclusive, sync::Arc, time::Instant};
 
 use bytes::BytesMut;
 use tidemark_controller::FeatureLevel;
 use tidemark_protocol::{
     ErrorCode, Failure,
-    frame::{Frame, FrameDecoder, FrameKind},
+    frame::{FRAME_BYTES_MIN, Frame, FrameDecoder, FrameKind},
     message::{AddedApi, Api, Request},
     messages::{
         CreditHeader, DescribeAccessRequest, DescribeBrokerRequest, DescribeLogDirsRequest,
@@ -354,8 +354,8 @@ impl NativeDoor {
 impl Door for NativeDoor {
     type Request = Frame;
 
-    fn frame_bytes_max(&self) -> usize {
-        usize::try_from(self.broker.config.max_frame_bytes).unwrap_or(usize::MAX)
+    fn frame_lengths(&self) -> RangeInclusive<usize> {
+        FRAME_BYTES_MIN..=usize::try_from(self.broker.config.max_frame_bytes).unwrap_or(usize::MAX)
     }
 
     fn inspect(&mut self, head: &[u8], frame_bytes: usize) -> Inspection {

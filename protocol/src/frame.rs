@@ -20,6 +20,8 @@ pub const VERSION_MIN: u16 = 1;
 pub const VERSION_MAX: u16 = 1;
 /// From `length` to `crc32`, in bytes: what precedes the header of a frame.
 pub const FRAME_PREFIX_BYTES: usize = 20;
+/// The smallest valid value of a frame's length field.
+pub const FRAME_BYTES_MIN: usize = FRAME_PREFIX_BYTES - LENGTH_FIELD_BYTES;
 
 const MAGIC: &[u8; 4] = b"TIDE";
 /// The CRC covers the prefix up to here.
@@ -263,7 +265,7 @@ impl FrameDecoder {
             let limit_bytes = self.max_frame_bytes;
             return Err(FrameError::TooLarge { claimed_bytes, limit_bytes });
         }
-        if claimed_bytes < FRAME_PREFIX_BYTES - LENGTH_FIELD_BYTES {
+        if claimed_bytes < FRAME_BYTES_MIN {
             return Err(FrameError::TooShort { claimed_bytes, header_bytes: 0 });
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! The protocol behind a connection: decodes requests and begins them. A connection sees bytes,
 //! never an API.
 
-use std::{future::Future, time::Duration};
+use std::{future::Future, ops::RangeInclusive, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
@@ -18,8 +18,8 @@ use crate::{
 pub(crate) trait Door: Send {
     type Request: Send;
 
-    /// The largest length that a frame may claim.
-    fn frame_bytes_max(&self) -> usize;
+    /// The lengths that a frame may claim. [`Self::decode`] rejects any other from the length field alone.
+    fn frame_lengths(&self) -> RangeInclusive<usize>;
 
     /// Looks at the beginning of a frame of `frame_bytes`, before there is memory for all of it. It
     /// is called once for each frame, and again after [`Inspection::Incomplete`].

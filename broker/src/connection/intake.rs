@@ -74,7 +74,7 @@ impl Intake {
     ) -> bool {
         if let Step::Head = self.step {
             let Some(claimed) = claimed_bytes(received) else { return false };
-            if claimed > door.frame_bytes_max() {
+            if !door.frame_lengths().contains(&claimed) {
                 // The door words the refusal.
                 return true;
             }

@@ -8,13 +8,13 @@
 //!
 //! Meanwhile the node answers the same question of other nodes, and serves nothing else.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
 use futures_util::{FutureExt as _, future::join_all};
 use tidemark_protocol::{
     DirectoryId, ErrorCode, Failure, NodeId,
-    frame::{Frame, FrameDecoder, FrameKind, encode_head},
+    frame::{FRAME_BYTES_MIN, Frame, FrameDecoder, FrameKind, encode_head},
     limits::FRAME_BYTES_MAX,
     message::Api,
     messages::{QuorumHelloRequest, QuorumHelloResponse, VoterId},
@@ -277,8 +277,8 @@ struct HelloDoor {
 impl Door for HelloDoor {
     type Request = Frame;
 
-    fn frame_bytes_max(&self) -> usize {
-        FRAME_BYTES_MAX
+    fn frame_lengths(&self) -> RangeInclusive<usize> {
+        FRAME_BYTES_MIN..=FRAME_BYTES_MAX
     }
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, Refusal> {

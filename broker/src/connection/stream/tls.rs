@@ -192,8 +192,8 @@ mod tests {
     impl Door for Echo {
         type Request = Bytes;
 
-        fn frame_bytes_max(&self) -> usize {
-            FRAME_BYTES
+        fn frame_lengths(&self) -> std::ops::RangeInclusive<usize> {
+            0..=FRAME_BYTES
         }
 
         fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Bytes>, Refusal> {
