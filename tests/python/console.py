@@ -33,7 +33,7 @@ def visit(page, view, heading, name):
 
 def look_at_every_view(context, name):
     page = context.new_page()
-    visit(page, "", "All is well", f"{name}-cluster")
+    visit(page, "", "Cluster is healthy", f"{name}-cluster")
     visit(page, "#/topics", "Topics", f"{name}-topics")
     visit(page, "#/topics/orders", "Topics / orders", f"{name}-messages")
     visit(page, "#/topics/orders/details", "Topics / orders", f"{name}-details")
@@ -95,7 +95,7 @@ def text_stays_text(page):
         page.goto(HTTP + "#/groups")
         page.get_by_role("link", name=group, exact=True).click()
         page.get_by_role("heading", level=1).filter(has_text=group).wait_for()
-        page.get_by_text("0 records unread").wait_for()
+        page.get_by_text("lag 0 records").wait_for()
     assert page.title() != "gone", "text of a user became a program"
 
 
@@ -106,8 +106,8 @@ def binary_that_is_utf8_is_escaped(page):
     assert row.locator(".value").text_content() == shown, row.inner_text()
     row.locator("summary").click()
     assert row.locator("pre").last.text_content() == shown, row.inner_text()
-    row.get_by_role("button", name="Send again").click()
-    assert page.get_by_label("exactly as it was").is_disabled(), "a form cannot edit such bytes"
+    row.get_by_role("button", name="Resend").click()
+    assert page.get_by_label("send unchanged").is_disabled(), "a form cannot edit such bytes"
     page.keyboard.press("Escape")
 
 
@@ -115,7 +115,7 @@ def download_whole_or_not_at_all(page):
     page.goto(HTTP + "#/topics/videos")
     page.locator(".row").nth(1).wait_for()
     page.get_by_role("button", name="CSV").click()
-    page.get_by_text("record 1/0 has more than 1 MiB").wait_for()
+    page.get_by_text("record 1/0 has a field larger than 1 MiB").wait_for()
     partition = page.get_by_label("Partition", exact=True)
     partition.fill("0")
     partition.press("Tab")
@@ -129,7 +129,7 @@ def download_whole_or_not_at_all(page):
 def write_and_follow(page):
     page.goto(HTTP + "#/topics/orders")
     page.get_by_label("live").check()
-    page.get_by_role("button", name="write…").click()
+    page.get_by_role("button", name="produce…").click()
     dialog = page.get_by_role("dialog")
     dialog.get_by_label("Key", exact=True).fill("k")
     dialog.get_by_label("Value", exact=True).fill("written in a browser")
@@ -142,24 +142,24 @@ def write_and_follow(page):
 def set_back_and_undo(page):
     page.goto(HTTP + "#/groups")
     page.get_by_role("link", name="billing").click()
-    page.get_by_text("0 records unread").wait_for()
-    page.get_by_role("button", name="set offsets…").click()
+    page.get_by_text("lag 0 records").wait_for()
+    page.get_by_role("button", name="reset offsets…").click()
     dialog = page.get_by_role("dialog")
     dialog.get_by_role("button", name="Preview").click()
-    dialog.get_by_role("button", name="Set these offsets").click()
+    dialog.get_by_role("button", name="Apply").click()
     dialog.get_by_text("Done.").wait_for()
     page.keyboard.press("Escape")
-    page.get_by_text("records unread, the oldest").wait_for()
+    page.get_by_text("records, time lag").wait_for()
     page.get_by_role("button", name="undo").first.click()
     page.get_by_text("undid change").wait_for()
-    page.get_by_text("0 records unread").wait_for()
+    page.get_by_text("lag 0 records").wait_for()
 
 
 def follow_a_group_from_its_topic(page):
     page.goto(HTTP + "#/topics/orders/details")
     page.get_by_role("link", name="billing").click()
     # Measured every ten seconds, and asked for as often.
-    page.get_by_role("img", name="Unread in the last hour").wait_for(timeout=3 * PATIENCE_MS)
+    page.get_by_role("img", name="Lag in the last hour").wait_for(timeout=3 * PATIENCE_MS)
 
 
 # What the page itself may compute for its first view. Unlike the time that passes, it hardly grows beside other work.
@@ -179,7 +179,7 @@ def first_view_ms(context):
         tools.send("Performance.enable", {"timeDomain": "threadTicks"})
         page.add_init_script(watch)
         page.goto(HTTP)
-        page.get_by_role("heading", name="All is well", level=1).wait_for()
+        page.get_by_role("heading", name="Cluster is healthy", level=1).wait_for()
         metrics = {it["name"]: it["value"] for it in tools.send("Performance.getMetrics")["metrics"]}
         times.append((page.evaluate("window.firstViewMs"), metrics["TaskDuration"] * 1000))
         page.close()

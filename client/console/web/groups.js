@@ -1,4 +1,4 @@
-// Groups and how far they are behind, and the way to set one back.
+// Consumer groups, their lag, and the dialog that resets their offsets.
 
 import { useMemo, useRef, useState } from './hooks.mjs';
 import { ago, count, counted, span, time } from './format.js';
@@ -25,7 +25,7 @@ function useTrends(groups) {
   }, [groups]);
 }
 
-const TRENDS = { '-1': ['shrinks', '↓', 'becoming fewer'], 0: ['', '', undefined], 1: ['grows', '↑', 'becoming more'] };
+const TRENDS = { '-1': ['shrinks', '↓', 'lag is decreasing'], 0: ['', '', undefined], 1: ['grows', '↑', 'lag is increasing'] };
 
 function Trend({ of }) {
   const [tone, arrow, title] = TRENDS[of ?? 0];
@@ -48,13 +48,13 @@ export function Groups({ cluster }) {
     <${Problem} text=${error} />
     <form class="tools" onSubmit=${(event) => event.preventDefault()}>
       <input type="search" placeholder="Search ( / )" aria-label="Search groups" value=${text} onInput=${(event) => setText(event.target.value)} />
-      <span class="right count">${data ? counted(groups.length, 'group') : 'Loading…'}${data && !data.is_complete && ', some coordinators do not answer'}</span>
+      <span class="right count">${data ? counted(groups.length, 'group') : 'Loading…'}${data && !data.is_complete && ', some coordinators are not responding'}</span>
     </form>
     <div class="scroll"><table>
-      <thead><tr><th>Group</th><th class="wide">State</th><th class="number wide">Members</th><th class="number">Unread<span class="trend"></span></th><th class="number">Behind</th><th class="number wide">Deleted in</th></tr></thead>
+      <thead><tr><th>Group</th><th class="wide">State</th><th class="number wide">Members</th><th class="number">Lag<span class="trend"></span></th><th class="number">Time lag</th><th class="number wide" title="Time until retention deletes the oldest unconsumed record">Expires in</th></tr></thead>
       <tbody>${groups.slice(0, SHOWN_MAX).map((group) => html`<tr key=${group.name} class=${group.lag?.lost_records ? 'bad' : ''}>
         <th scope="row"><a href="#/groups/${encodeURIComponent(group.name)}">${group.name || '(no name)'}</a>
-          ${group.lag?.lost_records > 0 && html` <small>${counted(group.lag.lost_records, 'record')} deleted unread</small>`}</th>
+          ${group.lag?.lost_records > 0 && html` <small>${counted(group.lag.lost_records, 'record')} deleted before consumption</small>`}</th>
         <td class="wide"><${State} of=${group.state} /></td>
         <td class="number wide">${count(group.members)}</td>
         <td class="number">${count(group.lag?.records)}<${Trend} of=${trends[group.name]} /></td>
@@ -62,7 +62,7 @@ export function Groups({ cluster }) {
         <td class="number wide">${span(group.lag?.deleted_in_ms)}</td>
       </tr>`)}</tbody>
     </table></div>
-    ${groups.length > SHOWN_MAX && html`<p>The worst ${SHOWN_MAX} are shown: search for a part of the name to see others.</p>`}
+    ${groups.length > SHOWN_MAX && html`<p>Showing the ${SHOWN_MAX} groups with the highest lag. Search by name to find others.</p>`}
     <${Command} cluster=${cluster} words=${['group', 'list']} />`;
 }
 
@@ -97,18 +97,18 @@ function SeekDialog({ group, topics, onClose }) {
   };
   const toggle = (topic) => edit(setChosen)(chosen.includes(topic) ? chosen.filter((one) => one !== topic) : [...chosen, topic]);
   const canPlan = chosen.length > 0 && (to !== 'time' || at);
-  return html`<${Dialog} title="Set offsets of ${group}" onClose=${onClose}>
+  return html`<${Dialog} title="Reset offsets of ${group}" onClose=${onClose}>
     <form class="fields" onSubmit=${(event) => { event.preventDefault(); seek(!state.planned); }}>
       <fieldset><legend>Topics</legend>${topics.map((topic) => html`<label class="check" key=${topic}>
         <input type="checkbox" checked=${chosen.includes(topic)} onChange=${() => toggle(topic)} /> ${topic}</label>`)}</fieldset>
       <label>To <select value=${to} onChange=${(event) => edit(setTo)(event.target.value)}>
-        <option value="earliest">the first record</option><option value="latest">the end</option><option value="time">a time</option>
+        <option value="earliest">earliest</option><option value="latest">latest</option><option value="time">a timestamp</option>
       </select></label>
       ${to === 'time' && html`<label>Time <input type="datetime-local" step="1" value=${at} onChange=${(event) => edit(setAt)(event.target.value)} /></label>`}
       ${(state.planned ?? state.done) && html`<${Changes} changes=${(state.planned ?? state.done).changes} />`}
       <${Problem} text=${state.error} />
-      ${state.done ? html`<p class="good" role="status">Done. “Undo” in the group's history takes it back.</p>`
-        : html`<button class="main" disabled=${!canPlan}>${state.planned ? 'Set these offsets' : 'Preview'}</button>`}
+      ${state.done ? html`<p class="good" role="status">Done. To revert, click “Undo” under “Offset resets”.</p>`
+        : html`<button class="main" disabled=${!canPlan}>${state.planned ? 'Apply' : 'Preview'}</button>`}
     </form>
   <//>`;
 }
@@ -125,7 +125,7 @@ function History({ group, seeks, canWrite, reload }) {
     }
   };
   if (seeks.length === 0) return null;
-  return html`<h2>Changes of offsets</h2><${Problem} text=${error} />
+  return html`<h2>Offset resets</h2><${Problem} text=${error} />
     ${seeks.map((seek) => html`<details class="change" key=${seek.id}><summary>
         ${time(seek.at_ms, true)}, ${seek.by}${seek.undo_of != null && `, undid change ${seek.undo_of}`}: ${counted(seek.changes.length, 'partition')}
         ${canWrite && html` <button type="button" onClick=${(event) => { event.preventDefault(); undo(seek.id); }}>Undo</button>`}
@@ -137,11 +137,11 @@ function LastHour({ name, coordinator, cluster }) {
   const { data } = useApi(`group/lag?${query({ name })}`, 10000);
   if (data?.points) {
     return html`<section class="curves alone" aria-label="The last hour of this group">
-      <${Curve} title="Unread" points=${data.points} intervalMs=${data.interval_ms} pick=${(it) => it} show=${(it) => counted(it, 'record')} />
+      <${Curve} title="Lag" points=${data.points} intervalMs=${data.interval_ms} pick=${(it) => it} show=${(it) => counted(it, 'record')} />
     </section>`;
   }
   const isElsewhere = data && cluster?.is_healthy != null && coordinator !== cluster.broker_id;
-  return isElsewhere && html`<p><small>The console of broker ${coordinator} shows the last hour of this group.</small></p>`;
+  return isElsewhere && html`<p><small>The lag history is on the console of broker ${coordinator}, the group's coordinator.</small></p>`;
 }
 
 export function Group({ name, cluster }) {
@@ -156,17 +156,17 @@ export function Group({ name, cluster }) {
   return html`
     <div class="title">
       <div>${title}
-        <p class="about"><${State} of=${group.state} /> ${group.members.length > 0 && `${counted(group.members.length, 'member')}, `}${counted(records, 'record')} unread${records > 0 && `, the oldest from ${span(age)} ago`}</p>
+        <p class="about"><${State} of=${group.state} /> ${group.members.length > 0 && `${counted(group.members.length, 'member')}, `}lag ${counted(records, 'record')}${records > 0 && `, time lag ${span(age)}`}</p>
       </div>
-      ${canWrite && html`<span>${group.members.length > 0 && html`<small>to set offsets, stop its members first</small> `}
-        <button type="button" disabled=${group.members.length > 0 || topics.length === 0} onClick=${() => setSeeking(true)}>Set offsets…</button></span>`}
+      ${canWrite && html`<span>${group.members.length > 0 && html`<small>stop the group's consumers to reset offsets</small> `}
+        <button type="button" disabled=${group.members.length > 0 || topics.length === 0} onClick=${() => setSeeking(true)}>Reset offsets…</button></span>`}
     </div>
     <${Problem} text=${error} />
-    ${group.lag.lost_records > 0 && html`<p class="bad">${counted(group.lag.lost_records, 'record')} were deleted before this group read them.</p>`}
+    ${group.lag.lost_records > 0 && html`<p class="bad">${counted(group.lag.lost_records, 'record')} were deleted before this group consumed them.</p>`}
     <${LastHour} name=${name} coordinator=${group.coordinator} cluster=${cluster} />
     <h2>Partitions</h2>
     <div class="scroll"><table>
-      <thead><tr><th>Topic</th><th class="number">Partition</th><th class="number wide">Offset</th><th class="number wide">End</th><th class="number">Unread</th><th class="number">Behind</th><th class="number wide">Read in</th><th class="number wide">Deleted in</th><th class="wide">Member</th></tr></thead>
+      <thead><tr><th>Topic</th><th class="number">Partition</th><th class="number wide">Committed offset</th><th class="number wide">End offset</th><th class="number">Lag</th><th class="number">Time lag</th><th class="number wide" title="Estimated time until the lag reaches zero">Catch-up time</th><th class="number wide" title="Time until retention deletes the oldest unconsumed record">Expires in</th><th class="wide">Member</th></tr></thead>
       <tbody>${group.partitions.map((it) => html`<tr key=${`${it.topic}/${it.partition}`} class=${it.error || it.lost_records ? 'bad' : ''}>
         <td><a href="#/topics/${encodeURIComponent(it.topic)}?partition=${it.partition}">${it.topic}</a></td><td class="number">${it.partition}</td>
         <td class="number wide">${count(it.committed)}</td><td class="number wide">${count(it.end)}</td>
@@ -177,7 +177,7 @@ export function Group({ name, cluster }) {
     </table></div>
     <${Command} cluster=${cluster} words=${['group', 'lag', name]} />
     ${group.members.length > 0 && html`<h2>Members</h2><div class="scroll"><table>
-      <thead><tr><th>Client</th><th>Host</th><th class="number">Partitions</th><th class="wide">Member</th></tr></thead>
+      <thead><tr><th>Client ID</th><th>Host</th><th class="number">Partitions</th><th class="wide">Member ID</th></tr></thead>
       <tbody>${group.members.map((it) => html`<tr key=${it.id}><td>${it.client_id}</td><td>${it.host}</td><td class="number">${it.partitions}</td><td class="wide">${it.id}</td></tr>`)}</tbody>
     </table></div>`}
     <${History} group=${name} seeks=${group.seeks} canWrite=${canWrite} reload=${reload} />

@@ -27,7 +27,7 @@ function View({ path, fields, cluster, reload }) {
   useEffect(() => {
     import('./views.js').then(
       (views) => setLater({ views }),
-      () => setLater({ error: 'the broker did not send the whole page; load it again' }),
+      () => setLater({ error: 'the page did not load completely; reload it' }),
     );
   }, []);
   if (area !== 'topics' && area !== 'groups') return html`<${Overview} cluster=${cluster} reload=${reload} />`;

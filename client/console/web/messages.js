@@ -101,7 +101,7 @@ async function download(topic, filter, shown, kind) {
   while (records.length < shown) {
     const page = await api(`records?${query({ ...fields, cursor, whole: true, limit: Math.min(PAGE, shown - records.length) })}`);
     const cut = page.records.find((it) => it.is_cut);
-    if (cut) throw new Error(`record ${placeOf(cut)} has more than 1 MiB in one text; \`tidemark consume ${topic} -e -o json\` prints it whole`);
+    if (cut) throw new Error(`record ${placeOf(cut)} has a field larger than 1 MiB; \`tidemark consume ${topic} -e -o json\` prints it in full`);
     records.push(...page.records);
     cursor = page.cursor;
     if (page.is_end) break;
@@ -122,7 +122,7 @@ function Row({ topic, record, canWrite, isChosen, choose }) {
   const value = plain(record.value);
   return html`<details class="row" onToggle=${(event) => setOpen(event.currentTarget.open)}>
     <summary>
-      ${canWrite && html`<input type="checkbox" checked=${isChosen} onClick=${(event) => event.stopPropagation()} onChange=${choose} aria-label="Choose ${placeOf(record)}" />`}
+      ${canWrite && html`<input type="checkbox" checked=${isChosen} onClick=${(event) => event.stopPropagation()} onChange=${choose} aria-label="Select ${placeOf(record)}" />`}
       <time>${time(record.timestamp_ms)}</time>
       <span class="place" title="partition ${record.partition}, offset ${record.offset}">${placeOf(record)}</span>
       <span class="key">${escaped(plain(record.key)?.slice(0, 300) ?? '')}</span>
@@ -140,12 +140,12 @@ function CopyDialog({ topic, chosen, onClose }) {
     setState({ isBusy: true });
     try {
       const written = await api('records/write', { topic: new FormData(event.target).get('topic'), partition: null, copies });
-      setState({ done: `${counted(written.length, 'record')} written` });
+      setState({ done: `${counted(written.length, 'record')} produced` });
     } catch (error) {
       setState({ error: error.message });
     }
   };
-  return html`<${Dialog} title="Send ${counted(chosen.length, 'record')} again" onClose=${onClose}>
+  return html`<${Dialog} title="Resend ${counted(chosen.length, 'record')}" onClose=${onClose}>
     <form class="fields" onSubmit=${send}>
       <label>To topic <input name="topic" value=${topic} required /></label>
       <${Problem} text=${state.error} />
@@ -187,10 +187,10 @@ function Messages({ topic, fields, cluster }) {
       </select>
       <button type="button" class="narrow" aria-expanded=${hasFilters} onClick=${() => setFilters(!hasFilters)}>Filters</button>
       <span class="right">
-        ${many.length > 0 && html`<button type="button" onClick=${() => setDialog('copy')}>Send ${many.length} again…</button>`}
-        ${canWrite && html`<button type="button" onClick=${() => setDialog('write')}>Write…</button>`}
-        <button type="button" disabled=${!list.records.length} onClick=${get('json')} title="Download what is shown">JSON</button>
-        <button type="button" disabled=${!list.records.length} onClick=${get('csv')} title="Download what is shown">CSV</button>
+        ${many.length > 0 && html`<button type="button" onClick=${() => setDialog('copy')}>Resend ${many.length}…</button>`}
+        ${canWrite && html`<button type="button" onClick=${() => setDialog('write')}>Produce…</button>`}
+        <button type="button" disabled=${!list.records.length} onClick=${get('json')} title="Download the listed records">JSON</button>
+        <button type="button" disabled=${!list.records.length} onClick=${get('csv')} title="Download the listed records">CSV</button>
       </span>
       <div class="filters" hidden=${!hasFilters}>
         <label><input type="checkbox" checked=${isLive} disabled=${filter.before !== '' || filter.offset !== ''} onChange=${(event) => setLive(event.target.checked)} />Live</label>
@@ -200,11 +200,11 @@ function Messages({ topic, fields, cluster }) {
       </div>
     </form>
     <${Problem} text=${list.error ?? error} />
-    ${list.skipped > 0 && html`<p role="status">${counted(list.skipped, 'record')} came too quickly to be shown.</p>`}
+    ${list.skipped > 0 && html`<p role="status">${counted(list.skipped, 'record')} arrived too fast to display.</p>`}
     <div class="rows ${canWrite ? 'can-choose' : ''} ${isDated ? 'dated' : ''}" hidden=${list.records.length === 0}>${list.records.map((record) => html`<${Row} key=${placeOf(record)} topic=${topic} record=${record} canWrite=${canWrite}
       isChosen=${Boolean(chosen[placeOf(record)])} choose=${() => setChosen((old) => ({ ...old, [placeOf(record)]: !old[placeOf(record)] }))} />`)}</div>
     <p class="foot" role="status">
-      ${list.isBusy && html`${filter.search ? `Searched ${counted(list.scanned ?? 0, 'record')}${list.reached ? `, back to ${time(list.reached)}` : ''}` : 'Reading'}… <button type="button" onClick=${list.stop}>Stop</button>`}
+      ${list.isBusy && html`${filter.search ? `Searched ${counted(list.scanned ?? 0, 'record')}${list.reached ? `, back to ${time(list.reached)}` : ''}` : 'Loading'}… <button type="button" onClick=${list.stop}>Stop</button>`}
       ${!list.isBusy && !list.isEnd && !list.error && html`<button type="button" onClick=${list.more}>Older records</button>`}
       ${!list.isBusy && list.isEnd && (list.records.length ? 'There are no older records.' : filter.search ? 'No record matches.' : 'There are no records.')}
     </p>
@@ -217,17 +217,17 @@ function Readers({ name }) {
   const { data, error } = useApi(`topic/groups?${query({ name })}`, 10000);
   const rows = data?.groups ?? [];
   return html`
-    <h2>Who reads it</h2>
+    <h2>Consumer groups</h2>
     <${Problem} text=${error} />
-    ${data && rows.length === 0 && html`<p>No group does.</p>`}
+    ${data && rows.length === 0 && html`<p>No group consumes this topic.</p>`}
     ${rows.length > 0 && html`<div class="scroll"><table>
-      <thead><tr><th>Group</th><th class="wide">State</th><th class="number">Unread</th><th class="number">Behind</th></tr></thead>
+      <thead><tr><th>Group</th><th class="wide">State</th><th class="number">Lag</th><th class="number">Time lag</th></tr></thead>
       <tbody>${rows.map((it) => html`<tr key=${it.name} class=${it.lag.lost_records ? 'bad' : ''}>
         <th scope="row"><a href="#/groups/${encodeURIComponent(it.name)}">${it.name || '(no name)'}</a></th>
         <td class="wide"><${State} of=${it.state} /></td><td class="number">${count(it.lag.records)}</td><td class="number">${span(it.lag.age_ms)}</td>
       </tr>`)}</tbody>
     </table></div>`}
-    ${data && !data.is_complete && html`<p>Some groups were not asked.</p>`}`;
+    ${data && !data.is_complete && html`<p>This list may be incomplete.</p>`}`;
 }
 
 /** Text with `code` in it. */
@@ -245,7 +245,7 @@ function Details({ name, cluster }) {
   return html`
     <h2>Partitions</h2>
     <div class="scroll"><table>
-      <thead><tr><th>Partition</th><th>Leader</th><th class="wide">Replicas</th><th>In sync</th><th class="number wide">Start</th><th class="number">End</th></tr></thead>
+      <thead><tr><th>Partition</th><th>Leader</th><th class="wide">Replicas</th><th title="In-sync replicas">ISR</th><th class="number wide">Start offset</th><th class="number">End offset</th></tr></thead>
       <tbody>${data.partitions.map((it, at) => html`<tr key=${at} class=${it.leader == null || it.isr.length < it.replicas.length ? 'bad' : ''}>
         <td>${at}</td><td>${it.leader ?? 'none'}</td><td class="wide">${it.replicas.join(', ')}</td><td>${it.isr.join(', ')}</td>
         <td class="number wide">${count(it.start)}</td><td class="number">${count(it.end)}</td>
@@ -253,11 +253,11 @@ function Details({ name, cluster }) {
     </table></div>
     <${Readers} name=${name} />
     <h2>Settings</h2>
-    ${isHidden && html`<p>They need the ACL <code>describe-configs</code> for this topic.</p>`}
-    ${!isHidden && changed.length === 0 && html`<p>All have their defaults.</p>`}
+    ${isHidden && html`<p>Viewing the settings requires the ACL <code>describe-configs</code> on this topic.</p>`}
+    ${!isHidden && changed.length === 0 && html`<p>All settings have their default values.</p>`}
     <div class="card settings" hidden=${isHidden}>
       ${changed.length > 0 && html`<${Settings} of=${changed} />`}
-      <details><summary>${changed.length ? 'Those with their defaults' : 'Show them'}</summary>
+      <details><summary>${changed.length ? 'Settings at their defaults' : 'Show defaults'}</summary>
         <${Settings} of=${data.settings.filter((one) => one.value === one.default)} /></details>
     </div>
     <${Command} cluster=${cluster} words=${['topic', 'describe', name, '--all']} />`;
@@ -276,7 +276,7 @@ export function Topic({ name, place, fields, cluster }) {
   } else if (!cluster) {
     view = null;
   } else if (hidesRecords) {
-    view = html`<p>This console shows no records. Start the broker with <code>--console read</code> to see them here.</p>`;
+    view = html`<p>Browsing records is disabled. Start the broker with <code>--console read</code> to enable it.</p>`;
   } else if (offset !== undefined) {
     const at = { partition: Number(first), offset: Number(offset) };
     view = html`<${Whole} topic=${name} place=${at} canWrite=${cluster.access === 'write'} isAlone />
@@ -284,7 +284,7 @@ export function Topic({ name, place, fields, cluster }) {
   }
   return html`
     <h1><a href="#/topics">Topics</a> / ${name}</h1>
-    <p class="about">${known ? html`${counted(known.records, 'record')}, the newest ${ago(known.newest_ms)}` : ' '}</p>
+    <p class="about">${known ? html`${counted(known.records, 'record')}, latest ${ago(known.newest_ms)}` : ' '}</p>
     <nav class="tabs">${tab('', 'Messages')} ${tab('/details', 'Partitions and settings')}</nav>
     ${view}`;
 }

@@ -1,4 +1,4 @@
-// "Is all well?": health, the last hour, and the brokers. An empty cluster shows how to begin instead.
+// The cluster page: health, traffic in the last hour, and brokers. An empty cluster also shows quick-start examples.
 
 import { useRef } from './hooks.mjs';
 import { bytes, count, counted } from './format.js';
@@ -8,12 +8,12 @@ function Begin({ address }) {
   const examples = [
     ['Command line', `tidemark -b ${address} topic create greetings\ntidemark -b ${address} produce greetings --value hello\ntidemark -b ${address} consume greetings --exit-at-end`],
     ['Python, with kafka-python', `from kafka import KafkaConsumer, KafkaProducer\nKafkaProducer(bootstrap_servers="${address}").send("greetings", b"hello").get()\nprint(next(KafkaConsumer("greetings", bootstrap_servers="${address}", auto_offset_reset="earliest")).value)`],
-    ['Rust, with tidemark-client, once the topic is there', `let client = Client::connect(ClientConfig::new("${address}")).await?;\nclient.send(ProducerRecord::to("greetings").value("hello")).await?;\nprintln!("{:?}", client.read("greetings", Position::Earliest).await?.poll(Duration::from_secs(5)).await?);`],
-    ['Java and others, with any client for Kafka', `bootstrap.servers=${address}`],
+    ['Rust, with tidemark-client, after creating the topic', `let client = Client::connect(ClientConfig::new("${address}")).await?;\nclient.send(ProducerRecord::to("greetings").value("hello")).await?;\nprintln!("{:?}", client.read("greetings", Position::Earliest).await?.poll(Duration::from_secs(5)).await?);`],
+    ['Java, or any other Kafka client', `bootstrap.servers=${address}`],
   ];
   return html`<section class="begin">
-    <h2>Write and read a first record</h2>
-    <p class="about">These lines work as they are.</p>
+    <h2>Produce and consume your first record</h2>
+    <p class="about">Copy and run any of these examples.</p>
     ${examples.map(([name, text]) => html`<h3>${name}</h3><pre class="card">${text}</pre>`)}
   </section>`;
 }
@@ -24,10 +24,10 @@ function Curves() {
   const common = { points: data.points, intervalMs: data.interval_ms };
   const rate = (show) => (value) => `${show(value)}/s`;
   return html`<section class="curves" aria-label="The last hour of this broker">
-    <${Curve} ...${common} title="Written" pick=${(it) => it.bytes_in} show=${rate(bytes)} />
-    <${Curve} ...${common} title="Read" pick=${(it) => it.bytes_out} show=${rate(bytes)} />
-    <${Curve} ...${common} title="Records written" pick=${(it) => it.records_in} show=${rate(count)} />
-    <${Curve} ...${common} title="Time to write" pick=${(it) => it.produce_ms} show=${(ms) => `${ms.toFixed(ms < 10 ? 1 : 0)} ms`} />
+    <${Curve} ...${common} title="Bytes in" pick=${(it) => it.bytes_in} show=${rate(bytes)} />
+    <${Curve} ...${common} title="Bytes out" pick=${(it) => it.bytes_out} show=${rate(bytes)} />
+    <${Curve} ...${common} title="Records in" pick=${(it) => it.records_in} show=${rate(count)} />
+    <${Curve} ...${common} title="Produce latency" pick=${(it) => it.produce_ms} show=${(ms) => `${ms.toFixed(ms < 10 ? 1 : 0)} ms`} />
   </section>`;
 }
 
@@ -43,7 +43,7 @@ function Disk({ free, total }) {
 
 const Broker = ({ broker, isThis }) => html`<tr class=${broker.state === 'ok' ? '' : 'bad'}>
   <th scope="row">${broker.id}</th>
-  <td>${broker.address}${isThis && html` <small>serves this page</small>`}</td>
+  <td>${broker.address}${isThis && html` <small>this broker</small>`}</td>
   <td>${broker.state}${broker.is_controller && html` <small>active controller</small>`}</td>
   <td class="wide">${broker.rack ?? '–'}</td>
   <td class="number wide"><${Disk} free=${broker.disk_free_bytes} total=${broker.disk_total_bytes} /></td>
@@ -52,35 +52,35 @@ const Broker = ({ broker, isThis }) => html`<tr class=${broker.state === 'ok' ? 
 const Brokers = ({ cluster }) => html`
   <h2>Brokers</h2>
   <div class="scroll"><table>
-    <thead><tr><th>Id</th><th>Address</th><th>State</th><th class="wide">Rack</th><th class="number wide">Disk</th></tr></thead>
+    <thead><tr><th>ID</th><th>Address</th><th>State</th><th class="wide">Rack</th><th class="number wide">Disk</th></tr></thead>
     <tbody>${cluster.brokers.map((broker) => html`<${Broker} key=${broker.id} broker=${broker} isThis=${broker.id === cluster.broker_id} />`)}</tbody>
   </table></div>`;
 
 /** For a user who may not describe the cluster. */
 const Restricted = ({ cluster }) => html`
   <h1>Cluster</h1>
-  <p class="about">You can see <a href="#/topics">${counted(cluster.topics, 'topic')}</a>. Health, traffic and disks need the ACL <code>describe cluster</code>.</p>
+  <p class="about">You can see <a href="#/topics">${counted(cluster.topics, 'topic')}</a>. Viewing health, traffic and disk usage requires the ACL <code>describe cluster</code>.</p>
   <${Brokers} cluster=${cluster} />`;
 
 export function Overview({ cluster }) {
   // The first topic does not take away the lines that are being followed.
   const isNew = useRef(false);
   isNew.current ||= cluster?.topics === 0;
-  if (!cluster) return html`<p class="loading">Asking the brokers…</p>`;
+  if (!cluster) return html`<p class="loading">Loading…</p>`;
   if (cluster.is_healthy === null) return html`<${Restricted} cluster=${cluster} />`;
   const tone = cluster.is_healthy ? 'good' : 'bad';
   return html`
     <div class="state">
       <svg viewBox="0 0 32 32" class=${tone} aria-hidden="true"><circle cx="16" cy="16" r="16" /><path d=${cluster.is_healthy ? 'M9.5 16.5l4.5 4.5 8.5-9.5' : 'M16 8.5v9M16 23v.1'} /></svg>
       <div>
-        <h1>${cluster.is_healthy ? 'All is well' : 'Something needs attention'}</h1>
+        <h1>${cluster.is_healthy ? 'Cluster is healthy' : 'Cluster is degraded'}</h1>
         <p class="about">${counted(cluster.brokers.length, 'broker')}, ${counted(cluster.topics, 'topic')}, ${counted(cluster.partitions, 'partition')}</p>
       </div>
     </div>
     <ul class="problems">${cluster.problems.map((text) => html`<li class="bad">${text}</li>`)}${cluster.notes.map((text) => html`<li>${text}</li>`)}</ul>
     <${Command} cluster=${cluster} words=${['cluster', 'health']} />
     ${isNew.current && !cluster.user && html`<${Begin} address=${cluster.address} />`}
-    <h2>The last hour <small>of broker ${cluster.broker_id}</small></h2>
+    <h2>Last hour <small>on broker ${cluster.broker_id}</small></h2>
     <${Curves} />
     <${Brokers} cluster=${cluster} />
     <${Command} cluster=${cluster} words=${['broker', 'list']} />`;

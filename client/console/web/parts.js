@@ -18,14 +18,14 @@ export async function api(path, change) {
   try {
     response = await fetch(`console/api/${path}`, options);
   } catch {
-    throw new Error('the broker does not answer');
+    throw new Error('the broker is not responding');
   }
   // Refusals of a login are plain text.
   const isPlain = response.headers.get('content-type')?.startsWith('text/plain');
   if (!response.ok && isPlain) throw new Error(await response.text());
   const answer = await response.json().catch(() => null);
   if (response.ok && answer !== null) return answer;
-  throw new Error(answer?.error ?? `the broker answered with status ${response.status}`);
+  throw new Error(answer?.error ?? `the broker returned HTTP status ${response.status}`);
 }
 
 /** `a=1&b=x`, without what is empty. */

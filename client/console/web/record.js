@@ -52,7 +52,7 @@ function Value({ name, text }) {
     ? html`<pre>${text.text == null ? dump(text.hex) : escaped(text.text)}</pre>
       ${!isPrintable(text.text ?? '') && html`<p><em>unprintable characters are escaped</em></p>`}`
     : html`<div class="tree"><${Json} value=${value} /></div>`;
-  return html`${shown}${text.is_cut && html`<p><em>cut: the whole ${name} has ${bytes(text.size)}</em></p>`}`;
+  return html`${shown}${text.is_cut && html`<p><em>truncated: the full ${name} is ${bytes(text.size)}</em></p>`}`;
 }
 
 /** A record in full. `listed`: as the list has it, with long texts cut. */
@@ -62,20 +62,20 @@ export function Whole({ topic, listed, place, canWrite, isAlone }) {
   const { data, error } = useApi(isCut && `record?${query({ topic, partition, offset })}`);
   const [isSending, setSending] = useState(false);
   const record = data ?? listed;
-  if (!record) return html`<${Problem} text=${error} />${!error && html`<p class="loading">Reading…</p>`}`;
+  if (!record) return html`<${Problem} text=${error} />${!error && html`<p class="loading">Loading…</p>`}`;
   return html`<div class="record ${isAlone ? 'card' : ''}">
     <p class="actions">
       ${!isAlone && html`<a href="#/topics/${encodeURIComponent(topic)}/${partition}/${offset}">Link to this record</a>`}
-      ${canWrite && html`<button type="button" onClick=${() => setSending(true)}>Send again…</button>`}
+      ${canWrite && html`<button type="button" onClick=${() => setSending(true)}>Resend…</button>`}
     </p>
     <dl>
-      <dt>Place</dt><dd>partition ${partition}, offset ${offset}</dd>
-      <dt>Time</dt><dd>${time(record.timestamp_ms, true)}</dd>
+      <dt>Position</dt><dd>partition ${partition}, offset ${offset}</dd>
+      <dt>Timestamp</dt><dd>${time(record.timestamp_ms, true)}</dd>
       <dt>Key</dt><dd><${Value} name="key" text=${record.key} /></dd>
       ${record.headers.length > 0 && html`<dt>Headers</dt><dd><dl class="pairs">
         ${record.headers.map(([name, value], at) => html`<dt key=${`${at}n`}>${escaped(name)}</dt><dd key=${at}>${value ? escaped(plain(value)) : html`<em>null</em>`}</dd>`)}
       </dl></dd>`}
-      <dt>Value</dt><dd>${record.value ? html`<${Value} name="value" text=${record.value} />` : html`<em>none: a tombstone, which deletes the key in compacted topics</em>`}</dd>
+      <dt>Value</dt><dd>${record.value ? html`<${Value} name="value" text=${record.value} />` : html`<em>null (a tombstone, which deletes the key in compacted topics)</em>`}</dd>
     </dl>
     <${Problem} text=${error} />
     ${isSending && html`<${WriteDialog} topic=${topic} original=${{ topic, partition, offset }} record=${record} onClose=${() => setSending(false)} />`}
@@ -113,16 +113,16 @@ export function WriteDialog({ topic, original, record, onClose }) {
     }
   };
   const old = record && !isSame ? record : null;
-  return html`<${Dialog} title=${original ? 'Send a record again' : 'Write a record'} onClose=${onClose}>
+  return html`<${Dialog} title=${original ? 'Resend a record' : 'Produce a record'} onClose=${onClose}>
     <form class="fields" onSubmit=${send}>
       <label>Topic <input name="topic" value=${topic} required /></label>
       <label>Partition <input name="partition" inputmode="numeric" pattern="[0-9]*" placeholder="by key" /></label>
       ${original && html`<label class="check"><input type="checkbox" checked=${isSame} disabled=${!isText} onChange=${(event) => setSame(event.target.checked)} />
-        exactly as it was ${!isText && '(it is no text, or too long to edit here)'}</label>`}
+        send unchanged ${!isText && '(binary, or too long to edit here)'}</label>`}
       ${!isSame && html`
         <label>Key <input name="key" value=${plain(old?.key) ?? ''} placeholder="none" /></label>
         <label>Value <textarea name="value" rows="8">${plain(old?.value) ?? ''}</textarea></label>
-        <label class="check"><input type="checkbox" name="tombstone" checked=${old?.value === null} /> no value: a tombstone</label>
+        <label class="check"><input type="checkbox" name="tombstone" checked=${old?.value === null} /> tombstone (null value)</label>
         <label>Headers <textarea name="headers" rows="2" placeholder="name: value">${old?.headers.map(([name, value]) => `${name}: ${plain(value) ?? ''}`).join('\n')}</textarea></label>`}
       <${Problem} text=${state.error} />
       ${state.done && html`<p class="good" role="status">${state.done}</p>`}

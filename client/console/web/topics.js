@@ -49,14 +49,14 @@ export function Topics({ cluster }) {
     <${Problem} text=${error} />
     <form class="tools" onSubmit=${(event) => event.preventDefault()}>
       <input type="search" placeholder="Search ( / )" aria-label="Search topics" value=${text} onInput=${(event) => setText(event.target.value)} />
-      <label><input type="checkbox" checked=${hasInternal} onChange=${(event) => setInternal(event.target.checked)} />with the cluster's own</label>
+      <label><input type="checkbox" checked=${hasInternal} onChange=${(event) => setInternal(event.target.checked)} />Show internal topics</label>
       <span class="right count">${topics ? counted(matching.length, 'topic') : 'Loading…'}</span>
     </form>
     <div class="scroll"><table>
       <thead><tr>
         ${head('name', 'Topic', '')}${head('partitions', 'Partitions', 'number wide')}
-        <th class="number">Records</th><th class="number wide">Per second</th><th class="number wide">Last record</th>
-        <th class="number wide">Kept for</th>${head('size_bytes', 'Size')}
+        <th class="number">Records</th><th class="number wide">Records/s</th><th class="number wide">Last record</th>
+        <th class="number wide">Retention</th>${head('size_bytes', 'Size')}
       </tr></thead>
       <tbody>${shown.map((topic) => {
         const known = figures?.[topic.name];
@@ -72,6 +72,6 @@ export function Topics({ cluster }) {
         </tr>`;
       })}</tbody>
     </table></div>
-    ${matching.length > SHOWN_MAX && html`<p>The first ${SHOWN_MAX} are shown: search for a part of the name to see others.</p>`}
+    ${matching.length > SHOWN_MAX && html`<p>Showing the first ${SHOWN_MAX} topics. Search by name to find others.</p>`}
     <${Command} cluster=${cluster} words=${text ? ['topic', 'list', `*${text}*`] : ['topic', 'list']} />`;
 }
