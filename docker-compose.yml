@@ -1,16 +1,16 @@
-# Three brokers, Prometheus and Grafana on one machine: a cluster to try things on, and a pattern for a real one.
+# Three brokers, Prometheus and Grafana on one machine: a test cluster, and a template for a production one.
 #
 #   docker-compose up --build --detach
 #   docker-compose exec broker-1 tidemark cluster health
 #   docker-compose exec broker-1 tidemark topic create orders --partitions 6
-#   docker-compose kill broker-2        # the others go on
+#   docker-compose kill broker-2        # the other two keep serving
 #   docker-compose down --volumes       # deletes everything
 #
 # Prometheus is at http://127.0.0.1:9090, Grafana at http://127.0.0.1:3000 (without a login), and the brokers' metrics and health
 # checks at http://127.0.0.1:9644 to 9646. To use `tidemark` or another client outside of the containers, add
 # `127.0.0.1 broker-1 broker-2 broker-3` to /etc/hosts and set TIDEMARK_BROKERS=broker-1:9092,broker-2:9093,broker-3:9094.
 #
-# Where no registry can be reached: `cargo build --release`, `sudo deploy/base-images.sh`, and then
+# Without access to a container registry: `cargo build --release`, `sudo deploy/base-images.sh`, and then
 #   BUILDER=debian:bookworm-slim docker-compose up --build --detach broker-1 broker-2 broker-3 prometheus
 
 x-broker: &broker
@@ -21,7 +21,7 @@ x-broker: &broker
     args:
       BUILDER: ${BUILDER:-rust:1.95-bookworm}
   restart: unless-stopped
-  # Longer than `shutdown_timeout`, so that a broker can hand its partitions to the others and close its logs.
+  # Longer than `shutdown_timeout`, so that a graceful shutdown can transfer leadership and close the logs.
   stop_grace_period: 30s
   # The broker needs no privilege, and writes only to its volume.
   user: "10001:10001"

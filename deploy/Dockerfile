@@ -3,7 +3,7 @@
 #   docker build --file deploy/Dockerfile --tag tidemark:0.1.0 .
 #   docker run -p 9092:9092 -e TIDEMARK_ADVERTISED_ADDRESS=127.0.0.1:9092 tidemark:0.1.0
 #
-# Where no registry can be reached, the programs are built outside, on Debian 12 or older, and copied in:
+# Without access to a container registry, build the binaries on the host (Debian 12 or older) and copy them in:
 #
 #   cargo build --release
 #   sudo deploy/base-images.sh
@@ -27,7 +27,7 @@ RUN mkdir /authorities && \
 FROM debian:bookworm-slim
 COPY --from=build /programs/ /usr/local/bin/
 COPY --from=build /authorities/ /etc/ssl/certs/
-# Kubernetes needs the number of the user to see that it is not root. A new volume gets the owner of the directory that it is
+# Kubernetes needs a numeric user ID to verify that it is not root. A new volume gets the owner of the directory that it is
 # mounted on.
 RUN groupadd --gid 10001 tidemark \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin tidemark \

@@ -1,4 +1,4 @@
-# Gives each node a name, for the other nodes and for clients. Nodes that are not ready have names, too: a cluster begins with them.
+# Headless service: a DNS name for each node. It includes nodes that are not ready, which a new cluster needs to bootstrap.
 apiVersion: v1
 kind: Service
 metadata:
@@ -12,7 +12,7 @@ spec:
     - {name: data, port: 9092, targetPort: data}
     - {name: http, port: 9644, targetPort: http}
 ---
-# The bootstrap address for clients: any node that is ready. It tells them the names of all nodes.
+# The bootstrap address for clients: any node that is ready. Clients discover the other nodes from it.
 apiVersion: v1
 kind: Service
 metadata:

@@ -6,12 +6,12 @@ metadata:
   labels: {app.kubernetes.io/name: tidemark}
 spec:
   serviceName: tidemark-nodes
-  # For more brokers raise only this number: `TIDEMARK_CONTROLLERS` stays as the cluster began. For fewer, run `tidemark broker drain`
-  # for the last one, lower this number, and run `tidemark broker remove`.
+  # To add brokers, raise this number and leave `TIDEMARK_CONTROLLERS` unchanged. To decommission one, run `tidemark broker drain`
+  # for the last broker, lower this number, and run `tidemark broker remove`.
   replicas: 3
-  # All pods start at once: a new cluster begins only when every controller has been heard.
+  # All pods start at once: a new cluster bootstraps only when every controller is reachable.
   podManagementPolicy: Parallel
-  # The next node is stopped only when this one is ready, and thus when its replicas are in sync again.
+  # In a rolling upgrade, the next node stops only when the previous one is ready, which means that its replicas are back in the ISR.
   updateStrategy: {type: RollingUpdate}
   minReadySeconds: 10
   selector:
@@ -24,7 +24,7 @@ spec:
         prometheus.io/port: "9644"
         prometheus.io/path: /metrics
     spec:
-      # Longer than `shutdown_timeout`, so that a broker can hand its partitions to the others and close its logs.
+      # Longer than `shutdown_timeout`, so that a graceful shutdown can transfer leadership and close the logs.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -35,7 +35,7 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # A machine for each node, and a zone if there are several: nodes that fail together do not protect each other.
+      # Spread the nodes over hosts, and over zones if there are several, so that replicas fail independently.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -76,7 +76,7 @@ spec:
           ports:
             - {name: data, containerPort: 9092}
             - {name: http, containerPort: 9644}
-          # After a crash the broker may need a while to read its logs.
+          # After a crash the broker may need time for log recovery.
           startupProbe:
             httpGet: {path: /health/live, port: http}
             periodSeconds: 5

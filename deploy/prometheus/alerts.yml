@@ -1,4 +1,4 @@
-# Alerts for a Tidemark cluster, worst first. `page` needs a look now, `ticket` one in working hours.
+# Alerts for a Tidemark cluster, most severe first. `page` needs immediate attention; `ticket` can wait for working hours.
 # docs/operations/monitoring.md says what to do about each alert. A test checks that every metric here exists.
 groups:
   - name: tidemark-cluster
@@ -8,16 +8,16 @@ groups:
         for: 10s
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} partitions accept no records"
-          description: They have no leader, or their leader is a broker whose disk has failed, from which they can still be read. `tidemark cluster health` names them.
+          summary: "{{ $value }} partitions are offline"
+          description: These partitions have no leader, or their leader's disk has failed and they are read-only. `tidemark cluster health` lists them.
 
       - alert: TidemarkPartitionsBelowMinIsr
         expr: sum by (job) (tidemark_under_min_isr_partitions) > 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} partitions refuse records with acks=all"
-          description: Fewer replicas are in sync than min_insync_replicas asks for. `tidemark partition list --under-min-isr` names them.
+          summary: "{{ $value }} partitions are under min ISR and reject writes with acks=all"
+          description: The ISR is smaller than min_insync_replicas. `tidemark partition list --under-min-isr` lists the partitions.
 
       - alert: TidemarkNoActiveController
         expr: sum by (job) (tidemark_controller_is_leader) < 1
@@ -25,22 +25,22 @@ groups:
         labels: {severity: page}
         annotations:
           summary: No controller is active
-          description: No leader is replaced and no setting can be changed. A majority of the controllers must be reachable; see `tidemark cluster quorum`.
+          description: Leader elections and configuration changes are blocked. A majority of the controllers must be reachable; see `tidemark cluster quorum`.
 
       - alert: TidemarkSeveralActiveControllers
         expr: sum by (job) (tidemark_controller_is_leader) > 1
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} controllers believe that they are active"
-          description: All but one of them are cut off from the others. Nothing is lost by it; find out what separates them.
+          summary: "{{ $value }} controllers report being active"
+          description: All but one are isolated from the quorum. No data is at risk. Look for a network partition.
 
       - alert: TidemarkUncleanElection
         expr: increase(tidemark_unclean_elections_total[10m]) > 0
         labels: {severity: page}
         annotations:
-          summary: A replica that was not in sync has been elected
-          description: Records that were acknowledged may be lost. The log of the active controller names the partition.
+          summary: An unclean leader election chose a replica outside the ISR
+          description: Acknowledged records may have been lost. The active controller's log names the partition.
 
       - alert: TidemarkBrokerDown
         expr: up{job=~".*tidemark.*"} == 0
@@ -48,7 +48,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
-          description: The process or the machine is gone, or the HTTP port cannot be reached.
+          description: The process or host is down, or its HTTP port is unreachable.
 
       - alert: TidemarkBrokerNotReady
         expr: tidemark_ready == 0
@@ -56,7 +56,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: tidemark_health_reason and /health/ready on its HTTP port say why.
+          description: See tidemark_health_reason, or /health/ready on its HTTP port, for the reason.
 
       - alert: TidemarkBrokersFenced
         expr: max by (job) (tidemark_cluster_brokers{state="fenced"}) > 0
@@ -64,7 +64,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} brokers are fenced"
-          description: They lead nothing and are in no in-sync set until they are back. `tidemark broker list` names them.
+          description: A fenced broker leads no partitions and stays out of every ISR until it rejoins. `tidemark broker list` shows which brokers are fenced.
 
       - alert: TidemarkUnderReplicated
         expr: sum by (job) (tidemark_under_replicated_partitions) > 0
@@ -72,7 +72,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} partitions are under-replicated"
-          description: Another loss may make them refuse records or take them away. `tidemark partition list --under-replicated` names them.
+          description: One more replica failure may block writes or take these partitions offline. `tidemark partition list --under-replicated` lists them.
 
       - alert: TidemarkReplicaLag
         expr: max by (instance) (tidemark_replica_lag_max_seconds) > 30
@@ -80,39 +80,39 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "A replica of a partition led by {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
-          description: The follower, its disk or the network is too slow for what is produced. `tidemark topic describe` shows which.
+          description: The follower, its disk or the network cannot keep up with the produce rate. `tidemark topic describe` shows which follower lags.
 
       - alert: TidemarkLeadersKeepChanging
         expr: sum by (job) (increase(tidemark_leader_changes_total[10m])) > 3 * sum by (job) (tidemark_partitions{role="leader"})
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: Every partition has had three new leaders in ten minutes, on average
-          description: Brokers lose the controller or each other. Look for long pauses, busy machines and a flapping network before you raise timeouts.
+          summary: Partitions changed leader more than three times in ten minutes, on average
+          description: Brokers keep losing contact with the controller or each other. Look for long pauses, overloaded hosts and a flapping network before you raise timeouts.
 
       - alert: TidemarkControllersKeepChanging
         expr: max by (job) (increase(tidemark_quorum_elections_total[10m])) > 5
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanize }} controllers have been elected in ten minutes"
-          description: Controllers lose each other. Look for long pauses, busy machines and a flapping network before you raise election_timeout.
+          summary: "{{ $value | humanize }} controller elections in ten minutes"
+          description: Controllers keep losing contact with each other. Look for long pauses, overloaded hosts and a flapping network before you raise election_timeout.
 
       - alert: TidemarkIsrKeepsShrinking
         expr: sum by (instance) (increase(tidemark_isr_shrinks_total[10m])) > 20
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "Replicas keep falling out of sync with {{ $labels.instance }}"
-          description: A follower is at its limit. tidemark_replica_lag_max_seconds and the disks of the followers say more.
+          summary: "The ISR keeps shrinking for partitions led by {{ $labels.instance }}"
+          description: A follower is overloaded. Check tidemark_replica_lag_max_seconds and the followers' disks.
 
       - alert: TidemarkMetadataBehind
         expr: tidemark_metadata_lag_seconds > 10
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value | humanizeDuration }} behind with metadata"
-          description: It is too slow to open and close the partitions that the controller has assigned, and may answer for partitions that have moved.
+          summary: "{{ $labels.instance }} is {{ $value | humanizeDuration }} behind in applying metadata"
+          description: The broker is slow to open and close the partitions that the controller assigns, and may still serve partitions that have moved.
 
       - alert: TidemarkLeadersUnbalanced
         expr: max by (job) (tidemark_preferred_leader_imbalance) > 0
@@ -120,7 +120,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} partitions are not led by their preferred replica"
-          description: Load is uneven. Leadership goes back by itself unless a preferred replica stays out of sync; `tidemark partition elect` does it now.
+          description: Load is uneven. Leadership returns automatically once the preferred leader is in the ISR; `tidemark partition elect` runs a preferred leader election now.
 
   - name: tidemark-storage
     rules:
@@ -129,7 +129,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "A data directory of {{ $labels.instance }} has failed"
-          description: A write or flush failed, and the directory takes no more writes until the broker is started again. Look at the disk first.
+          description: A write or fsync failed. The directory rejects writes until the broker restarts. Check the disk before you restart it.
 
       - alert: TidemarkDiskFull
         expr: tidemark_disk_state == 2
@@ -137,7 +137,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
-          description: Produce is refused until space returns. Reading, deleting and trimming work.
+          description: Produce requests are rejected until space is freed. Consuming, deleting and trimming still work.
 
       - alert: TidemarkDiskFullSoon
         expr: predict_linear(tidemark_disk_free_bytes[1h], 4 * 3600) < 0 and tidemark_disk_free_bytes / tidemark_disk_total_bytes < 0.3
@@ -145,7 +145,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within four hours"
-          description: tidemark_log_size_bytes says which topics grow. Lower their retention, move partitions away, or add space.
+          description: tidemark_log_size_bytes shows which topics are growing. Lower their retention, reassign partitions, or add space.
 
       - alert: TidemarkDiskNearlyFull
         expr: tidemark_disk_free_bytes / tidemark_disk_total_bytes < 0.1
@@ -153,22 +153,22 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free"
-          description: Below disk_reserve_bytes produce is refused.
+          description: Produce requests are rejected when free space falls below disk_reserve_bytes.
 
       - alert: TidemarkDataDamaged
         expr: increase(tidemark_checksum_failures_total[1h]) > 0
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} found damage in stored data"
-          description: The damaged range is quarantined; other replicas have intact copies. Look at the disk and replace it.
+          summary: "{{ $labels.instance }} found corrupt data on disk"
+          description: The corrupt range is quarantined; other replicas have intact copies. Check the disk and replace it.
 
       - alert: TidemarkSlowFlush
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(tidemark_fsync_seconds_bucket[5m]))) > 0.1
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} for a flush"
-          description: Every durable record waits for it.
+          summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: Every durable write waits for an fsync, so produce latency rises with it. Check the disk.
 
   - name: tidemark-traffic
     rules:
@@ -177,24 +177,24 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} refuses records: {{ $labels.reason }}"
-          description: The reason is the error code that producers get; docs/protocol.md explains each.
+          summary: "{{ $labels.instance }} is rejecting records: {{ $labels.reason }}"
+          description: The reason is the error code that producers receive; docs/protocol.md explains each.
 
       - alert: TidemarkSlowProduce
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(tidemark_request_seconds_bucket{api="produce", stage="total"}[5m]))) > 0.5
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "Produce requests to {{ $labels.instance }} take {{ $value | humanizeDuration }}"
-          description: tidemark_request_seconds by stage says where the time goes; replication waits for the slowest in-sync replica.
+          summary: "p99 produce latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: tidemark_request_seconds by stage shows where the time goes; replication waits for the slowest in-sync replica.
 
       - alert: TidemarkConnectionsRejected
         expr: increase(tidemark_connections_rejected_total{reason="limit"}[5m]) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} turns clients away"
-          description: max_connections is reached. Look for clients that open connections and do not close them.
+          summary: "{{ $labels.instance }} is rejecting connections"
+          description: max_connections has been reached. Look for clients that leak connections.
 
       - alert: TidemarkSecurityFileUnusable
         expr: tidemark_health_reason{reason="security_files"} == 1
@@ -202,7 +202,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} cannot use a file in its security_dir"
-          description: It goes on with what it read before, and would not start again. /health/ready on its HTTP port names the file.
+          description: The node keeps using the last valid version, but would fail to restart. /health/ready on its HTTP port names the file.
 
       - alert: TidemarkCertificateExpires
         expr: tidemark_certificates_valid_seconds < 2 * 86400
@@ -210,12 +210,12 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: After that no new connection succeeds. Renew tls.crt if the node has one; it makes its other certificates itself, and its log says why it did not.
+          description: New TLS connections will fail after that. Renew tls.crt if the node has one. The node renews its other certificates automatically; if that failed, its log has the reason.
 
   - name: tidemark-groups
     rules:
       - alert: TidemarkUnreadRecordsDeletedSoon
-        # A topic with a short retention deletes everything soon. So the alert waits until a record is older than the time it has left.
+        # With a short retention every record expires soon, so also require that the time lag exceeds the time left.
         expr: >-
           min by (group, topic) (tidemark_group_unread_deleted_in_seconds) < 3600
           and min by (group, topic) (tidemark_group_unread_deleted_in_seconds)
@@ -223,39 +223,39 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "In {{ $value | humanizeDuration }} retention deletes records of {{ $labels.topic }} that {{ $labels.group }} has not read"
-          description: Raise retention_ms or retention_bytes of the topic, or help the group. `tidemark group lag` shows how fast it catches up.
+          summary: "In {{ $value | humanizeDuration }} retention deletes records of {{ $labels.topic }} that {{ $labels.group }} has not consumed"
+          description: Raise retention_ms or retention_bytes of the topic, or add consumers. `tidemark group lag` shows how fast it catches up.
 
       - alert: TidemarkGroupLostRecords
         expr: max by (group, topic) (tidemark_group_lost_records) > 0
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.group }} has missed {{ $value }} records of {{ $labels.topic }}"
-          description: Retention or a trim has deleted them before the group read them. They are gone; its members go on at the start of the log.
+          description: Retention or a trim deleted the records before the group consumed them. They cannot be recovered; the consumers resume at the log start offset.
 
       - alert: TidemarkCoordinatorBroken
         expr: sum by (instance, kind) (tidemark_coordinators{state="broken"}) > 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} cannot read the log of {{ $value }} coordinators of {{ $labels.kind }}"
-          description: The groups or transactions that belong there are not served. The broker's log names the partition and the record.
+          summary: "{{ $labels.instance }} cannot load {{ $value }} coordinators ({{ $labels.kind }})"
+          description: The groups or transactions of these coordinators are unavailable. The broker's log names the partition and the record.
 
       - alert: TidemarkTransactionHangs
         expr: max by (instance) (tidemark_transaction_oldest_open_seconds) > 1800
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "A transaction is open for {{ $value | humanizeDuration }}"
-          description: No timeout is that long unless transaction_timeout_max was raised, so its coordinator on {{ $labels.instance }} is stuck. Readers of committed records wait for it; `tidemark txn list` shows it and `tidemark txn abort` ends it.
+          summary: "A transaction has been open for {{ $value | humanizeDuration }}"
+          description: This exceeds every transaction timeout unless transaction_timeout_max was raised, so its coordinator on {{ $labels.instance }} is stuck. It blocks read_committed consumers; `tidemark txn list` shows it and `tidemark txn abort` ends it.
 
       - alert: TidemarkMarkersStuck
         expr: min by (instance) (min_over_time(tidemark_transactions{state="ending"}[5m])) > 0 and sum by (instance) (increase(tidemark_transactions_ended_total[5m])) == 0
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} decided transactions do not complete"
-          description: Some partition that they wrote to accepts no markers. `tidemark partition list --leaderless` and `--under-min-isr` show which.
+          summary: "{{ $value }} transactions are stuck committing or aborting"
+          description: Transaction markers cannot be written to one of their partitions. `tidemark partition list --leaderless` and `--under-min-isr` show which.
 
   - name: tidemark-process
     rules:
@@ -272,20 +272,20 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "Requests wait for {{ $labels.purpose }} memory on {{ $labels.instance }}"
-          description: Raise the memory limit or memory_bytes, or find the slow clients in the broker's log.
+          summary: "Requests are waiting for {{ $labels.purpose }} memory on {{ $labels.instance }}"
+          description: The memory budget is exhausted and the broker is applying backpressure. Raise the memory limit or memory_bytes, or find the slow clients in the broker's log.
 
       - alert: TidemarkManyMappings
         expr: tidemark_mmap_regions > 50000
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} mapped regions"
-          description: Near the kernel's default vm.max_map_count of 65530.
+          summary: "{{ $labels.instance }} has {{ $value }} memory mappings"
+          description: This is close to the kernel's default vm.max_map_count of 65530.
 
       - alert: TidemarkRestartsOften
         expr: changes(process_start_time_seconds{job=~".*tidemark.*"}[15m]) > 2
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} keeps restarting"
-          description: The last lines of its log say why it ended.
+          description: The last lines of its log show why it exited.
