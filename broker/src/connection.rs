@@ -1,4 +1,4 @@
-//! One client connection: reads requests, hands them to a [`Door`], writes the replies in the order
+//! One client connection: reads requests, hands them to a [`ProtocolHandler`], writes the replies in the order
 //! of the requests.
 //!
 //! A single task reads, writes and holds the requests in flight, so a produce request that waits
@@ -7,7 +7,7 @@
 //! peer that does not read its replies is closed.
 
 mod backlog;
-mod door;
+mod handler;
 mod in_flight;
 mod intake;
 mod read_buffer;
@@ -26,7 +26,7 @@ use tokio::{
 
 use self::{
     backlog::Backlog,
-    door::Unanswered,
+    handler::Unanswered,
     in_flight::{Answered, InFlight},
     intake::Intake,
     read_buffer::ReadBuffer,
@@ -35,7 +35,7 @@ use self::{
     usage::Usage,
 };
 pub(crate) use self::{
-    door::{Begun, Door, Inspection, Order, Pending, Refusal, Reply},
+    handler::{Begun, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply},
     read_buffer::BufferPool,
     stream::{Stream, TlsSession},
 };
@@ -64,14 +64,14 @@ const DRAIN_TICKS_MAX: u32 = 2;
 /// Length of the field in front of each frame that says how long the rest is. All protocols have it.
 const LENGTH_FIELD_BYTES: usize = 4;
 /// Largest frame of a stranger that can only log in. Messages of a login are shorter, tokens included.
-const STRANGER_FRAME_BYTES_MAX: usize = 64 << 10;
+const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 64 << 10;
 /// Largest frame of a stranger that can only read: a fetch of some 20,000 partitions.
 const READER_FRAME_BYTES_MAX: usize = 1 << 20;
 /// Requests in flight of a stranger that can only log in.
-const STRANGER_REQUESTS_MAX: usize = 4;
+const UNAUTHENTICATED_REQUESTS_MAX: usize = 4;
 /// How long such a client may take to log in. A login takes some milliseconds, and seconds when a thousand clients come back at
 /// once or a password was wrong before.
-const STRANGER_TIMEOUT: Duration = Duration::from_secs(10);
+const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client has to read that its login was refused, and to close. Some clients lose an answer when the end of the
 /// connection follows at once: kafka-python would never say why it does not connect.
 const REFUSAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -91,7 +91,7 @@ pub(crate) struct Limits {
 }
 
 /// A peer that has not logged in. If it has to, it gets less of everything.
-struct Stranger {
+struct Unauthenticated {
     /// Since when it may do just this.
     since: Instant,
     allowance: Allowance,
@@ -108,10 +108,10 @@ impl Limits {
     }
 
     /// What remains of them for a stranger that can only log in.
-    fn of_stranger(self) -> Self {
+    fn before_authentication(self) -> Self {
         Self {
-            requests_max: self.requests_max.min(STRANGER_REQUESTS_MAX),
-            memory_bytes_max: self.memory_bytes_max.min(STRANGER_FRAME_BYTES_MAX),
+            requests_max: self.requests_max.min(UNAUTHENTICATED_REQUESTS_MAX),
+            memory_bytes_max: self.memory_bytes_max.min(UNAUTHENTICATED_FRAME_BYTES_MAX),
             ..self
         }
     }
@@ -131,9 +131,9 @@ pub(crate) enum Closed {
     #[error("idle")]
     Idle,
     #[error(
-        "the client did not log in within {STRANGER_TIMEOUT:?}, and no rule lets it do anything else"
+        "the client did not log in within {AUTHENTICATION_TIMEOUT:?}, and no rule lets it do anything else"
     )]
-    Stranger,
+    Unauthenticated,
     #[error("the node is starting, and does not have the cluster's metadata yet")]
     Starting,
     #[error("the client's login was refused")]
@@ -157,9 +157,9 @@ pub(crate) enum Closed {
 }
 
 /// A connection after its handshake.
-pub(crate) struct Connection<D: Door> {
+pub(crate) struct Connection<D: ProtocolHandler> {
     stream: Stream,
-    door: D,
+    handler: D,
     buffer: ReadBuffer,
     intake: Intake,
     memory: Arc<Memory>,
@@ -179,26 +179,26 @@ pub(crate) struct Connection<D: Door> {
     /// Set once no more requests are accepted: the reason to close after the last reply.
     draining: Option<Closed>,
     limits: Limits,
-    stranger: Option<Stranger>,
+    unauthenticated: Option<Unauthenticated>,
     place: Option<Place>,
     ticks: Ticks,
     /// Until when no request begins, because the client is over its quota.
     paused_until: Option<Instant>,
 }
 
-impl<D: Door> Connection<D> {
+impl<D: ProtocolHandler> Connection<D> {
     /// `received`: bytes read beyond the handshake. `pushes`: frames that the door's subscriptions
     /// send. `pool`: where large buffers come from.
     pub(crate) fn new(
         stream: impl Into<Stream>,
         received: BytesMut,
-        door: D,
+        handler: D,
         pushes: mpsc::Receiver<Reply>,
         (limits, pool): (Limits, BufferPool),
     ) -> Self {
         Self {
             stream: stream.into(),
-            door,
+            handler,
             intake: Intake::default(),
             usage: Usage::new(&pool.memory),
             memory: Arc::clone(&pool.memory),
@@ -214,7 +214,7 @@ impl<D: Door> Connection<D> {
             timings: Vec::new(),
             draining: None,
             limits,
-            stranger: None,
+            unauthenticated: None,
             place: None,
             ticks: Ticks::start(limits),
             paused_until: None,
@@ -223,8 +223,9 @@ impl<D: Door> Connection<D> {
 
     /// The peer has this place until the connection ends, and is a stranger until it is known.
     pub(crate) fn with_place(self, place: Place) -> Self {
-        let stranger = Stranger { since: Instant::now(), allowance: self.door.allowance() };
-        Self { stranger: Some(stranger), place: Some(place), ..self }
+        let unauthenticated =
+            Unauthenticated { since: Instant::now(), allowance: self.handler.allowance() };
+        Self { unauthenticated: Some(unauthenticated), place: Some(place), ..self }
     }
 
     /// Serves until the peer or a bound ends the connection, or until `stop` completes with a reason and the last reply is
@@ -242,7 +243,7 @@ impl<D: Door> Connection<D> {
                 } else {
                     self.stream.end();
                 }
-                if matches!(closed, Closed::Stopping) && self.door.resets_at_stop() {
+                if matches!(closed, Closed::Stopping) && self.handler.resets_at_stop() {
                     self.stream.reset();
                 }
                 return closed;
@@ -273,7 +274,7 @@ impl<D: Door> Connection<D> {
             // Only now, when earlier requests are appended and their buffer may be free again.
             let may_borrow = !self.has_to_log_in();
             self.undecoded |=
-                self.intake.make_room(&mut self.buffer, may_borrow, &self.door, &self.memory);
+                self.intake.make_room(&mut self.buffer, may_borrow, &self.handler, &self.memory);
         }
         if self.can_begin() {
             // Collecting replies made room for a request that was read already, or answered what it
@@ -290,36 +291,36 @@ impl<D: Door> Connection<D> {
 
     /// Finds out whether a stranger has logged in.
     fn look_at_peer(&mut self) {
-        if self.draining.is_some() || self.stranger.is_none() || !self.door.knows_peer() {
+        if self.draining.is_some() || self.unauthenticated.is_none() || !self.handler.knows_peer() {
             return;
         }
-        self.stranger = None;
+        self.unauthenticated = None;
         if let Some(place) = &self.place {
-            self.door.seat(place);
+            self.handler.seat(place);
         }
     }
 
     /// Finds out what a stranger may do now.
     fn look_at_rules(&mut self) {
         self.look_at_peer();
-        if self.draining.is_some() || self.door.knows_peer() {
+        if self.draining.is_some() || self.handler.knows_peer() {
             return;
         }
-        let allowance = self.door.allowance();
-        if self.stranger.as_ref().is_none_or(|known| known.allowance != allowance) {
-            self.stranger = Some(Stranger { since: Instant::now(), allowance });
+        let allowance = self.handler.allowance();
+        if self.unauthenticated.as_ref().is_none_or(|known| known.allowance != allowance) {
+            self.unauthenticated = Some(Unauthenticated { since: Instant::now(), allowance });
         }
     }
 
     /// Whether the peer can do nothing but log in.
     fn has_to_log_in(&self) -> bool {
-        self.stranger.as_ref().is_some_and(|peer| peer.allowance == Allowance::Nothing)
+        self.unauthenticated.as_ref().is_some_and(|peer| peer.allowance == Allowance::Nothing)
     }
 
     /// Refuses the next frame of a stranger if it is too long, before there is memory for it.
-    fn check_stranger(&self) -> Result<(), Closed> {
-        let most = match self.stranger.as_ref().map(|peer| peer.allowance) {
-            Some(Allowance::Nothing) => STRANGER_FRAME_BYTES_MAX,
+    fn check_unauthenticated_frame(&self) -> Result<(), Closed> {
+        let most = match self.unauthenticated.as_ref().map(|peer| peer.allowance) {
+            Some(Allowance::Nothing) => UNAUTHENTICATED_FRAME_BYTES_MAX,
             Some(Allowance::Reading) => READER_FRAME_BYTES_MAX,
             Some(Allowance::Writing) | None => return Ok(()),
         };
@@ -349,13 +350,13 @@ impl<D: Door> Connection<D> {
 
     /// Whether subscriptions still have to tell the peer that the broker stops.
     fn owes_last_pushes(&self) -> bool {
-        matches!(self.draining, Some(Closed::Stopping)) && self.door.owes_last_pushes()
+        matches!(self.draining, Some(Closed::Stopping)) && self.handler.owes_last_pushes()
     }
 
     /// Whether a request may begin now.
     fn can_begin(&self) -> bool {
         let is_next = match &self.waiting {
-            Some(request) => self.unanswered.admits(self.door.order(request)),
+            Some(request) => self.unanswered.admits(self.handler.order(request)),
             None => self.undecoded,
         };
         is_next && self.takes_requests()
@@ -364,13 +365,14 @@ impl<D: Door> Connection<D> {
     /// Whether there is room for one more request. Requests that a peer sent before it closed are
     /// still carried out.
     fn takes_requests(&self) -> bool {
-        let limits = if self.has_to_log_in() { self.limits.of_stranger() } else { self.limits };
+        let limits =
+            if self.has_to_log_in() { self.limits.before_authentication() } else { self.limits };
         matches!(self.draining, None | Some(Closed::ByPeer))
             && self.paused_until.is_none()
             && self.in_flight.len() < limits.requests_max
             && self.in_flight_bytes + self.send_queue.len_bytes() < limits.memory_bytes_max
             && self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX
-            && (!self.usage.is_over_budget(&self.memory) || self.door.is_node())
+            && (!self.usage.is_over_budget(&self.memory) || self.handler.is_node())
     }
 
     fn count_requests(&mut self) {
@@ -381,19 +383,19 @@ impl<D: Door> Connection<D> {
     /// Begins the requests that were read, in order, as far as the bounds allow.
     async fn begin_requests(&mut self) -> Result<(), Closed> {
         while self.can_begin() {
-            self.check_stranger()?;
+            self.check_unauthenticated_frame()?;
             let Some(request) =
                 self.waiting.take().map_or_else(|| self.decode(), |it| Ok(Some(it)))?
             else {
                 self.undecoded = false;
                 return Ok(());
             };
-            let order = self.door.order(&request);
+            let order = self.handler.order(&request);
             if !self.unanswered.admits(order) {
                 self.waiting = Some(request);
                 return Ok(());
             }
-            let begun = self.door.begin(request).await;
+            let begun = self.handler.begin(request).await;
             let leases = self.intake.take_leases();
             if let Begun::Reply { held_bytes, pending } = begun {
                 let (held_bytes, pending) = holding(held_bytes, pending, leases);
@@ -408,11 +410,11 @@ impl<D: Door> Connection<D> {
 
     /// The next request, if it is admitted and all of it has arrived.
     fn decode(&mut self) -> Result<Option<D::Request>, Closed> {
-        if !self.intake.admits(&mut self.door, &self.buffer.received, &self.memory) {
+        if !self.intake.admits(&mut self.handler, &self.buffer.received, &self.memory) {
             return Ok(None);
         }
-        let request = self.door.decode(&mut self.buffer.received);
-        let request = request.map_err(|Refusal(reason)| Closed::BadFrame(reason))?;
+        let request = self.handler.decode(&mut self.buffer.received);
+        let request = request.map_err(|FramingError(reason)| Closed::BadFrame(reason))?;
         if request.is_some() {
             self.intake.decoded(&mut self.buffer);
         }
@@ -432,7 +434,7 @@ impl<D: Door> Connection<D> {
             }
         }
         if !self.timings.is_empty() {
-            self.door.sends(&self.timings);
+            self.handler.sends(&self.timings);
             self.timings.clear();
         }
     }
@@ -473,7 +475,7 @@ impl<D: Door> Connection<D> {
             biased;
             reason = stop, if self.draining.is_none() => {
                 let is_evicted = matches!(reason, Closed::Evicted);
-                let has_lapsed = is_evicted && self.stranger.is_none();
+                let has_lapsed = is_evicted && self.unauthenticated.is_none();
                 self.draining = Some(if has_lapsed { Closed::Lapsed } else { reason });
             }
             _ = self.ticks.interval.tick() => self.tick()?,
@@ -505,7 +507,7 @@ impl<D: Door> Connection<D> {
             // The socket may have had room for a while, if the broker is busy.
             self.send_queue.send(&mut self.stream, &self.memory.responses)?;
             let checked = self.usage.check_speed(&self.send_queue, &self.memory);
-            return if self.door.is_node() { Ok(()) } else { checked };
+            return if self.handler.is_node() { Ok(()) } else { checked };
         }
         Ok(())
     }
@@ -525,11 +527,12 @@ impl<D: Door> Connection<D> {
     /// Closes a stalled or idle connection and one of a stranger, and frees the buffer of a quiet one.
     fn tick(&mut self) -> Result<(), Closed> {
         self.look_at_rules();
-        let waited = self.stranger.as_ref().map_or(Duration::ZERO, |peer| peer.since.elapsed());
-        if self.has_to_log_in() && waited >= STRANGER_TIMEOUT {
-            return Err(Closed::Stranger);
+        let waited =
+            self.unauthenticated.as_ref().map_or(Duration::ZERO, |peer| peer.since.elapsed());
+        if self.has_to_log_in() && waited >= AUTHENTICATION_TIMEOUT {
+            return Err(Closed::Unauthenticated);
         }
-        if self.memory.uploads.waiting() > 0 && !self.door.is_node() {
+        if self.memory.uploads.waiting() > 0 && !self.handler.is_node() {
             let is_stalled = !self.ticks.received && self.stream.unread_bytes() == 0;
             let patience = self.limits.send_timeout * PATIENCE_SEND_TIMEOUTS;
             self.intake.check_patience(patience, (&self.buffer, is_stalled))?;
@@ -553,7 +556,7 @@ impl<D: Door> Connection<D> {
             && self.paused_until.is_none()
             && !self.intake.is_waiting()
             && self.in_flight.is_empty()
-            && !self.door.has_subscriptions();
+            && !self.handler.has_subscriptions();
         ticks.idle = if idle { ticks.idle + 1 } else { 0 };
         if !received {
             self.buffer.release();

@@ -57,9 +57,9 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
     type Effect: Send + 'static;
     /// What it has to know of the metadata. The host looks at every new image and passes on what
     /// has changed.
-    type Excerpt: Clone + PartialEq + Send + Sync;
+    type MetadataView: Clone + PartialEq + Send + Sync;
 
-    fn excerpt(image: &Image) -> Self::Excerpt;
+    fn metadata_view(image: &Image) -> Self::MetadataView;
 
     fn replay(loader: &mut Self::Loader, offset: Offset, record: &Record) -> Result<(), LoadError>;
 
@@ -74,9 +74,9 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
         false
     }
 
-    /// Whether `excerpt` has everything that such a request names. If not, the coordinator gets
+    /// Whether `metadata_view` has everything that such a request names. If not, the coordinator gets
     /// pending metadata changes before the request.
-    fn is_covered(_request: &Self::Request, _excerpt: &Self::Excerpt) -> bool {
+    fn is_covered(_request: &Self::Request, _metadata_view: &Self::MetadataView) -> bool {
         true
     }
 
@@ -91,7 +91,7 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
 
     fn on_timer(&mut self, now: Now) -> DecisionOf<Self>;
 
-    fn on_excerpt(&mut self, excerpt: &Self::Excerpt) -> DecisionOf<Self>;
+    fn on_metadata_view(&mut self, metadata_view: &Self::MetadataView) -> DecisionOf<Self>;
 }
 
 /// What a broker does for its coordinators.
@@ -116,7 +116,7 @@ pub(crate) struct Start<'a, C: Coordinator> {
     pub(crate) leader_epoch: LeaderEpoch,
     /// Of what it decides.
     pub(crate) first_offset: Offset,
-    pub(crate) excerpt: &'a C::Excerpt,
+    pub(crate) metadata_view: &'a C::MetadataView,
     pub(crate) now: Now,
 }
 

@@ -1,48 +1,27 @@
 //! The Kafka protocol: turns its requests into requests for `service`, and the answers into its
 //! responses.
 //!
-//! Each file below holds the handlers of some APIs; [`KafkaDoor::begin_request`] has a row for each
+//! Each file below holds the handlers of some APIs; [`KafkaHandler::begin_request`] has a row for each
 //! API. Nothing here decides anything about topics, logs or groups. Only this module deals with
 //! what Kafka does differently on the wire: names in place of ids, numbers for errors, -1 for
 //! "none".
 
-mod acls;
+mod admin;
 mod api_versions;
-mod broker_configs;
-mod cluster;
-mod configs;
-mod consumer_group;
 mod coordinator;
-mod create_topics;
-mod credentials;
 mod divergence;
-mod elections;
-mod features;
 mod fetch;
-mod group_admin;
 mod groups;
 mod head;
 mod leaders;
 mod list_offsets;
-mod login;
 mod message_sets;
 mod metadata;
 mod mistakes;
-mod negative_offsets;
-mod offsets;
 mod older;
 mod produce;
-mod producer_id;
-mod quorum;
-mod quotas;
 mod reply;
 mod security;
-mod topic_admin;
-mod topic_batch;
-mod topic_configs;
-mod topic_partitions;
-mod transaction_admin;
-mod transaction_partitions;
 mod transactions;
 
 use std::{
@@ -65,11 +44,23 @@ use tidemark_protocol::{
     messages::{Isolation, MetadataRequest, MetadataResponse, Operation, WantedState},
 };
 
-use self::{login::Incoming, reply::Replier};
+use self::{
+    admin::{
+        cluster, configs, create_topics, elections, features, quorum, quotas, topic_partitions,
+        topics,
+    },
+    groups::{classic, consumer, offsets},
+    reply::Replier,
+    security::{
+        acls, credentials,
+        sasl::{self, Incoming},
+    },
+    transactions::producer_id,
+};
 use crate::{
     access::{Allowance, Caller, Identity, Place},
     broker::Broker,
-    connection::{Begun, Door, Inspection, Order, Pending, Refusal, Reply},
+    connection::{Begun, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply},
     metrics::Timing,
     service::{self, Guarded, HIDDEN, throttle::Reservation},
 };
@@ -81,9 +72,9 @@ const TIMEOUT_MS: u32 = 30_000;
 const NOTHING: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
 
 /// One client connection in the Kafka protocol.
-pub(crate) struct KafkaDoor {
+pub(crate) struct KafkaHandler {
     broker: Guarded,
-    logins: login::Logins,
+    logins: sasl::Logins,
     /// Whether a login may have been decided since the last request.
     may_be_known: bool,
     /// The last client id, in memory of its own.
@@ -104,14 +95,14 @@ struct Context {
     client_id: Option<StrBytes>,
 }
 
-impl KafkaDoor {
+impl KafkaHandler {
     pub(crate) fn new(broker: Arc<Broker>, caller: Caller, is_encrypted: bool) -> Self {
         let is_private = is_encrypted || caller.peer_ip.to_canonical().is_loopback();
         let request_bytes_max =
             usize::try_from(broker.config.max_kafka_request_bytes).unwrap_or(usize::MAX);
         Self {
             broker: Guarded::naming_resources(broker, caller),
-            logins: login::Logins::default(),
+            logins: sasl::Logins::default(),
             may_be_known: false,
             client_id: StrBytes::default(),
             is_private,
@@ -128,7 +119,7 @@ impl KafkaDoor {
         }
         let nothing = decode_request(&mut BytesMut::from(NOTHING), NOTHING.len());
         if let Ok(Some(nothing)) = nothing {
-            drop(login::begin(self, Incoming::Request(nothing)));
+            drop(sasl::begin(self, Incoming::Request(nothing)));
         }
     }
 
@@ -141,36 +132,36 @@ impl KafkaDoor {
             ApiKey::OffsetCommit => self.answer_in_line(request, offsets::commit_offsets).await,
             ApiKey::OffsetFetch => self.answer(request, offsets::fetch_offsets),
             ApiKey::FindCoordinator => self.answer(request, coordinator::find_coordinators),
-            ApiKey::JoinGroup => self.answer_in_line(request, groups::join_group).await,
-            ApiKey::Heartbeat => self.answer_in_line(request, groups::heartbeat).await,
-            ApiKey::LeaveGroup => self.answer_in_line(request, groups::leave_group).await,
-            ApiKey::SyncGroup => self.answer_in_line(request, groups::sync_group).await,
+            ApiKey::JoinGroup => self.answer_in_line(request, classic::join_group).await,
+            ApiKey::Heartbeat => self.answer_in_line(request, classic::heartbeat).await,
+            ApiKey::LeaveGroup => self.answer_in_line(request, classic::leave_group).await,
+            ApiKey::SyncGroup => self.answer_in_line(request, classic::sync_group).await,
             ApiKey::ApiVersions => api_versions::answer(self, &request),
             ApiKey::CreateTopics => self.answer(request, create_topics::create_topics),
-            ApiKey::DeleteTopics => self.answer(request, topic_admin::delete_topics),
-            ApiKey::DeleteRecords => self.answer(request, topic_admin::delete_records),
-            ApiKey::CreatePartitions => self.answer(request, topic_admin::create_partitions),
-            ApiKey::OffsetForLeaderEpoch => self.answer(request, topic_admin::offsets_for_epochs),
-            ApiKey::DescribeGroups => self.answer(request, group_admin::describe_groups),
-            ApiKey::ListGroups => self.answer(request, group_admin::list_groups),
-            ApiKey::DeleteGroups => self.answer(request, group_admin::delete_groups),
-            ApiKey::OffsetDelete => self.answer(request, group_admin::delete_offsets),
+            ApiKey::DeleteTopics => self.answer(request, topics::delete_topics),
+            ApiKey::DeleteRecords => self.answer(request, topics::delete_records),
+            ApiKey::CreatePartitions => self.answer(request, topics::create_partitions),
+            ApiKey::OffsetForLeaderEpoch => self.answer(request, topics::offsets_for_epochs),
+            ApiKey::DescribeGroups => self.answer(request, groups::admin::describe_groups),
+            ApiKey::ListGroups => self.answer(request, groups::admin::list_groups),
+            ApiKey::DeleteGroups => self.answer(request, groups::admin::delete_groups),
+            ApiKey::OffsetDelete => self.answer(request, groups::admin::delete_offsets),
             ApiKey::ConsumerGroupDescribe => {
-                self.answer(request, group_admin::describe_consumer_groups)
+                self.answer(request, groups::admin::describe_consumer_groups)
             }
             ApiKey::ConsumerGroupHeartbeat => {
-                self.answer_in_line(request, consumer_group::heartbeat).await
+                self.answer_in_line(request, consumer::heartbeat).await
             }
-            ApiKey::AddPartitionsToTxn => self.answer(request, transaction_partitions::add),
+            ApiKey::AddPartitionsToTxn => self.answer(request, transactions::partitions::add),
             ApiKey::AddOffsetsToTxn => self.answer(request, transactions::add_offsets),
             ApiKey::EndTxn => self.answer(request, transactions::end_transaction),
             ApiKey::TxnOffsetCommit => self.answer(request, transactions::commit_offsets),
-            ApiKey::DescribeTransactions => self.answer(request, transaction_admin::describe),
-            ApiKey::ListTransactions => self.answer(request, transaction_admin::list),
+            ApiKey::DescribeTransactions => self.answer(request, transactions::admin::describe),
+            ApiKey::ListTransactions => self.answer(request, transactions::admin::list),
             ApiKey::DescribeProducers => {
-                self.answer(request, transaction_admin::describe_producers)
+                self.answer(request, transactions::admin::describe_producers)
             }
-            ApiKey::WriteTxnMarkers => self.answer(request, transaction_admin::write_markers),
+            ApiKey::WriteTxnMarkers => self.answer(request, transactions::admin::write_markers),
             ApiKey::DescribeConfigs => self.answer(request, |context, request| {
                 ready(older::describe_configs(&context, request))
             }),
@@ -277,7 +268,7 @@ fn pending<R: Encodable + HeaderVersion + Message + 'static>(
     Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(reply)) }
 }
 
-impl Door for KafkaDoor {
+impl ProtocolHandler for KafkaHandler {
     type Request = Incoming;
 
     fn frame_lengths(&self) -> RangeInclusive<usize> {
@@ -288,7 +279,7 @@ impl Door for KafkaDoor {
         head::inspect(self, head, frame_bytes)
     }
 
-    fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Incoming>, Refusal> {
+    fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Incoming>, FramingError> {
         if let Some(message) = self.logins.decode(buffer) {
             return message.map(|message| message.map(Incoming::Message));
         }
@@ -298,7 +289,7 @@ impl Door for KafkaDoor {
             }
             let reason = error.to_string();
             self.log_closing(&reason);
-            Refusal(reason)
+            FramingError(reason)
         })?;
         if let Some(id) = request.as_mut().and_then(|request| request.client_id.as_mut()) {
             if *id != self.client_id {
@@ -333,7 +324,7 @@ impl Door for KafkaDoor {
             Incoming::Message(_) => true,
             Incoming::Request(request) => request.api.key == ApiKey::SaslAuthenticate,
         };
-        match login::begin(self, incoming) {
+        match sasl::begin(self, incoming) {
             Ok(begun) => begun,
             Err(request) => self.begin_request(request).await,
         }

@@ -1,7 +1,7 @@
 //! The native protocol: decodes frames into requests for `service`, and encodes the answers.
 //!
 //! Requests that carry payload, or that last longer than their reply, have a file each. All others
-//! are a row in [`NativeDoor::begin_request`]. Nothing here decides anything about topics or logs.
+//! are a row in [`NativeHandler::begin_request`]. Nothing here decides anything about topics or logs.
 
 mod act_for;
 mod cluster;
@@ -37,7 +37,7 @@ use self::{reply::Replier, subscribe::Subscriptions};
 use crate::{
     access::{Allowance, CLUSTER, Caller, Identity, Place},
     broker::Broker,
-    connection::{Begun, Door, Inspection, Order, Pending, Refusal, Reply},
+    connection::{Begun, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply},
     coordinators::markers::write_markers,
     login::Session,
     metrics::Timing,
@@ -45,30 +45,31 @@ use crate::{
     service::{
         Guarded,
         access::{change_access, describe_access},
-        add_partitions::add_partitions,
-        alter_topic::alter_topic,
-        change_broker::change_broker,
-        cluster::quorum_hello,
-        create_topic::create_topic,
-        delete_records::delete_records,
-        delete_topic::delete_topic,
-        describe_broker::describe_broker,
-        describe_log_dirs::describe_log_dirs,
-        describe_replicas::describe_replicas,
-        describe_topic::describe_topic,
-        elect_leaders::elect_leaders,
+        cluster::{
+            change_broker::change_broker,
+            describe_broker::describe_broker,
+            describe_log_dirs::describe_log_dirs,
+            describe_replicas::describe_replicas,
+            elect_leaders::elect_leaders,
+            internode::quorum_hello,
+            plan_moves::plan_moves,
+            quorum::{
+                change_quorum, change_quorum_anywhere, describe_with_levels,
+                describe_with_levels_anywhere,
+            },
+            reassign_partitions::reassign_partitions,
+        },
         find_coordinator::find_coordinator,
         groups::{administer, inspect, lag, offsets, seek},
         init_producer_id::init_producer_id,
         list_offsets::list_offsets,
         metadata::metadata,
-        plan_moves::plan_moves,
-        quorum::{
-            change_quorum, change_quorum_anywhere, describe_with_levels,
-            describe_with_levels_anywhere,
-        },
-        reassign_partitions::reassign_partitions,
         throttle::Reservation,
+        topics::{
+            add_partitions::add_partitions, alter_topic::alter_topic, create_topic::create_topic,
+            delete_records::delete_records, delete_topic::delete_topic,
+            describe_topic::describe_topic,
+        },
         transactions::{
             end_transaction,
             inspect::{
@@ -85,7 +86,7 @@ use crate::{
 const CANCELLABLE_KEPT_MAX: usize = 64;
 
 /// One client connection in the native protocol.
-pub(crate) struct NativeDoor {
+pub(crate) struct NativeHandler {
     broker: Guarded,
     session: Session,
     decoder: FrameDecoder,
@@ -111,7 +112,7 @@ pub(crate) struct NativeDoor {
     pub(crate) admitted: Admitted,
 }
 
-impl Drop for NativeDoor {
+impl Drop for NativeHandler {
     fn drop(&mut self) {
         if self.has_heartbeats
             && let Some(local) = self.broker.control.local()
@@ -121,7 +122,7 @@ impl Drop for NativeDoor {
     }
 }
 
-impl NativeDoor {
+impl NativeHandler {
     /// `pushes`: where subscriptions send their frames.
     pub(crate) fn new(broker: Arc<Broker>, caller: Caller, pushes: mpsc::Sender<Reply>) -> Self {
         let max_frame_bytes = usize::try_from(broker.config.max_frame_bytes).unwrap_or(usize::MAX);
@@ -186,7 +187,7 @@ impl NativeDoor {
             Api::AlterTopic => self.answer(&frame, received_at, alter_topic),
             Api::AddPartitions => self.answer(&frame, received_at, add_partitions),
             Api::Metadata => self.answer_now(&frame, received_at, |request: MetadataRequest| {
-                if self.broker.is_stranger() {
+                if self.broker.is_unauthenticated() {
                     return Err(self.broker.caller().refusal(Operation::Describe, CLUSTER));
                 }
                 Ok(metadata(&self.broker, &request))
@@ -351,7 +352,7 @@ impl NativeDoor {
     }
 }
 
-impl Door for NativeDoor {
+impl ProtocolHandler for NativeHandler {
     type Request = Frame;
 
     fn frame_lengths(&self) -> RangeInclusive<usize> {
@@ -362,10 +363,10 @@ impl Door for NativeDoor {
         head::inspect(self, head, frame_bytes)
     }
 
-    fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, Refusal> {
-        match self.decoder.decode(buffer).map_err(|error| Refusal(error.to_string()))? {
+    fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, FramingError> {
+        match self.decoder.decode(buffer).map_err(|error| FramingError(error.to_string()))? {
             Some(Frame { kind: kind @ (FrameKind::Response | FrameKind::Push), .. }) => {
-                Err(Refusal(format!("a client sent a {kind:?} frame")))
+                Err(FramingError(format!("a client sent a {kind:?} frame")))
             }
             frame => Ok(frame),
         }

@@ -3,18 +3,7 @@
 //! encoded.
 
 pub(crate) mod access;
-pub(crate) mod add_partitions;
-pub(crate) mod alter_topic;
-pub(crate) mod change_broker;
 pub(crate) mod cluster;
-pub(crate) mod create_topic;
-pub(crate) mod delete_records;
-pub(crate) mod delete_topic;
-pub(crate) mod describe_broker;
-pub(crate) mod describe_log_dirs;
-pub(crate) mod describe_replicas;
-pub(crate) mod describe_topic;
-pub(crate) mod elect_leaders;
 pub(crate) mod fetch;
 pub(crate) mod find_coordinator;
 pub(crate) mod groups;
@@ -23,13 +12,11 @@ pub(crate) mod init_producer_id;
 pub(crate) mod list_offsets;
 pub(crate) mod metadata;
 pub(crate) mod offset_for_epoch;
-pub(crate) mod plan_moves;
 pub(crate) mod produce;
-pub(crate) mod quorum;
-pub(crate) mod reassign_partitions;
 pub(crate) mod record_times;
 pub(crate) mod subscribe;
 pub(crate) mod throttle;
+pub(crate) mod topics;
 pub(crate) mod transactions;
 pub(crate) mod validate;
 

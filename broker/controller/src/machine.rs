@@ -7,17 +7,17 @@
 //! that it may not know every committed entry. Time, messages and requests are arguments; the only
 //! I/O is that of the quorum, on its disk.
 //!
-//! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `levels`, `upkeep`,
+//! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `levels`, `maintenance`,
 //! [`refusal`].
 
 mod audit;
 pub mod event;
 mod heartbeat;
 mod levels;
+mod maintenance;
 mod pending;
 pub mod refusal;
 mod sessions;
-mod upkeep;
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -28,10 +28,10 @@ use self::{
     audit::unclean_elections,
     event::{CommittedAnswer, ControllerConfig, ControllerEffect, ControllerEvent, Token},
     levels::ControllerReports,
+    maintenance::Maintenance,
     pending::{Pending, PendingAnswer},
     refusal::{not_controller, not_proposed},
     sessions::Sessions,
-    upkeep::Upkeep,
 };
 use crate::{
     command::{Answer, Command, RegisterBroker},
@@ -74,7 +74,7 @@ struct Active {
     pending: Pending,
     sessions: Sessions,
     reports: ControllerReports,
-    upkeep: Upkeep,
+    maintenance: Maintenance,
 }
 
 /// Commits of one step that are not published yet. Images are published before the answers that
@@ -183,7 +183,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
                     let event = QuorumEvent::TransferLeadership { to: None };
                     self.step_quorum(now_ms, event, effects);
                 }
-                self.run_upkeep(now_ms);
+                self.run_maintenance(now_ms);
             }
         }
     }
@@ -489,7 +489,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             pending: Pending::default(),
             sessions,
             reports: ControllerReports::new(now_ms),
-            upkeep: Upkeep::new(now_ms, &self.config),
+            maintenance: Maintenance::new(now_ms, &self.config),
         });
     }
 

@@ -41,7 +41,7 @@ pub(crate) struct Places {
 struct Taken {
     next: u64,
     /// Of clients that have not logged in, by address and in the order in which they came.
-    strangers: HashMap<IpAddr, BTreeMap<u64, Shutdown>>,
+    unauthenticated: HashMap<IpAddr, BTreeMap<u64, Shutdown>>,
     /// Of the others.
     known: HashMap<u64, (Identity, Shutdown)>,
     /// When the log last had that strangers are sent away.
@@ -82,14 +82,14 @@ impl Places {
         let mut taken = lock(&self.taken);
         let number = taken.next;
         taken.next += 1;
-        taken.strangers.entry(address).or_default().insert(number, leave);
+        taken.unauthenticated.entry(address).or_default().insert(number, leave);
         Place { taken: Arc::clone(&self.taken), address, number }
     }
 
     /// Sends a stranger away, if there is one.
     pub(crate) fn make_room(&self) -> bool {
         let mut taken = lock(&self.taken);
-        let most = taken.strangers.iter_mut().max_by_key(|(_, of_address)| of_address.len());
+        let most = taken.unauthenticated.iter_mut().max_by_key(|(_, of_address)| of_address.len());
         let Some((address, of_address)) = most else { return false };
         let (address, count) = (*address, of_address.len());
         let Some((number, leave)) = of_address.pop_first() else { return false };
@@ -154,15 +154,15 @@ impl Drop for Place {
 
 impl Taken {
     fn take_out(&mut self, place: &Place) -> Option<Shutdown> {
-        let of_address = self.strangers.get_mut(&place.address);
-        let stranger = of_address.and_then(|of_address| of_address.remove(&place.number));
+        let of_address = self.unauthenticated.get_mut(&place.address);
+        let unauthenticated = of_address.and_then(|of_address| of_address.remove(&place.number));
         self.forget_if_empty(place.address);
-        stranger.or_else(|| self.known.remove(&place.number).map(|(_, leave)| leave))
+        unauthenticated.or_else(|| self.known.remove(&place.number).map(|(_, leave)| leave))
     }
 
     fn forget_if_empty(&mut self, address: IpAddr) {
-        if self.strangers.get(&address).is_some_and(BTreeMap::is_empty) {
-            self.strangers.remove(&address);
+        if self.unauthenticated.get(&address).is_some_and(BTreeMap::is_empty) {
+            self.unauthenticated.remove(&address);
         }
     }
 }
@@ -204,6 +204,9 @@ mod tests {
         assert!(!places.make_room() && !crowd[1].1.has_started(), "no stranger is left");
         drop((crowd, alone));
         let taken = lock(&places.taken);
-        assert!(taken.strangers.is_empty() && taken.known.is_empty(), "nothing is kept of them");
+        assert!(
+            taken.unauthenticated.is_empty() && taken.known.is_empty(),
+            "nothing is kept of them"
+        );
     }
 }

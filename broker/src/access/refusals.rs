@@ -29,7 +29,7 @@ pub(crate) struct Refusals(Mutex<Kept>);
 
 #[derive(Debug, Default)]
 struct Kept {
-    seen: BTreeMap<Refusal, Seen>,
+    seen: BTreeMap<Denial, Seen>,
     /// When the log's present interval began, and the lines that it has had since.
     lines: Option<(Instant, u32)>,
     /// Kinds of requests that make no sense, and when the log had one.
@@ -38,7 +38,7 @@ struct Kept {
 
 /// Who wanted to do what.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Refusal {
+struct Denial {
     user: String,
     operation: Operation,
     resource: ResourceKind,
@@ -66,7 +66,7 @@ impl Refusals {
         let user = caller.identity.name().unwrap_or(ANONYMOUS).to_owned();
         let name = name.chars().take(NAME_CHARS_MAX).collect();
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let refusal = Refusal { user, operation, resource, name };
+        let refusal = Denial { user, operation, resource, name };
         if kept.seen.len() >= KEPT_MAX && !kept.seen.contains_key(&refusal) {
             let oldest = kept.seen.iter().min_by_key(|(_, seen)| seen.last_ms);
             let oldest = oldest.map(|(refusal, _)| refusal.clone());

@@ -13,7 +13,9 @@ use bytes::BytesMut;
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time::Instant;
 
-use super::{Closed, Door, Inspection, LENGTH_FIELD_BYTES, claimed_bytes, read_buffer::ReadBuffer};
+use super::{
+    Closed, Inspection, LENGTH_FIELD_BYTES, ProtocolHandler, claimed_bytes, read_buffer::ReadBuffer,
+};
 use crate::memory::{Claim, Lease, Memory};
 
 /// A client that delivers this much of its request within [`PROBE_TIME`] may use the pool for fast uploads. It fits into a
@@ -68,22 +70,24 @@ impl Intake {
     /// Whether the door may decode now. It never has to enlarge the buffer then.
     pub(super) fn admits(
         &mut self,
-        door: &mut impl Door,
+        handler: &mut impl ProtocolHandler,
         received: &BytesMut,
         memory: &Memory,
     ) -> bool {
         if let Step::Head = self.step {
             let Some(claimed) = claimed_bytes(received) else { return false };
-            if !door.frame_lengths().contains(&claimed) {
+            if !handler.frame_lengths().contains(&claimed) {
                 // The door words the refusal.
                 return true;
             }
             self.frame_bytes = LENGTH_FIELD_BYTES + claimed;
             let head = &received[..self.frame_bytes.min(received.len())];
-            self.step = match door.inspect(head, self.frame_bytes) {
+            self.step = match handler.inspect(head, self.frame_bytes) {
                 Inspection::Incomplete if head.len() < self.frame_bytes => return false,
                 Inspection::Throttled(turn) => Step::AwaitsQuota(turn),
-                Inspection::LargeResponse if memory.responses.is_exhausted() && !door.is_node() => {
+                Inspection::LargeResponse
+                    if memory.responses.is_exhausted() && !handler.is_node() =>
+                {
                     let bytes = memory.responses.capacity_bytes() / LARGE_RESPONSES_MAX;
                     Step::AwaitsResponseMemory(memory.responses.claim(bytes))
                 }
@@ -109,7 +113,7 @@ impl Intake {
         &mut self,
         buffer: &mut ReadBuffer,
         may_borrow: bool,
-        door: &impl Door,
+        handler: &impl ProtocolHandler,
         memory: &Memory,
     ) -> bool {
         if !matches!(self.step, Step::Body) || buffer.received.capacity() >= self.frame_bytes {
@@ -118,7 +122,7 @@ impl Intake {
         if buffer.fit(self.frame_bytes, may_borrow) {
             return true;
         }
-        if door.is_node() {
+        if handler.is_node() {
             self.begin_upload(memory.replication.charge(self.frame_bytes), false, buffer);
             return true;
         }

@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{
-    door::Reply,
+    handler::Reply,
     stream::{ENCRYPTED_BYTES_MAX, Stream, TlsSession},
 };
 use crate::memory::{Lease, Pool};

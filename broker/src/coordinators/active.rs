@@ -172,8 +172,8 @@ impl<C: Coordinator> ActiveCoordinator<C> {
         self.take(decision);
     }
 
-    pub(crate) fn on_excerpt(&mut self, excerpt: &C::Excerpt) {
-        let decision = self.machine.on_excerpt(excerpt);
+    pub(crate) fn on_metadata_view(&mut self, metadata_view: &C::MetadataView) {
+        let decision = self.machine.on_metadata_view(metadata_view);
         self.take(decision);
     }
 

@@ -21,11 +21,11 @@ impl Coordinator for GroupCoordinator {
     type Request = GroupRequest;
     type Response = GroupResponse;
     type Effect = GroupEffect;
-    type Excerpt = Arc<Topics>;
+    type MetadataView = Arc<Topics>;
 
-    fn excerpt(image: &Image) -> Arc<Topics> {
+    fn metadata_view(image: &Image) -> Arc<Topics> {
         let racks = image.brokers().any(|node| node.rack.is_some());
-        let topics: Topics = image.topics().map(|topic| excerpt_of(image, topic, racks)).collect();
+        let topics: Topics = image.topics().map(|topic| topic_view(image, topic, racks)).collect();
         let topics = topics.with_first_release(image.first_release_broker().is_some());
         Arc::new(topics.with_readers(readers(image.access())))
     }
@@ -41,7 +41,7 @@ impl Coordinator for GroupCoordinator {
         loader.finish(
             start.first_offset,
             start.config.clone(),
-            Arc::clone(start.excerpt),
+            Arc::clone(start.metadata_view),
             start.now,
         )
     }
@@ -75,8 +75,8 @@ impl Coordinator for GroupCoordinator {
         self.on_timer(now)
     }
 
-    fn on_excerpt(&mut self, excerpt: &Arc<Topics>) -> DecisionOf<Self> {
-        self.on_topics(Arc::clone(excerpt))
+    fn on_metadata_view(&mut self, metadata_view: &Arc<Topics>) -> DecisionOf<Self> {
+        self.on_topics(Arc::clone(metadata_view))
     }
 }
 
@@ -146,7 +146,7 @@ pub(crate) fn assigned(
     ids.filter(|id| image.partition(*id).is_some()).collect()
 }
 
-fn excerpt_of(image: &Image, topic: &tidemark_controller::Topic, racks: bool) -> Topic {
+fn topic_view(image: &Image, topic: &tidemark_controller::Topic, racks: bool) -> Topic {
     let rack_of = |id: &u32| image.broker(*id).and_then(|node| node.rack.clone());
     let of_partition = |partition: &Arc<tidemark_controller::Partition>| {
         partition.replicas.iter().filter_map(rack_of).collect::<BTreeSet<_>>()

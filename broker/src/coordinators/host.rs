@@ -32,7 +32,7 @@ const RELOAD_PAUSE_MS: u64 = 100;
 pub(super) const RELOAD_PAUSE_MAX_MS: u64 = 3_000;
 /// Time from a change of the metadata until coordinators learn of it, so that a burst of changes
 /// costs one look.
-const EXCERPT_PAUSE_MS: u64 = 50;
+const METADATA_PAUSE_MS: u64 = 50;
 /// How often to look for partitions whose logs were opened without a change of the metadata.
 const LOOK_INTERVAL_MS: u64 = 1_000;
 
@@ -41,9 +41,9 @@ pub(crate) struct Host<C: Coordinator> {
     slots: Vec<Slot<C>>,
     /// Notes which partitions have changed, by their index.
     waiter: Arc<Waiter>,
-    excerpt: Option<C::Excerpt>,
+    metadata_view: Option<C::MetadataView>,
     /// When to look at newer metadata.
-    excerpt_due_ms: Option<u64>,
+    metadata_due_ms: Option<u64>,
     next_look_ms: u64,
     actions: Vec<Action<C>>,
 }
@@ -131,8 +131,8 @@ impl<C: Coordinator> Host<C> {
         Self {
             slots: Vec::new(),
             waiter,
-            excerpt: None,
-            excerpt_due_ms: None,
+            metadata_view: None,
+            metadata_due_ms: None,
             next_look_ms: 0,
             actions: Vec::new(),
         }
@@ -145,7 +145,7 @@ impl<C: Coordinator> Host<C> {
 
     /// The newest metadata has changed.
     pub(crate) fn metadata_changed(&mut self, now: Now) {
-        self.excerpt_due_ms.get_or_insert(now.mono_ms + EXCERPT_PAUSE_MS);
+        self.metadata_due_ms.get_or_insert(now.mono_ms + METADATA_PAUSE_MS);
     }
 
     /// Partitions have come to this broker or have left it.
@@ -225,8 +225,8 @@ impl<C: Coordinator> Host<C> {
                 self.look_at(now, at);
             }
         }
-        if self.excerpt_due_ms.is_some_and(|due_ms| now.mono_ms >= due_ms) {
-            self.excerpt_due_ms = None;
+        if self.metadata_due_ms.is_some_and(|due_ms| now.mono_ms >= due_ms) {
+            self.metadata_due_ms = None;
             self.pass_on_metadata(around.image);
         }
         for at in 0..self.slots.len() {
@@ -251,7 +251,7 @@ impl<C: Coordinator> Host<C> {
             | State::Broken { .. } => None,
         });
         let parked = self.slots.iter().filter_map(|slot| Some(slot.parked.front()?.until_ms));
-        due_ms.chain(parked).chain(self.excerpt_due_ms).fold(self.next_look_ms, u64::min)
+        due_ms.chain(parked).chain(self.metadata_due_ms).fold(self.next_look_ms, u64::min)
     }
 
     /// Ends all coordinators; their clients get `why`.
@@ -378,8 +378,8 @@ impl<C: Coordinator> Host<C> {
                 slot.state = State::Serving(Box::new(active));
                 slot.instance += 1;
                 // The metadata may have changed while the log was read.
-                self.excerpt = None;
-                self.excerpt_due_ms = Some(now.mono_ms);
+                self.metadata_view = None;
+                self.metadata_due_ms = Some(now.mono_ms);
             }
             Err(Unloadable::ForNow(failure)) => {
                 if slot.failures == 0 {
@@ -466,16 +466,16 @@ impl<C: Coordinator> Host<C> {
         if !self.slots.iter().any(|slot| matches!(slot.state, State::Serving(_))) {
             return;
         }
-        let excerpt = C::excerpt(image);
-        if self.excerpt.as_ref() == Some(&excerpt) {
+        let metadata_view = C::metadata_view(image);
+        if self.metadata_view.as_ref() == Some(&metadata_view) {
             return;
         }
         for slot in &mut self.slots {
             if let State::Serving(active) = &mut slot.state {
-                active.on_excerpt(&excerpt);
+                active.on_metadata_view(&metadata_view);
             }
         }
-        self.excerpt = Some(excerpt);
+        self.metadata_view = Some(metadata_view);
     }
 
     /// Has what was decided appended, and gives out what needs no record.

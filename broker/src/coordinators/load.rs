@@ -85,14 +85,14 @@ impl<C: Coordinator> Replay<C> {
     pub(crate) fn finish(
         self,
         config: &C::Config,
-        excerpt: &C::Excerpt,
+        metadata_view: &C::MetadataView,
         now: Now,
         took: Duration,
     ) -> Result<Loaded<C>, Unloadable> {
         let Load { view, leader_epoch } = self.load;
         view.leader_epoch(Some(leader_epoch))?;
         let first_offset = active::first_offset(self.next_offset);
-        let start = Start { config, leader_epoch, first_offset, excerpt, now };
+        let start = Start { config, leader_epoch, first_offset, metadata_view, now };
         let (machine, first) = C::finish(self.loader, start)?;
         Ok(Loaded { machine, first, records: self.records, took })
     }

@@ -203,8 +203,8 @@ async fn read<C: CarryOut>(node: &Arc<Node>, load: Load) -> Outcome<C> {
     }
     let beside = Arc::clone(node);
     let finish = move || {
-        let (config, excerpt) = (C::config(&beside), C::excerpt(&beside.image()));
-        replay.finish(&config, &excerpt, now(&beside), beside.clock.since(began))
+        let (config, metadata_view) = (C::config(&beside), C::metadata_view(&beside.image()));
+        replay.finish(&config, &metadata_view, now(&beside), beside.clock.since(began))
     };
     node.cold_reads.run(finish).await?
 }

@@ -46,9 +46,9 @@ impl Coordinator for Counter {
     type Request = ();
     type Response = Offset;
     type Effect = Offset;
-    type Excerpt = ();
+    type MetadataView = ();
 
-    fn excerpt(_image: &Image) {}
+    fn metadata_view(_image: &Image) {}
 
     fn replay(
         loader: &mut Vec<ThreadId>,
@@ -77,7 +77,7 @@ impl Coordinator for Counter {
         self.decide(None)
     }
 
-    fn on_excerpt(&mut self, _excerpt: &()) -> DecisionOf<Self> {
+    fn on_metadata_view(&mut self, _metadata_view: &()) -> DecisionOf<Self> {
         self.decide(None)
     }
 }

@@ -39,9 +39,9 @@ impl Coordinator for TransactionCoordinator {
     type Response = TransactionResponse;
     type Effect = TransactionEffect;
     /// It knows nothing of the metadata.
-    type Excerpt = ();
+    type MetadataView = ();
 
-    fn excerpt(_image: &Image) {}
+    fn metadata_view(_image: &Image) {}
 
     fn replay(
         loader: &mut TransactionLoader,
@@ -69,7 +69,7 @@ impl Coordinator for TransactionCoordinator {
     }
 
     /// Comes once, when it begins to serve: producer ids are asked for before they are needed.
-    fn on_excerpt(&mut self, _excerpt: &()) -> DecisionOf<Self> {
+    fn on_metadata_view(&mut self, _metadata_view: &()) -> DecisionOf<Self> {
         self.on_start()
     }
 }

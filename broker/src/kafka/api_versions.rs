@@ -6,7 +6,7 @@ use tidemark_protocol::kafka::{
     messages::{ApiVersionsResponse, api_versions_response::ApiVersion},
 };
 
-use super::{KafkaDoor, features, reply::Replier};
+use super::{KafkaHandler, admin::features, reply::Replier};
 use crate::connection::{Begun, Pending};
 
 /// The first version whose response lists cluster features.
@@ -14,13 +14,13 @@ const WITH_FEATURES: i16 = 3;
 
 /// Answers at once. A client that asks in an unknown, newer version gets the error in version 0,
 /// whatever its request says, and asks again (KIP-511).
-pub(super) fn answer(door: &KafkaDoor, request: &Request) -> Begun {
+pub(super) fn answer(handler: &KafkaHandler, request: &Request) -> Begun {
     if let Some((cluster, node)) = request.meant_node()
-        && (cluster, u32::try_from(node)) != (&*door.broker.cluster_id, Ok(door.broker.id))
+        && (cluster, u32::try_from(node)) != (&*handler.broker.cluster_id, Ok(handler.broker.id))
     {
         // Another node has got the address. The client begins anew at its first ones.
         let code = ResponseError::RebootstrapRequired.code();
-        return reply(door, request, &ApiVersionsResponse::default().with_error_code(code));
+        return reply(handler, request, &ApiVersionsResponse::default().with_error_code(code));
     }
     let listed = |api: &&Api| request.is_served || api.key == request.api.key;
     let mut response = ApiVersionsResponse::default();
@@ -32,11 +32,11 @@ pub(super) fn answer(door: &KafkaDoor, request: &Request) -> Begun {
         response.finalized_features = features::finalized();
         response.finalized_features_epoch = 0;
     }
-    reply(door, request, &response)
+    reply(handler, request, &response)
 }
 
-fn reply(door: &KafkaDoor, request: &Request, response: &ApiVersionsResponse) -> Begun {
-    let reply = Replier::new(&door.broker, request).reply(response);
+fn reply(handler: &KafkaHandler, request: &Request, response: &ApiVersionsResponse) -> Begun {
+    let reply = Replier::new(&handler.broker, request).reply(response);
     Begun::Reply { held_bytes: request.wire_bytes, pending: Pending::Ready(reply) }
 }
 

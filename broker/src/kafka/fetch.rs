@@ -17,7 +17,7 @@ use tidemark_protocol::{
 use tidemark_storage::disk::FileSlice;
 
 use super::{
-    Context, KafkaDoor, code_by_id, divergence, isolation,
+    Context, KafkaHandler, code_by_id, divergence, isolation,
     leaders::Leaders,
     message_sets, milliseconds, partition,
     reply::{Replier, refused},
@@ -29,7 +29,7 @@ use crate::{
     metrics::Protocol,
     service::{
         Guarded,
-        fetch::{Source, fetch_from},
+        fetch::{ReadFrom, fetch_from},
         throttle::FetchThrottle,
     },
 };
@@ -41,13 +41,13 @@ const WITH_MAX_BYTES: i16 = 3;
 /// The replica id with which `kafka-replica-verification` reads followers.
 const DEBUGGING_CONSUMER: i32 = -2;
 
-pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
-    let replier = Replier::new(&door.broker, &request);
+pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Begun {
+    let replier = Replier::new(&handler.broker, &request);
     let header @ (version, _) = (request.version, request.correlation);
-    let (held_bytes, context) = (request.wire_bytes, door.context(&request));
+    let (held_bytes, context) = (request.wire_bytes, handler.context(&request));
     let request: FetchRequest = match request.decode() {
         Ok(request) => request,
-        Err(error) => return door.closing(error.to_string()),
+        Err(error) => return handler.closing(error.to_string()),
     };
     if request.session_id != 0 && request.session_epoch > 0 {
         // It is another broker's that had this address. Told so, the client names all partitions.
@@ -117,10 +117,10 @@ pub(super) fn begin(door: &KafkaDoor, request: Request) -> Begun {
     Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
 }
 
-fn source(request: &FetchRequest) -> Source {
+fn source(request: &FetchRequest) -> ReadFrom {
     // The field has moved in version 15.
     let ids = [*request.replica_id, *request.replica_state.replica_id];
-    if ids.contains(&DEBUGGING_CONSUMER) { Source::AnyReplica } else { Source::Leader }
+    if ids.contains(&DEBUGGING_CONSUMER) { ReadFrom::AnyReplica } else { ReadFrom::Leader }
 }
 
 /// The slices of a response, in which records have their files again, so that they can be sent from

@@ -2,25 +2,25 @@
 
 use tidemark_protocol::kafka::messages::ApiKey;
 
-use super::KafkaDoor;
+use super::KafkaHandler;
 use crate::{connection::Inspection, service::throttle::reserve_produce};
 
 /// Length, API key, version, correlation id, and the length of the client id: the same in every header version.
 const FIXED_BYTES: usize = 14;
 
-pub(super) fn inspect(door: &mut KafkaDoor, head: &[u8], frame_bytes: usize) -> Inspection {
+pub(super) fn inspect(handler: &mut KafkaHandler, head: &[u8], frame_bytes: usize) -> Inspection {
     let Some((&[_, _, _, _, key_high, key_low, .., id_high, id_low], rest)) =
         head.split_first_chunk::<FIXED_BYTES>()
     else {
         return Inspection::Incomplete;
     };
     match ApiKey::try_from(i16::from_be_bytes([key_high, key_low])) {
-        Ok(ApiKey::Produce) if door.broker.has_quotas() => {
+        Ok(ApiKey::Produce) if handler.broker.has_quotas() => {
             // A length of -1 means that there is no client id.
             let id_bytes = usize::try_from(i16::from_be_bytes([id_high, id_low])).unwrap_or(0);
             let Some(client_id) = rest.get(..id_bytes) else { return Inspection::Incomplete };
             let client_id = String::from_utf8_lossy(client_id);
-            reserve_produce(&door.broker, &client_id, frame_bytes, &mut door.reservation)
+            reserve_produce(&handler.broker, &client_id, frame_bytes, &mut handler.reservation)
                 .map_or(Inspection::Plain, Inspection::Throttled)
         }
         Ok(

@@ -18,7 +18,7 @@ use crate::{
     service::{
         Guarded,
         fetch::{self, Fetched},
-        produce::Share,
+        produce::PartitionData,
         throttle::FetchThrottle,
         validate::Expansion,
     },
@@ -33,11 +33,11 @@ const FETCH_WITH_MAGIC_1: i16 = 2;
 /// set is malformed, and why. Those are refused like every partition without a batch.
 pub(super) async fn convert_produced(
     broker: &Guarded,
-    shares: &mut [Share],
+    partition_data: &mut [PartitionData],
 ) -> Vec<(usize, Failure)> {
     let mut malformed = Vec::new();
-    for (place, share) in shares.iter_mut().enumerate() {
-        let set = std::mem::take(&mut share.batches);
+    for (place, data) in partition_data.iter_mut().enumerate() {
+        let set = std::mem::take(&mut data.batches);
         let limit_bytes = Expansion::inline(&broker.memory, set.len()).limit_bytes();
         let mut outcome = Ok(to_batch_within(set.clone(), limit_bytes));
         if matches!(&outcome, Ok(Err(error)) if error.exceeds_decompression_limit()) {
@@ -51,7 +51,7 @@ pub(super) async fn convert_produced(
                 .await;
         }
         match outcome {
-            Ok(Ok(batch)) => share.batches = batch,
+            Ok(Ok(batch)) => data.batches = batch,
             Ok(Err(error)) => {
                 malformed.push((place, Failure::new(error.code(), error.to_string())));
             }

@@ -18,8 +18,10 @@ use tidemark_protocol::{
 use uuid::Uuid;
 
 use super::{Context, reply::refused, security};
-use crate::access::CLUSTER;
-use crate::service::{self, create_topic::create_topic, metadata};
+use crate::{
+    access::CLUSTER,
+    service::{self, metadata, topics::create_topic::create_topic},
+};
 
 /// Longest wait for a topic that the request creates.
 const CREATE_TIMEOUT_MS: u32 = 10_000;

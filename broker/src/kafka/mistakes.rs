@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use tidemark_protocol::{ErrorCode, kafka::messages::ApiKey};
 
-use super::{Context, groups::shown};
+use super::{Context, groups::classic::shown};
 
 /// Whether an error says that the request is malformed, or asks for what can never be. Other errors
 /// belong to everyday work: a leader has moved, a topic is not there yet.

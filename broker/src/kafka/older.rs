@@ -2,7 +2,7 @@
 
 use tidemark_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
-use super::{Context, configs};
+use super::{Context, admin::configs};
 
 /// The first version that names the source of a setting. Before it the same byte says whether the
 /// value is the default.

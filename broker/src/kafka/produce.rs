@@ -13,7 +13,7 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Context, KafkaDoor, code_by_id,
+    Context, KafkaHandler, code_by_id,
     leaders::Leaders,
     message_sets, milliseconds, mistakes,
     reply::{Replier, refused},
@@ -25,7 +25,7 @@ use crate::{
     metrics::Protocol,
     service::{
         Guarded,
-        produce::{self, Outcome, PerPartition, Produce, Share, is_authorized},
+        produce::{self, Outcome, PartitionData, PerPartition, Produce, is_authorized},
         throttle::ProduceCharge,
     },
 };
@@ -37,24 +37,26 @@ const WITH_TOPIC_IDS: i16 = 13;
 /// The version from which on every transaction has an epoch of its own (KIP-890).
 const WITH_EPOCH_PER_TRANSACTION: i16 = 12;
 
-pub(super) async fn begin(door: &mut KafkaDoor, request: Request) -> Begun {
-    let replier = Replier::new(&door.broker, &request);
+pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Begun {
+    let replier = Replier::new(&handler.broker, &request);
     let (header, held_bytes) = ((request.version, request.correlation), request.wire_bytes);
-    let (context, image) = (door.context(&request), door.broker.image());
-    let reservation = door.reservation.take();
-    let (terms, topics, mut shares) = read(&door.broker, &image, &request);
+    let (context, image) = (handler.context(&request), handler.broker.image());
+    let reservation = handler.reservation.take();
+    let (terms, topics, mut partition_data) = read(&handler.broker, &image, &request);
     let Some(acks) = acks(terms.acks) else {
         let code = ResponseError::InvalidRequiredAcks.code();
         mistakes::log(&context, ApiKey::Produce, code, &"acks is -1, 0 or 1");
-        let refusals = shares.iter().map(|it| ProducedPartition::failed(index(it.partition), code));
+        let refusals =
+            partition_data.iter().map(|it| ProducedPartition::failed(index(it.partition), code));
         let answer = ProduceAnswer::new(header, &topics, refusals).finish(0, &[]);
         return Begun::Reply { held_bytes, pending: Pending::Ready(replier.whole(answer)) };
     };
     let charge =
-        ProduceCharge::new((&door.broker, &image), context.quota_id(), held_bytes, reservation);
+        ProduceCharge::new((&handler.broker, &image), context.quota_id(), held_bytes, reservation);
     let mut malformed = Vec::new();
     if request.version < message_sets::PRODUCE_WITH_BATCHES {
-        malformed = Box::pin(message_sets::convert_produced(&door.broker, &mut shares)).await;
+        malformed =
+            Box::pin(message_sets::convert_produced(&handler.broker, &mut partition_data)).await;
     }
     let produce = Produce {
         acks,
@@ -64,9 +66,9 @@ pub(super) async fn begin(door: &mut KafkaDoor, request: Request) -> Begun {
         transactional_id: terms.transactional_id.map(Into::into),
         keeps_epoch: request.version < WITH_EPOCH_PER_TRANSACTION,
         received_at: replier.received_at,
-        shares,
+        partition_data,
     };
-    let mut producing = produce::begin(&door.broker, image, produce).await;
+    let mut producing = produce::begin(&handler.broker, image, produce).await;
     let pending = async move {
         let mut outcomes = producing.outcomes().await;
         let pause = charge.settle(&context.broker, || is_authorized(&outcomes));
@@ -92,8 +94,9 @@ fn read<'r>(
     broker: &Guarded,
     image: &Image,
     request: &'r Request,
-) -> (Terms<'r>, SmallVec<[ProducedTopic; 1]>, PerPartition<Share>) {
-    let (mut topics, mut shares, mut topic) = (SmallVec::new(), PerPartition::new(), TopicId::ZERO);
+) -> (Terms<'r>, SmallVec<[ProducedTopic; 1]>, PerPartition<PartitionData>) {
+    let (mut topics, mut partition_data, mut topic) =
+        (SmallVec::new(), PerPartition::new(), TopicId::ZERO);
     let terms = request.read_produce(|entry| match entry {
         Entry::Topic(next) => {
             topic = match &next.key {
@@ -105,10 +108,10 @@ fn read<'r>(
         Entry::Partition { index, records: batches } => {
             // A negative number becomes one that no partition has, and the answer gets it back.
             let partition = TopicPartition { topic_id: topic, partition: index.cast_unsigned() };
-            shares.push(Share { partition, leader_epoch: None, batches });
+            partition_data.push(PartitionData { partition, leader_epoch: None, batches });
         }
     });
-    (terms, topics, shares)
+    (terms, topics, partition_data)
 }
 
 fn index(partition: TopicPartition) -> i32 {

@@ -1,6 +1,10 @@
 //! What a client may do with a resource, and delegation tokens: there are none, so clients and tools
 //! hear what a Kafka without them says.
 
+pub(super) mod acls;
+pub(super) mod credentials;
+pub(super) mod sasl;
+
 use tidemark_protocol::kafka::{
     ResponseError, StrBytes,
     messages::{

@@ -5,6 +5,10 @@
 //! Older clients keep their epoch and name the partitions first. For them the hole that KIP-890
 //! closes stays open, as it does in Kafka.
 
+pub(super) mod admin;
+pub(super) mod partitions;
+pub(super) mod producer_id;
+
 use tidemark_coordinator::groups::Committer;
 use tidemark_protocol::{
     Failure, TopicId,
@@ -23,8 +27,10 @@ use uuid::Uuid;
 
 use super::{
     Context, TIMEOUT_MS, code_by_id,
-    negative_offsets::make_storable,
-    offsets::{member, to_commit, unless_new},
+    groups::{
+        negative_offsets::make_storable,
+        offsets::{member, to_commit, unless_new},
+    },
     partition,
     reply::refused,
 };

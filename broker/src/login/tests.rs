@@ -211,8 +211,8 @@ fn a_user_that_does_not_exist_looks_like_one_that_does() {
     );
     let (salt, iterations) = seen(&access, SHA_256, "zebra");
     assert_eq!((salt.len(), iterations), (20, 8192), "another neighbour, another look");
-    let stranger = cluster(&[("shop", "another secret")]);
-    assert_ne!(seen(&access, SHA_256, "nobody").0, seen(&stranger, SHA_256, "nobody").0);
+    let other_cluster = cluster(&[("shop", "another secret")]);
+    assert_ne!(seen(&access, SHA_256, "nobody").0, seen(&other_cluster, SHA_256, "nobody").0);
 
     let refused = |name| Client::USUAL.log_in(&access, (name, "secret")).unwrap_err();
     assert_eq!(refused("nobody").reason, Reason::UnknownUser);

@@ -57,6 +57,9 @@ pub enum Ending {
 }
 
 impl Ending {
+    /// The standard name of [`Self::Stranger`].
+    pub const UNAUTHENTICATED: Self = Self::Stranger;
+
     const ALL: [Self; 8] = [
         Self::Client,
         Self::Idle,

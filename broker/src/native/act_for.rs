@@ -10,7 +10,7 @@ use tidemark_protocol::{
     messages::{ActForRequest, ActForResponse},
 };
 
-use super::{NativeDoor, invalid_header};
+use super::{NativeHandler, invalid_header};
 use crate::{
     access::Identity,
     connection::{Begun, Pending, Reply},
@@ -20,20 +20,20 @@ use crate::{
 /// Longest user name, in bytes. It leaves room for the subjects of certificates.
 const NAME_BYTES_MAX: usize = 16 << 10;
 
-pub(super) fn begin(door: &mut NativeDoor, frame: &Frame) -> Begun {
-    let outcome = match user(&door.broker, frame) {
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame) -> Begun {
+    let outcome = match user(&handler.broker, frame) {
         Ok((identity, address)) => {
-            door.broker.act_for(identity, address);
+            handler.broker.act_for(identity, address);
             Ok(ActForResponse::default())
         }
         Err(failure) => {
             // Requests that were pipelined behind this one must not run as the administrator.
-            door.broker.log_in(Identity::Anonymous);
+            handler.broker.log_in(Identity::Anonymous);
             Err(failure)
         }
     };
     let error = outcome.as_ref().err().map(|failure| failure.code);
-    door.broker.metrics.requests().added(AddedApi::ActFor, error);
+    handler.broker.metrics.requests().added(AddedApi::ActFor, error);
     let head = encode_head(FrameKind::Response, frame.api, frame.correlation, &outcome, 0);
     let reply = Reply::new(head.expect("the response is far below every limit"), Vec::new());
     let reply = if outcome.is_ok() { reply } else { reply.refusing_login() };

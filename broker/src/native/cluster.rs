@@ -9,58 +9,72 @@ use tidemark_protocol::{
     messages::{FetchMetadataRequest, HeartbeatRequest, QuorumMessageRequest},
 };
 
-use super::{NativeDoor, invalid_header, reply::Replier};
+use super::{NativeHandler, invalid_header, reply::Replier};
 use crate::{
     connection::{Begun, Pending},
-    service::cluster,
+    service::cluster::internode,
 };
 
 /// A quorum message gets no reply. One that cannot be decoded is dropped, because its sender
 /// repeats it.
-pub(super) fn quorum_message(door: &NativeDoor, frame: &Frame) -> Begun {
+pub(super) fn quorum_message(handler: &NativeHandler, frame: &Frame) -> Begun {
     match frame.message::<QuorumMessageRequest>() {
         Ok(request) => {
-            cluster::quorum_message(&door.broker, door.peer_level, &request, frame.payload.clone());
+            internode::quorum_message(
+                &handler.broker,
+                handler.peer_level,
+                &request,
+                frame.payload.clone(),
+            );
         }
         Err(error) => tracing::warn!(%error, "a message of the quorum cannot be decoded"),
     }
     Begun::Silent
 }
 
-pub(super) fn controller_command(door: &NativeDoor, frame: &Frame, received_at: Instant) -> Begun {
-    door.answer_node(frame, received_at, |broker, request| {
-        cluster::controller_command(broker, door.peer_level, request)
+pub(super) fn controller_command(
+    handler: &NativeHandler,
+    frame: &Frame,
+    received_at: Instant,
+) -> Begun {
+    handler.answer_node(frame, received_at, |broker, request| {
+        internode::controller_command(broker, handler.peer_level, request)
     })
 }
 
 /// From now on the broker that sent this heartbeat is fenced when the connection closes.
-pub(super) fn heartbeat(door: &mut NativeDoor, frame: &Frame, received_at: Instant) -> Begun {
-    door.has_heartbeats = true;
-    let replier = Replier::new(&door.broker, Api::Heartbeat, frame.correlation, received_at);
+pub(super) fn heartbeat(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Begun {
+    handler.has_heartbeats = true;
+    let replier = Replier::new(&handler.broker, Api::Heartbeat, frame.correlation, received_at);
     let request: HeartbeatRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
-    let (broker, connection, level) = (Arc::clone(&door.broker), door.connection, door.peer_level);
+    let (broker, connection, level) =
+        (Arc::clone(&handler.broker), handler.connection, handler.peer_level);
     let pending = async move {
-        let answer = cluster::heartbeat(&broker, level, connection, request).await;
+        let answer = internode::heartbeat(&broker, level, connection, request).await;
         replier.reply::<HeartbeatRequest>(&answer, Vec::new())
     };
     Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
 }
 
-pub(super) fn fetch_metadata(door: &mut NativeDoor, frame: &Frame, received_at: Instant) -> Begun {
-    let replier = Replier::new(&door.broker, Api::FetchMetadata, frame.correlation, received_at);
+pub(super) fn fetch_metadata(
+    handler: &mut NativeHandler,
+    frame: &Frame,
+    received_at: Instant,
+) -> Begun {
+    let replier = Replier::new(&handler.broker, Api::FetchMetadata, frame.correlation, received_at);
     let request: FetchMetadataRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
-    let broker = Arc::clone(&door.broker);
-    let cancelled = door.make_cancellable(frame.correlation);
+    let broker = Arc::clone(&handler.broker);
+    let cancelled = handler.make_cancellable(frame.correlation);
     let pending = async move {
         let fetched = tokio::select! {
             biased;
-            fetched = cluster::fetch_metadata(&broker, &request) => fetched,
+            fetched = internode::fetch_metadata(&broker, &request) => fetched,
             Ok(()) = cancelled => {
                 Err(Failure::new(ErrorCode::Cancelled, "the fetch was cancelled"))
             }

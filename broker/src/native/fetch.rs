@@ -4,23 +4,23 @@ use std::time::Instant;
 
 use tidemark_protocol::{ErrorCode, Failure, frame::Frame, message::Api, messages::FetchRequest};
 
-use super::{NativeDoor, invalid_header, reply::Replier};
+use super::{NativeHandler, invalid_header, reply::Replier};
 use crate::{
     connection::{Begun, Pending},
     metrics::Protocol,
     service::{fetch, throttle::FetchThrottle},
 };
 
-pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) -> Begun {
-    let replier = Replier::new(&door.broker, Api::Fetch, frame.correlation, received_at);
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Begun {
+    let replier = Replier::new(&handler.broker, Api::Fetch, frame.correlation, received_at);
     let mut request: FetchRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
-    let broker = door.broker.clone();
+    let broker = handler.broker.clone();
     let mut throttle = FetchThrottle::new(&broker, "");
     request.max_bytes = throttle.limit(request.max_bytes);
-    let cancelled = (request.max_wait_ms > 0).then(|| door.make_cancellable(frame.correlation));
+    let cancelled = (request.max_wait_ms > 0).then(|| handler.make_cancellable(frame.correlation));
     let pending = async move {
         let fetched = match cancelled {
             None => fetch::fetch(&broker, &request, Protocol::Native, &mut throttle).await,

@@ -4,19 +4,24 @@ use std::time::Instant;
 
 use tidemark_protocol::{frame::Frame, message::Api, messages::GroupHeartbeatRequest};
 
-use super::{NativeDoor, invalid_header, reply::Replier};
+use super::{NativeHandler, invalid_header, reply::Replier};
 use crate::{
     connection::{Begun, Pending},
     service::groups::heartbeat,
 };
 
-pub(super) fn begin_heartbeat(door: &NativeDoor, frame: &Frame, received_at: Instant) -> Begun {
-    let replier = Replier::new(&door.broker, Api::GroupHeartbeat, frame.correlation, received_at);
+pub(super) fn begin_heartbeat(
+    handler: &NativeHandler,
+    frame: &Frame,
+    received_at: Instant,
+) -> Begun {
+    let replier =
+        Replier::new(&handler.broker, Api::GroupHeartbeat, frame.correlation, received_at);
     let request: GroupHeartbeatRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
-    let broker = door.broker.clone();
+    let broker = handler.broker.clone();
     let pending = async move {
         let answer = heartbeat::heartbeat(broker, request).await;
         replier.reply::<GroupHeartbeatRequest>(&answer, Vec::new())

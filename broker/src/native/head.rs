@@ -5,10 +5,10 @@ use tidemark_protocol::{
     message::Api,
 };
 
-use super::NativeDoor;
+use super::NativeHandler;
 use crate::{connection::Inspection, service::throttle::reserve_produce};
 
-pub(super) fn inspect(door: &mut NativeDoor, head: &[u8], frame_bytes: usize) -> Inspection {
+pub(super) fn inspect(handler: &mut NativeHandler, head: &[u8], frame_bytes: usize) -> Inspection {
     let Some(&[_, _, _, _, kind, _flags, api_high, api_low, ..]) =
         head.first_chunk::<FRAME_PREFIX_BYTES>()
     else {
@@ -18,8 +18,8 @@ pub(super) fn inspect(door: &mut NativeDoor, head: &[u8], frame_bytes: usize) ->
         return Inspection::Plain;
     }
     match Api::from_number(u16::from_be_bytes([api_high, api_low])) {
-        Some(Api::Produce) if door.broker.has_quotas() => {
-            reserve_produce(&door.broker, "", frame_bytes, &mut door.reservation)
+        Some(Api::Produce) if handler.broker.has_quotas() => {
+            reserve_produce(&handler.broker, "", frame_bytes, &mut handler.reservation)
                 .map_or(Inspection::Plain, Inspection::Throttled)
         }
         Some(

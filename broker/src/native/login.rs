@@ -9,36 +9,40 @@ use tidemark_protocol::{
     messages::{AuthenticateRequest, AuthenticateResponse},
 };
 
-use super::{NativeDoor, invalid_header, reply::Replier};
+use super::{NativeHandler, invalid_header, reply::Replier};
 use crate::{
     connection::{Begun, Pending, Reply},
     login::Sasl,
 };
 
-pub(super) fn authenticate(door: &mut NativeDoor, frame: &Frame, received_at: Instant) -> Begun {
+pub(super) fn authenticate(
+    handler: &mut NativeHandler,
+    frame: &Frame,
+    received_at: Instant,
+) -> Begun {
     let api = AuthenticateRequest::API;
-    let replier = Replier::new(&door.broker, api, frame.correlation, received_at);
+    let replier = Replier::new(&handler.broker, api, frame.correlation, received_at);
     let request = match frame.message::<AuthenticateRequest>() {
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
     let refused = |message: String| Failure::new(ErrorCode::NotAuthenticated, message);
-    let image = door.broker.image();
+    let image = handler.broker.image();
     if image.access().users.is_empty() {
         let message =
             "this cluster has no users: connect without a login, or create the user first";
         return replier.refuse(&refused(message.to_owned()));
     }
     let held_bytes = frame.wire_bytes();
-    if door.session.is_refused() {
+    if handler.session.is_refused() {
         let reason = "the client tries another login after a refused one".to_owned();
         return Begun::Reply { held_bytes, pending: Pending::Ready(Reply::closing(reason)) };
     }
-    if !door.session.is_in_progress() {
-        door.session.begin(Sasl::Scram(request.mechanism), None);
+    if !handler.session.is_in_progress() {
+        handler.session.begin(Sasl::Scram(request.mechanism), None);
     }
-    let logins = (&door.broker.logins, &**image.access());
-    let answer = door.session.take(&request.message, door.broker.caller().peer_ip, logins);
+    let logins = (&handler.broker.logins, &**image.access());
+    let answer = handler.session.take(&request.message, handler.broker.caller().peer_ip, logins);
     let answer = answer.expect("a login is in progress");
     let reply = async move {
         let outcome = answer.await.map(|told| AuthenticateResponse { message: told.message });

@@ -16,7 +16,7 @@ use tidemark_protocol::{
     },
 };
 
-use super::{NativeDoor, reply::Replier};
+use super::{NativeHandler, reply::Replier};
 use crate::{
     access::{CLUSTER, Identity},
     connection::{Begun, Pending, Reply},
@@ -24,17 +24,18 @@ use crate::{
 };
 
 /// Notes that the client is a node of this cluster, if it is, and which feature level it supports.
-pub(super) fn introduce(door: &mut NativeDoor, frame: &Frame) -> Begun {
+pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Begun {
     let introduction = frame.message::<Introduction>();
     if let Ok(Introduction { feature_level, .. }) = &introduction {
-        door.peer_level = feature_level.and_then(FeatureLevel::new).unwrap_or(FeatureLevel::V2);
+        handler.peer_level = feature_level.and_then(FeatureLevel::new).unwrap_or(FeatureLevel::V2);
     }
     match introduction {
-        Ok(request) if request.cluster_id == door.broker.cluster_id => {
-            (door.is_introduced, door.was_believed) = (true, !door.broker.demands_certificates());
+        Ok(request) if request.cluster_id == handler.broker.cluster_id => {
+            (handler.is_introduced, handler.was_believed) =
+                (true, !handler.broker.demands_certificates());
         }
         Ok(request) => {
-            let (node, client) = (request.node, door.broker.caller().peer_ip);
+            let (node, client) = (request.node, handler.broker.caller().peer_ip);
             tracing::info!(
                 node, %client, cluster = request.cluster_id,
                 "a node of another cluster connects to this one; look for this broker's address in its `controllers`"
@@ -47,7 +48,7 @@ pub(super) fn introduce(door: &mut NativeDoor, frame: &Frame) -> Begun {
 
 /// Refuses a request [for nodes](is_for_nodes) if another client sends it.
 pub(super) fn refuse_others(
-    door: &NativeDoor,
+    handler: &NativeHandler,
     api: Api,
     frame: &Frame,
     received_at: Instant,
@@ -57,12 +58,12 @@ pub(super) fn refuse_others(
             // They have no answer.
             return Some(Begun::Silent);
         }
-        let replier = Replier::new(&door.broker, api, frame.correlation, received_at);
+        let replier = Replier::new(&handler.broker, api, frame.correlation, received_at);
         Some(replier.refuse(&Failure::new(ErrorCode::NotAuthorized, message)))
     };
-    if let Identity::Node(certified) = door.broker.caller().identity {
+    if let Identity::Node(certified) = handler.broker.caller().identity {
         let named = sender(api, frame).filter(|named| *named != certified)?;
-        let client = door.broker.caller().peer_ip;
+        let client = handler.broker.caller().peer_ip;
         let message = format!(
             "the certificate at {client} is that of node {certified}, and {} came from node {named}: give each node a \
              `node_id` and a `data_dir` of its own",
@@ -71,24 +72,24 @@ pub(super) fn refuse_others(
         tracing::warn!("{message}");
         return refuse(message);
     }
-    if door.was_believed && door.broker.demands_certificates() {
+    if handler.was_believed && handler.broker.demands_certificates() {
         // The node may have certificates, and uses them for its next connection. It would keep this
         // one for ever, since it never learns that messages without an answer are dropped.
         let reason = "a node has connected without a certificate, and the cluster demands one now";
         let pending = Pending::Ready(Reply::closing(reason.to_owned()));
         return Some(Begun::Reply { held_bytes: 0, pending });
     }
-    let cure = if door.broker.demands_certificates() {
+    let cure = if handler.broker.demands_certificates() {
         "they need its `cluster.pem`: set `security_dir` on the node that asked"
-    } else if door.is_introduced || may_be_of_first_release(&door.broker, api, frame) {
+    } else if handler.is_introduced || may_be_of_first_release(&handler.broker, api, frame) {
         return None;
     } else {
         "the client has not introduced itself as one; what clients may ask for is in the protocol's document"
     };
     // Administrators end transactions that no coordinator knows any more.
     if api == Api::WriteMarkers
-        && door.broker.require_rules(&door.broker.caller().identity).is_ok()
-        && door.broker.require(Operation::Alter, CLUSTER).is_ok()
+        && handler.broker.require_rules(&handler.broker.caller().identity).is_ok()
+        && handler.broker.require(Operation::Alter, CLUSTER).is_ok()
     {
         return None;
     }

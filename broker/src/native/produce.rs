@@ -9,19 +9,23 @@ use tidemark_protocol::{
     messages::{Acks, ProduceRequest, ProduceResponse},
 };
 
-use super::{NativeDoor, invalid_header, reply::Replier};
+use super::{NativeHandler, invalid_header, reply::Replier};
 use crate::{
     connection::{Begun, Pending, Reply},
     metrics::Protocol,
     service::{
-        produce::{self, Produce, Share, is_authorized},
+        produce::{self, PartitionData, Produce, is_authorized},
         throttle::ProduceCharge,
     },
 };
 
-pub(super) async fn begin(door: &mut NativeDoor, frame: Frame, received_at: Instant) -> Begun {
-    let replier = Replier::new(&door.broker, Api::Produce, frame.correlation, received_at);
-    let (held_bytes, reservation) = (frame.wire_bytes(), door.reservation.take());
+pub(super) async fn begin(
+    handler: &mut NativeHandler,
+    frame: Frame,
+    received_at: Instant,
+) -> Begun {
+    let replier = Replier::new(&handler.broker, Api::Produce, frame.correlation, received_at);
+    let (held_bytes, reservation) = (frame.wire_bytes(), handler.reservation.take());
     let request: ProduceRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
@@ -35,7 +39,7 @@ pub(super) async fn begin(door: &mut NativeDoor, frame: Frame, received_at: Inst
         }
         Err(failure) => return replier.refuse(&failure),
     };
-    let (broker, image) = (door.broker.clone(), door.broker.image());
+    let (broker, image) = (handler.broker.clone(), handler.broker.image());
     let charge = ProduceCharge::new((&broker, &image), "", held_bytes, reservation);
     let mut producing = produce::begin(&broker, image, produce).await;
     let pending = async move {
@@ -66,7 +70,7 @@ fn split(frame: Frame, request: ProduceRequest, received_at: Instant) -> Result<
         );
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
-    let shares = request.partitions.into_iter().map(|part| Share {
+    let partition_data = request.partitions.into_iter().map(|part| PartitionData {
         partition: part.partition,
         leader_epoch: part.leader_epoch,
         batches: payload.split_to(part.batch_bytes as usize),
@@ -79,6 +83,6 @@ fn split(frame: Frame, request: ProduceRequest, received_at: Instant) -> Result<
         transactional_id: request.transactional_id.map(Into::into),
         keeps_epoch: false,
         received_at,
-        shares: shares.collect(),
+        partition_data: partition_data.collect(),
     })
 }

@@ -12,7 +12,7 @@ use tidemark_replication::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    NativeDoor, invalid_header,
+    NativeHandler, invalid_header,
     reply::{Replier, encode_push},
 };
 use crate::{
@@ -32,27 +32,27 @@ impl Drop for Stream {
     }
 }
 
-pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) -> Begun {
-    let replier = Replier::new(&door.broker, Api::Replicate, frame.correlation, received_at);
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Begun {
+    let replier = Replier::new(&handler.broker, Api::Replicate, frame.correlation, received_at);
     let request: ReplicateRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
-    if let Err(failure) = check(door, &request) {
+    if let Err(failure) = check(handler, &request) {
         return replier.refuse(&failure);
     }
     let correlation = frame.correlation;
     let response = replier.reply::<ReplicateRequest>(&Ok(ReplicateResponse {}), Vec::new());
-    let broker = &door.broker;
+    let broker = &handler.broker;
     let ended = broker.tasks.shutdown().child();
     let follower = ReplicaId { broker_id: request.broker_id, broker_epoch: request.broker_epoch };
     // Only nodes of the first release do not introduce themselves.
-    let session = broker.sessions.begin(follower, door.is_introduced, ended);
-    door.stream = Some(Stream { correlation, session: Arc::clone(&session) });
-    let pushes = NativePushes { correlation, pushes: door.pushes.clone() };
+    let session = broker.sessions.begin(follower, handler.is_introduced, ended);
+    handler.stream = Some(Stream { correlation, session: Arc::clone(&session) });
+    let pushes = NativePushes { correlation, pushes: handler.pushes.clone() };
     let (answered, has_answered) = oneshot::channel();
     let (sessions, node) = (Arc::clone(&broker.sessions), Arc::clone(&broker.node));
-    door.broker.tasks.spawn("follower", async move {
+    handler.broker.tasks.spawn("follower", async move {
         // The first push must follow the reply.
         if has_answered.await.is_ok() {
             session.run(sessions, node, pushes).await;
@@ -64,8 +64,8 @@ pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) 
     Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(response) }
 }
 
-fn check(door: &NativeDoor, request: &ReplicateRequest) -> Result<(), Failure> {
-    let broker = &door.broker;
+fn check(handler: &NativeHandler, request: &ReplicateRequest) -> Result<(), Failure> {
+    let broker = &handler.broker;
     if request.cluster_id != broker.cluster_id {
         let message = format!("this broker belongs to cluster {}", broker.cluster_id);
         return Err(Failure::new(ErrorCode::WrongCluster, message));
@@ -78,19 +78,19 @@ fn check(door: &NativeDoor, request: &ReplicateRequest) -> Result<(), Failure> {
 }
 
 /// Positions get no reply and take effect in order.
-pub(super) async fn positions(door: &mut NativeDoor, frame: Frame) -> Begun {
+pub(super) async fn positions(handler: &mut NativeHandler, frame: Frame) -> Begun {
     let request: ReplicaPositionsRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => {
             tracing::warn!(%error, "positions of a follower cannot be decoded");
-            door.stream = None;
+            handler.stream = None;
             return Begun::Silent;
         }
     };
-    if let Some(stream) = &door.stream
+    if let Some(stream) = &handler.stream
         && stream.correlation == request.stream
     {
-        stream.session.positions(&door.broker, request.positions).await;
+        stream.session.positions(&handler.broker, request.positions).await;
     }
     Begun::Silent
 }

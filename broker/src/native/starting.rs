@@ -6,22 +6,22 @@ use std::time::Instant;
 
 use tidemark_protocol::{Failure, frame::Frame, message::Api, messages::MetadataRequest};
 
-use super::{NativeDoor, reply::Replier};
+use super::{NativeHandler, reply::Replier};
 use crate::connection::Begun;
 
 /// Refuses a client's request, with an error that clients retry, if the node lacks the metadata to answer it.
 pub(super) fn refuse_too_early(
-    door: &NativeDoor,
+    handler: &NativeHandler,
     api: Api,
     frame: &Frame,
     received_at: Instant,
 ) -> Option<Begun> {
-    let failure = check(door, api, frame).err()?;
-    Some(Replier::new(&door.broker, api, frame.correlation, received_at).refuse(&failure))
+    let failure = check(handler, api, frame).err()?;
+    Some(Replier::new(&handler.broker, api, frame.correlation, received_at).refuse(&failure))
 }
 
-fn check(door: &NativeDoor, api: Api, frame: &Frame) -> Result<(), Failure> {
-    let broker = &door.broker;
+fn check(handler: &NativeHandler, api: Api, frame: &Frame) -> Result<(), Failure> {
+    let broker = &handler.broker;
     match api {
         Api::Introduce => Ok(()),
         // A user that is not known yet would be refused for good.

@@ -19,7 +19,7 @@ use tidemark_storage::disk::FileSlice;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    NativeDoor, invalid_header,
+    NativeHandler, invalid_header,
     reply::{Replier, encode_push},
 };
 use crate::{
@@ -88,30 +88,31 @@ impl Drop for Subscriptions {
     }
 }
 
-pub(super) fn begin(door: &mut NativeDoor, frame: &Frame, received_at: Instant) -> Begun {
-    let replier = Replier::new(&door.broker, Api::Subscribe, frame.correlation, received_at);
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Begun {
+    let replier = Replier::new(&handler.broker, Api::Subscribe, frame.correlation, received_at);
     let request: SubscribeRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
     let correlation = frame.correlation;
-    door.subscriptions.forget_ended();
-    if let Err(failure) = may_begin(&door.subscriptions, correlation) {
+    handler.subscriptions.forget_ended();
+    if let Err(failure) = may_begin(&handler.subscriptions, correlation) {
         return replier.refuse(&failure);
     }
     let credit = Arc::new(Credit::default());
     let (partitions, subscription) =
-        subscribe::subscribe(&door.broker, &request, Arc::clone(&credit));
+        subscribe::subscribe(&handler.broker, &request, Arc::clone(&credit));
     let response =
         replier.reply::<SubscribeRequest>(&Ok(SubscribeResponse { partitions }), Vec::new());
 
-    let (has_ended, cancel) = (Arc::new(AtomicBool::new(false)), door.subscriptions.stop.child());
-    let pushes = door.subscriptions.pushes.clone();
+    let (has_ended, cancel) =
+        (Arc::new(AtomicBool::new(false)), handler.subscriptions.stop.child());
+    let pushes = handler.subscriptions.pushes.clone();
     let pushes = NativePushes { correlation, pushes, has_ended: Arc::clone(&has_ended) };
     let active = Active { credit, cancel: cancel.clone(), has_ended };
-    door.subscriptions.active.insert(correlation, active);
+    handler.subscriptions.active.insert(correlation, active);
     let (answered, has_answered) = oneshot::channel();
-    door.broker.tasks.spawn("subscription", async move {
+    handler.broker.tasks.spawn("subscription", async move {
         // The first push must follow the reply. An error means that the connection is gone.
         if has_answered.await.is_ok() {
             subscription.run(&pushes, &cancel).await;

@@ -21,7 +21,7 @@ use tokio::sync::{Notify, mpsc};
 use crate::{
     disk::FlushJob,
     metrics::Metrics,
-    partitions::shard::Workplace,
+    partitions::shard::ShardExecutor,
     process::{clock::Clock, tasks::Tasks},
 };
 
@@ -56,19 +56,19 @@ pub(crate) struct Flushed {
 #[derive(Clone, Debug)]
 pub(crate) struct FlushedSender {
     outcomes: mpsc::UnboundedSender<Flushed>,
-    workplace: Arc<Workplace>,
+    executor: Arc<ShardExecutor>,
 }
 
 impl FlushedSender {
-    pub(crate) fn new(workplace: Arc<Workplace>) -> (Self, mpsc::UnboundedReceiver<Flushed>) {
+    pub(crate) fn new(executor: Arc<ShardExecutor>) -> (Self, mpsc::UnboundedReceiver<Flushed>) {
         let (outcomes, receiver) = mpsc::unbounded_channel();
-        (Self { outcomes, workplace }, receiver)
+        (Self { outcomes, executor }, receiver)
     }
 
     /// Lets the shard go on, if it is still there.
     fn send(&self, flushed: Flushed) {
         if self.outcomes.send(flushed).is_ok() {
-            self.workplace.work();
+            self.executor.work();
         }
     }
 }

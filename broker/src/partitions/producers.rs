@@ -328,7 +328,7 @@ impl Producers {
     }
 
     /// Forgets producers that have been silent for long.
-    pub(crate) fn upkeep(&mut self, wall_ms: u64, log: &Log) {
+    pub(crate) fn maintain(&mut self, wall_ms: u64, log: &Log) {
         self.states.log_start_reached(log.log_start_offset());
         let (marked_ms, marked_end) =
             *self.mark.get_or_insert_with(|| (wall_ms, log.log_end_offset()));

@@ -7,16 +7,16 @@
 
 mod closing;
 mod effects;
+mod executor;
 mod group_append;
+mod maintenance;
 mod markers;
 mod partition;
 mod port;
 mod produce;
 mod replicate;
 mod snapshot;
-mod upkeep;
 mod verification;
-mod workplace;
 
 use std::{
     collections::HashMap,
@@ -36,6 +36,7 @@ use tokio::sync::{mpsc, oneshot};
 pub use self::snapshot::ReplicaSnapshot;
 pub(crate) use self::{
     closing::Closed,
+    executor::{PendingWork, SHARDS_PER_THREAD, ShardExecutor, serve},
     markers::WriteMarker,
     partition::{log_config, storage_durability},
     port::{Moved, ReplicaPort},
@@ -43,7 +44,6 @@ pub(crate) use self::{
     replicate::{Assigned, FollowerPosition, LeaderAnswer},
     snapshot::ReplicaFingerprint,
     verification::{Verification, Verified},
-    workplace::{PendingWork, SHARDS_PER_THREAD, Workplace, serve},
 };
 use self::{closing::Closing, partition::Partition, produce::Awaiting, replicate::Incoming};
 use crate::{
@@ -116,7 +116,7 @@ pub(crate) enum Command {
         reply: oneshot::Sender<Option<Vec<ActiveProducer>>>,
     },
     /// Roll segments by age and apply retention, in a few partitions.
-    Upkeep { partitions: Vec<TopicPartition>, reply: oneshot::Sender<()> },
+    Maintain { partitions: Vec<TopicPartition>, reply: oneshot::Sender<()> },
     /// Return a compaction job, if there is something to compact.
     BeginCompaction { partition: TopicPartition, reply: oneshot::Sender<Option<CompactionJob>> },
     /// Replace the compacted segments.
@@ -155,7 +155,7 @@ pub(crate) struct ShardHandle {
     /// Number of the shard.
     pub(crate) index: usize,
     mailbox: mpsc::Sender<Command>,
-    workplace: Arc<Workplace>,
+    executor: Arc<ShardExecutor>,
 }
 
 impl ShardHandle {
@@ -164,9 +164,9 @@ impl ShardHandle {
         let is_quick = command.is_quick();
         self.put(command).await?;
         if is_quick {
-            self.workplace.work();
+            self.executor.work();
         } else {
-            self.workplace.call_thread();
+            self.executor.call_thread();
         }
         Ok(())
     }
@@ -174,13 +174,13 @@ impl ShardHandle {
     /// Like [`Self::send`], but the work may wait until the result is dropped, so that further requests can join this one.
     pub(crate) async fn enqueue(&self, request: AppendRequest) -> Result<PendingWork, Failure> {
         self.put(Command::Produce(request)).await?;
-        Ok(self.workplace.work_later())
+        Ok(self.executor.work_later())
     }
 
     async fn put(&self, command: Command) -> Result<(), Failure> {
         let Err(refused) = self.mailbox.try_send(command) else { return Ok(()) };
         // All that fills the mailbox may be waiting for this very sender to go on.
-        self.workplace.call_thread();
+        self.executor.call_thread();
         self.mailbox.send(refused.into_inner()).await.map_err(|_closed| stopping())
     }
 
@@ -188,7 +188,7 @@ impl ShardHandle {
     #[cfg(test)]
     pub(crate) fn send_now(&self, command: Command) {
         self.mailbox.try_send(command).expect("there is room");
-        self.workplace.call_thread();
+        self.executor.call_thread();
     }
 
     /// Sends a command with a reply channel, and waits for the reply.
@@ -265,7 +265,7 @@ pub(crate) struct Shard {
     /// A command that a visitor has left to the shard's thread. It comes before the mailbox.
     deferred: Option<Command>,
     flushes: mpsc::UnboundedReceiver<Flushed>,
-    workplace: Arc<Workplace>,
+    executor: Arc<ShardExecutor>,
     partitions: OwnedPartitions,
     context: ShardContext,
     next_background_flush: Instant,
@@ -284,8 +284,8 @@ impl Shard {
         port: Arc<dyn ReplicaPort>,
     ) -> (Self, ShardHandle) {
         let (sender, mailbox) = mpsc::channel(config.queue_max);
-        let workplace = Arc::<Workplace>::default();
-        let (flushed, flushes) = FlushedSender::new(Arc::clone(&workplace));
+        let executor = Arc::<ShardExecutor>::default();
+        let (flushed, flushes) = FlushedSender::new(Arc::clone(&executor));
         let now = clock.now();
         let next_background_flush = now + config.flush_interval;
         let context = ShardContext {
@@ -309,13 +309,13 @@ impl Shard {
             next_expiry_ms: u64::MAX,
         };
         let handle =
-            ShardHandle { index: config.index, mailbox: sender, workplace: Arc::clone(&workplace) };
+            ShardHandle { index: config.index, mailbox: sender, executor: Arc::clone(&executor) };
         let shard = Self {
             config,
             mailbox,
             deferred: None,
             flushes,
-            workplace,
+            executor,
             partitions: OwnedPartitions::default(),
             context,
             next_background_flush,
@@ -431,8 +431,8 @@ impl Shard {
                 let found = self.partitions.get(&partition);
                 drop(reply.send(found.map(Partition::active_producers)));
             }
-            Command::Upkeep { partitions, reply } => {
-                self.upkeep(&partitions);
+            Command::Maintain { partitions, reply } => {
+                self.maintain(&partitions);
                 reply.send(()).ok();
             }
             Command::BeginCompaction { partition, reply } => {

@@ -38,7 +38,7 @@ pub(crate) enum Due {
 
 /// What answers are read from.
 #[derive(Clone, Copy)]
-pub(crate) struct Source<'a> {
+pub(crate) struct PushSource<'a> {
     pub(crate) partitions: &'a PartitionRegistry,
     pub(crate) cold_reads: &'a ColdReads,
     pub(crate) metrics: &'a Metrics,
@@ -78,10 +78,10 @@ impl ReplicaAnswer {
     pub(crate) async fn read(
         self,
         partition: TopicPartition,
-        source: Source<'_>,
+        source: PushSource<'_>,
         bytes_max: usize,
     ) -> PushedAnswer {
-        let Source { partitions, cold_reads, metrics, follower_checks } = source;
+        let PushSource { partitions, cold_reads, metrics, follower_checks } = source;
         let push = ReplicaPush {
             partition,
             leader_epoch: self.to.leader_epoch,

@@ -13,7 +13,7 @@ use tidemark_replication::{FetchId, FollowerStatus, ReplicaId};
 use tokio::sync::Notify;
 
 use super::{
-    answers::{Due, ReplicaAnswer, Source},
+    answers::{Due, PushSource, ReplicaAnswer},
     copying::Copying,
     outbox::Outbox,
     push::{Push, PushedAnswer},
@@ -42,7 +42,7 @@ pub(crate) struct Sessions {
 #[derive(Debug)]
 pub(crate) struct Session {
     follower: ReplicaId,
-    /// See [`Source::follower_checks`].
+    /// See [`PushSource::follower_checks`].
     follower_checks: bool,
     due: Outbox<ReplicaAnswer>,
     /// The same for partitions in which it catches up: sent one by one, as there is room for them.
@@ -232,7 +232,7 @@ impl Session {
             view.reader.verify_again(offset);
         }
         let source =
-            Source { partitions, cold_reads, metrics, follower_checks: self.follower_checks };
+            PushSource { partitions, cold_reads, metrics, follower_checks: self.follower_checks };
         answer.read(partition, source, partition_bytes_max(node)).await
     }
 

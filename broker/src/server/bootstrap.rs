@@ -30,8 +30,8 @@ use crate::{
     cluster::peer::{Peer, Protection},
     config::Config,
     connection::{
-        Begun, BufferPool, Closed, Connection, Door, Limits, Order, PUSHES_QUEUED_MAX, Pending,
-        Refusal, Reply,
+        Begun, BufferPool, Closed, Connection, FramingError, Limits, Order, PUSHES_QUEUED_MAX,
+        Pending, ProtocolHandler, Reply,
     },
     memory::Memory,
     process::{
@@ -260,29 +260,29 @@ async fn serve(
     let (_pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
     let is_asked_by_node = tls.is_none() || matches!(identity, Identity::Node(_));
     let decoder = FrameDecoder::new(FRAME_BYTES_MAX);
-    let door = HelloDoor { newcomer, decoder, is_asked_by_node };
-    let connection = Connection::new(stream, received, door, pushes_out, limits);
+    let handler = HelloHandler { newcomer, decoder, is_asked_by_node };
+    let connection = Connection::new(stream, received, handler, pushes_out, limits);
     let closed = connection.run(shutdown.started().map(|()| Closed::Stopping)).await;
     tracing::debug!(reason = %closed, "connection closed before this node belonged to a cluster");
 }
 
 /// The protocol handler of a node that belongs to no cluster yet.
-struct HelloDoor {
+struct HelloHandler {
     newcomer: Arc<Newcomer>,
     decoder: FrameDecoder,
     /// Others learn nothing. Without certificates each client could be a node.
     is_asked_by_node: bool,
 }
 
-impl Door for HelloDoor {
+impl ProtocolHandler for HelloHandler {
     type Request = Frame;
 
     fn frame_lengths(&self) -> RangeInclusive<usize> {
         FRAME_BYTES_MIN..=FRAME_BYTES_MAX
     }
 
-    fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, Refusal> {
-        self.decoder.decode(buffer).map_err(|error| Refusal(error.to_string()))
+    fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, FramingError> {
+        self.decoder.decode(buffer).map_err(|error| FramingError(error.to_string()))
     }
 
     fn order(&self, _request: &Self::Request) -> Order {

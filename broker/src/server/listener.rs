@@ -24,9 +24,9 @@ use crate::{
     broker::Broker,
     config::Config,
     connection::{Closed, Connection, Limits, PUSHES_QUEUED_MAX, Stream},
-    kafka::KafkaDoor,
+    kafka::KafkaHandler,
     metrics::connections::{Ending, OpenConnection, Rejection},
-    native::{GreetError, NativeDoor},
+    native::{GreetError, NativeHandler},
     process::tasks::Shutdown,
     quotas::Admitted,
     server::greeting::{Greeted, Spoken, begin},
@@ -217,9 +217,9 @@ pub(crate) async fn serve_requests(
     let (pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
     let closed = match spoken {
         Spoken::Native => {
-            let mut door = NativeDoor::new(Arc::clone(broker), caller, pushes_in);
-            door.admitted = admitted;
-            Connection::new(stream, received, door, pushes_out, limits)
+            let mut handler = NativeHandler::new(Arc::clone(broker), caller, pushes_in);
+            handler.admitted = admitted;
+            Connection::new(stream, received, handler, pushes_out, limits)
                 .with_place(place)
                 .run(stop)
                 .await
@@ -228,8 +228,8 @@ pub(crate) async fn serve_requests(
         Spoken::Kafka => {
             // Nothing is pushed to Kafka clients.
             let is_encrypted = matches!(stream, Stream::Tls(_));
-            let door = KafkaDoor::new(Arc::clone(broker), caller, is_encrypted);
-            Connection::new(stream, received, door, pushes_out, limits)
+            let handler = KafkaHandler::new(Arc::clone(broker), caller, is_encrypted);
+            Connection::new(stream, received, handler, pushes_out, limits)
                 .with_place(place)
                 .run(stop)
                 .await
@@ -295,8 +295,8 @@ fn ending(closed: &Closed) -> Ending {
             Ending::Stalled
         }
         Closed::Idle => Ending::Idle,
-        Closed::Stranger | Closed::Starting | Closed::LoginRefused | Closed::Evicted => {
-            Ending::Stranger
+        Closed::Unauthenticated | Closed::Starting | Closed::LoginRefused | Closed::Evicted => {
+            Ending::UNAUTHENTICATED
         }
         Closed::Lapsed => Ending::Lapsed,
         Closed::Io(_) => Ending::IoError,

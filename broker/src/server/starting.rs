@@ -12,9 +12,9 @@ use super::Server;
 use crate::{
     background::{
         assignments::AssignmentsTask,
-        compactor, deleted_files, directory_version,
-        janitor::{self, Janitor},
-        leader_handoff, log_clock, readiness,
+        compactor, deleted_files, directory_version, leader_handoff, log_clock,
+        maintenance::{self, Maintenance},
+        readiness,
         registration::RegistrationTask,
         scrubber,
     },
@@ -73,7 +73,7 @@ impl Server {
             self.open_logs(&mut start).await;
             self.start_broker_tasks(start, hosts, address);
         }
-        self.start_upkeep();
+        self.start_maintenance();
         broker.health.set_data_address(address);
         if is_broker {
             broker.health.raise(Reason::Joining, "registering with the active controller");
@@ -129,15 +129,16 @@ impl Server {
     }
 
     /// Starts the tasks that maintain disk and logs, and those that measure.
-    fn start_upkeep(&self) {
+    fn start_maintenance(&self) {
         let (broker, tasks) = (&self.broker, &self.broker.tasks);
         let (node, shutdown) = (|| Arc::clone(&broker.node), || tasks.shutdown().clone());
         let coordinators = || Arc::clone(&broker.coordinators);
         let (data_dir, disk) = (Arc::clone(&self.data_dir), self.data_dir.disk().clone());
-        let (disk_watch, space) = (broker.disk_watch.clone(), move || janitor::space(&data_dir));
+        let (disk_watch, space) =
+            (broker.disk_watch.clone(), move || maintenance::space(&data_dir));
         let watching = disk_watch.run_on(tasks.blocking(), space, DISK_WATCH_INTERVAL, shutdown());
         tasks.spawn("disk-watch", watching);
-        tasks.spawn("janitor", self.janitor().run(shutdown()));
+        tasks.spawn("janitor", self.maintenance().run(shutdown()));
         tasks.spawn("deleted-files", deleted_files::run(disk, shutdown()));
         let data_dir = Arc::clone(&self.data_dir);
         tasks.spawn("directory-version", directory_version::run(node(), data_dir, shutdown()));
@@ -148,8 +149,8 @@ impl Server {
         tasks.spawn("scrubber", scrubber::run(node(), shutdown()));
     }
 
-    pub(crate) fn janitor(&self) -> Janitor {
-        Janitor {
+    pub(crate) fn maintenance(&self) -> Maintenance {
+        Maintenance {
             node: Arc::clone(&self.broker.node),
             flusher: self.flusher.clone(),
             data_dir: Arc::clone(&self.data_dir),

@@ -32,7 +32,7 @@ pub(crate) struct Fetched {
 
 /// Which replica may answer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Source {
+pub(crate) enum ReadFrom {
     Leader,
     /// For tools that compare replicas.
     AnyReplica,
@@ -55,7 +55,7 @@ pub(crate) async fn fetch(
     protocol: Protocol,
     throttle: &mut FetchThrottle,
 ) -> Fetched {
-    let mut fetched = fetch_from(Source::Leader, broker, request, protocol, throttle).await;
+    let mut fetched = fetch_from(ReadFrom::Leader, broker, request, protocol, throttle).await;
     if request.isolation == Isolation::ReadUncommitted {
         for partition in fetched.response.partitions.iter_mut().flatten() {
             partition.stable = None;
@@ -67,7 +67,7 @@ pub(crate) async fn fetch(
 /// Like [`fetch`], from this kind of replica, and with the last stable offset at either isolation
 /// level.
 pub(crate) async fn fetch_from(
-    source: Source,
+    source: ReadFrom,
     broker: &Guarded,
     request: &FetchRequest,
     protocol: Protocol,
@@ -128,7 +128,7 @@ fn max_bytes(request: &FetchRequest) -> usize {
 }
 
 async fn look(
-    source: Source,
+    source: ReadFrom,
     broker: &Broker,
     request: &FetchRequest,
     views: &[Result<Arc<PartitionView>, Failure>],
@@ -181,15 +181,15 @@ struct PartitionRead {
 }
 
 async fn read_one(
-    source: Source,
+    source: ReadFrom,
     broker: &Broker,
     view: &Arc<PartitionView>,
     wanted: Wanted,
     is_first: bool,
 ) -> Result<PartitionRead, Failure> {
     let leader_epoch = match source {
-        Source::Leader => view.leader_epoch(wanted.leader_epoch)?,
-        Source::AnyReplica => {
+        ReadFrom::Leader => view.leader_epoch(wanted.leader_epoch)?,
+        ReadFrom::AnyReplica => {
             broker
                 .image()
                 .partition(view.id)

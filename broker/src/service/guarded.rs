@@ -169,7 +169,7 @@ impl Guarded {
     }
 
     /// Whether the caller is a client that has not logged in, and no rule is made for such clients.
-    pub(crate) fn is_stranger(&self) -> bool {
+    pub(crate) fn is_unauthenticated(&self) -> bool {
         self.caller().identity == Identity::Anonymous
             && !self.may_some(Operation::Describe, ResourceKind::Topic)
     }

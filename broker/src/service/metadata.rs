@@ -18,7 +18,7 @@ pub(crate) fn metadata(broker: &Guarded, request: &MetadataRequest) -> MetadataR
     topics.retain(|topic| broker.may(&image, Operation::Describe, named(&topic.name)));
     let topics = topics.into_iter().map(|topic| shown(broker, &image, topic)).collect();
     let mut brokers: Vec<_> = image.brokers().map(tidemark_controller::Broker::metadata).collect();
-    if broker.is_stranger() {
+    if broker.is_unauthenticated() {
         brokers.retain(|known| known.id == broker.id);
     }
     for metadata in brokers.iter_mut().filter(|metadata| metadata.id == broker.id) {

@@ -20,7 +20,7 @@ use super::{
     Guarded, TIMEOUT_MS_MAX,
     record_times::RefusedRecord,
     refuse_internal, transactional_id as named,
-    validate::{Expansion, Refusal, validate},
+    validate::{BatchRejection, Expansion, validate},
 };
 use crate::{
     broker::Broker,
@@ -51,7 +51,7 @@ pub(crate) struct Produce {
     pub(crate) keeps_epoch: bool,
     /// Its time limit counts from here, or from the end of a wait for the leadership.
     pub(crate) received_at: Instant,
-    pub(crate) shares: PerPartition<Share>,
+    pub(crate) partition_data: PerPartition<PartitionData>,
 }
 
 /// The outcome for one partition.
@@ -84,14 +84,14 @@ pub(crate) fn is_authorized(outcomes: &[Outcome]) -> bool {
 
 /// The batches for one partition.
 #[derive(Clone, Debug)]
-pub(crate) struct Share {
+pub(crate) struct PartitionData {
     pub(crate) partition: TopicPartition,
     pub(crate) leader_epoch: Option<LeaderEpoch>,
     pub(crate) batches: Bytes,
 }
 
-enum Begun {
-    Refused(Refusal),
+enum Submitted {
+    Refused(BatchRejection),
     Queued {
         work: Option<PendingWork>,
         outcome: oneshot::Receiver<ProduceOutcome>,
@@ -101,39 +101,39 @@ enum Begun {
 
 /// A request that is in the mailboxes of its shards. They begin when its outcomes are awaited, or when it is dropped. By then a
 /// connection has begun all requests that it has read, and they are appended together.
-pub(crate) struct Producing(PerPartition<(TopicPartition, Begun)>);
+pub(crate) struct Producing(PerPartition<(TopicPartition, Submitted)>);
 
 /// Sends the batches to their shards in the order of the calls. Waits only for room in the shards' mailboxes, for a
 /// leadership that is on its way here, and for the memory to decompress very large batches.
 pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Produce) -> Producing {
     let mut queued_at = produce.received_at;
-    let led = produce.shares.iter().map(|share| broker.partitions.led(share.partition));
+    let led = produce.partition_data.iter().map(|data| broker.partitions.led(data.partition));
     let led: PerPartition<_> = led.collect();
     if led.iter().any(Option::is_none) {
-        await_leadership(broker, &produce.shares).await;
+        await_leadership(broker, &produce.partition_data).await;
         (image, queued_at) = (broker.image(), broker.clock.now());
     }
     let wait_ms = produce.timeout_ms.min(TIMEOUT_MS_MAX);
     let deadline_ms = broker.clock.monotonic_ms_at(queued_at) + u64::from(wait_ms);
     let transactional_id = produce.transactional_id;
-    let mut begun = PerPartition::with_capacity(produce.shares.len());
-    let request_bytes = produce.shares.iter().map(|share| share.batches.len()).sum();
+    let mut begun = PerPartition::with_capacity(produce.partition_data.len());
+    let request_bytes = produce.partition_data.iter().map(|data| data.batches.len()).sum();
     let mut expansion = Expansion::inline(&broker.memory, request_bytes);
-    for (share, led) in produce.shares.iter().zip(led) {
-        let id = share.partition;
+    for (data, led) in produce.partition_data.iter().zip(led) {
+        let id = data.partition;
         let producer = (transactional_id.as_ref(), produce.protocol);
-        let mut admitted = admit((broker, &image), share, led, producer, &mut expansion);
+        let mut admitted = admit((broker, &image), data, led, producer, &mut expansion);
         if expansion.take_exceeded() {
-            admitted = Box::pin(admit_large((broker, &image), share, producer)).await;
+            admitted = Box::pin(admit_large((broker, &image), data, producer)).await;
         } else if expansion.take_yield() {
             yield_now().await;
         }
         let (view, batches) = match admitted {
             Ok(admitted) => admitted,
             Err(refusal) => {
-                let records = claimed_records(&share.batches);
+                let records = claimed_records(&data.batches);
                 broker.metrics.requests().records_rejected(refusal.failure.code, records);
-                begun.push((id, Begun::Refused(refusal)));
+                begun.push((id, Submitted::Refused(refusal)));
                 continue;
             }
         };
@@ -146,7 +146,7 @@ pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Prod
         let request = shard::AppendRequest {
             partition: id,
             batches,
-            leader_epoch: share.leader_epoch,
+            leader_epoch: data.leader_epoch,
             base_offset: None,
             transactional_id,
             keeps_epoch: produce.keeps_epoch,
@@ -158,8 +158,8 @@ pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Prod
             reply,
         };
         let queued = match view.shard.enqueue(request).await {
-            Ok(work) => Begun::Queued { work: Some(work), outcome, append_time_ms },
-            Err(failure) => Begun::Refused(failure.into()),
+            Ok(work) => Submitted::Queued { work: Some(work), outcome, append_time_ms },
+            Err(failure) => Submitted::Refused(failure.into()),
         };
         begun.push((id, queued));
     }
@@ -168,9 +168,9 @@ pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Prod
 
 /// Waits until this broker leads what it is about to lead. A client may have heard of it from
 /// another broker first. If it is sent away, it waits by itself before it comes again.
-async fn await_leadership(broker: &Broker, shares: &[Share]) {
+async fn await_leadership(broker: &Broker, partition_data: &[PartitionData]) {
     let leaders = |image: &Image| {
-        let known = shares.iter().filter_map(|share| image.partition(share.partition));
+        let known = partition_data.iter().filter_map(|data| image.partition(data.partition));
         let held = known.filter(|partition| partition.isr.contains(&broker.id));
         held.filter_map(|partition| partition.leader).collect()
     };
@@ -188,15 +188,17 @@ impl Producing {
     pub(crate) async fn outcomes(&mut self) -> PerPartition<Outcome> {
         // All shards begin before it waits for any.
         for (_, one) in &mut self.0 {
-            if let Begun::Queued { work, .. } = one {
+            if let Submitted::Queued { work, .. } = one {
                 drop(work.take());
             }
         }
         let mut outcomes = PerPartition::with_capacity(self.0.len());
         for (partition, one) in self.0.drain(..) {
             let (result, refused_records, append_time_ms) = match one {
-                Begun::Refused(Refusal { failure, records }) => (Err(failure), records, None),
-                Begun::Queued { outcome, append_time_ms, .. } => {
+                Submitted::Refused(BatchRejection { failure, records }) => {
+                    (Err(failure), records, None)
+                }
+                Submitted::Queued { outcome, append_time_ms, .. } => {
                     let result = outcome.await.unwrap_or_else(|_dropped| Err(unknown()));
                     (result, Vec::new(), append_time_ms)
                 }
@@ -217,14 +219,14 @@ fn unknown() -> Failure {
 /// Like [`admit`], for batches that decompress to more than a network thread may hold.
 async fn admit_large(
     (broker, image): (&Guarded, &Arc<Image>),
-    share: &Share,
+    data: &PartitionData,
     (transactional_id, protocol): (Option<&Arc<str>>, Protocol),
-) -> Result<(Arc<PartitionView>, Batches), Refusal> {
-    let owned = (broker.clone(), Arc::clone(image), share.clone(), transactional_id.cloned());
+) -> Result<(Arc<PartitionView>, Batches), BatchRejection> {
+    let owned = (broker.clone(), Arc::clone(image), data.clone(), transactional_id.cloned());
     let work = move || {
-        let (broker, image, share, transactional_id) = owned;
+        let (broker, image, data, transactional_id) = owned;
         let producer = (transactional_id.as_ref(), protocol);
-        admit((&broker, &image), &share, None, producer, &mut Expansion::unlimited())
+        admit((&broker, &image), &data, None, producer, &mut Expansion::unlimited())
     };
     broker.memory.decompress(&broker.tasks, work).await?
 }
@@ -232,12 +234,12 @@ async fn admit_large(
 /// Checks everything that does not need the partition's owner. `led`: the partition, if it was found led here.
 fn admit(
     (broker, image): (&Guarded, &Image),
-    share: &Share,
+    data: &PartitionData,
     led: Option<Arc<PartitionView>>,
     (transactional_id, protocol): (Option<&Arc<str>>, Protocol),
     expansion: &mut Expansion,
-) -> Result<(Arc<PartitionView>, Batches), Refusal> {
-    let id = share.partition;
+) -> Result<(Arc<PartitionView>, Batches), BatchRejection> {
+    let id = data.partition;
     broker.require_id(image, Operation::Write, id.topic_id)?;
     let topic = image.topic_by_id(id.topic_id).ok_or_else(|| unknown_partition(id))?;
     refuse_internal(&topic.name, "produced to")?;
@@ -251,7 +253,7 @@ fn admit(
     }
     let view = led.map_or_else(|| broker.find_partition(image, Operation::Write, id), Ok)?;
     let batches =
-        validate(&share.batches, &topic.config, protocol, broker.clock.wall_ms(), expansion)?;
+        validate(&data.batches, &topic.config, protocol, broker.clock.wall_ms(), expansion)?;
     let transactional = batches.iter().filter(|batch| batch.header.is_transactional());
     let mut producers = transactional.map(|it| (it.header.producer_id, it.header.producer_epoch));
     let first = producers.next();

@@ -21,12 +21,12 @@ const YIELD_BYTES: usize = 512 << 10;
 
 /// Why batches are not accepted.
 #[derive(Debug)]
-pub(super) struct Refusal {
+pub(super) struct BatchRejection {
     pub(super) failure: Failure,
     pub(super) records: Vec<RefusedRecord>,
 }
 
-impl From<Failure> for Refusal {
+impl From<Failure> for BatchRejection {
     fn from(failure: Failure) -> Self {
         Self { failure, records: Vec::new() }
     }
@@ -115,7 +115,7 @@ pub(super) fn validate(
     protocol: Protocol,
     now_ms: TimestampMs,
     expansion: &mut Expansion,
-) -> Result<Batches, Refusal> {
+) -> Result<Batches, BatchRejection> {
     if bytes.is_empty() {
         let message = "there is no batch to append";
         return Err(Failure::new(ErrorCode::InvalidBatch, message).into());
@@ -132,7 +132,7 @@ pub(super) fn validate(
         let refused = |code, why: String, records: Vec<RefusedRecord>| {
             let failure = Failure::new(code, format!("batch {index} of the request has {why}"));
             let records = records.into_iter().map(|(at, why)| (records_before + at, why)).collect();
-            Refusal { failure, records }
+            BatchRejection { failure, records }
         };
         if config.cleanup_policy.compact {
             let without_key = records_that(&batch, |record| {

@@ -154,7 +154,7 @@ impl Process {
     }
 
     pub(crate) fn write_checkpoints(&mut self) {
-        finish(&mut self.sim, self.server.janitor().write_checkpoint());
+        finish(&mut self.sim, self.server.maintenance().write_checkpoint());
     }
 
     fn previous_broker_epoch(&self) -> Option<BrokerEpoch> {

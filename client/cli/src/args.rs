@@ -8,13 +8,19 @@ use serde::Serialize;
 use tidemark_protocol::frame::{VERSION_MAX, VERSION_MIN};
 
 use crate::{
-    bench, broker, cluster, complete, consume,
+    commands::{
+        bench, broker, cluster, consume, group, partition, produce, profile, quota, topic, txn, up,
+        user,
+    },
+    complete,
     exit::{CliError, EXIT_CODES_HELP, Exit},
-    foreign, group,
-    output::{self, Color, Format, Output, Page, Report},
-    partition, plugin, produce, profile, quantity, quota, security,
+    foreign,
+    format::{
+        output::{self, Color, Format, Output, Page, Report},
+        quantity,
+    },
+    plugin, security,
     session::Session,
-    topic, txn, up, user,
 };
 
 const EXAMPLES: &str = "\

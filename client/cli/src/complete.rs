@@ -7,7 +7,7 @@ use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, Shell, 
 use tidemark_client::{Admin, AdminError, Client, ClientConfig};
 use tidemark_protocol::is_internal_topic;
 
-use crate::{args::Cli, exit::CliError, profile::Choice, security};
+use crate::{args::Cli, commands::profile::Choice, exit::CliError, security};
 
 /// The shell's script sets it when it asks for completions.
 const VARIABLE: &str = "TIDEMARK_COMPLETE";

@@ -6,7 +6,7 @@ use std::fmt;
 
 use tidemark_protocol::{ErrorCode, Failure};
 
-use crate::output;
+use crate::format::output;
 
 /// Exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,45 +1,25 @@
 //! `tidemark`: the command line.
 //!
-//! Reading order: [`args`], [`session`], then one module per verb ([`topic`], [`produce`],
-//! [`consume`], [`group`], [`txn`], [`broker`], [`partition`], [`cluster`], [`mod@bench`], [`up`]).
-//! They share [`placement`] and [`moves`] of replicas, the grammar of [`position`]s, the
-//! [`template`] language, [`input`] and [`output`].
+//! Reading order: [`args`], [`session`], then [`commands`], which has one module per subcommand.
+//! They share the [`placement`] and [`moves`] of replicas, the grammar of [`position`]s, and the
+//! input and output formats in [`mod@format`].
 
 mod args;
-mod bench;
-mod broker;
-mod cluster;
+mod commands;
 mod complete;
 mod confirm;
-mod consume;
-mod csv;
-mod encoding;
-mod escape;
 mod exit;
 mod foreign;
-mod group;
-mod input;
+mod format;
 mod moves;
 mod names;
-mod output;
-mod partition;
 mod pattern;
 mod placement;
 mod plugin;
 mod position;
-mod produce;
-mod profile;
-mod progress;
-mod quantity;
-mod quota;
 mod security;
 mod session;
 mod stop;
-mod template;
-mod topic;
-mod txn;
-mod up;
-mod user;
 mod watch;
 
 use std::process::ExitCode;

@@ -17,9 +17,11 @@ use tidemark_protocol::{
 
 use crate::{
     exit::{CliError, Exit},
-    output::{self, Page, Report, Rows, Tone},
+    format::{
+        output::{self, Page, Report, Rows, Tone},
+        quantity,
+    },
     placement::{self, Partition},
-    quantity,
 };
 
 /// Moves per request: far below the protocol's limit, so that a slow controller answers each
@@ -348,7 +350,7 @@ fn bytes_to_copy(from: &[BrokerId], to: &[BrokerId], size: &PartitionReplicas) -
 mod tests {
     use super::*;
     use crate::{
-        output::{Color, Format, Output},
+        format::output::{Color, Format, Output},
         placement::{partitions_of, tests::topic},
     };
 

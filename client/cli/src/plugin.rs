@@ -13,7 +13,7 @@ use clap::{
     error::{ContextKind, ContextValue, Error},
 };
 
-use crate::{args::Cli, exit::CliError, profile::Choice};
+use crate::{args::Cli, commands::profile::Choice, exit::CliError};
 
 /// Replaces this process by the plugin that the command line names. Returns if there is none.
 ///

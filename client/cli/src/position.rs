@@ -6,7 +6,7 @@
 
 use tidemark_protocol::{Offset, TimestampMs};
 
-use crate::{exit::CliError, quantity};
+use crate::{exit::CliError, format::quantity};
 
 /// Single positions, for `--help` and for parse errors.
 pub(crate) const POSITIONS: &str =

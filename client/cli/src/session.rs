@@ -13,7 +13,7 @@ use tidemark_protocol::{
 
 use crate::{
     exit::{CliError, Exit},
-    output::Output,
+    format::output::Output,
     security,
 };
 

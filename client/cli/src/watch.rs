@@ -5,10 +5,12 @@ use std::{pin::pin, time::Duration};
 use clap::Args;
 
 use crate::{
-    consume,
+    commands::consume,
     exit::{CliError, Exit},
-    output::{self, Report},
-    quantity,
+    format::{
+        output::{self, Report},
+        quantity,
+    },
     session::Session,
     stop::Stop,
 };

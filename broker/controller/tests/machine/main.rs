@@ -5,6 +5,6 @@
 mod brokers;
 mod commands;
 mod levels;
+mod maintenance;
 mod rig;
 mod three_nodes;
-mod upkeep;

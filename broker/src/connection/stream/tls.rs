@@ -174,8 +174,8 @@ mod tests {
         access::{Allowance, Place},
         config::Config,
         connection::{
-            Begun, BufferPool, Closed, Connection, Door, Limits, Order, Pending, Refusal, Reply,
-            Stream,
+            Begun, BufferPool, Closed, Connection, FramingError, Limits, Order, Pending,
+            ProtocolHandler, Reply, Stream,
         },
         memory::Memory,
         process::clock::Clock,
@@ -189,14 +189,14 @@ mod tests {
     /// Answers with what it has received.
     struct Echo;
 
-    impl Door for Echo {
+    impl ProtocolHandler for Echo {
         type Request = Bytes;
 
         fn frame_lengths(&self) -> std::ops::RangeInclusive<usize> {
             0..=FRAME_BYTES
         }
 
-        fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Bytes>, Refusal> {
+        fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Bytes>, FramingError> {
             Ok((buffer.len() >= FRAME_BYTES).then(|| buffer.split_to(FRAME_BYTES).freeze()))
         }
 

@@ -35,10 +35,13 @@ impl<C: Coordinator> Host<C> {
         request: C::Request,
         reply: Reply<C>,
     ) {
-        let needs_metadata = self.excerpt_due_ms.is_some()
-            && !self.excerpt.as_ref().is_some_and(|excerpt| C::is_covered(&request, excerpt));
+        let needs_metadata = self.metadata_due_ms.is_some()
+            && !self
+                .metadata_view
+                .as_ref()
+                .is_some_and(|metadata_view| C::is_covered(&request, metadata_view));
         if needs_metadata {
-            self.excerpt_due_ms = Some(now.mono_ms);
+            self.metadata_due_ms = Some(now.mono_ms);
         }
         let is_early = needs_metadata || self.has_parked(partition);
         match self.serving(partition) {

@@ -229,14 +229,14 @@ fn a_follower_gives_up_what_its_leader_has_given_up_and_nothing_else() {
         pair.pump();
     }
     pair.wall_ms += 400 * 24 * 3_600_000;
-    pair[2].upkeep();
+    pair[2].maintain();
     pair.pump();
     assert_eq!(pair.ends(2).log_start_offset, 0, "old, and not its own to delete");
     pair[1].trim(Some(123)).unwrap();
     pair.pump();
     assert_eq!(pair.ends(2).log_start_offset, 123);
     assert_eq!(pair[2].trim(None).unwrap_err().code, ErrorCode::NotLeader);
-    pair[1].upkeep();
+    pair[1].maintain();
     pair.pump();
     assert_eq!(pair.ends(1).log_start_offset, 400);
     assert_eq!(pair.ends(2).log_start_offset, 400);

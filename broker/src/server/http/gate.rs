@@ -82,7 +82,11 @@ impl Gate {
     }
 
     /// The user whose ACLs apply to the request; `None`: no ACL does.
-    async fn check(&self, visitor: &Visitor, request: &Parts) -> Result<Option<User>, Refusal> {
+    async fn check(
+        &self,
+        visitor: &Visitor,
+        request: &Parts,
+    ) -> Result<Option<User>, HttpRejection> {
         let is_metrics = request.uri.path() == "/metrics";
         // Without certificates no scraper could log in.
         let is_exempt =
@@ -94,13 +98,15 @@ impl Gate {
         }
         let Some(broker) = self.broker() else {
             let why = "the broker is starting or stopping; until it serves, only /health answers";
-            let refusal = Refusal(StatusCode::SERVICE_UNAVAILABLE, why.to_owned());
+            let refusal = HttpRejection(StatusCode::SERVICE_UNAVAILABLE, why.to_owned());
             return if self.is_secured { Err(refusal) } else { Ok(None) };
         };
         // Metrics are needed most when a node finds no controller. For them the rules at hand will do.
         if !is_metrics {
             let known = broker.require_rules(&visitor.identity);
-            known.map_err(|failure| Refusal(StatusCode::SERVICE_UNAVAILABLE, failure.message))?;
+            known.map_err(|failure| {
+                HttpRejection(StatusCode::SERVICE_UNAVAILABLE, failure.message)
+            })?;
         }
         if !broker.demands_certificates() && !broker.image().access().enforced {
             return Ok(None);
@@ -118,7 +124,7 @@ impl Gate {
         };
         if is_metrics {
             let why = caller.refusal(Operation::Describe, CLUSTER).message;
-            return Err(Refusal(StatusCode::FORBIDDEN, why));
+            return Err(HttpRejection(StatusCode::FORBIDDEN, why));
         }
         let may = move |operation, kind, name: &str| caller.may(&access, operation, (kind, name));
         Ok(Some(User::new(principal, may)))
@@ -130,7 +136,7 @@ impl Gate {
         broker: &Broker,
         visitor: &Visitor,
         headers: &HeaderMap,
-    ) -> Result<Caller, Refusal> {
+    ) -> Result<Caller, HttpRejection> {
         let identity = match credentials(headers) {
             Some(_) if !visitor.is_secure => return Err(self.demand_login(visitor)),
             Some(message) => log_in(broker, &message, visitor.address).await?,
@@ -140,13 +146,13 @@ impl Gate {
     }
 
     /// Asks for a password only where it would be encrypted.
-    fn demand_login(&self, visitor: &Visitor) -> Refusal {
+    fn demand_login(&self, visitor: &Visitor) -> HttpRejection {
         let (status, why) = if visitor.is_secure {
             (StatusCode::UNAUTHORIZED, LOG_IN)
         } else {
             (StatusCode::FORBIDDEN, if self.is_secured { USE_HTTPS } else { NO_TLS })
         };
-        Refusal(status, why.to_owned())
+        HttpRejection(status, why.to_owned())
     }
 }
 
@@ -182,9 +188,9 @@ pub(super) async fn check(
 }
 
 /// Why a caller gets nothing, and what to do.
-struct Refusal(StatusCode, String);
+struct HttpRejection(StatusCode, String);
 
-impl IntoResponse for Refusal {
+impl IntoResponse for HttpRejection {
     fn into_response(self) -> Response {
         let Self(status, why) = self;
         let mut response = (status, format!("{why}\n")).into_response();
@@ -206,11 +212,17 @@ fn credentials(headers: &HeaderMap) -> Option<Vec<u8>> {
     Some([&b"\0"[..], &login[..colon], b"\0", &login[colon + 1..]].concat())
 }
 
-async fn log_in(broker: &Broker, message: &[u8], client: SocketAddr) -> Result<Identity, Refusal> {
+async fn log_in(
+    broker: &Broker,
+    message: &[u8],
+    client: SocketAddr,
+) -> Result<Identity, HttpRejection> {
     let step = Login::with(Sasl::Plain, None).next(message, broker.image().access(), "");
     let Step::End(end) = step else { unreachable!("PLAIN has one message") };
     let decided = Arc::clone(&broker.logins).decide(end, Sasl::Plain, client.ip()).await;
-    decided.map(|accepted| accepted.identity).map_err(|why| Refusal(StatusCode::UNAUTHORIZED, why))
+    decided
+        .map(|accepted| accepted.identity)
+        .map_err(|why| HttpRejection(StatusCode::UNAUTHORIZED, why))
 }
 
 #[cfg(test)]

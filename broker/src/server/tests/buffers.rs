@@ -22,20 +22,20 @@ use super::{
 };
 use crate::{
     access::{Caller, Identity},
-    connection::{Begun, Door, Pending},
+    connection::{Begun, Pending, ProtocolHandler},
     disk::{Fault, FaultyDisk},
-    kafka::KafkaDoor,
-    native::NativeDoor,
+    kafka::KafkaHandler,
+    native::NativeHandler,
 };
 
 const BUFFER_BYTES: usize = 512 << 10;
 
 /// Whether the connection can read into its whole buffer again while this request waits.
-async fn frees_buffer(mut door: impl Door, frame: &[&[u8]]) -> bool {
+async fn frees_buffer(mut handler: impl ProtocolHandler, frame: &[&[u8]]) -> bool {
     let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
     buffer.put_slice(&frame.concat());
-    let request = door.decode(&mut buffer).unwrap().unwrap();
-    let Begun::Reply { pending: Pending::Waiting(mut reply), .. } = door.begin(request).await
+    let request = handler.decode(&mut buffer).unwrap().unwrap();
+    let Begun::Reply { pending: Pending::Waiting(mut reply), .. } = handler.begin(request).await
     else {
         panic!("it is refused");
     };
@@ -61,8 +61,8 @@ async fn a_produce_request_that_waits_for_its_flush_keeps_nothing() {
 
     let request = produce_request(partition, Acks::All, &batch);
     let head = encode_head(FrameKind::Request, Api::Produce.number(), 1, &request, batch.len());
-    let door = NativeDoor::new(broker.inner(), caller.clone(), mpsc::channel(1).0);
-    assert!(frees_buffer(door, &[&head.unwrap(), &batch]).await);
+    let handler = NativeHandler::new(broker.inner(), caller.clone(), mpsc::channel(1).0);
+    assert!(frees_buffer(handler, &[&head.unwrap(), &batch]).await);
 
     let data = PartitionProduceData::default().with_records(Some(batch));
     let data = TopicProduceData::default()
@@ -75,7 +75,9 @@ async fn a_produce_request_that_waits_for_its_flush_keeps_nothing() {
     header.encode(&mut body, 1).unwrap();
     request.with_topic_data(vec![data]).encode(&mut body, 7).unwrap();
     let length = u32::try_from(body.len()).unwrap().to_be_bytes();
-    assert!(frees_buffer(KafkaDoor::new(broker.inner(), caller, false), &[&length, &body]).await);
+    assert!(
+        frees_buffer(KafkaHandler::new(broker.inner(), caller, false), &[&length, &body]).await
+    );
 
     disk.set(Fault::None);
     broker.stop().await;

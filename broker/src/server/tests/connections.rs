@@ -75,14 +75,14 @@ async fn clients_that_never_log_in_do_not_lock_out_other_nodes() {
     let secure = ("security_dir", dirs[2].path().to_str().unwrap());
     let settings = [("max_connections", "20"), secure];
     let broker = TestBroker::start_with(dirs[0].path(), &settings).await;
-    let mut strangers = Vec::new();
+    let mut unauthenticated = Vec::new();
     for _ in 0..400 {
-        strangers.extend(served([127, 0, 0, 1], broker.address).await);
+        unauthenticated.extend(served([127, 0, 0, 1], broker.address).await);
     }
     let controllers = format!("1@{}", broker.address);
     let settings = [("node_id", "2"), ("roles", "broker"), ("controllers", &*controllers), secure];
     let other = TestBroker::start_with(dirs[1].path(), &settings).await;
-    assert_eq!(strangers.len(), 400, "each was let in, in place of an earlier one");
+    assert_eq!(unauthenticated.len(), 400, "each was let in, in place of an earlier one");
     other.stop().await;
     broker.stop().await;
 }

@@ -150,8 +150,8 @@ async fn what_is_refused_uses_up_nobodys_quota() {
     let change = ChangeAccessRequest { set_quotas, timeout_ms, ..ChangeAccessRequest::default() };
     assert_eq!(root.ask(&change).await.unwrap().changes, [Ok(())]);
     for _ in 0..3 {
-        let mut stranger = Kafka::connect(broker.address).await.logged_in(SHOP).await;
-        let refused = stranger.produce_bytes().await;
+        let mut other_user = Kafka::connect(broker.address).await.logged_in(SHOP).await;
+        let refused = other_user.produce_bytes().await;
         assert_eq!(refused.responses[0].partition_responses[0].error_code, 29);
     }
     let mut client = Kafka::connect(broker.address).await.logged_in(ROOT).await;

@@ -7,7 +7,7 @@ use std::{
 
 use tidemark_protocol::{TopicPartition, messages::PartitionReplicas};
 
-use crate::{placement::Partition, quantity};
+use crate::{format::quantity, placement::Partition};
 
 /// The rate is an average over this time.
 const RATE_OVER: Duration = Duration::from_secs(10);

@@ -15,7 +15,7 @@ use tidemark_protocol::messages::MetadataResponse;
 use super::tracker::{Observation, Tracker, View};
 use crate::{
     exit::{CliError, Exit},
-    output,
+    format::output,
     placement::{self, Partition},
 };
 

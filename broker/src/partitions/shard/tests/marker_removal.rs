@@ -109,7 +109,7 @@ impl Changelog {
 
     fn seal_after(&mut self, ms: u32, key: &[u8]) {
         self.pair.wall_ms += i64::from(ms);
-        self.pair[1].upkeep();
+        self.pair[1].maintain();
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(self.pair.wall_ms, Some(key), Some(b"plain"), &[]);
         let _outcome = self.pair.produce_batches(1, builder.build().unwrap(), Acks::All);
@@ -257,7 +257,7 @@ fn a_summary_from_before_a_removed_marker_leaves_no_transaction_open() {
     log.write(b"key");
     assert_eq!(log.pair[1].store_summaries() + log.pair[1].store_summaries(), 1);
     log.end(false);
-    log.pair[1].upkeep();
+    log.pair[1].maintain();
     log.pair.wall_ms += 25 * 3_600_000;
     log.compact_fully();
     assert_eq!(log.markers(1), [0; 0], "the producer has expired");

@@ -290,12 +290,12 @@ fn retention_deletes_no_records_of_an_open_transaction_and_none_behind_them() {
     let asked = pair.unverified(part(0, 0));
     pair.verified(asked).unwrap();
     pair.wall_ms += 1000;
-    pair[1].upkeep();
+    pair[1].maintain();
     let ends = pair.ends(1);
     assert_eq!((ends.log_start_offset, ends.high_watermark, pair.stable(1)), (0, 1, 0));
     pair.end(1, 1, true, COORDINATOR_EPOCH).unwrap();
     // The marker carries the time at which it was written.
     pair.wall_ms += 1000;
-    pair[1].upkeep();
+    pair[1].maintain();
     assert_eq!(pair.ends(1).log_start_offset, 2, "it is over, and old");
 }

@@ -29,7 +29,7 @@ use super::super::{
     Shard, ShardConfig, ShardHandle, Verification, log_config,
 };
 use crate::{
-    background::janitor::store_summaries,
+    background::maintenance::store_summaries,
     disk::{
         Disk, Log, SegmentFiles,
         watch::{DiskSpace, DiskWatch},
@@ -197,8 +197,8 @@ impl Node {
         self.ask(|reply| Command::Trim { partition: ID, before, reply })
     }
 
-    pub(super) fn upkeep(&mut self) {
-        self.ask(|reply| Command::Upkeep { partitions: vec![ID], reply });
+    pub(super) fn maintain(&mut self) {
+        self.ask(|reply| Command::Maintain { partitions: vec![ID], reply });
     }
 
     /// Writes down what a checkpoint would have: the summaries.

@@ -149,14 +149,14 @@ fn who_writes_nothing_for_a_day_is_forgotten_and_nobody_sooner() {
     pair.lead(1, 1, &[1]);
     let gap = |pair: &mut Pair| pair.try_numbered(1, numbered(0, 9, 1));
     pair.try_numbered(1, numbered(0, 0, 1)).unwrap();
-    pair[1].upkeep();
+    pair[1].maintain();
     // A day later by the clock: and it has only just written, with a clock that is a day behind.
     pair.wall_ms += 25 * 3_600_000;
     pair.try_numbered(1, numbered(0, 1, 1)).unwrap();
-    pair[1].upkeep();
+    pair[1].maintain();
     assert_eq!(code(gap(&mut pair)), ErrorCode::OutOfOrderSequence);
     pair.wall_ms += 3_600_000;
-    pair[1].upkeep();
+    pair[1].maintain();
     gap(&mut pair).unwrap();
 }
 

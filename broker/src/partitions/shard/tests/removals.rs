@@ -60,7 +60,7 @@ impl Pair {
     /// Seals the leader's segment, and whatever is due is compacted.
     fn compact(&mut self) {
         self.wall_ms += i64::from(2 * SEGMENT_MS);
-        self[1].upkeep();
+        self[1].maintain();
         self.write_alone("other", Some("value"));
         for _ in 0..2 {
             if let Some(job) =

@@ -1,0 +1,127 @@
+//! Periodic work of the active controller: fences brokers whose session has ended, returns
+//! leadership to preferred leaders, and moves replicas off draining brokers. Works in bounded
+//! batches of ordinary commands. All progress is in the image, so that the next controller can
+//! continue.
+
+use tidemark_protocol::TopicPartition;
+
+use super::{Active, ControllerMachine, event::ControllerConfig, sessions::Sessions};
+use crate::{
+    command::{BrokerRun, Command, ElectLeaders, Election, Reassign},
+    image::{Image, Partition},
+    plan,
+    quorum::Quorum,
+};
+
+/// Most leaders that change in one batch.
+const LEADERS_MOVED_MAX: usize = 500;
+/// Pause between batches if one is not enough.
+const LEADERS_MOVED_PAUSE_MS: u64 = 1_000;
+/// Most partitions that draining brokers move at a time.
+const DRAINED_AT_ONCE_MAX: usize = 50;
+
+#[derive(Debug)]
+pub(super) struct Maintenance {
+    next_balance_ms: u64,
+    /// Metadata index at the last check of draining brokers.
+    drain_checked_index: Option<u64>,
+}
+
+impl Maintenance {
+    pub(super) fn new(now_ms: u64, config: &ControllerConfig) -> Self {
+        let next_balance_ms = now_ms.saturating_add(config.leader_balance_interval_ms);
+        Self { next_balance_ms, drain_checked_index: None }
+    }
+}
+
+impl<Q: Quorum> ControllerMachine<Q> {
+    pub(super) fn run_maintenance(&mut self, now_ms: u64) {
+        self.fence_expired(now_ms);
+        self.balance_leaders(now_ms);
+        self.drain();
+    }
+
+    /// Decides for one broker at a time, so that each decision sees the effect of the previous one.
+    pub(super) fn fence_expired(&mut self, now_ms: u64) {
+        let Some(active) = &mut self.active else { return };
+        active.sessions.retain_registered(&active.image);
+        let is_broker = |me| active.image.broker(me).is_some();
+        if active.image.brokers().len() == 1 && self.leader.is_some_and(is_broker) {
+            // This node is the whole cluster. Its heartbeats are late because it is overloaded, and
+            // no other broker could lead in its place.
+            return;
+        }
+        let lost: Vec<_> = active
+            .image
+            .brokers()
+            .filter(|broker| !broker.fenced)
+            .map(|broker| BrokerRun { broker_id: broker.id, broker_epoch: broker.epoch })
+            .filter(|run| active.sessions.has_expired(run.broker_id, run.broker_epoch, now_ms))
+            .collect();
+        for run in lost {
+            self.decide_internal(&Command::FenceBroker(run));
+        }
+    }
+
+    fn balance_leaders(&mut self, now_ms: u64) {
+        let interval_ms = self.config.leader_balance_interval_ms;
+        let Some(active) = &mut self.active else { return };
+        if now_ms < active.maintenance.next_balance_ms {
+            return;
+        }
+        let mut due = not_led_by_first_replica(&active.image, &active.sessions);
+        let partitions: Vec<_> = due.by_ref().take(LEADERS_MOVED_MAX).collect();
+        let pause_ms = if due.next().is_some() { LEADERS_MOVED_PAUSE_MS } else { interval_ms };
+        drop(due);
+        active.maintenance.next_balance_ms = now_ms.saturating_add(pause_ms);
+        if !partitions.is_empty() {
+            let (election, partitions) = (Election::Preferred, Some(partitions));
+            self.decide_internal(&Command::ElectLeaders(ElectLeaders { election, partitions }));
+        }
+    }
+
+    fn drain(&mut self) {
+        let Some(Active { image, maintenance, .. }) = &mut self.active else { return };
+        let draining: Vec<_> =
+            image.brokers().filter(|one| one.draining).map(|one| one.id).collect();
+        let index = image.metadata_index();
+        if draining.is_empty() || maintenance.drain_checked_index == Some(index) {
+            return;
+        }
+        let is_leaving =
+            |partition: &Partition| partition.removing.iter().any(|id| draining.contains(id));
+        let moving = image.partitions().filter(|(_, _, partition)| is_leaving(partition)).count();
+        let changes = plan::drain(image, DRAINED_AT_ONCE_MAX.saturating_sub(moving)).changes;
+        // A new plan is useful only after the metadata has changed.
+        maintenance.drain_checked_index = Some(index);
+        if changes.is_empty() {
+            return;
+        }
+        let throttle_bytes_per_second = None;
+        self.decide_internal(&Command::Reassign(Reassign {
+            changes,
+            throttle_bytes_per_second,
+            keeps_replica_count: false,
+        }));
+    }
+}
+
+/// Partitions that are not led by their first replica although it could lead. One with a full disk
+/// is left out: it would hand them over again.
+fn not_led_by_first_replica(
+    image: &Image,
+    sessions: &Sessions,
+) -> impl Iterator<Item = TopicPartition> {
+    let may_lead = |partition: &Partition| {
+        let first = partition.replicas[0];
+        partition.leader.is_some_and(|leader| leader != first)
+            && partition.isr.contains(&first)
+            && !sessions.get(first).is_some_and(|session| session.is_full)
+            && image.broker(first).is_some_and(|broker| broker.is_eligible() && !broker.draining)
+            && !partition.is_reassigning()
+    };
+    image
+        .partitions()
+        .filter(move |(_, _, partition)| may_lead(partition))
+        .map(|(topic, partition, _)| TopicPartition { topic_id: topic.id, partition })
+}

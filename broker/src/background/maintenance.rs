@@ -1,0 +1,151 @@
+//! Periodic maintenance: rolls segments, applies retention, writes checkpoints.
+//!
+//! It visits a few partitions at a time and waits for each group, so that a shard with ten thousand
+//! partitions serves its producers in between. There is no timer or task per partition.
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use tidemark_protocol::TopicPartition;
+use tidemark_storage::DataDir;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, MissedTickBehavior},
+};
+
+use crate::{
+    disk::{Disk, SummaryJob},
+    node::Node,
+    partitions::{
+        flusher::Flusher,
+        orphans::OrphanedLogs,
+        shard::{Command, Noted},
+    },
+    process::tasks::Shutdown,
+};
+
+/// Partitions handled by one command to a shard.
+const PARTITIONS_PER_COMMAND: usize = 64;
+
+pub(crate) struct Maintenance {
+    pub(crate) node: Arc<Node>,
+    pub(crate) flusher: Flusher,
+    pub(crate) data_dir: Arc<DataDir<Disk>>,
+    pub(crate) orphans: OrphanedLogs,
+}
+
+impl Maintenance {
+    /// Runs until shutdown.
+    pub(crate) async fn run(self, shutdown: Shutdown) {
+        let config = &self.node.config;
+        let mut checkpoints = interval(config.checkpoint_interval);
+        let mut retention = interval(config.retention_interval);
+        // Recovery has flushed the rest of a crash. Without this checkpoint, a broker that is
+        // killed again and again before its first regular one would read more at every start.
+        self.write_checkpoint().await;
+        loop {
+            tokio::select! {
+                biased;
+                () = shutdown.started() => return,
+                _ = retention.tick() => {
+                    let ask = |partitions, reply| Command::Maintain { partitions, reply };
+                    self.ask_in_turn(ask, |()| {}).await;
+                    self.delete_left_behind().await;
+                    // Upkeep goes first, and must leave time for checkpoints however long it takes.
+                    retention.reset();
+                }
+                _ = checkpoints.tick() => self.checkpoint().await,
+                () = self.flusher.checkpoint_due() => {
+                    self.checkpoint().await;
+                    checkpoints.reset();
+                }
+            }
+        }
+    }
+
+    /// Writes a checkpoint, if anything became durable since the last one.
+    async fn checkpoint(&self) {
+        if self.flusher.take_flushed_bytes() > 0 {
+            self.write_checkpoint().await;
+        }
+    }
+
+    pub(crate) async fn write_checkpoint(&self) {
+        let mut summaries = Vec::new();
+        self.data_dir.begin_checkpoints();
+        let mut logs = self.node.partitions.not_open_checkpoints();
+        let ask = |partitions, reply| Command::Checkpoints { partitions, reply };
+        let note = |some: Noted| {
+            logs.extend(some.checkpoints);
+            summaries.extend(some.summaries);
+        };
+        self.ask_in_turn(ask, note).await;
+        let data_dir = Arc::clone(&self.data_dir);
+        let write = move || {
+            store_summaries(summaries);
+            data_dir.write_checkpoints(&logs.into_iter().collect::<Vec<_>>())
+        };
+        let written = self.node.tasks.blocking().run("write checkpoints", write).await;
+        if let Some(Err(error)) = written {
+            // Nothing is lost: the next start reads more.
+            tracing::warn!(%error, "the checkpoint file was not written");
+        }
+    }
+
+    async fn delete_left_behind(&self) {
+        let (orphans, now_ms) = (self.orphans.clone(), self.node.clock.wall_ms());
+        let now_ms = u64::try_from(now_ms).unwrap_or(0);
+        let delete = move || orphans.delete_old(now_ms);
+        let deleted = self.node.tasks.blocking().run("delete orphans", delete).await;
+        if let Some(Err(error)) = deleted {
+            tracing::warn!(%error, "what was left behind is not deleted");
+        }
+    }
+
+    /// Sends a command for every partition to its shard, a few partitions at a time.
+    async fn ask_in_turn<T>(
+        &self,
+        command: impl Fn(Vec<TopicPartition>, oneshot::Sender<T>) -> Command,
+        mut answer: impl FnMut(T),
+    ) {
+        let mut by_shard: BTreeMap<usize, Vec<TopicPartition>> = BTreeMap::new();
+        for view in self.node.partitions.all() {
+            by_shard.entry(view.shard.index).or_default().push(view.id);
+        }
+        for (index, mut partitions) in by_shard {
+            // The registry has them in random order, and a simulation must be repeatable.
+            partitions.sort_unstable();
+            for some in partitions.chunks(PARTITIONS_PER_COMMAND) {
+                let asked =
+                    self.node.shards[index].ask(|reply| command(some.to_vec(), reply)).await;
+                if let Ok(answered) = asked {
+                    answer(answered);
+                }
+            }
+        }
+    }
+}
+
+/// Makes summaries of logs durable. Blocks on the disk.
+pub(crate) fn store_summaries(summaries: Vec<SummaryJob>) {
+    for summary in summaries {
+        if let Err(error) = summary.run() {
+            // As with checkpoints, the next start reads more.
+            tracing::warn!(%error, "a summary was not written");
+        }
+    }
+}
+
+fn interval(period: Duration) -> tokio::time::Interval {
+    let mut interval = tokio::time::interval_at(Instant::now() + period, period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    interval
+}
+
+/// The free space of the data directory, for the disk watch.
+pub(crate) fn space(data_dir: &DataDir<Disk>) -> io::Result<crate::disk::watch::DiskSpace> {
+    let space = data_dir.space().map_err(io::Error::other)?;
+    Ok(crate::disk::watch::DiskSpace {
+        free_bytes: space.free_bytes,
+        total_bytes: space.total_bytes,
+    })
+}

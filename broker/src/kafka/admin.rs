@@ -1,0 +1,14 @@
+//! Admin APIs: topics, configs, brokers, reassignments, the controller quorum, and quotas.
+
+pub(super) mod broker_configs;
+pub(super) mod cluster;
+pub(super) mod configs;
+pub(super) mod create_topics;
+pub(super) mod elections;
+pub(super) mod features;
+pub(super) mod quorum;
+pub(super) mod quotas;
+pub(super) mod topic_batch;
+pub(super) mod topic_configs;
+pub(super) mod topic_partitions;
+pub(super) mod topics;

@@ -1,0 +1,222 @@
+//! Settings of brokers as Kafka's clients see them: those of the configuration, and Kafka's names
+//! for what is in force. They are read when the broker starts; only the throttle of moving replicas
+//! can be changed while it runs.
+
+use std::time::Duration;
+
+use tidemark_controller::settings::{SETTINGS, ValueType, WITHOUT_EFFECT};
+use tidemark_protocol::{
+    ErrorCode, Failure, kafka::messages::incremental_alter_configs_request::AlterableConfig,
+    messages::ReassignPartitionsRequest,
+};
+use tracing::level_filters::LevelFilter;
+
+use super::{
+    configs::{BY_DEFAULT, CHANGED_ON_BROKER, Entry, OF_BROKER, OF_LOGGER},
+    topic_configs::{DELETE, SET, to_kafka},
+};
+use crate::{
+    broker::Broker,
+    config::{Config, value},
+    kafka::TIMEOUT_MS,
+    service::cluster::reassign_partitions::begin_moves,
+};
+
+/// Kafka throttles both ends of a copy, each by itself. Here one bound holds for both.
+const THROTTLES: [&str; 2] =
+    ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
+
+/// Kafka's name, the setting here that decides, if there is one, and the value in force.
+type Row = (&'static str, &'static str, fn(&Config) -> String);
+
+/// What tools ask for.
+const NAMES: &[Row] = &[
+    ("advertised.listeners", "advertised_address", |it| {
+        format!("PLAINTEXT://{}", it.advertised_address.as_ref().unwrap_or(&it.listen))
+    }),
+    ("auto.create.topics.enable", "auto_create_topics", |it| it.auto_create_topics.to_string()),
+    ("broker.id", "node_id", |it| it.node_id.to_string()),
+    ("broker.rack", "rack", |it| it.rack.clone().unwrap_or_default()),
+    ("connections.max.idle.ms", "idle_timeout", |it| ms(it.idle_timeout)),
+    ("default.replication.factor", "default_replication_factor", |it| {
+        it.default_replication_factor.to_string()
+    }),
+    ("delete.topic.enable", "", |_| true.to_string()),
+    ("group.consumer.heartbeat.interval.ms", "group_heartbeat_interval", |it| {
+        ms(it.group_heartbeat_interval)
+    }),
+    ("group.consumer.session.timeout.ms", "group_session_timeout", |it| {
+        ms(it.group_session_timeout)
+    }),
+    ("group.max.size", "group_members_max", |it| it.group_members_max.to_string()),
+    ("group.min.session.timeout.ms", "group_session_timeout_min", |it| {
+        ms(it.added.group_session_timeout_min)
+    }),
+    ("listeners", "listen", |it| format!("PLAINTEXT://{}", it.listen)),
+    ("log.dir", "data_dir", |it| it.data_dir.display().to_string()),
+    ("log.dirs", "data_dir", |it| it.data_dir.display().to_string()),
+    ("log.retention.hours", "", |_| (7 * 24).to_string()),
+    ("max.connections", "max_connections", |it| it.max_connections.to_string()),
+    ("node.id", "node_id", |it| it.node_id.to_string()),
+    ("num.io.threads", "shard_threads", |it| it.shard_threads.to_string()),
+    ("num.network.threads", "network_threads", |it| it.network_threads.to_string()),
+    ("num.partitions", "default_partitions", |it| it.default_partitions.to_string()),
+    ("offsets.retention.minutes", "group_offset_retention", |it| {
+        // 0: for ever.
+        let minutes = it.group_offset_retention.as_secs() / 60;
+        if minutes == 0 { i32::MAX.to_string() } else { minutes.to_string() }
+    }),
+    ("process.roles", "roles", |it| {
+        match it.roles {
+            value::Roles::Broker => "broker",
+            value::Roles::Controller => "controller",
+            value::Roles::Both => "broker,controller",
+        }
+        .to_owned()
+    }),
+    ("replica.lag.time.max.ms", "replica_lag_timeout", |it| ms(it.replica_lag_timeout)),
+    ("socket.request.max.bytes", "max_kafka_request_bytes", |it| {
+        it.max_kafka_request_bytes.to_string()
+    }),
+    ("transaction.max.timeout.ms", "transaction_timeout_max", |it| ms(it.transaction_timeout_max)),
+];
+
+/// The numbers among them that are no `int` to Kafka's clients.
+const LONGS: [&str; 2] = ["connections.max.idle.ms", "replica.lag.time.max.ms"];
+
+fn ms(time: Duration) -> String {
+    time.as_millis().to_string()
+}
+
+/// All settings of this broker: its own, those by Kafka's names, and the defaults of topics.
+pub(in crate::kafka) fn entries(broker: &Broker) -> Vec<Entry> {
+    let own = broker.config.settings();
+    let mut entries = changed(broker);
+    for (name, ours, value) in NAMES {
+        let decides = own.iter().find(|setting| setting.name == *ours);
+        let source = decides.map_or(BY_DEFAULT, |setting| source(&setting.source));
+        let doc = decides.map_or_else(|| "Always so.".to_owned(), |setting| setting.doc.clone());
+        let mut entry = fixed_entry((*name).to_owned(), value(&broker.config), source, doc);
+        if entry.value_type == ValueType::Long && !LONGS.contains(name) {
+            entry.value_type = ValueType::Int;
+        }
+        entries.push(entry);
+    }
+    let defaults = SETTINGS.iter().chain(WITHOUT_EFFECT).filter(|it| !it.server.is_empty());
+    entries.extend(defaults.map(|setting| Entry {
+        value_type: setting.value_type(),
+        ..fixed_entry(
+            setting.server.to_owned(),
+            to_kafka(setting.default).to_owned(),
+            BY_DEFAULT,
+            format!("The default of topics. {}", setting.doc),
+        )
+    }));
+    entries.extend(own.into_iter().map(|setting| {
+        let source = source(&setting.source);
+        fixed_entry(setting.name, setting.value, source, setting.doc)
+    }));
+    entries
+}
+
+fn source(name: &str) -> i8 {
+    if name == "default" { BY_DEFAULT } else { OF_BROKER }
+}
+
+fn fixed_entry(name: String, value: String, source: i8, doc: String) -> Entry {
+    let value_type = if value.parse::<i64>().is_ok() {
+        ValueType::Long
+    } else if value.parse::<bool>().is_ok() {
+        ValueType::Boolean
+    } else {
+        ValueType::String
+    };
+    let synonyms = vec![(name.clone(), value.clone(), source)];
+    Entry { name, value, source, is_read_only: true, value_type, doc, synonyms }
+}
+
+/// What was changed while the brokers run.
+pub(in crate::kafka) fn changed(broker: &Broker) -> Vec<Entry> {
+    let Some(bound) = broker.image().replication_throttle() else { return Vec::new() };
+    let doc = "The most that replicas which are being moved may copy, in bytes a second.";
+    let throttle = |name: &&str| Entry {
+        is_read_only: false,
+        ..fixed_entry((*name).to_owned(), bound.to_string(), CHANGED_ON_BROKER, doc.to_owned())
+    };
+    THROTTLES.iter().map(throttle).collect()
+}
+
+/// The level of everything that has no filter of its own.
+pub(in crate::kafka) fn root_logger() -> Entry {
+    let level = LevelFilter::current().to_string().to_ascii_uppercase();
+    let doc = "The finest level that anything is logged at.".to_owned();
+    Entry { synonyms: Vec::new(), ..fixed_entry("root".to_owned(), level, OF_LOGGER, doc) }
+}
+
+/// Groups have the settings of their brokers.
+pub(in crate::kafka) fn of_groups(broker: &Broker) -> Vec<Entry> {
+    let all = entries(broker).into_iter().filter_map(|entry| {
+        let name = entry.name.strip_prefix("group.")?;
+        name.starts_with("consumer.").then(|| Entry { name: name.to_owned(), ..entry })
+    });
+    all.collect()
+}
+
+/// The defaults of a subscription to client metrics. Tidemark has no such subscriptions.
+pub(in crate::kafka) fn of_client_metrics() -> Vec<Entry> {
+    let doc = "There are no subscriptions to client metrics.";
+    let row = |(name, value, value_type): (&str, &str, ValueType)| Entry {
+        value_type,
+        ..fixed_entry(name.to_owned(), value.to_owned(), BY_DEFAULT, doc.to_owned())
+    };
+    [
+        ("interval.ms", "300000", ValueType::Int),
+        ("match", "", ValueType::List),
+        ("metrics", "", ValueType::List),
+    ]
+    .map(row)
+    .into()
+}
+
+/// Sets or removes the throttle. Everything else can be deleted, which changes nothing, but not
+/// set.
+pub(in crate::kafka) async fn alter(
+    broker: &Broker,
+    configs: &[AlterableConfig],
+    validate_only: bool,
+) -> Result<(), Failure> {
+    let mut bound = None;
+    for one in configs {
+        let name = one.name.as_str();
+        let is_throttle = THROTTLES.contains(&name);
+        match (one.config_operation, one.value.as_deref()) {
+            // 0 removes the throttle.
+            (DELETE, _) if is_throttle => bound = bound.or(Some(0)),
+            (DELETE, _) => {}
+            (SET, Some(value)) if is_throttle => {
+                let rate = value.trim().parse().ok().filter(|rate| *rate > 0_u64);
+                let rate = rate.ok_or_else(|| {
+                    let message = format!("{name} cannot be {value:?}; it takes bytes a second");
+                    Failure::new(ErrorCode::InvalidConfig, message)
+                })?;
+                bound = Some(rate);
+            }
+            _ => return Err(fixed(name)),
+        }
+    }
+    let now = broker.image().replication_throttle().unwrap_or(0);
+    let Some(bound) = bound.filter(|bound| *bound != now && !validate_only) else { return Ok(()) };
+    let request = ReassignPartitionsRequest {
+        moves: Vec::new(),
+        throttle_bytes_per_second: Some(bound),
+        validate_only: false,
+        timeout_ms: TIMEOUT_MS,
+    };
+    begin_moves(broker, request, false).await.map(drop)
+}
+
+pub(in crate::kafka) fn fixed(name: &str) -> Failure {
+    let message =
+        format!("{name:?} cannot be set: brokers read their configuration when they start");
+    Failure::new(ErrorCode::InvalidConfig, message)
+}

@@ -1,0 +1,197 @@
+//! Logins: `SaslHandshake` chooses a mechanism, and `SaslAuthenticate` carries its messages.
+//!
+//! After version 0 of `SaslHandshake`, a client sends those messages bare: not as requests, but each behind its length. So
+//! does kafka-python up to 2.0. A refusal then is a closed connection.
+
+use std::future::ready;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tidemark_protocol::kafka::{
+    Request, ResponseError, StrBytes,
+    messages::{
+        ApiKey, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
+        SaslHandshakeResponse,
+    },
+};
+
+use crate::{
+    access::Caller,
+    broker::Broker,
+    connection::{Begun, FramingError, Pending, Reply},
+    kafka::{Context, KafkaHandler},
+    login::{self, Answer, Sasl, Session, Told},
+};
+
+/// Longest message of a mechanism that is taken bare.
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// Length of the prefix of such a message.
+const PREFIX_BYTES: usize = 4;
+/// From this version of `SaslHandshake` on, messages travel in `SaslAuthenticate`.
+const WITH_REQUESTS: i16 = 1;
+const NO_MECHANISM: &str = "`SaslHandshake` has to choose a mechanism first";
+pub(in crate::kafka) const NO_LOGIN: &str =
+    "there is no authentication here: remove `sasl.*` and `security.protocol` from the settings";
+
+/// What a client sends.
+#[derive(Debug)]
+pub(crate) enum Incoming {
+    Request(Request),
+    /// A bare message of its login.
+    Message(Bytes),
+}
+
+/// The logins of one connection.
+#[derive(Debug, Default)]
+pub(in crate::kafka) struct Logins {
+    session: Session,
+    /// Whether the messages of the login in progress are bare.
+    are_bare: bool,
+}
+
+/// What a client may choose on this connection.
+pub(in crate::kafka) fn offered(broker: &Broker, is_private: bool) -> Vec<Sasl> {
+    let is_private = is_private || broker.config.added.sasl_plain_without_tls;
+    login::offered(broker.image().access(), is_private, broker.token_issuers().is_some()).collect()
+}
+
+/// Takes what belongs to a login, and what the client may not ask now. Returns all else.
+pub(in crate::kafka) fn begin(
+    handler: &mut KafkaHandler,
+    incoming: Incoming,
+) -> Result<Begun, Request> {
+    if let Some(identity) = handler.logins.session.settle() {
+        handler.broker.log_in(identity);
+    }
+    let request = match incoming {
+        Incoming::Message(message) => return Ok(take_bare(handler, &message)),
+        Incoming::Request(request) => request,
+    };
+    if handler.logins.session.is_refused() {
+        return Ok(handler.closing("the client goes on after a refused login".to_owned()));
+    }
+    let broker = &handler.broker;
+    let known = match request.api.key {
+        // Some clients take a connection that is closed here for a broker of an old version.
+        ApiKey::ApiVersions => Ok(()),
+        ApiKey::SaslHandshake => broker.require_current(),
+        // It waits for the metadata of the group's coordinator.
+        ApiKey::OffsetFetch => broker.require_rules(&broker.caller().identity),
+        _ => broker.require_rules(&broker.caller().identity).and(broker.require_metadata()),
+    };
+    if known.is_err() {
+        // Not every request has an error that clients retry. This way they go on as if the broker were still down.
+        return Ok(Begun::Reply { held_bytes: 0, pending: Pending::Ready(Reply::too_early()) });
+    }
+    match request.api.key {
+        ApiKey::SaslHandshake => Ok(shake_hands(handler, request)),
+        ApiKey::SaslAuthenticate => Ok(authenticate(handler, request)),
+        // Kafka does the same. Its clients then connect again, with another token.
+        _ if handler.logins.session.has_expired(&broker.clock) => {
+            Ok(handler.closing("the token of its login has expired".to_owned()))
+        }
+        _ => Err(request),
+    }
+}
+
+fn shake_hands(handler: &mut KafkaHandler, request: Request) -> Begun {
+    let are_bare = request.version < WITH_REQUESTS;
+    let offered = offered(&handler.broker, handler.is_private);
+    let mut chosen = None;
+    let begun = handler.answer(request, |context, request: SaslHandshakeRequest| {
+        if offered.is_empty() {
+            return ready(without_logins(&context, &request));
+        }
+        chosen = offered.iter().copied().find(|sasl| sasl.name() == &*request.mechanism);
+        let code = chosen.map_or(ResponseError::UnsupportedSaslMechanism.code(), |_| 0);
+        let names = offered.iter().map(|sasl| StrBytes::from_static_str(sasl.name()));
+        let response = SaslHandshakeResponse::default().with_error_code(code);
+        ready(response.with_mechanisms(names.collect()))
+    });
+    if let Some(sasl) = chosen {
+        handler.logins.session.begin(sasl, handler.broker.token_issuers());
+        handler.logins.are_bare = are_bare;
+    }
+    begun
+}
+
+/// Like a listener without authentication, which refuses clients that bring credentials.
+fn without_logins(context: &Context, request: &SaslHandshakeRequest) -> SaslHandshakeResponse {
+    let (client_id, mechanism) = (context.client_id.as_deref(), request.mechanism.as_str());
+    tracing::info!(client_id, mechanism, "a client of Kafka wants to log in; {NO_LOGIN}");
+    SaslHandshakeResponse::default().with_error_code(ResponseError::IllegalSaslState.code())
+}
+
+fn authenticate(handler: &mut KafkaHandler, request: Request) -> Begun {
+    let mut logins = std::mem::take(&mut handler.logins);
+    let begun = handler.answer(request, |context, request: SaslAuthenticateRequest| {
+        let answer = logins.take(&context.broker, context.broker.caller(), &request.auth_bytes);
+        let has_logins = !offered(&context.broker, context.is_private).is_empty();
+        async move {
+            let response = SaslAuthenticateResponse::default();
+            let (code, reason) = match answer {
+                None if has_logins => (ResponseError::IllegalSaslState, NO_MECHANISM.to_owned()),
+                None => (ResponseError::IllegalSaslState, NO_LOGIN.to_owned()),
+                Some(answer) => match answer.await {
+                    Ok(Told { message, lifetime_ms }) => {
+                        let response = response.with_auth_bytes(message.into());
+                        return response.with_session_lifetime_ms(lifetime_ms);
+                    }
+                    Err(reason) => (ResponseError::SaslAuthenticationFailed, reason),
+                },
+            };
+            let response = response.with_error_code(code.code());
+            response.with_error_message(Some(StrBytes::from_string(reason)))
+        }
+    });
+    handler.logins = logins;
+    begun
+}
+
+fn take_bare(handler: &mut KafkaHandler, message: &Bytes) -> Begun {
+    let answer = handler.logins.take(&handler.broker, handler.broker.caller(), message);
+    let answer = answer.expect("only a login in progress has bare messages");
+    let reply = async move {
+        let message = match answer.await {
+            Ok(told) => told.message,
+            Err(reason) => return Reply::closing(reason),
+        };
+        let length = u32::try_from(message.len()).expect("a login's messages are short");
+        let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.len());
+        framed.put_u32(length);
+        framed.put_slice(&message);
+        Reply::new(framed.freeze(), Vec::new())
+    };
+    let held_bytes = PREFIX_BYTES + message.len();
+    Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(reply)) }
+}
+
+impl Logins {
+    /// Takes a bare message off the front of `buffer`, if that is what comes next. `None`: a request does.
+    pub(in crate::kafka) fn decode(
+        &self,
+        buffer: &mut BytesMut,
+    ) -> Option<Result<Option<Bytes>, FramingError>> {
+        (self.are_bare && self.session.is_in_progress()).then(|| cut_message(buffer))
+    }
+
+    fn take(&mut self, broker: &Broker, caller: &Caller, message: &[u8]) -> Option<Answer> {
+        let image = broker.image();
+        self.session.take(message, caller.peer_ip, (&broker.logins, image.access()))
+    }
+}
+
+fn cut_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, FramingError> {
+    let Some(prefix) = buffer.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
+    let length = u32::from_be_bytes(*prefix) as usize;
+    if length > MESSAGE_BYTES_MAX {
+        let reason =
+            format!("a login's message of {length} bytes; the most is {MESSAGE_BYTES_MAX}");
+        return Err(FramingError(reason));
+    }
+    if buffer.len() < PREFIX_BYTES + length {
+        buffer.reserve(PREFIX_BYTES + length - buffer.len());
+        return Ok(None);
+    }
+    buffer.advance(PREFIX_BYTES);
+    Ok(Some(buffer.split_to(length).freeze()))
+}

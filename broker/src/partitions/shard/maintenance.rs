@@ -1,0 +1,101 @@
+//! Periodic maintenance of logs: rolling by age, retention, and the start and end of a compaction.
+
+use tidemark_protocol::TopicPartition;
+use tidemark_replication::Event;
+use tidemark_storage::{AbortedRange, CompactionBounds};
+
+use super::{Shard, ShardContext, partition::Partition};
+use crate::{
+    disk::{CompactionJob, CompactionOutcome, Log, watch::DiskState},
+    metrics::disk::Deletion,
+    partitions::producers::Producers,
+};
+
+impl Shard {
+    pub(super) fn maintain(&mut self, ids: &[TopicPartition]) {
+        if self.context.disk_watch.state() == DiskState::Failed {
+            return;
+        }
+        for id in ids {
+            if let Some(partition) = self.partitions.get_mut(id) {
+                partition.maintain(&mut self.context);
+            }
+        }
+    }
+}
+
+impl Shard {
+    pub(super) fn begin_compaction(&mut self, id: TopicPartition) -> Option<CompactionJob> {
+        let partition = self.partitions.get_mut(&id)?;
+        let bounds = CompactionBounds {
+            decided: partition.view.last_stable_offset(),
+            removals_max: partition.replica.removals_max(),
+        };
+        let job = partition.log.compaction_job(bounds, self.context.wall_ms)?;
+        let aborted = partition.producers.aborted().iter().map(|one| AbortedRange {
+            producer_id: one.producer_id,
+            offsets: one.first_offset..one.last_offset + 1,
+        });
+        Some(job.without(aborted.collect()).keeping_producers(partition.producers.ids()))
+    }
+
+    pub(super) fn install_compaction(&mut self, id: TopicPartition, done: CompactionOutcome) {
+        // If the partition is gone, it was deleted meanwhile.
+        if let Some(partition) = self.partitions.get_mut(&id) {
+            partition.install_compaction(done, &mut self.context);
+        }
+    }
+}
+
+impl Partition {
+    fn install_compaction(&mut self, done: CompactionOutcome, context: &mut ShardContext) {
+        let size_before = self.log.size_bytes();
+        match self.log.install_compaction(done) {
+            Ok(compacted) if compacted.segments > 0 => {
+                tracing::info!(
+                    topic = %self.view.topic, partition = self.view.id.partition,
+                    segments = compacted.segments, bytes = compacted.bytes, "compacted"
+                );
+                context.metrics.disk().compacted(size_before, self.log.size_bytes());
+            }
+            Ok(_nothing) => {}
+            Err(error) => drop(self.storage_failure("compaction", &error, context)),
+        }
+        self.forget_aborted(Producers::compacted);
+    }
+
+    /// Tells readers if `forget` removes aborted transactions.
+    fn forget_aborted(&mut self, forget: impl FnOnce(&mut Producers, &Log)) {
+        let before = self.producers.aborted().len();
+        forget(&mut self.producers, &self.log);
+        if self.producers.aborted().len() != before {
+            self.view.set_aborted(self.producers.aborted());
+        }
+    }
+
+    fn maintain(&mut self, context: &mut ShardContext) {
+        self.log.roll_if_due(context.wall_ms);
+        self.forget_aborted(|producers, log| producers.maintain(context.wall_ms, log));
+        if self.replica.leader_epoch().is_none() {
+            // A follower deletes only what its leader has deleted.
+            return;
+        }
+        // Only below the last stable offset: consumers of committed transactions have not read the
+        // rest (S24).
+        match self.log.apply_retention(self.view.last_stable_offset(), context.wall_ms) {
+            Ok(deleted) if deleted.segments > 0 => {
+                tracing::info!(
+                    topic = %self.view.topic, partition = self.view.id.partition,
+                    segments = deleted.segments, bytes = deleted.bytes, log_start = deleted.log_start,
+                    "retention deleted"
+                );
+                let metrics = context.metrics.disk();
+                metrics.deleted(Deletion::Size, deleted.oversize_bytes);
+                metrics.deleted(Deletion::Time, deleted.bytes - deleted.oversize_bytes);
+                self.step(Event::LogStartMoved { offset: deleted.log_start }, context);
+            }
+            Ok(_nothing) => {}
+            Err(error) => drop(self.storage_failure("retention", &error, context)),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Plans which replicas to move for a goal. Changes nothing.
+
+use tidemark_controller::{
+    Image, ReassignPartition, Topic,
+    plan::{self, Moves},
+};
+use tidemark_protocol::{
+    ErrorCode, Failure, TopicPartition,
+    limits::REQUEST_PARTITIONS_MAX,
+    messages::{Operation, PlanGoal, PlanMovesRequest, PlanMovesResponse, PlannedMove},
+};
+
+use crate::{access::CLUSTER, service::Guarded};
+
+pub(crate) fn plan_moves(
+    broker: &Guarded,
+    request: &PlanMovesRequest,
+) -> Result<PlanMovesResponse, Failure> {
+    broker.require(Operation::Describe, CLUSTER)?;
+    let image = broker.image();
+    let asked = asked_for(broker, &image, request)?;
+    let Moves { changes, stuck, .. } = match request.goal {
+        PlanGoal::Balance => plan::balance(&image, &asked, REQUEST_PARTITIONS_MAX),
+        PlanGoal::Evacuate if request.brokers.is_empty() => {
+            let message = "an evacuation names the brokers to leave";
+            return Err(Failure::new(ErrorCode::InvalidRequest, message));
+        }
+        PlanGoal::Evacuate => {
+            plan::evacuate(&image, &asked, &request.brokers, REQUEST_PARTITIONS_MAX)?
+        }
+        PlanGoal::Place => {
+            let factor = request.replication_factor;
+            plan::place(&image, &asked, &request.brokers, factor)?
+        }
+    };
+    Ok(PlanMovesResponse { moves: planned(&image, changes), stuck })
+}
+
+fn asked_for(
+    broker: &Guarded,
+    image: &Image,
+    request: &PlanMovesRequest,
+) -> Result<Vec<TopicPartition>, Failure> {
+    if !request.partitions.is_empty() {
+        return Ok(request.partitions.clone());
+    }
+    let all = |topic: &Topic| {
+        let topic_id = topic.id;
+        (0..topic.partition_count()).map(move |partition| TopicPartition { topic_id, partition })
+    };
+    if request.topics.is_empty() {
+        return Ok(image.topics().flat_map(|topic| all(topic)).collect());
+    }
+    let mut asked = Vec::new();
+    for name in &request.topics {
+        asked.extend(all(broker.find_topic(image, name)?));
+    }
+    Ok(asked)
+}
+
+fn planned(image: &Image, changes: Vec<ReassignPartition>) -> Vec<PlannedMove> {
+    let one = |id: TopicPartition, to| {
+        let topic = image.topic_by_id(id.topic_id)?;
+        let partition = topic.partition(id.partition)?;
+        let from = partition.target_replicas().collect();
+        Some(PlannedMove { topic: topic.name.to_string(), partition: id, from, to })
+    };
+    changes.into_iter().filter_map(|change| one(change.partition, change.replicas?)).collect()
+}

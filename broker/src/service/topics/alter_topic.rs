@@ -1,0 +1,35 @@
+//! Changes a topic's settings. Answers when the topic's logs use them.
+
+use tidemark_controller::{AlterTopic, Answer, Command, settings};
+use tidemark_protocol::{
+    Failure,
+    messages::{AlterTopicRequest, AlterTopicResponse, Operation},
+};
+
+use crate::service::{Guarded, topic, wrong_answer};
+
+pub(crate) async fn alter_topic(
+    broker: Guarded,
+    request: AlterTopicRequest,
+) -> Result<AlterTopicResponse, Failure> {
+    // Before any value is read.
+    broker.require(Operation::AlterConfigs, topic(&request.name))?;
+    let given = settings::changes(&request.set, &request.unset)?;
+    let set = given.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+    let unset = given.iter().filter(|(name, value)| value.is_none() && settings::is_original(name));
+    let command = AlterTopic {
+        name: request.name.clone(),
+        set: settings::understood(&set.collect()),
+        unset: unset.map(|(name, _)| name.clone()).collect(),
+        validate_only: request.validate_only,
+        given: Some(given),
+    };
+    let command = Command::AlterTopic(command);
+    match broker.change_topic(&request.name, command, request.timeout_ms).await? {
+        Answer::TopicAltered(mut response) => {
+            broker.hide_settings(&broker.image(), &request.name, &mut response.settings);
+            Ok(response)
+        }
+        other => Err(wrong_answer(&other)),
+    }
+}

@@ -1,0 +1,114 @@
+//! Creates a topic. Answers when it accepts records.
+
+use std::sync::Arc;
+
+use tidemark_controller::{Answer, Command, CreateTopic, settings};
+use tidemark_protocol::{
+    BrokerId, ErrorCode, Failure, PartitionIndex, TopicId, TopicPartition,
+    messages::{
+        CreateTopicRequest, CreateTopicResponse, Operation, PartitionMove,
+        ReassignPartitionsRequest,
+    },
+};
+
+use crate::{
+    access::CLUSTER,
+    broker::Broker,
+    service::{
+        Guarded, cluster::reassign_partitions::begin_moves, refuse_internal, require_disk, topic,
+        wrong_answer,
+    },
+};
+
+pub(crate) async fn create_topic(
+    broker: Guarded,
+    request: CreateTopicRequest,
+) -> Result<CreateTopicResponse, Failure> {
+    create_placed(broker, request, Vec::new()).await
+}
+
+/// `replicas` places those of each partition, leader first. Empty: the cluster places them.
+pub(crate) async fn create_placed(
+    broker: Guarded,
+    request: CreateTopicRequest,
+    replicas: Vec<Vec<BrokerId>>,
+) -> Result<CreateTopicResponse, Failure> {
+    may_create(&broker, &request.name)?;
+    refuse_internal(&request.name, "created")?;
+    if !request.validate_only {
+        require_disk(&broker)?;
+    }
+    let given = settings::canonical(&request.settings)?;
+    if request.replication_factor.is_none() {
+        // A node that knows no brokers yet would choose one replica.
+        broker.await_current(request.timeout_ms).await?;
+    }
+    let id = TopicId(broker.tasks.random_id().into_bytes());
+    let command = CreateTopic {
+        name: request.name.clone(),
+        id,
+        partitions: request.partitions.unwrap_or(broker.config.default_partitions),
+        replication_factor: request.replication_factor.unwrap_or_else(|| default_replicas(&broker)),
+        settings: settings::understood(&given),
+        seed: broker.tasks.random_seed(),
+        validate_only: request.validate_only,
+        given: Some(given),
+        replicas: replicas.clone(),
+    };
+    let answer = broker.change_metadata(Command::CreateTopic(command), request.timeout_ms).await?;
+    let Answer::TopicCreated(mut response) = answer else { return Err(wrong_answer(&answer)) };
+    broker.hide_settings(&broker.image(), &request.name, &mut response.settings);
+    if !request.validate_only && broker.partitions_missing(id) {
+        let message = "the topic was created, but its logs could not be; see the broker's log";
+        return Err(Failure::new(ErrorCode::NotReady, message));
+    }
+    if !request.validate_only {
+        keep_placed(&broker, id, 0, replicas, request.timeout_ms).await?;
+    }
+    Ok(response)
+}
+
+/// Refuses a topic that no rule allows the caller to create.
+pub(crate) fn may_create(broker: &Guarded, name: &str) -> Result<(), Failure> {
+    if broker.may(&broker.image(), Operation::Create, CLUSTER) {
+        return Ok(());
+    }
+    broker.require(Operation::Create, topic(name))
+}
+
+/// Moves new partitions to where the request wants them. Only a controller of an earlier version,
+/// which places them itself, leaves anything to be done.
+pub(crate) async fn keep_placed(
+    broker: &Arc<Broker>,
+    topic_id: TopicId,
+    first_partition: PartitionIndex,
+    replicas: Vec<Vec<BrokerId>>,
+    timeout_ms: u32,
+) -> Result<(), Failure> {
+    let image = broker.image();
+    let moves = (first_partition..).zip(replicas).filter_map(|(partition, replicas)| {
+        let partition = TopicPartition { topic_id, partition };
+        let is_elsewhere = image.partition(partition)?.replicas != replicas;
+        is_elsewhere.then_some(PartitionMove { partition, replicas: Some(replicas) })
+    });
+    let moves: Vec<_> = moves.collect();
+    if moves.is_empty() {
+        return Ok(());
+    }
+    let request = ReassignPartitionsRequest {
+        moves,
+        throttle_bytes_per_second: None,
+        validate_only: false,
+        timeout_ms,
+    };
+    let moved = begin_moves(broker, request, false).await?;
+    moved.moves.into_iter().collect()
+}
+
+/// The configured number of replicas, but at most one for each registered broker. Brokers that are
+/// down count, so that a short outage does not cost a topic a replica for good.
+fn default_replicas(broker: &Broker) -> u16 {
+    let brokers = broker.image().brokers().filter(|broker| !broker.draining).count();
+    let configured = broker.config.default_replication_factor as usize;
+    u16::try_from(configured.min(brokers).max(1)).expect("its setting is bounded")
+}

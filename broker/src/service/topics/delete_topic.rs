@@ -1,0 +1,34 @@
+//! Deletes a topic. Answers when its files are gone.
+
+use tidemark_controller::{Answer, Command, DeleteTopic};
+use tidemark_protocol::{
+    Failure,
+    messages::{DeleteTopicRequest, DeleteTopicResponse, Operation},
+};
+
+use crate::{
+    access::CLUSTER,
+    service::{Guarded, refuse_internal, topic, wrong_answer},
+};
+
+/// As in Kafka, `Delete` on the cluster covers every topic, whatever the ACLs of the topic say.
+pub(crate) fn may_delete_any(broker: &Guarded) -> bool {
+    broker.caller().may(broker.image().access(), Operation::Delete, CLUSTER)
+}
+
+pub(crate) async fn delete_topic(
+    broker: Guarded,
+    request: DeleteTopicRequest,
+) -> Result<DeleteTopicResponse, Failure> {
+    if !may_delete_any(&broker) {
+        broker.require(Operation::Delete, topic(&request.name))?;
+    }
+    refuse_internal(&request.name, "deleted")?;
+    let known = broker.image().topic(&request.name).map(|topic| topic.id);
+    let command = DeleteTopic { id: request.id, known, ..DeleteTopic::by_name(&request.name) };
+    let command = Command::DeleteTopic(command);
+    match broker.change_topic(&request.name, command, request.timeout_ms).await? {
+        Answer::TopicDeleted(response) => Ok(response),
+        other => Err(wrong_answer(&other)),
+    }
+}

@@ -1,0 +1,15 @@
+//! The subcommands of `tidemark`, one module each.
+
+pub(crate) mod bench;
+pub(crate) mod broker;
+pub(crate) mod cluster;
+pub(crate) mod consume;
+pub(crate) mod group;
+pub(crate) mod partition;
+pub(crate) mod produce;
+pub(crate) mod profile;
+pub(crate) mod quota;
+pub(crate) mod topic;
+pub(crate) mod txn;
+pub(crate) mod up;
+pub(crate) mod user;

@@ -1,0 +1,77 @@
+//! `tidemark broker remove`: remove a stopped broker from the cluster.
+
+use clap::Args;
+use serde::Serialize;
+use tidemark_protocol::{BrokerId, messages::BrokerChange};
+
+use crate::{
+    confirm::Consent,
+    exit::{CliError, Exit},
+    format::output::{self, Page, Report, Tone},
+    session::Session,
+};
+
+/// Remove a stopped broker without replicas from the cluster
+///
+/// Fails while the broker runs or has replicas: drain it and stop it first. If it is also a
+/// controller, remove it from the quorum with `tidemark cluster remove-controller`.
+#[derive(Debug, Args)]
+#[command(
+    visible_alias = "rm",
+    after_help = "\
+Examples:
+  tidemark broker remove 3
+  tidemark broker remove 3 --dry-run"
+)]
+pub(crate) struct RemoveArgs {
+    /// Id of the broker
+    #[arg(value_name = "BROKER")]
+    id: BrokerId,
+
+    #[command(flatten)]
+    consent: Consent,
+}
+
+#[derive(Serialize)]
+struct Removed {
+    id: BrokerId,
+    dry_run: bool,
+}
+
+impl Report for Removed {
+    const SCHEMA: &'static str = "tidemark/broker.remove/1";
+
+    fn page(&self, page: &mut Page) {
+        let done = if self.dry_run { "would be removed" } else { "is removed" };
+        page.line(&format!("broker {} {done}", self.id), Tone::Plain);
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.id.to_string()]
+    }
+}
+
+pub(super) async fn run(session: &Session, args: RemoveArgs) -> Result<Exit, CliError> {
+    let (id, consent) = (args.id, args.consent);
+    let admin = session.admin().await?;
+    super::find(&admin.metadata(Some(Vec::new())).await?, id)?;
+    let refused = |error: CliError| {
+        let hint = || {
+            format!(
+                "move its replicas away with `tidemark broker drain {id}`, stop it, then remove it"
+            )
+        };
+        CliError { hint: error.hint.clone().or_else(|| Some(hint())), ..error }
+    };
+    let change = BrokerChange::Unregister;
+    admin.change_broker(id, change, true).await.map_err(|error| refused(error.into()))?;
+    if !consent.dry_run {
+        if !consent.yes {
+            output::note(format_args!("This removes broker {id} from the cluster."));
+        }
+        consent.obtain("Remove?")?;
+        admin.change_broker(id, change, false).await.map_err(|error| refused(error.into()))?;
+    }
+    session.output.print(&Removed { id, dry_run: consent.dry_run })?;
+    Ok(Exit::Success)
+}

@@ -1,0 +1,178 @@
+//! `tidemark cluster info`: the cluster's brokers, controller, feature level and size.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use clap::Args;
+use serde::Serialize;
+use tidemark_protocol::{BrokerId, NodeId, messages::FeatureLevels};
+
+use crate::{
+    commands::broker,
+    exit::{CliError, Exit},
+    format::{
+        output::{Page, Report, Rows, Tone},
+        quantity,
+    },
+    session::Session,
+};
+
+/// Time limit for the feature levels: they are not reported without a majority of controllers.
+const LEVELS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Show the brokers, the controller, the feature level, and the number of topics
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  tidemark cluster info
+  tidemark cluster info -o json")]
+pub(crate) struct InfoArgs {}
+
+#[derive(Serialize)]
+struct Info {
+    cluster_id: String,
+    controller_id: Option<BrokerId>,
+    version: String,
+    topics: usize,
+    partitions: usize,
+    brokers: Vec<Broker>,
+    /// `None`: the active controller did not report it.
+    feature_level: Option<u8>,
+    /// Brokers and controllers.
+    supported_levels: Vec<SupportedLevel>,
+}
+
+#[derive(Serialize)]
+struct SupportedLevel {
+    node: NodeId,
+    /// `None`: the node is down.
+    level: Option<u8>,
+}
+
+impl Info {
+    /// The cluster's level, then each group of nodes that supports the same level.
+    fn level_summary(&self) -> String {
+        let Some(cluster) = self.feature_level else {
+            return "unknown (the active controller is unreachable or runs an earlier version)"
+                .to_owned();
+        };
+        let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for one in &self.supported_levels {
+            groups.entry(one.level).or_default().push(one.node.to_string());
+        }
+        let groups = groups.into_iter().rev().map(|(level, nodes)| {
+            let (list, is_one) = (nodes.join(", "), nodes.len() == 1);
+            match level {
+                Some(level) if is_one => format!("node {list} supports {level}"),
+                Some(level) => format!("nodes {list} support {level}"),
+                None if is_one => format!("node {list} is down"),
+                None => format!("nodes {list} are down"),
+            }
+        });
+        format!("{cluster} ({})", groups.collect::<Vec<_>>().join("; "))
+    }
+}
+
+#[derive(Serialize)]
+struct Broker {
+    id: BrokerId,
+    host: String,
+    port: u16,
+    rack: Option<String>,
+    controller: bool,
+    fenced: bool,
+    /// `active`, `draining`, `read-only`, `stopping` or `fenced`.
+    state: &'static str,
+}
+
+impl Report for Info {
+    const SCHEMA: &'static str = "tidemark/cluster.info/1";
+
+    fn page(&self, page: &mut Page) {
+        page.title(&format!("Cluster {}", self.cluster_id));
+        let controller = self.controller_id.map_or("none".to_owned(), |id| id.to_string());
+        page.fields(&[
+            ("version", self.version.clone()),
+            ("feature level", self.level_summary()),
+            ("controller", controller),
+            ("topics", quantity::count(self.topics as u64)),
+            ("partitions", quantity::count(self.partitions as u64)),
+        ]);
+        page.title("Brokers");
+        let mut rows = Rows::new(&[">ID", "ADDRESS", "RACK", "ROLE", "STATE"]);
+        for broker in &self.brokers {
+            rows.push_toned(
+                vec![
+                    broker.id.to_string(),
+                    format!("{}:{}", broker.host, broker.port),
+                    broker.rack.clone().unwrap_or_else(|| "-".to_owned()),
+                    if broker.controller { "controller" } else { "broker" }.to_owned(),
+                    broker.state.to_owned(),
+                ],
+                if broker.fenced { Tone::Bad } else { Tone::Plain },
+            );
+        }
+        page.table(&rows);
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.brokers.iter().map(|broker| broker.id.to_string()).collect()
+    }
+}
+
+pub(super) async fn run(session: &Session, InfoArgs {}: &InfoArgs) -> Result<Exit, CliError> {
+    let admin = session.admin().await?;
+    let metadata = admin.metadata(None).await?;
+    let version = admin.describe_broker(None, false).await?.version;
+    let controller_id = metadata.controller_id;
+    let levels = match controller_id {
+        Some(_) => admin.with_timeout(LEVELS_TIMEOUT).feature_levels().await.unwrap_or_default(),
+        None => None,
+    };
+    let nodes = levels.iter().flat_map(|FeatureLevels { nodes, .. }| nodes);
+    let supported = nodes.map(|one| SupportedLevel { node: one.node, level: one.supported });
+    let brokers = metadata.brokers.into_iter().map(|broker| Broker {
+        controller: Some(broker.id) == controller_id,
+        state: broker::state(&broker),
+        id: broker.id,
+        host: broker.host,
+        port: broker.port,
+        rack: broker.rack,
+        fenced: broker.fenced,
+    });
+    session.output.print(&Info {
+        cluster_id: metadata.cluster_id,
+        controller_id,
+        version,
+        topics: metadata.topics.len(),
+        partitions: metadata.topics.iter().map(|topic| topic.partitions.len()).sum(),
+        brokers: brokers.collect(),
+        feature_level: levels.as_ref().map(|levels| levels.cluster),
+        supported_levels: supported.collect(),
+    })?;
+    Ok(Exit::Success)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_grouped_by_the_level_that_they_support() {
+        let levels = [Some(3), Some(2), None, Some(3)];
+        let info = Info {
+            cluster_id: String::new(),
+            controller_id: Some(1),
+            version: String::new(),
+            topics: 0,
+            partitions: 0,
+            brokers: Vec::new(),
+            feature_level: Some(2),
+            supported_levels: (1..)
+                .zip(levels)
+                .map(|(node, level)| SupportedLevel { node, level })
+                .collect(),
+        };
+        let expected = "2 (nodes 1, 4 support 3; node 2 supports 2; node 3 is down)";
+        assert_eq!(info.level_summary(), expected);
+    }
+}

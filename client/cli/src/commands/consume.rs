@@ -1,0 +1,307 @@
+//! `tidemark consume`: read records from topics and print their values, any format, or JSON lines.
+
+mod filter;
+mod group;
+mod idle;
+mod last;
+mod print;
+mod reader;
+mod rows;
+mod slices;
+
+use std::{
+    io::{self, IsTerminal as _},
+    pin::pin,
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+use tidemark_client::{Client, Consumer, ConsumerConfig, Isolation, Position};
+use tidemark_protocol::PartitionIndex;
+
+use crate::{
+    exit::{CliError, Exit},
+    format::{
+        output::{self, Format},
+        progress::Progress,
+        quantity,
+        template::{LANGUAGE, Template},
+    },
+    pattern,
+    position::{POSITIONS, Point, RANGES, Range},
+    session::{self, Session},
+    stop::Stop,
+};
+use filter::{Filter, FilterArgs};
+use last::LAST_MAX;
+use print::{Printed, Printer};
+pub(crate) use reader::closed as reader_closed;
+use rows::Rows;
+pub(crate) use slices::{Ends, Slices, extents};
+
+/// Time limit of one poll; only the progress bar depends on it.
+const POLL_WAIT: Duration = Duration::from_millis(500);
+/// The value and a line end.
+const VALUES: &str = "%v\\n";
+/// The format of `--meta-only`.
+const METADATA: &str = "%t %p %o %d %K %V\\n";
+
+const EXAMPLES: &str = "\
+Examples:
+  tidemark consume orders
+  tidemark consume orders -e > orders.txt
+  tidemark consume orders --last 10
+  tidemark consume 'orders*' --grep 'refund|return' -E -i
+  tidemark consume orders --offset -10 -e -f '%p/%o %d %k=%v\\n'
+  tidemark consume orders --offset @-1h:@-5m -o json
+  tidemark consume orders -e -o csv > orders.csv
+  tidemark consume orders -p 3 --offset 100:+5 --meta-only
+  tidemark consume orders --group billing";
+
+/// Read records from topics
+///
+/// Starts at the first record and follows the topic until Ctrl-C. With -e it stops at the end, with
+/// -n after a number of records, and with a range like 100:200 at the end of the range or of the
+/// topic. Prints the value of each record, byte for byte, and a line end.
+///
+/// With -o json, values stay text, so that `tidemark produce --json` sends the same bytes. For jq, put
+/// values that are JSON into a format: `-f '{"at":"%d","key":%k{json},"value":%v}\n'`.
+///
+/// With -o csv, values that are JSON objects become rows, and their fields columns, as
+/// `tidemark produce --csv` reads them. The first record names the columns. Other values follow
+/// their keys. An apostrophe before =, +, - or @ tells a spreadsheet that this is no formula.
+#[derive(Debug, Args)]
+#[command(
+    after_help = EXAMPLES,
+    after_long_help = format!("{EXAMPLES}\n\nPositions:\n{POSITIONS}\n{RANGES}\n\nFormats:\n{LANGUAGE}"),
+)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
+pub(crate) struct ConsumeArgs {
+    /// Names of the topics; `*` matches anything
+    #[arg(required = true, value_name = "TOPIC")]
+    topics: Vec<String>,
+
+    /// Where to start and stop: an offset, a time, or a range; see --help
+    #[arg(long, value_name = "POSITION", default_value = "start", allow_hyphen_values = true)]
+    offset: String,
+
+    /// Only the last COUNT records of all partitions together, in order of time
+    #[arg(long, value_name = "COUNT", value_parser = parse_last)]
+    #[arg(conflicts_with_all = ["offset", "group", "num"])]
+    last: Option<u64>,
+
+    /// Stop at the current end of the topic instead of waiting for more records
+    #[arg(short, long)]
+    exit_at_end: bool,
+
+    /// Wait for new records, even if a range says where to stop; the default without a range
+    #[arg(long, conflicts_with = "exit_at_end")]
+    follow: bool,
+
+    /// Stop after this many records
+    #[arg(short, long, value_name = "COUNT", value_parser = quantity::parse_count)]
+    num: Option<u64>,
+
+    /// Print at most about this many records per second
+    #[arg(long, value_name = "COUNT", value_parser = parse_rate)]
+    rate: Option<u64>,
+
+    /// Read as a member of this consumer group, which assigns the partitions and remembers the
+    /// position
+    #[arg(short, long, value_name = "GROUP")]
+    group: Option<String>,
+
+    /// Static name of this member: it keeps its partitions during a short absence
+    #[arg(long, value_name = "NAME", requires = "group")]
+    instance: Option<String>,
+
+    /// Only these partitions, separated by commas [default: all]
+    #[arg(short, long, value_name = "PARTITIONS", value_delimiter = ',')]
+    partition: Vec<PartitionIndex>,
+
+    /// Format for each record; see --help [default: '%v\n']
+    #[arg(short, long, conflicts_with = "meta_only")]
+    format: Option<Template>,
+
+    /// Print topic, partition, offset, time, key size and value size instead of the contents
+    #[arg(long)]
+    meta_only: bool,
+
+    /// Print missing keys and values as NULL, and their size as -1
+    #[arg(short = 'Z', long)]
+    null: bool,
+
+    /// Leave out records of aborted transactions, and wait for the end of open ones
+    #[arg(long)]
+    read_committed: bool,
+
+    #[command(flatten)]
+    filter: FilterArgs,
+}
+
+fn parse_last(text: &str) -> Result<u64, String> {
+    match quantity::parse_count(text)? {
+        count @ 1..=LAST_MAX => Ok(count),
+        _ => Err(format!("between 1 and {} records can be sorted", quantity::count(LAST_MAX))),
+    }
+}
+
+fn parse_rate(text: &str) -> Result<u64, String> {
+    let rate = quantity::parse_count(text)?;
+    if rate > 0 {
+        Ok(rate)
+    } else {
+        Err("the rate must be at least 1 record per second".to_owned())
+    }
+}
+
+/// Limits how fast records are printed.
+#[derive(Clone, Copy, Debug)]
+struct Pace {
+    began: Instant,
+    rate: Option<u64>,
+}
+
+impl Pace {
+    fn new(rate: Option<u64>) -> Self {
+        Self { began: Instant::now(), rate }
+    }
+
+    /// Waits until `printed` records may have been printed.
+    async fn wait(self, printed: u64) {
+        let Some(rate) = self.rate else { return };
+        #[expect(clippy::cast_precision_loss, reason = "a pace for people")]
+        let due = Duration::from_secs_f64(printed as f64 / rate as f64);
+        tokio::time::sleep(due.saturating_sub(self.began.elapsed())).await;
+    }
+}
+
+impl ConsumeArgs {
+    fn isolation(&self) -> Isolation {
+        if self.read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted }
+    }
+}
+
+pub(crate) async fn run(session: &Session, mut args: ConsumeArgs) -> Result<Exit, CliError> {
+    let mut range = Range::parse(&args.offset, session::now_ms())?;
+    if args.exit_at_end && range.to.is_none() && args.group.is_none() || args.last.is_some() {
+        range.to = Some(Point::End);
+    }
+    let ends = if args.follow { Ends::Eventually } else { Ends::Now };
+    let mut printer = printer(session, &args)?;
+    let client = session.client().await?;
+    if let Some(group) = &args.group {
+        return group::run(&client, &args, group, range, printer).await;
+    }
+    let admin = client.admin();
+    args.topics = pattern::expand(&admin, &args.topics).await?;
+    let mut slices = Slices::resolve(&admin, &args.topics, &args.partition, range, ends).await?;
+    if let Some(count) = args.last {
+        last::print(&client, &args, &slices.extents(), count, &mut printer).await?;
+        if !args.follow {
+            return Ok(Exit::Success);
+        }
+        slices.follow();
+    }
+    if slices.is_done() || args.num == Some(0) {
+        return Ok(Exit::Success);
+    }
+    client.check_advertised().await?;
+    let consumer = assigned(&client, &slices, args.isolation()).await?;
+    read(consumer, slices, &args, printer).await
+}
+
+/// Prints the records of the slices as they come.
+async fn read(
+    mut consumer: Consumer,
+    mut slices: Slices,
+    args: &ConsumeArgs,
+    mut printer: Printer,
+) -> Result<Exit, CliError> {
+    let pace = Pace::new(args.rate);
+    let mut progress = Progress::new(args.num.or_else(|| slices.record_count()));
+    let mut stop = Stop::new()?;
+    let mut reader_closed = pin!(reader::closed());
+    let mut is_silent = printer.is_terminal() && io::stderr().is_terminal();
+    loop {
+        let batches = tokio::select! {
+            batches = async {
+                pace.wait(printer.records()).await;
+                consumer.poll_batches(POLL_WAIT).await
+            } => batches?,
+            () = &mut reader_closed => return Ok(Exit::Success),
+            exit = stop.next() => {
+                printer.flush()?;
+                // A signal is the normal end of following a topic, but interrupts a bounded read.
+                let bounded = args.num.is_some() || slices.record_count().is_some();
+                return Ok(if bounded { exit } else { Exit::Success });
+            }
+        };
+        if std::mem::take(&mut is_silent) && batches.is_empty() {
+            let partitions = quantity::counted(consumer.assignment().len() as u64, "partition");
+            output::note(format_args!("at the end of {partitions}, waiting for new records"));
+        }
+        for batch in batches {
+            let Some(slice) = slices.slice(&batch.topic, batch.partition) else { continue };
+            if slice.is_done() {
+                // Pause only when there are records past the range: a pause makes the consumer read
+                // the other partitions again.
+                consumer.pause(&batch.topic, batch.partition)?;
+                continue;
+            }
+            if printer.print(&batch, slice, args.num)? == Printed::Enough {
+                printer.flush()?;
+                return Ok(Exit::Success);
+            }
+        }
+        printer.flush()?;
+        // Also moves past markers and aborted records, for which no batch is returned.
+        slices.advance(|topic, partition| consumer.position(topic, partition));
+        if slices.is_done() || printer.reader_has_closed() {
+            return Ok(Exit::Success);
+        }
+        if !printer.is_terminal() {
+            let position = if args.num.is_some() { printer.records() } else { slices.passed() };
+            progress.update(position, printer.records(), printer.bytes());
+        }
+    }
+}
+
+fn printer(session: &Session, args: &ConsumeArgs) -> Result<Printer, CliError> {
+    let template = |text: &str| text.parse::<Template>().expect("the format is a constant");
+    let style = match (session.output.format, &args.format) {
+        (Format::Json | Format::Csv, Some(_)) => {
+            return Err(CliError::usage("-f and -o exclude each other: choose one format"));
+        }
+        (Format::Csv, None) if args.meta_only => {
+            return Err(CliError::usage("--meta-only cannot be printed as CSV")
+                .with_hint("use -f '%t,%p,%o,%d,%K,%V\\n'"));
+        }
+        (Format::Csv, None) => print::Style::Csv(Rows::new(session.output.headers)),
+        (Format::Json, None) if args.meta_only => print::Style::JsonMetadata,
+        (Format::Json, None) => print::Style::Json,
+        (Format::Table | Format::Wide, Some(template)) => print::Style::Template(template.clone()),
+        (Format::Table | Format::Wide, None) if args.meta_only => {
+            print::Style::Template(template(METADATA))
+        }
+        (Format::Table | Format::Wide, None) => print::Style::Template(template(VALUES)),
+        (Format::Yaml | Format::Name, _) => {
+            return Err(CliError::usage("records cannot be printed as YAML or as names")
+                .with_hint("use -o json for JSON lines, -o csv, or -f for any other format"));
+        }
+    };
+    Ok(Printer::new(style, Filter::new(&args.filter)?, args.null))
+}
+
+async fn assigned(
+    client: &Client,
+    slices: &Slices,
+    isolation: Isolation,
+) -> Result<Consumer, CliError> {
+    let mut consumer = client.consumer(ConsumerConfig { isolation, ..ConsumerConfig::default() });
+    let partitions = slices
+        .open()
+        .map(|(topic, partition, offset)| (topic, partition, Position::Offset(offset)));
+    consumer.assign(partitions).await?;
+    Ok(consumer)
+}

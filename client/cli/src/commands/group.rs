@@ -1,0 +1,125 @@
+//! `tidemark group`: consumer groups, their lag and their offsets. One file per verb.
+
+mod delete;
+mod describe;
+mod history;
+mod kick;
+mod lag;
+mod list;
+mod seek;
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use tidemark_client::Admin;
+use tidemark_protocol::{
+    Offset, PartitionIndex,
+    messages::{GroupSeek, GroupState},
+};
+
+use crate::{
+    exit::{CliError, Exit},
+    format::output::Rows,
+    names::Names,
+    session::Session,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct GroupArgs {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    List(list::ListArgs),
+    Describe(describe::DescribeArgs),
+    Lag(lag::LagArgs),
+    Seek(seek::SeekArgs),
+    History(history::HistoryArgs),
+    Undo(history::UndoArgs),
+    Delete(delete::DeleteArgs),
+    Kick(kick::KickArgs),
+}
+
+pub(crate) async fn run(session: &Session, args: GroupArgs) -> Result<Exit, CliError> {
+    match args.verb {
+        Verb::List(args) => list::run(session, &args).await,
+        Verb::Describe(args) => describe::run(session, &args).await,
+        Verb::Lag(args) => lag::run(session, &args).await,
+        Verb::Seek(args) => seek::run(session, args).await,
+        Verb::History(args) => history::run(session, &args).await,
+        Verb::Undo(args) => history::undo(session, args).await,
+        Verb::Delete(args) => delete::run(session, args).await,
+        Verb::Kick(args) => kick::run(session, args).await,
+    }
+}
+
+/// A group's state, as JSON and tables show it.
+fn state(state: GroupState) -> &'static str {
+    match state {
+        GroupState::Empty => "empty",
+        GroupState::Reconciling => "reconciling",
+        GroupState::Stable => "stable",
+        GroupState::PreparingRebalance => "preparing-rebalance",
+        GroupState::CompletingRebalance => "completing-rebalance",
+    }
+}
+
+/// The change of one partition's offset.
+#[derive(Serialize)]
+struct Change {
+    topic: String,
+    partition: PartitionIndex,
+    /// `null`: nothing was committed.
+    before: Option<Offset>,
+    /// `null`: the committed offset was removed.
+    after: Option<Offset>,
+}
+
+/// The changes of a seek, with the topics' names, sorted.
+async fn changes(admin: &Admin, seek: &GroupSeek) -> Result<Vec<Change>, CliError> {
+    let names = Names::of(admin, seek.changes.iter().map(|change| &change.partition)).await?;
+    let mut changes: Vec<_> = seek
+        .changes
+        .iter()
+        .map(|change| Change {
+            topic: names.get(change.partition),
+            partition: change.partition.partition,
+            before: change.before,
+            after: change.after,
+        })
+        .collect();
+    changes
+        .sort_by(|left, right| (&left.topic, left.partition).cmp(&(&right.topic, right.partition)));
+    Ok(changes)
+}
+
+fn table_of_changes(changes: &[Change]) -> Rows {
+    let mut rows = Rows::new(&["TOPIC", ">PARTITION", ">BEFORE", ">AFTER", ">BY"]);
+    for change in changes {
+        let by = match (change.before, change.after) {
+            (Some(before), Some(after)) if after >= before => format!("+{}", after - before),
+            (Some(before), Some(after)) => format!("-{}", before - after),
+            _ => String::new(),
+        };
+        rows.push(vec![
+            change.topic.clone(),
+            change.partition.to_string(),
+            or_dash(change.before),
+            or_dash(change.after),
+            by,
+        ]);
+    }
+    rows
+}
+
+fn or_dash<T: ToString>(value: Option<T>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// The user's name, for the history of changes.
+fn user() -> String {
+    let user = std::env::var("USER").ok().filter(|user| !user.is_empty());
+    let name = user.unwrap_or_else(|| "tidemark-cli".to_owned());
+    name.chars().filter(|c| !c.is_control()).take(60).collect()
+}

@@ -1,0 +1,421 @@
+//! Fills a new topic with the records of another one, each once even if the run is broken off.
+//!
+//! Every partition keeps its records in their order, with their times, keys and headers. How far it
+//! has come is committed as offsets of a group that only exists meanwhile: for each partition the
+//! next offset of the origin, the end of the log that goes with it, and the time of the topic's oldest
+//! record. Records behind that end were written just before the run broke off: the next run compares
+//! them instead of sending them again.
+
+use std::{
+    collections::VecDeque,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tidemark_client::{
+    Admin, Client, ConsumerConfig, ErrorCode, NewTopic, OffsetSpec, Position, ProduceError,
+    Producer, ProducerConfig, ProducerRecord, TopicChanges,
+};
+use tidemark_protocol::{
+    Compression, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition,
+    batch::{Record, RecordHeader},
+    messages::{OffsetToCommit, TopicMetadata, TopicSettings},
+};
+
+use super::Portion;
+use crate::{
+    commands::produce,
+    exit::{CliError, Exit},
+    format::{output, quantity},
+    session,
+};
+
+/// Progress is committed after this many bytes or this time. What comes after it must fit into
+/// memory as checksums.
+const SAVE_BYTES: u64 = 128 << 20;
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Requests of a run that was killed may still reach the broker. Its logs count as final when they
+/// have not grown for so long.
+const SETTLE_TIME: Duration = Duration::from_millis(300);
+/// The coordinator of a group hears of a new topic a moment after its creation.
+const NOTICE_TIME: Duration = Duration::from_secs(10);
+const NOTICE_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_WAIT: Duration = Duration::from_millis(500);
+const BATCH_BYTES: usize = 512 << 10;
+const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
+/// A topic keeps everything while it is filled.
+const UNLIMITED: [&str; 2] = ["retention_ms", "retention_bytes"];
+/// Beginnings of settings that would delete records or change their times meanwhile.
+const POSTPONED: [&str; 3] = ["retention", "cleanup_policy", "message_timestamp"];
+
+/// What to fill.
+#[derive(Clone, Debug)]
+pub(in crate::commands::topic) struct Plan {
+    pub(in crate::commands::topic) topic: String,
+    /// Names the origin, so that no other run goes on with this one.
+    pub(in crate::commands::topic) origin: String,
+    /// For each partition its first offset, and the offset after its last one.
+    pub(in crate::commands::topic) partitions: Vec<(Offset, Offset)>,
+    /// Settings of the origin that differ from the defaults.
+    pub(in crate::commands::topic) settings: TopicSettings,
+    /// Settings that the user wants instead.
+    pub(in crate::commands::topic) chosen: TopicSettings,
+    pub(in crate::commands::topic) replication_factor: Option<u16>,
+}
+
+/// A topic that is being filled.
+#[derive(Debug)]
+pub(in crate::commands::topic) struct Filler {
+    client: Client,
+    admin: Admin,
+    plan: Plan,
+    id: TopicId,
+    group: String,
+    /// Started with the first batch, whose compression it takes over.
+    producer: Option<Producer>,
+    topic: Arc<str>,
+    partitions: Vec<Partition>,
+    is_new: bool,
+    saved: Instant,
+    unsaved_bytes: u64,
+    /// Of the records of all runs. The origin's retention might delete them at once.
+    oldest_ms: Option<TimestampMs>,
+    pub(in crate::commands::topic) records: u64,
+    pub(in crate::commands::topic) bytes: u64,
+}
+
+#[derive(Debug, Default)]
+struct Partition {
+    /// The next offset of the origin.
+    next: Offset,
+    /// The end of the log once everything sent is written.
+    end: Offset,
+    /// Checksums of the records that an earlier run wrote after it last committed its progress.
+    tail: VecDeque<u64>,
+}
+
+impl Filler {
+    /// Creates the topic, or finds out how far an earlier run has come.
+    pub(in crate::commands::topic) async fn open(
+        client: &Client,
+        plan: Plan,
+    ) -> Result<Self, CliError> {
+        client.check_advertised().await?;
+        let admin = client.admin();
+        let known = admin.newest_metadata(Some(vec![plan.topic.clone()])).await?.topics.pop();
+        let is_new = known.is_none();
+        let id = match &known {
+            Some(known) => known.id,
+            None => create(&admin, &plan).await?,
+        };
+        let first =
+            |(from, _): &(Offset, Offset)| Partition { next: *from, ..Partition::default() };
+        let mut filler = Self {
+            client: client.clone(),
+            admin,
+            id,
+            group: format!("topic-fill.{}", plan.topic),
+            producer: None,
+            topic: plan.topic.as_str().into(),
+            partitions: plan.partitions.iter().map(first).collect(),
+            is_new,
+            saved: Instant::now(),
+            unsaved_bytes: 0,
+            oldest_ms: None,
+            records: 0,
+            bytes: 0,
+            plan,
+        };
+        match known {
+            Some(known) => filler.resume(&known).await?,
+            None => filler.save().await?,
+        }
+        Ok(filler)
+    }
+
+    /// Whether an earlier run has filled a part.
+    pub(in crate::commands::topic) fn is_resumed(&self) -> bool {
+        !self.is_new
+    }
+
+    /// For each partition the offset of the origin to go on at.
+    pub(in crate::commands::topic) fn positions(&self) -> impl Iterator<Item = Offset> {
+        self.partitions.iter().map(|partition| partition.next)
+    }
+
+    /// Finds out what an earlier run has written.
+    async fn resume(&mut self, known: &TopicMetadata) -> Result<(), CliError> {
+        let (topic, count) = (&self.plan.topic, self.partitions.len());
+        let taken = || {
+            CliError::new(
+                Exit::Conflict,
+                format!("topic `{topic}` exists, and not from this origin"),
+            )
+            .with_hint("choose another name, or delete that topic first")
+        };
+        if known.partitions.len() != count {
+            return Err(taken());
+        }
+        let committed = match self.admin.fetch_offsets(&self.group, None).await {
+            Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => Vec::new(),
+            committed => committed?,
+        };
+        let mut found = 0;
+        for one in committed.into_iter().filter(|it| it.partition.topic_id == known.id) {
+            let Ok(Some(progress)) = one.outcome else { continue };
+            let numbers = progress.metadata.strip_prefix(&self.plan.origin).ok_or_else(taken)?;
+            let mut numbers = numbers.split_whitespace();
+            let end = numbers.next().and_then(|end| end.parse().ok()).ok_or_else(taken)?;
+            let oldest_ms = numbers.next().and_then(|oldest_ms| oldest_ms.parse().ok());
+            self.oldest_ms = self.oldest_ms.into_iter().chain(oldest_ms).min();
+            let partition = self.partitions.get_mut(one.partition.partition as usize);
+            let partition = partition.ok_or_else(taken)?;
+            (partition.next, partition.end) = (progress.offset, end);
+            found += 1;
+        }
+        if found == 0 && self.ends().await?.iter().all(|end| *end == 0) && is_untouched(known) {
+            // An earlier run has created the topic and done no more.
+            self.is_new = true;
+            return self.save().await;
+        }
+        if found != count {
+            return Err(taken());
+        }
+        self.read_tails().await
+    }
+
+    /// Reads what was written after the progress was last committed.
+    async fn read_tails(&mut self) -> Result<(), CliError> {
+        let mut ends = self.ends().await?;
+        loop {
+            tokio::time::sleep(SETTLE_TIME).await;
+            let again = self.ends().await?;
+            if std::mem::replace(&mut ends, again.clone()) == again {
+                break;
+            }
+        }
+        let mut consumer = self.client.consumer(ConsumerConfig::default());
+        let tails = (0..).zip(self.partitions.iter().zip(&ends));
+        let tails = tails.filter(|(_, (partition, end))| partition.end < **end);
+        let tails: Vec<(PartitionIndex, Offset)> =
+            tails.map(|(index, (partition, _))| (index, partition.end)).collect();
+        if tails.is_empty() {
+            return Ok(());
+        }
+        let positions =
+            tails.iter().map(|(index, at)| (&*self.topic, *index, Position::Offset(*at)));
+        consumer.assign(positions).await?;
+        let is_read = |consumer: &tidemark_client::Consumer, index: PartitionIndex| {
+            consumer.position(&self.topic, index) >= Some(ends[index as usize])
+        };
+        while !tails.iter().all(|(index, _)| is_read(&consumer, *index)) {
+            for record in consumer.poll(POLL_WAIT).await? {
+                let sum = checksum(
+                    record.timestamp_ms,
+                    record.key.as_ref(),
+                    record.value.as_ref(),
+                    &record.headers,
+                );
+                self.partitions[record.partition as usize].tail.push_back(sum);
+            }
+        }
+        Ok(())
+    }
+
+    async fn ends(&self) -> Result<Vec<Offset>, CliError> {
+        let partitions = (0..).take(self.partitions.len());
+        let questions: Vec<_> =
+            partitions.map(|index| (&*self.topic, index, OffsetSpec::Latest)).collect();
+        let answers = self.admin.list_offsets(&questions).await?;
+        answers.into_iter().map(|answer| Ok(answer?.offset)).collect()
+    }
+
+    /// Writes the records of a batch that are not there yet.
+    pub(in crate::commands::topic) async fn add(
+        &mut self,
+        portion: &Portion,
+    ) -> Result<(), CliError> {
+        let damaged = |error: tidemark_protocol::batch::BatchError| {
+            CliError::error(format!("partition {}: {error}", portion.partition))
+        };
+        let compression = portion.batch.header.compression();
+        let index = portion.partition;
+        let first = portion.from.max(self.partitions[index as usize].next);
+        for record in portion.batch.iter_records().map_err(damaged)? {
+            let record = record.map_err(damaged)?;
+            if record.offset < first {
+                continue;
+            }
+            self.oldest_ms = self.oldest_ms.into_iter().chain([record.timestamp_ms]).min();
+            let partition = &mut self.partitions[index as usize];
+            partition.end += 1;
+            if let Some(written) = partition.tail.pop_front() {
+                let Record { timestamp_ms, key, value, headers, .. } = &record;
+                if written != checksum(*timestamp_ms, key.as_ref(), value.as_ref(), headers) {
+                    let message = format!(
+                        "{}/{index} has records that are not from this origin",
+                        self.plan.topic
+                    );
+                    return Err(CliError::new(Exit::Conflict, message)
+                        .with_hint("delete the topic, and begin anew"));
+                }
+                continue;
+            }
+            self.send(record, index, compression).await?;
+        }
+        let partition = &mut self.partitions[index as usize];
+        partition.next = partition.next.max(portion.batch.header.next_offset());
+        if self.unsaved_bytes >= SAVE_BYTES || self.saved.elapsed() >= SAVE_INTERVAL {
+            self.save().await?;
+        }
+        Ok(())
+    }
+
+    async fn send(
+        &mut self,
+        record: Record,
+        partition: PartitionIndex,
+        compression: Compression,
+    ) -> Result<(), CliError> {
+        let bytes = [&record.key, &record.value].into_iter().flatten().map(|it| it.len() as u64);
+        let bytes: u64 = bytes.sum();
+        self.records += 1;
+        self.bytes += bytes;
+        self.unsaved_bytes += bytes;
+        let record = ProducerRecord {
+            partition: Some(partition),
+            timestamp_ms: Some(record.timestamp_ms),
+            key: record.key,
+            value: record.value,
+            headers: record.headers,
+            ..ProducerRecord::to(self.topic.clone())
+        };
+        let producer = self.producer.get_or_insert_with(|| {
+            self.client.producer(ProducerConfig {
+                compression,
+                batch_bytes: BATCH_BYTES,
+                delivery_timeout: DELIVERY_TIMEOUT,
+                ..ProducerConfig::default()
+            })
+        });
+        // The flush in `save` reports failures of deliveries.
+        match producer.try_send(record) {
+            Ok(_delivery) => {}
+            Err(refused) if matches!(refused.error, ProduceError::WouldBlock) => {
+                drop(producer.send(*refused.record).await?);
+            }
+            Err(refused) => return Err(refused.error.into()),
+        }
+        Ok(())
+    }
+
+    /// Waits until everything sent is written, and commits the progress.
+    pub(in crate::commands::topic) async fn save(&mut self) -> Result<(), CliError> {
+        if let Some(producer) = &self.producer {
+            producer.flush().await?;
+        }
+        let oldest_ms = self.oldest_ms.map_or(String::new(), |oldest_ms| oldest_ms.to_string());
+        let offsets = (0..).zip(&self.partitions).map(|(partition, progress)| OffsetToCommit {
+            partition: TopicPartition { topic_id: self.id, partition },
+            offset: progress.next,
+            leader_epoch: None,
+            metadata: format!("{} {} {oldest_ms}", self.plan.origin, progress.end),
+        });
+        let offsets: Vec<OffsetToCommit> = offsets.collect();
+        let deadline = Instant::now() + NOTICE_TIME;
+        loop {
+            let outcomes = self.admin.commit_offsets(&self.group, offsets.clone()).await?;
+            match outcomes.into_iter().find_map(Result::err) {
+                None => break,
+                Some(failure)
+                    if failure.code == ErrorCode::UnknownTopicOrPartition
+                        && Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(NOTICE_INTERVAL).await;
+                }
+                Some(failure) => {
+                    return Err(CliError::from_failure(&failure).context("saving progress"));
+                }
+            }
+        }
+        (self.saved, self.unsaved_bytes) = (Instant::now(), 0);
+        Ok(())
+    }
+
+    /// Gives the topic the settings that had to wait, and forgets the progress.
+    pub(in crate::commands::topic) async fn finish(&mut self) -> Result<(), CliError> {
+        self.save().await?;
+        let described = self.admin.describe_topic(&self.plan.topic).await?;
+        let mut set = self.plan.settings.clone();
+        set.retain(|name, _| is_postponed(name));
+        set.extend(self.plan.chosen.clone());
+        let mut unset: Vec<String> = UNLIMITED.map(str::to_owned).into();
+        unset.retain(|name| !set.contains_key(name));
+        // What the topic would have with these settings.
+        let mut settings = described.settings;
+        for it in &mut settings {
+            if let Some(value) = set.get(&it.name) {
+                it.value.clone_from(value);
+            } else if unset.contains(&it.name) {
+                it.value.clone_from(&it.default);
+            }
+        }
+        let retention = produce::retention(&settings);
+        if let (Some(retention), Some(oldest_ms)) = (retention, self.oldest_ms)
+            && !self.plan.chosen.contains_key("retention_ms")
+            && i128::from(session::now_ms()) - i128::from(oldest_ms)
+                > i128::try_from(retention.as_millis()).unwrap_or(i128::MAX)
+        {
+            let topic = &self.plan.topic;
+            set.remove("retention_ms");
+            unset.retain(|name| name != "retention_ms");
+            output::note(format_args!(
+                "note: some records are older than the {} that the origin keeps, so {topic} keeps \
+                 records without a limit\n  hint: `tidemark topic alter {topic} --set retention_ms=…` \
+                 deletes them",
+                quantity::period(retention)
+            ));
+        }
+        let changes = TopicChanges { set, unset, validate_only: false };
+        self.admin.alter_topic(&self.plan.topic, changes).await?;
+        Ok(self.admin.delete_group(&self.group).await?)
+    }
+}
+
+/// Whether the topic has the settings that [`create`] gives it.
+fn is_untouched(topic: &TopicMetadata) -> bool {
+    UNLIMITED.iter().all(|name| topic.settings.get(*name).is_some_and(|it| it == "unlimited"))
+}
+
+async fn create(admin: &Admin, plan: &Plan) -> Result<TopicId, CliError> {
+    let mut settings = plan.settings.clone();
+    settings.extend(plan.chosen.clone());
+    settings.retain(|name, _| !is_postponed(name));
+    for name in UNLIMITED {
+        settings.insert(name.to_owned(), "unlimited".to_owned());
+    }
+    let mut topic = NewTopic::new(&plan.topic);
+    topic.partitions = Some(u32::try_from(plan.partitions.len()).unwrap_or(u32::MAX));
+    topic.replication_factor = plan.replication_factor;
+    topic.settings = settings;
+    Ok(admin.create_topic(topic).await?.id)
+}
+
+fn is_postponed(setting: &str) -> bool {
+    POSTPONED.iter().any(|beginning| setting.starts_with(beginning))
+}
+
+fn checksum(
+    timestamp_ms: TimestampMs,
+    key: Option<&bytes::Bytes>,
+    value: Option<&bytes::Bytes>,
+    headers: &[RecordHeader],
+) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (timestamp_ms, key, value).hash(&mut hasher);
+    for header in headers {
+        (&header.key, &header.value).hash(&mut hasher);
+    }
+    hasher.finish()
+}

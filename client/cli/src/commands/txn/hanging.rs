@@ -1,0 +1,151 @@
+//! `tidemark txn hanging`: transactions that are open in partitions but unknown to every
+//! coordinator, because a coordinator's log was lost.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use serde::Serialize;
+use tidemark_client::Admin;
+use tidemark_protocol::{
+    PartitionIndex, TimestampMs,
+    messages::{OpenTransaction, TransactionStatus},
+};
+
+use crate::{
+    confirm::Consent,
+    exit::{CliError, Exit},
+    format::{
+        output::{self, Page, Report, Rows, Tone},
+        quantity,
+    },
+    names::Names,
+    session::{self, Session},
+};
+
+#[derive(Serialize)]
+struct Hanging {
+    transactions: Vec<Row>,
+    /// Whether all of them were aborted.
+    aborted: bool,
+}
+
+#[derive(Serialize)]
+struct Row {
+    topic: String,
+    partition: PartitionIndex,
+    producer_id: i64,
+    epoch: i16,
+    started_ms: TimestampMs,
+}
+
+impl Report for Hanging {
+    const SCHEMA: &'static str = "tidemark/txn.hanging/1";
+
+    fn page(&self, page: &mut Page) {
+        if self.transactions.is_empty() {
+            page.line("no hanging transactions", Tone::Plain);
+            return;
+        }
+        page.table(&table(&self.transactions));
+        if self.aborted {
+            page.line("aborted", Tone::Plain);
+        }
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.transactions.iter().map(|it| format!("{}/{}", it.topic, it.partition)).collect()
+    }
+}
+
+fn table(transactions: &[Row]) -> Rows {
+    let now_ms = session::now_ms();
+    let mut rows = Rows::new(&["TOPIC", ">PARTITION", ">PRODUCER", ">EPOCH", "STARTED"]);
+    for it in transactions {
+        rows.push(vec![
+            it.topic.clone(),
+            it.partition.to_string(),
+            it.producer_id.to_string(),
+            it.epoch.to_string(),
+            quantity::ago(it.started_ms, now_ms),
+        ]);
+    }
+    rows
+}
+
+pub(super) async fn run(
+    session: &Session,
+    open_for: Duration,
+    abort: bool,
+    consent: Consent,
+) -> Result<Exit, CliError> {
+    let admin = session.admin().await?;
+    let (found, mut exit) = find(&admin, open_for).await?;
+    let names = Names::of(&admin, found.iter().map(|it| &it.partition)).await?;
+    let row = |it: &OpenTransaction| Row {
+        topic: names.get(it.partition),
+        partition: it.partition.partition,
+        producer_id: it.producer.producer_id,
+        epoch: it.producer.epoch,
+        started_ms: it.started_ms,
+    };
+    let mut report = Hanging { transactions: found.iter().map(row).collect(), aborted: false };
+    if abort && !consent.dry_run && !found.is_empty() {
+        if !consent.yes {
+            output::note(output::plain_table(&table(&report.transactions)).trim_end());
+        }
+        consent.obtain("Abort them and discard their records?")?;
+        report.aborted = true;
+        for it in &found {
+            let topic = names.get(it.partition);
+            if let Err(error) = admin.abort_open_transaction(&topic, it).await {
+                output::note(format_args!(
+                    "not aborted in {topic}/{}: {error}",
+                    it.partition.partition
+                ));
+                (report.aborted, exit) = (false, Exit::Partial);
+            }
+        }
+    }
+    session.output.print(&report)?;
+    Ok(exit)
+}
+
+/// Finds transactions that are open both before and after the coordinators were asked, and that no
+/// coordinator has. This leaves out those that start or end meanwhile. The exit code says whether
+/// all partitions could be checked.
+async fn find(admin: &Admin, open_for: Duration) -> Result<(Vec<OpenTransaction>, Exit), CliError> {
+    let before = admin.open_transactions().await?;
+    let known = admin.list_transactions().await?;
+    if !known.unavailable.is_empty() || !known.unreachable.is_empty() {
+        let message =
+            "some coordinators are unavailable, so hanging transactions cannot be identified";
+        let hint = "`tidemark txn list` names the unavailable coordinators";
+        return Err(CliError::new(Exit::Partial, message).with_hint(hint));
+    }
+    let after = admin.open_transactions().await?;
+    let mut exit = Exit::Success;
+    for (broker, error) in before.unreachable.iter().chain(&after.unreachable) {
+        output::note(format_args!(
+            "incomplete: partitions led by broker {broker} are missing: {error}"
+        ));
+        exit = Exit::Partial;
+    }
+    for missing in before.unavailable.iter().chain(&after.unavailable) {
+        let (of, why) = (missing.partition, &missing.failure);
+        output::note(format_args!("incomplete: committed offsets in {of} are missing: {why}"));
+        exit = Exit::Partial;
+    }
+    let has_one = |status| {
+        use TransactionStatus::{Aborting, Committing, Ongoing};
+        matches!(status, Ongoing | Committing | Aborting)
+    };
+    let theirs = known.transactions.iter().filter(|it| has_one(it.status));
+    let theirs: BTreeSet<_> = theirs.map(|it| it.producer.producer_id).collect();
+    let open_for_ms = i64::try_from(open_for.as_millis()).unwrap_or(i64::MAX);
+    let begun_before_ms = session::now_ms().saturating_sub(open_for_ms);
+    let hangs = |it: &OpenTransaction| {
+        it.started_ms <= begun_before_ms
+            && before.transactions.binary_search(it).is_ok()
+            && !theirs.contains(&it.producer.producer_id)
+    };
+    Ok((after.transactions.into_iter().filter(hangs).collect(), exit))
+}

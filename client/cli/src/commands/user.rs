@@ -1,0 +1,113 @@
+//! `tidemark user`: create, list and delete users, change their passwords and rights. One file per verb.
+
+mod can;
+mod create;
+mod delete;
+mod endpoints;
+mod grant;
+mod list;
+mod password;
+mod rights;
+mod save;
+mod secret;
+mod settings;
+
+use std::{fs::File, io::Read as _, path::Path};
+
+use clap::{Args, Subcommand};
+use tidemark_client::Admin;
+use tidemark_protocol::messages::ANONYMOUS;
+use tidemark_tls::{KEY_TYPES, x509};
+
+use crate::{
+    exit::{CliError, Exit},
+    format::output,
+    session::Session,
+};
+
+/// How much of a certificate file is read.
+const CERTIFICATE_BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Debug, Args)]
+pub(crate) struct UserArgs {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    Create(create::CreateArgs),
+    List(list::ListArgs),
+    Password(password::PasswordArgs),
+    Grant(grant::GrantArgs),
+    Revoke(grant::RevokeArgs),
+    Can(can::CanArgs),
+    Delete(delete::DeleteArgs),
+}
+
+pub(crate) async fn run(session: &Session, args: UserArgs) -> Result<Exit, CliError> {
+    match args.verb {
+        Verb::Create(args) => create::run(session, args).await,
+        Verb::List(args) => list::run(session, &args).await,
+        Verb::Password(args) => password::run(session, args).await,
+        Verb::Grant(args) => grant::grant(session, args).await,
+        Verb::Revoke(args) => grant::revoke(session, args).await,
+        Verb::Can(args) => can::run(session, args).await,
+        Verb::Delete(args) => delete::run(session, args).await,
+    }
+}
+
+/// Who has rights, or is to have them.
+#[derive(Debug, Args)]
+struct Holder {
+    /// Name of the user, or the subject of its certificate
+    #[arg(value_name = "USER")]
+    name: String,
+
+    /// The user logs in with tokens, so that brokers have no list with its name
+    #[arg(long)]
+    token: bool,
+
+    /// USER is the path of the client's certificate, in PEM format
+    #[arg(long, conflicts_with = "token")]
+    certificate: bool,
+}
+
+impl Holder {
+    /// Returns the name for ACLs, or fails if no client can have it. A name with `=` or `:` comes from a certificate, and
+    /// brokers have no list of those.
+    async fn principal(self, admin: &Admin) -> Result<String, CliError> {
+        if self.certificate {
+            return principal_in(&self.name);
+        }
+        let is_unlisted = self.token || self.name.contains(['=', ':']) || self.name == ANONYMOUS;
+        if is_unlisted || !admin.describe_access(Some(&self.name)).await?.users.is_empty() {
+            return Ok(self.name);
+        }
+        let error = no_user(&self.name);
+        if Path::new(&self.name).is_file() {
+            return Err(error.with_hint("--certificate takes the name from a certificate file"));
+        }
+        Err(error)
+    }
+}
+
+fn principal_in(path: &str) -> Result<String, CliError> {
+    let unusable = |why: String| CliError::usage(format!("cannot take a name from {path}: {why}"));
+    let mut text = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(CERTIFICATE_BYTES_MAX).read_to_end(&mut text))
+        .map_err(|error| unusable(error.to_string()))?;
+    let principal = x509::principal_in_pem(&text).map_err(|error| unusable(error.to_string()))?;
+    for subject in x509::unsupported_keys(&text) {
+        output::note(format_args!(
+            "warning: brokers do not support the key of the certificate {subject:?}; supported are {KEY_TYPES}"
+        ));
+    }
+    Ok(principal)
+}
+
+fn no_user(name: &str) -> CliError {
+    CliError::new(Exit::NotFound, format!("no user `{name}`"))
+        .with_hint("`tidemark user list` shows all users")
+}

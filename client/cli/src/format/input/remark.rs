@@ -1,0 +1,62 @@
+//! Notes for the user about how the input was read.
+
+use std::fmt;
+
+use crate::format::quantity::counted;
+
+/// Something about the input that its author may not know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Remark {
+    Utf16,
+    ByteOrderMark,
+    CarriageReturns,
+    /// The input that is split into lines has this binary format.
+    Binary(&'static str),
+    Comments {
+        lines: usize,
+    },
+    GeneratedNames(Vec<String>),
+    NumericHeader,
+    Padding,
+    RepeatedHeader,
+    QuotesInTsv,
+}
+
+impl fmt::Display for Remark {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Utf16 => out.write_str(
+                "the input is UTF-16; its lines are sent as UTF-8 (-D '\\n' sends the bytes as they are)",
+            ),
+            Self::ByteOrderMark => out.write_str(
+                "the first value begins with a byte-order mark (U+FEFF), which editors on Windows \
+                 write; `tail -c +4 FILE` leaves it out",
+            ),
+            Self::CarriageReturns => out.write_str(
+                "the lines end with \\r\\n, and the \\r is part of each value; -D '\\r\\n' leaves it out",
+            ),
+            Self::Binary(format) => {
+                write!(out, "the input is split into lines, but it is {format}, or send it with --whole")
+            }
+            Self::Comments { lines } => write!(
+                out,
+                "skipped {} above the header; --header-line chooses another header",
+                counted(*lines as u64, "comment line")
+            ),
+            Self::GeneratedNames(names) => {
+                write!(out, "unnamed and repeated columns are called {names:?}")
+            }
+            Self::NumericHeader => out.write_str(
+                "the first row begins with a number, and was taken as the header; add a row of \
+                 column names if it is data",
+            ),
+            Self::Padding => out.write_str(
+                "the header has a space after each separator; in rows, such spaces are part of the values",
+            ),
+            Self::RepeatedHeader => out.write_str("skipped rows that repeat the header"),
+            Self::QuotesInTsv => out.write_str(
+                "quotation marks around whole fields were removed; --no-quoting keeps them",
+            ),
+        }
+    }
+}
