@@ -3,7 +3,7 @@
 //!
 //! A single task reads, writes and holds the requests in flight, so a produce request that waits
 //! for its flush blocks neither reading nor the replies in front of it. The connection knows no
-//! API: the door decodes and begins requests and returns bytes. Every buffer has a bound, and a
+//! API: the handler decodes and starts requests and returns bytes. Every buffer has a bound, and a
 //! peer that does not read its replies is closed.
 
 mod backlog;
@@ -63,11 +63,11 @@ const REQUEST_OVERHEAD_BYTES: usize = 512;
 const DRAIN_TICKS_MAX: u32 = 2;
 /// Length of the field in front of each frame that says how long the rest is. All protocols have it.
 const LENGTH_FIELD_BYTES: usize = 4;
-/// Largest frame of a stranger that can only log in. Messages of a login are shorter, tokens included.
+/// Largest frame from a client that must authenticate first. SASL messages fit, tokens included.
 const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 64 << 10;
-/// Largest frame of a stranger that can only read: a fetch of some 20,000 partitions.
+/// Largest frame from an anonymous client with read-only ACLs: a fetch of some 20,000 partitions.
 const READER_FRAME_BYTES_MAX: usize = 1 << 20;
-/// Requests in flight of a stranger that can only log in.
+/// Most requests in flight from a client that must authenticate first.
 const UNAUTHENTICATED_REQUESTS_MAX: usize = 4;
 /// How long such a client may take to log in. A login takes some milliseconds, and seconds when a thousand clients come back at
 /// once or a password was wrong before.
@@ -107,7 +107,7 @@ impl Limits {
         }
     }
 
-    /// What remains of them for a stranger that can only log in.
+    /// The tighter limits for a client that must authenticate first.
     fn before_authentication(self) -> Self {
         Self {
             requests_max: self.requests_max.min(UNAUTHENTICATED_REQUESTS_MAX),
@@ -187,8 +187,8 @@ pub(crate) struct Connection<D: ProtocolHandler> {
 }
 
 impl<D: ProtocolHandler> Connection<D> {
-    /// `received`: bytes read beyond the handshake. `pushes`: frames that the door's subscriptions
-    /// send. `pool`: where large buffers come from.
+    /// `received`: bytes read beyond the handshake. `pushes`: frames from the handler's
+    /// subscriptions. `pool`: where large buffers come from.
     pub(crate) fn new(
         stream: impl Into<Stream>,
         received: BytesMut,
@@ -221,7 +221,7 @@ impl<D: ProtocolHandler> Connection<D> {
         }
     }
 
-    /// The peer has this place until the connection ends, and is a stranger until it is known.
+    /// Holds a connection slot until the connection ends. The peer starts out unauthenticated.
     pub(crate) fn with_place(self, place: Place) -> Self {
         let unauthenticated =
             Unauthenticated { since: Instant::now(), allowance: self.handler.allowance() };
@@ -289,7 +289,7 @@ impl<D: ProtocolHandler> Connection<D> {
         self.wait(stop).await
     }
 
-    /// Finds out whether a stranger has logged in.
+    /// Lifts the limits for unauthenticated peers once the peer has authenticated.
     fn look_at_peer(&mut self) {
         if self.draining.is_some() || self.unauthenticated.is_none() || !self.handler.knows_peer() {
             return;
@@ -300,7 +300,7 @@ impl<D: ProtocolHandler> Connection<D> {
         }
     }
 
-    /// Finds out what a stranger may do now.
+    /// Re-evaluates what the ACLs allow an unauthenticated peer.
     fn look_at_rules(&mut self) {
         self.look_at_peer();
         if self.draining.is_some() || self.handler.knows_peer() {
@@ -317,7 +317,7 @@ impl<D: ProtocolHandler> Connection<D> {
         self.unauthenticated.as_ref().is_some_and(|peer| peer.allowance == Allowance::Nothing)
     }
 
-    /// Refuses the next frame of a stranger if it is too long, before there is memory for it.
+    /// Rejects an oversized frame from an unauthenticated peer before memory is allocated for it.
     fn check_unauthenticated_frame(&self) -> Result<(), Closed> {
         let most = match self.unauthenticated.as_ref().map(|peer| peer.allowance) {
             Some(Allowance::Nothing) => UNAUTHENTICATED_FRAME_BYTES_MAX,
@@ -524,7 +524,7 @@ impl<D: ProtocolHandler> Connection<D> {
         self.ticks.received = true;
     }
 
-    /// Closes a stalled or idle connection and one of a stranger, and frees the buffer of a quiet one.
+    /// Enforces the send, idle and authentication timeouts, and frees the buffer of a quiet connection.
     fn tick(&mut self) -> Result<(), Closed> {
         self.look_at_rules();
         let waited =

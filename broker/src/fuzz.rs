@@ -32,7 +32,10 @@ pub fn login(messages: &[u8], terms: &[u8], keys: &[u8]) {
                 Step::End(End::AwaitKey(token)) => Some(token.decide()),
             }
         });
-        assert!(decision.is_none_or(|decision| decision.is_err()), "{sasl:?} lets a stranger in");
+        assert!(
+            decision.is_none_or(|decision| decision.is_err()),
+            "{sasl:?} accepts a client without credentials"
+        );
     }
 }
 

@@ -13,12 +13,12 @@ mod divergence;
 mod fetch;
 mod groups;
 mod head;
+mod leader_epochs;
 mod leaders;
 mod list_offsets;
 mod message_sets;
 mod metadata;
 mod mistakes;
-mod older;
 mod produce;
 mod reply;
 mod security;
@@ -46,13 +46,13 @@ use tidemark_protocol::{
 
 use self::{
     admin::{
-        cluster, configs, create_topics, elections, features, quorum, quotas, topic_partitions,
-        topics,
+        cluster, configs, create_topics, elections, features, log_dirs, quorum, quotas,
+        reassignments, topic_partitions, topics,
     },
     groups::{classic, consumer, offsets},
     reply::Replier,
     security::{
-        acls, credentials,
+        acls, credentials, delegation_tokens,
         sasl::{self, Incoming},
     },
     transactions::producer_id,
@@ -68,15 +68,10 @@ use crate::{
 /// Time limit for requests that carry none. It is the default of Kafka's clients.
 const TIMEOUT_MS: u32 = 30_000;
 
-/// `ApiVersions` in its oldest version, without a client id.
-const NOTHING: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
-
 /// One client connection in the Kafka protocol.
 pub(crate) struct KafkaHandler {
     broker: Guarded,
     logins: sasl::Logins,
-    /// Whether a login may have been decided since the last request.
-    may_be_known: bool,
     /// The last client id, in memory of its own.
     client_id: StrBytes,
     /// Whether a password that it carries cannot be overheard.
@@ -103,23 +98,10 @@ impl KafkaHandler {
         Self {
             broker: Guarded::naming_resources(broker, caller),
             logins: sasl::Logins::default(),
-            may_be_known: false,
             client_id: StrBytes::default(),
             is_private,
             request_bytes_max,
             reservation: None,
-        }
-    }
-
-    /// Makes the client the user of a login that has been decided. That is done before each request, so one that asks for
-    /// nothing will do.
-    fn settle(&mut self) {
-        if !self.may_be_known || self.broker.caller().identity != Identity::Anonymous {
-            return;
-        }
-        let nothing = decode_request(&mut BytesMut::from(NOTHING), NOTHING.len());
-        if let Ok(Some(nothing)) = nothing {
-            drop(sasl::begin(self, Incoming::Request(nothing)));
         }
     }
 
@@ -141,7 +123,7 @@ impl KafkaHandler {
             ApiKey::DeleteTopics => self.answer(request, topics::delete_topics),
             ApiKey::DeleteRecords => self.answer(request, topics::delete_records),
             ApiKey::CreatePartitions => self.answer(request, topics::create_partitions),
-            ApiKey::OffsetForLeaderEpoch => self.answer(request, topics::offsets_for_epochs),
+            ApiKey::OffsetForLeaderEpoch => self.answer(request, leader_epochs::end_offsets),
             ApiKey::DescribeGroups => self.answer(request, groups::admin::describe_groups),
             ApiKey::ListGroups => self.answer(request, groups::admin::list_groups),
             ApiKey::DeleteGroups => self.answer(request, groups::admin::delete_groups),
@@ -163,37 +145,31 @@ impl KafkaHandler {
             }
             ApiKey::WriteTxnMarkers => self.answer(request, transactions::admin::write_markers),
             ApiKey::DescribeConfigs => self.answer(request, |context, request| {
-                ready(older::describe_configs(&context, request))
+                ready(configs::describe_configs(&context, request))
             }),
             ApiKey::AlterConfigs => self.answer(request, configs::alter_configs),
             ApiKey::IncrementalAlterConfigs => self.answer(request, configs::alter_incrementally),
             ApiKey::ListConfigResources => self.answer(request, configs::list_resources),
             ApiKey::DescribeCluster => self.answer(request, cluster::describe_cluster),
-            ApiKey::DescribeLogDirs => self.answer(request, cluster::log_dirs),
+            ApiKey::DescribeLogDirs => self.answer(request, log_dirs::describe),
             ApiKey::ElectLeaders => self.answer(request, elections::elect),
-            ApiKey::AlterPartitionReassignments => self.answer(request, cluster::reassign),
-            ApiKey::ListPartitionReassignments => self.answer(request, cluster::reassignments),
+            ApiKey::AlterPartitionReassignments => self.answer(request, reassignments::alter),
+            ApiKey::ListPartitionReassignments => self.answer(request, reassignments::list),
             ApiKey::DescribeTopicPartitions => self.answer(request, topic_partitions::describe),
             ApiKey::DescribeQuorum => self.answer(request, quorum::describe),
             ApiKey::UnregisterBroker => self.answer(request, cluster::unregister),
-            ApiKey::AlterReplicaLogDirs => self.answer(request, cluster::alter_log_dirs),
+            ApiKey::AlterReplicaLogDirs => self.answer(request, log_dirs::alter),
             ApiKey::UpdateFeatures => self.answer(request, features::update),
             ApiKey::DescribeClientQuotas => self.answer(request, quotas::describe),
             ApiKey::AlterClientQuotas => self.answer(request, quotas::alter),
             ApiKey::InitProducerId => self.answer(request, producer_id::init_producer_id),
-            _ => self.begin_security(request),
-        }
-    }
-
-    fn begin_security(&self, request: Request) -> Begun {
-        match request.api.key {
             ApiKey::DescribeAcls => self.answer(request, acls::describe),
             ApiKey::CreateAcls => self.answer(request, acls::create),
             ApiKey::DeleteAcls => self.answer(request, acls::delete),
-            ApiKey::CreateDelegationToken => self.answer(request, security::create_token),
-            ApiKey::RenewDelegationToken => self.answer(request, security::renew_token),
-            ApiKey::ExpireDelegationToken => self.answer(request, security::expire_token),
-            ApiKey::DescribeDelegationToken => self.answer(request, security::describe_tokens),
+            ApiKey::CreateDelegationToken => self.answer(request, delegation_tokens::create),
+            ApiKey::RenewDelegationToken => self.answer(request, delegation_tokens::renew),
+            ApiKey::ExpireDelegationToken => self.answer(request, delegation_tokens::expire),
+            ApiKey::DescribeDelegationToken => self.answer(request, delegation_tokens::describe),
             ApiKey::DescribeUserScramCredentials => self.answer(request, credentials::describe),
             ApiKey::AlterUserScramCredentials => self.answer(request, credentials::alter),
             other => self.closing(format!("{other:?} is announced and has no handler")),
@@ -320,10 +296,6 @@ impl ProtocolHandler for KafkaHandler {
     }
 
     async fn begin(&mut self, incoming: Incoming) -> Begun {
-        self.may_be_known = match &incoming {
-            Incoming::Message(_) => true,
-            Incoming::Request(request) => request.api.key == ApiKey::SaslAuthenticate,
-        };
         match sasl::begin(self, incoming) {
             Ok(begun) => begun,
             Err(request) => self.begin_request(request).await,
@@ -335,7 +307,9 @@ impl ProtocolHandler for KafkaHandler {
     }
 
     fn knows_peer(&mut self) -> bool {
-        self.settle();
+        if self.broker.caller().identity == Identity::Anonymous {
+            self.logins.apply_completed(&mut self.broker);
+        }
         self.broker.caller().identity != Identity::Anonymous
     }
 

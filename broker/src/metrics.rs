@@ -183,7 +183,7 @@ impl Metrics {
         families.join("\n\n") + "\n"
     }
 
-    // Programs of the first release call it. Histograms need no upkeep.
+    // Programs of the first release call it. Histograms need no maintenance.
     #[doc(hidden)]
     #[expect(clippy::unused_self, reason = "the signature stays")]
     pub fn upkeep(&self) {}

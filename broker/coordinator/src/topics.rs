@@ -1,4 +1,4 @@
-//! The topics that a group coordinator works with: an excerpt of the cluster's metadata, made by
+//! The topics that a group coordinator works with: a view of the cluster's metadata, made by
 //! the broker.
 
 use std::{

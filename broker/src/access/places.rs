@@ -44,7 +44,7 @@ struct Taken {
     unauthenticated: HashMap<IpAddr, BTreeMap<u64, Shutdown>>,
     /// Of the others.
     known: HashMap<u64, (Identity, Shutdown)>,
-    /// When the log last had that strangers are sent away.
+    /// When an eviction of unauthenticated clients was last logged.
     said_at: Option<Instant>,
 }
 
@@ -60,7 +60,7 @@ impl Places {
     /// What a client may do before it logs in.
     ///
     /// The answer is the same for all addresses and requests, so that one look at the rules is enough until they change.
-    /// Asked anew for each client, 100,000 rules would cost more than the strangers themselves.
+    /// Evaluating 100,000 ACLs for each unauthenticated client would cost more than serving it.
     pub(crate) fn allowance(&self, access: &Arc<Access>) -> Allowance {
         if !access.enforced {
             return Allowance::Writing;
@@ -86,7 +86,7 @@ impl Places {
         Place { taken: Arc::clone(&self.taken), address, number }
     }
 
-    /// Sends a stranger away, if there is one.
+    /// Evicts one unauthenticated connection. Returns whether there was one.
     pub(crate) fn make_room(&self) -> bool {
         let mut taken = lock(&self.taken);
         let most = taken.unauthenticated.iter_mut().max_by_key(|(_, of_address)| of_address.len());
@@ -201,7 +201,10 @@ mod tests {
         crowd[1].0.log_in(&Identity::External("shop".into()));
         assert!(places.make_room() && places.make_room());
         assert!(crowd[2].1.has_started() && alone.1.has_started());
-        assert!(!places.make_room() && !crowd[1].1.has_started(), "no stranger is left");
+        assert!(
+            !places.make_room() && !crowd[1].1.has_started(),
+            "only authenticated clients remain"
+        );
         drop((crowd, alone));
         let taken = lock(&places.taken);
         assert!(

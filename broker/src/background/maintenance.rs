@@ -50,7 +50,7 @@ impl Maintenance {
                     let ask = |partitions, reply| Command::Maintain { partitions, reply };
                     self.ask_in_turn(ask, |()| {}).await;
                     self.delete_left_behind().await;
-                    // Upkeep goes first, and must leave time for checkpoints however long it takes.
+                    // This branch has priority. Restart its interval, so a slow pass cannot starve checkpoints.
                     retention.reset();
                 }
                 _ = checkpoints.tick() => self.checkpoint().await,

@@ -55,7 +55,7 @@ const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum Protection<'a> {
     /// Not at all: this node has no certificates.
     Plain,
-    /// By TLS with certificates of the cluster, so that no other node and no stranger can answer. `or_plain`: while the
+    /// mTLS with certificates of the cluster, so only the intended node can respond. `or_plain`: while the
     /// nodes of a running cluster get their certificates one after the other, those without are connected to all the
     /// same.
     Tls { tls: &'a Tls, node: NodeId, or_plain: bool },

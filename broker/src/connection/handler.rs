@@ -52,7 +52,7 @@ pub(crate) trait ProtocolHandler: Send {
     /// What a peer may do that has not logged in.
     fn allowance(&self) -> Allowance;
 
-    /// Has the peer, which has logged in, keep its place for as long as that counts.
+    /// Exempts the connection from eviction while its credentials remain valid.
     fn seat(&self, place: &Place);
 
     /// Whether the peer awaits pushes, so that its silence is normal.

@@ -67,7 +67,7 @@ struct Upload {
 }
 
 impl Intake {
-    /// Whether the door may decode now. It never has to enlarge the buffer then.
+    /// Whether the handler may decode now. If so, it will not need to grow the buffer.
     pub(super) fn admits(
         &mut self,
         handler: &mut impl ProtocolHandler,
@@ -77,7 +77,7 @@ impl Intake {
         if let Step::Head = self.step {
             let Some(claimed) = claimed_bytes(received) else { return false };
             if !handler.frame_lengths().contains(&claimed) {
-                // The door words the refusal.
+                // The handler reports the framing error.
                 return true;
             }
             self.frame_bytes = LENGTH_FIELD_BYTES + claimed;
@@ -97,7 +97,7 @@ impl Intake {
         !self.is_waiting() && received.capacity() >= self.frame_bytes
     }
 
-    /// The door has taken the frame.
+    /// Call after the handler has decoded the frame.
     pub(super) fn decoded(&mut self, buffer: &mut ReadBuffer) {
         let was_upload = matches!(std::mem::take(&mut self.step), Step::Upload(_));
         buffer.finish_frame(self.frame_bytes, was_upload);

@@ -17,7 +17,7 @@ use tidemark_protocol::{
 };
 use uuid::Uuid;
 
-use super::{Context, reply::refused, security};
+use super::{Context, reply::refused, security::authorized_operations};
 use crate::{
     access::CLUSTER,
     service::{self, metadata, topics::create_topic::create_topic},
@@ -65,7 +65,7 @@ pub(super) async fn metadata(context: Context, request: MetadataRequest) -> Meta
         for topic in &mut topics {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
             topic.topic_authorized_operations =
-                security::operations(&context.broker, service::topic(name));
+                authorized_operations(&context.broker, service::topic(name));
         }
     }
     let controller = controller(&found);
@@ -76,7 +76,7 @@ pub(super) async fn metadata(context: Context, request: MetadataRequest) -> Meta
     let named = found.brokers.iter().filter(|broker| !broker.fenced || is_named(broker.id));
     let response = if request.include_cluster_authorized_operations {
         MetadataResponse::default()
-            .with_cluster_authorized_operations(security::operations(&context.broker, CLUSTER))
+            .with_cluster_authorized_operations(authorized_operations(&context.broker, CLUSTER))
     } else {
         MetadataResponse::default()
     };

@@ -162,7 +162,7 @@ async fn ask(
     (node, address): (NodeId, &str),
 ) -> Result<QuorumHelloResponse, String> {
     let unreachable = |why: String| format!("node {node} at {address}: {why}");
-    // A stranger could lead this node into a cluster of its own, so it never does without protection here.
+    // Never fall back to plaintext here: an impostor could make this node join another cluster.
     let protection =
         tls.map_or(Protection::Plain, |tls| Protection::Tls { tls, node, or_plain: false });
     let connected = Peer::connect(tasks, address, protection).await;

@@ -184,7 +184,7 @@ async fn await_leadership(broker: &Broker, partition_data: &[PartitionData]) {
 }
 
 impl Producing {
-    /// Takes the outcomes, in the order of the shares. It borrows, so that the request's future has no second copy of `self`.
+    /// Takes the outcomes, in the order of the partitions. It borrows, so that the request's future has no second copy of `self`.
     pub(crate) async fn outcomes(&mut self) -> PerPartition<Outcome> {
         // All shards begin before it waits for any.
         for (_, one) in &mut self.0 {
@@ -272,7 +272,7 @@ fn admit(
     Ok((view, batches))
 }
 
-/// The number of records that a refused share claims to have, for the metrics.
+/// The number of records that rejected batches claim to have, for the metrics.
 fn claimed_records(bytes: &Bytes) -> u64 {
     let headers = batches(bytes.clone()).filter_map(Result::ok);
     headers.map(|batch| u64::from(batch.header.record_count)).sum()

@@ -88,8 +88,8 @@ fn who_has_another_authority_is_no_member() {
     // One that trusts both, as if an operator had added ours to its own file.
     let (text, _) = authority();
     let both = format!("{text}{}", ours.trusted_pem());
-    let stranger = Authority::parse(both.as_bytes()).unwrap();
-    let client = stranger.member_client(Member::Administrator, now()).unwrap();
+    let other_ca = Authority::parse(both.as_bytes()).unwrap();
+    let client = other_ca.member_client(Member::Administrator, now()).unwrap();
     let [_, server_says] =
         shake(client, node_name(3), ours.member_server(3, now()).unwrap()).unwrap_err();
     assert!(server_says.unwrap().contains("another authority"));

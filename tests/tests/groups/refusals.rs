@@ -78,8 +78,8 @@ impl Rig {
     /// A new coordinator first learns of its role and reads its log, and sends no signal when it is done.
     fn await_loaded(&mut self) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
-        let stranger = GroupHeartbeatRequest { epoch: 1, ..heartbeat("nobody", 1) };
-        while let Err(failure) = self.ask(&stranger)?
+        let unknown_member = GroupHeartbeatRequest { epoch: 1, ..heartbeat("nobody", 1) };
+        while let Err(failure) = self.ask(&unknown_member)?
             && failure.code.is_retriable()
         {
             ensure!(Instant::now() < deadline, "{failure}");
@@ -189,11 +189,11 @@ fn commits_of_others_and_of_too_much_are_refused_one_by_one() -> Result<()> {
         rig.refused(&ahead, ErrorCode::FencedMemberEpoch)?;
         let outsider = commit(None, rig.offset(0, ""));
         rig.refused(&outsider, ErrorCode::GroupNotEmpty)?;
-        let stranger = CommitOffsetsRequest {
+        let unknown_member = CommitOffsetsRequest {
             member: Some(GroupMember { member: "b".to_owned(), epoch: 1, instance: None }),
             ..outsider
         };
-        rig.refused(&stranger, ErrorCode::UnknownMember)
+        rig.refused(&unknown_member, ErrorCode::UnknownMember)
     })
 }
 

@@ -169,9 +169,9 @@ fn a_coordinator_refuses_what_it_has_not_given() -> Result<()> {
         rig.refused(&init(&"x".repeat(1_001), 60_000), ErrorCode::InvalidRequest)?;
         let describe = DescribeTransactionRequest { transactional_id: "nobody".to_owned() };
         rig.refused(&describe, ErrorCode::UnknownTransaction)?;
-        let stranger =
+        let unknown_producer =
             EndTransactionRequest { transactional_id: "nobody".to_owned(), ..end(me, true) };
-        rig.refused(&stranger, ErrorCode::InvalidProducerId)?;
+        rig.refused(&unknown_producer, ErrorCode::InvalidProducerId)?;
         rig.refused(&end(me, true), ErrorCode::InvalidTransactionState)?;
         ensure!(rig.write(Some(ID), me, 0)?.is_none(), "the owner writes");
         rig.refused(&end(later(me, 1), true), ErrorCode::InvalidProducerEpoch)?;
@@ -224,11 +224,11 @@ fn a_group_refuses_offsets_of_whoever_may_not_commit_them() -> Result<()> {
         let mut rig = Rig::new(cluster)?;
         let me = rig.ask_until(&init(ID, 60_000))??.producer;
         let good = rig.offsets(me);
-        let stranger = CommitTransactionalOffsetsRequest {
+        let unknown_producer = CommitTransactionalOffsetsRequest {
             transactional_id: "nobody".to_owned(),
             ..good.clone()
         };
-        rig.refused(&stranger, ErrorCode::InvalidProducerId)?;
+        rig.refused(&unknown_producer, ErrorCode::InvalidProducerId)?;
         let ahead = rig.offsets(later(me, 1));
         rig.refused(&ahead, ErrorCode::InvalidProducerEpoch)?;
         let member = GroupMember { member: "a".to_owned(), epoch: 1, instance: None };

@@ -403,7 +403,7 @@ fn invalid_messages_are_ignored() {
     let (mut cluster, leader) = calm(11, 3);
     let rest = others(&cluster, leader);
     let from = cluster.hosts[&rest[0]].me;
-    let stranger = VoterId { node: 9, ..from };
+    let non_member = VoterId { node: 9, ..from };
     for round in 0..3_000_usize {
         let mut bytes = vec![1_u8; round % 60];
         for byte in &mut bytes {
@@ -412,7 +412,7 @@ fn invalid_messages_are_ignored() {
         if let Some(first) = bytes.first_mut().filter(|_| round % 3 != 0) {
             *first = 1;
         }
-        for (node, from) in [(leader, from), (rest[1], from), (leader, stranger)] {
+        for (node, from) in [(leader, from), (rest[1], from), (leader, non_member)] {
             let message = bytes.clone().into();
             cluster.step(node, QuorumEvent::Received { from, message });
         }

@@ -158,8 +158,8 @@ fn kafka_18660_19367_no_end_exceeds_the_last_epoch() {
 }
 
 /// A producer that has used up its epochs learns its next id when the end is decided, before the
-/// markers are written. Its next requests were refused as those of a stranger, and the producer
-/// considered itself fenced.
+/// markers are written. Its next requests were rejected for an unknown producer id, and the
+/// producer considered itself fenced.
 #[test]
 fn a_producer_with_a_new_id_waits_for_the_markers_too() {
     let mut world = world(1);

@@ -47,6 +47,8 @@ pub(in crate::kafka) const CHANGED_ON_BROKER: i8 = 2;
 pub(in crate::kafka) const OF_BROKER: i8 = 4;
 pub(in crate::kafka) const BY_DEFAULT: i8 = 5;
 pub(in crate::kafka) const OF_LOGGER: i8 = 6;
+/// The first version that names the source of a config. Before it, the same byte is `is_default`.
+const WITH_SOURCES: i16 = 1;
 /// The first version with types and documentation.
 const WITH_KINDS: i16 = 3;
 /// The first version that lists more than client metrics.
@@ -90,6 +92,11 @@ pub(in crate::kafka) fn describe_configs(
                 .with_error_code(refused(context, ApiKey::DescribeConfigs, &failure))
                 .with_error_message(Some(StrBytes::from_string(failure.message))),
         });
+    }
+    if context.version < WITH_SOURCES {
+        for config in results.iter_mut().flat_map(|result| &mut result.configs) {
+            config.config_source = i8::from(config.config_source == BY_DEFAULT);
+        }
     }
     DescribeConfigsResponse::default().with_results(results)
 }

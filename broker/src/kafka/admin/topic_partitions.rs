@@ -23,7 +23,7 @@ use crate::{
     kafka::{
         Context,
         metadata::{self, number},
-        security,
+        security::authorized_operations,
     },
     service,
 };
@@ -85,7 +85,7 @@ pub(in crate::kafka) async fn describe(
         room -= shown.partitions.len();
         let mut described = described(&image, shown);
         described.topic_authorized_operations =
-            security::operations(&context.broker, service::topic(&topic.name));
+            authorized_operations(&context.broker, service::topic(&topic.name));
         response.topics.push(described);
         if let Some(next) = rest.first() {
             response.next_cursor = Some(cursor(&topic.name, next.partition_index));
@@ -106,7 +106,7 @@ fn failed(
     name: String,
     error: ResponseError,
 ) -> DescribeTopicPartitionsResponseTopic {
-    let operations = security::operations(&context.broker, service::topic(&name));
+    let operations = authorized_operations(&context.broker, service::topic(&name));
     DescribeTopicPartitionsResponseTopic::default()
         .with_name(Some(TopicName(StrBytes::from_string(name))))
         .with_error_code(error.code())

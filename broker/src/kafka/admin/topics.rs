@@ -1,5 +1,4 @@
-//! Existing topics: delete them or their records, add partitions, and find where leader epochs
-//! ended.
+//! `DeleteTopics`, `CreatePartitions` and `DeleteRecords`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +8,12 @@ use tidemark_protocol::{
         ResponseError, StrBytes,
         messages::{
             ApiKey, CreatePartitionsRequest, CreatePartitionsResponse, DeleteRecordsRequest,
-            DeleteRecordsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
-            OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TopicName,
+            DeleteRecordsResponse, DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
             create_partitions_request::CreatePartitionsTopic,
             create_partitions_response::CreatePartitionsTopicResult,
             delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult},
             delete_topics_request::DeleteTopicState,
             delete_topics_response::DeletableTopicResult,
-            offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult},
         },
     },
     messages::{self, AddPartitionsRequest, DeleteRecordsPartition, DeleteTopicRequest, Operation},
@@ -31,7 +28,6 @@ use crate::{
     kafka::{Context, distinct, reply::refused, signed, timeout_ms, unsigned},
     service::{
         self,
-        offset_for_epoch::offset_for_epoch,
         topics::{
             add_partitions::add_placed,
             delete_records,
@@ -217,39 +213,4 @@ pub(in crate::kafka) async fn delete_records(
         DeleteRecordsTopicResult::default().with_name(topic.name).with_partitions(answers)
     });
     DeleteRecordsResponse::default().with_topics(topics.collect())
-}
-
-pub(in crate::kafka) async fn offsets_for_epochs(
-    context: Context,
-    request: OffsetForLeaderEpochRequest,
-) -> OffsetForLeaderEpochResponse {
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let mut answers = Vec::with_capacity(topic.partitions.len());
-        for asked in &topic.partitions {
-            let partition = context.partition(&topic.topic, asked.partition);
-            let believed = u32::try_from(asked.current_leader_epoch).ok();
-            let epoch = unsigned(asked.leader_epoch);
-            let found = offset_for_epoch(&context.broker, partition, believed, epoch).await;
-            // No epoch (-1) has no end, and neither has one that is still to come.
-            let now = context.broker.image().partition(partition).map(|one| one.leader_epoch);
-            let has_end = asked.leader_epoch >= 0 && now.is_some_and(|now| epoch <= now);
-            let answer = EpochEndOffset::default().with_partition(asked.partition);
-            answers.push(match found {
-                Ok(Some(end)) if has_end => answer
-                    .with_leader_epoch(i32::try_from(end.epoch).unwrap_or(i32::MAX))
-                    .with_end_offset(signed(end.end_offset)),
-                Ok(_) => answer,
-                Err(failure) => answer.with_error_code(refused(
-                    &context,
-                    ApiKey::OffsetForLeaderEpoch,
-                    &failure,
-                )),
-            });
-        }
-        topics.push(
-            OffsetForLeaderTopicResult::default().with_topic(topic.topic).with_partitions(answers),
-        );
-    }
-    OffsetForLeaderEpochResponse::default().with_topics(topics)
 }

@@ -29,7 +29,7 @@ use tidemark_protocol::{
 use uuid::Uuid;
 
 use crate::{
-    kafka::{Context, TIMEOUT_MS, distinct, reply::refused, security},
+    kafka::{Context, TIMEOUT_MS, distinct, reply::refused, security::authorized_operations},
     service::{
         self, HIDDEN, group as group_named,
         groups::{
@@ -127,7 +127,7 @@ pub(in crate::kafka) async fn describe_groups(
                 let mut shown = describe(&context, shown, found);
                 if request.include_authorized_operations {
                     shown.authorized_operations =
-                        security::operations(&context.broker, group_named(&shown.group_id));
+                        authorized_operations(&context.broker, group_named(&shown.group_id));
                 }
                 shown
             }
@@ -218,7 +218,7 @@ pub(in crate::kafka) async fn describe_consumer_groups(
         let mut shown = described::DescribedGroup::default().with_group_id(group);
         if request.include_authorized_operations && found.is_ok() {
             shown.authorized_operations =
-                security::operations(&context.broker, group_named(&shown.group_id));
+                authorized_operations(&context.broker, group_named(&shown.group_id));
         }
         groups.push(match found {
             Ok(found) => shown

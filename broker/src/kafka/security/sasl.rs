@@ -20,6 +20,7 @@ use crate::{
     connection::{Begun, FramingError, Pending, Reply},
     kafka::{Context, KafkaHandler},
     login::{self, Answer, Sasl, Session, Told},
+    service::Guarded,
 };
 
 /// Longest message of a mechanism that is taken bare.
@@ -59,9 +60,7 @@ pub(in crate::kafka) fn begin(
     handler: &mut KafkaHandler,
     incoming: Incoming,
 ) -> Result<Begun, Request> {
-    if let Some(identity) = handler.logins.session.settle() {
-        handler.broker.log_in(identity);
-    }
+    handler.logins.apply_completed(&mut handler.broker);
     let request = match incoming {
         Incoming::Message(message) => return Ok(take_bare(handler, &message)),
         Incoming::Request(request) => request,
@@ -166,6 +165,13 @@ fn take_bare(handler: &mut KafkaHandler, message: &Bytes) -> Begun {
 }
 
 impl Logins {
+    /// Applies a completed SASL authentication to the connection, if there is one.
+    pub(in crate::kafka) fn apply_completed(&mut self, broker: &mut Guarded) {
+        if let Some(identity) = self.session.settle() {
+            broker.log_in(identity);
+        }
+    }
+
     /// Takes a bare message off the front of `buffer`, if that is what comes next. `None`: a request does.
     pub(in crate::kafka) fn decode(
         &self,

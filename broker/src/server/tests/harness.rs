@@ -160,7 +160,7 @@ impl TestBroker {
     }
 
     /// What a scrape finds now.
-    /// What the doors of its connections get.
+    /// The broker as its protocol handlers see it.
     pub(super) fn inner(&self) -> Arc<Broker> {
         self.starting.gate.broker().expect("it is ready")
     }

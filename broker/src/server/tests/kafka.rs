@@ -1,4 +1,4 @@
-//! Kafka's door, spoken to with the other side of the codec: every API in every version that is announced.
+//! The Kafka protocol handler, driven by the client side of the codec: every API in every advertised version.
 
 mod denials;
 mod heartbeats;

@@ -245,8 +245,8 @@ impl Classic {
     }
 
     /// What it had is over. It joins again, as the member it was or as another.
-    fn lose(&mut self, is_stranger: bool) {
-        if is_stranger {
+    fn lose(&mut self, is_unknown_member: bool) {
+        if is_unknown_member {
             self.id.clear();
         }
         if let Phase::Stable { generation, .. } = self.phase {
