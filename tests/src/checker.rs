@@ -19,9 +19,9 @@ mod offset_regression;
 mod poll_order;
 mod realtime_lag;
 mod report;
-mod send_order;
 #[cfg(test)]
-mod story;
+mod scenario;
+mod send_order;
 mod transactions;
 mod unseen;
 
@@ -35,7 +35,7 @@ use crate::history::History;
 pub fn check(history: &History) -> Report {
     let index = Index::new(history);
     let mut findings = Findings::default();
-    let judges: [fn(&Index<'_>, &mut Findings); 15] = [
+    let checks: [fn(&Index<'_>, &mut Findings); 15] = [
         inconsistent_offsets::find,
         lost_write::find,
         unseen::find,
@@ -52,8 +52,8 @@ pub fn check(history: &History) -> Report {
         transactions::find,
         transactions::find_zombies,
     ];
-    for judge in judges {
-        judge(&index, &mut findings);
+    for rule in checks {
+        rule(&index, &mut findings);
     }
     Report { findings, counts: Counts::of(&index), lag: realtime_lag::measure(&index) }
 }

@@ -6,13 +6,13 @@
 pub mod checker;
 pub mod cli;
 pub mod cluster;
+pub mod conformance;
 pub mod effort;
 pub mod faults;
 pub mod history;
 pub mod http;
 pub mod image;
 pub mod isolation;
-pub mod judge;
 pub mod network;
 pub mod oracle;
 pub mod port;
@@ -25,3 +25,6 @@ pub mod sim;
 pub mod tools;
 pub mod up;
 pub mod workload;
+
+#[doc(hidden)]
+pub use self::conformance as judge;

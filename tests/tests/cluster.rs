@@ -11,14 +11,14 @@ use tidemark_protocol::NodeId;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster, ClusterConfig, Disk, PATIENCE, view},
-    effort,
-    faults::Faults,
-    judge::{
+    conformance::{
         schema,
         talk::{CLOSED, Connection},
     },
+    effort,
+    faults::Faults,
     network::{End, Kind},
-    workload::{Workload, WorkloadConfig, verdict::judge},
+    workload::{Workload, WorkloadConfig, verdict::verify},
 };
 
 /// Strikes in the ordinary run; `TIDEMARK_TEST_FAULTS` asks for more.
@@ -97,7 +97,7 @@ fn a_killed_leader_is_replaced_and_comes_back_in_sync() -> Result<()> {
             cluster.heal()?;
             cluster.await_in_sync("ledger")?;
         }
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -114,7 +114,7 @@ fn a_killed_controller_is_replaced_and_topics_can_be_created() -> Result<()> {
             workload.await_progress(PATIENCE).with_context(|| format!("kill {kill}"))?;
             cluster.heal()?;
         }
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -126,7 +126,7 @@ fn all_nodes_killed_at_once_come_back_with_everything() -> Result<()> {
             cluster.kill(id)?;
         }
         cluster.heal()?;
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -159,7 +159,7 @@ fn a_broker_that_was_registered_over_follows_again() -> Result<()> {
         cluster.register_over(node)?;
         cluster.resume(node)?;
         cluster.await_in_sync("ledger")?;
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -175,7 +175,7 @@ fn a_lost_majority_stops_writes_and_its_return_resumes_them() -> Result<()> {
         let acknowledged = workload.await_progress(STALL);
         ensure!(acknowledged.is_err(), "acknowledged by one node of three: {acknowledged:?}");
         cluster.heal()?;
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -216,7 +216,7 @@ fn controllers_that_are_no_brokers_come_and_go_and_say_whether_their_quorum_work
         cluster.kill(leader)?;
         cluster.await_leader("ledger", 0, Some(leader))?;
         workload.await_progress(PATIENCE).context("without a broker and a controller")?;
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -247,7 +247,7 @@ fn fill_a_disk(whose: impl FnOnce(&Cluster, NodeId) -> Result<NodeId>) -> Result
         cluster.await_leader("ledger", 0, Some(full))?;
         workload.await_progress(PATIENCE).context("with a full disk")?;
         cluster.empty_disk(full)?;
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -272,7 +272,7 @@ fn the_active_controller_is_removed_and_added_again() -> Result<()> {
         let other = cluster.await_controller(Some(removed))?;
         cluster.kill(other)?;
         cluster.await_controller(Some(other))?;
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -289,7 +289,7 @@ fn a_controller_that_was_removed_while_it_was_down_comes_back_as_a_broker() -> R
         cluster.heal()?;
         cluster.await_in_sync("ledger")?;
         ensure!(!cluster.voters()?.contains(&removed), "still among {:?}", cluster.voters()?);
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -312,7 +312,7 @@ fn a_replica_that_was_cut_off_for_a_while_is_in_sync_again() -> Result<()> {
             cluster.heal()?;
             cluster.await_in_sync("ledger").with_context(|| format!("{from:?} to {to:?}"))?;
         }
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -348,7 +348,7 @@ fn a_fourth_broker_takes_partitions_under_load_and_gives_them_back() -> Result<(
         ensure!(replicas_on(cluster, fourth)? == 0, "not drained");
         cluster.terminate(fourth)?;
         workload.await_progress(PATIENCE).context("after one has left")?;
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -363,7 +363,7 @@ fn a_broker_that_lost_its_disk_catches_up() -> Result<()> {
         cluster.kill(fourth)?;
         cluster.wipe(fourth)?;
         workload.await_progress(PATIENCE)?;
-        judge(cluster, workload, "ledger").map(drop)
+        verify(cluster, workload, "ledger").map(drop)
     })
 }
 
@@ -418,7 +418,7 @@ fn survive(
             workload.await_progress(PATIENCE)?;
         }
     }
-    let report = judge(cluster, workload, &topic)?;
+    let report = verify(cluster, workload, &topic)?;
     println!("{topic}: {:?}\n{report}", faults.injected);
     Ok(())
 }

@@ -23,7 +23,7 @@ use tidemark_tests::{
     raw::{Raw, TIMESTAMP_MS, batch, produce_request},
 };
 
-use crate::security::await_log;
+use crate::security::nodes::await_log;
 
 /// A broker with one topic, and the promise to check on it at the end.
 struct Fixture {

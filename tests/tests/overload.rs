@@ -6,7 +6,7 @@ use tidemark_tests::{
     tools::{check_script, python},
 };
 
-use crate::kafka_clients::PRESENT;
+use crate::kafka::clients::PRESENT;
 
 fn run(script: &str, options: &str) -> Result<()> {
     let broker = program("tidemarkd");

@@ -178,7 +178,7 @@ fn prometheus_logs_in() -> Result<()> {
             ensure!(output.status.success(), "{output:?}");
             Ok(String::from_utf8(output.stdout)?.trim().to_owned())
         };
-        ensure!(status(&[])? == "401", "a stranger");
+        ensure!(status(&[])? == "401", "no credentials");
         ensure!(status(&["prometheus", "wrong"])? == "401", "a wrong password");
         ensure!(status(&["prometheus", "password of prometheus"])? == "403", "no right");
         cli.done(&["user", "grant", "prometheus", "--allow", "describe cluster"]);

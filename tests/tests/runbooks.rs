@@ -13,7 +13,7 @@ use tidemark_client::NewTopic;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster, ClusterConfig, PATIENCE, view},
-    workload::{Workload, WorkloadConfig, verdict::judge},
+    workload::{Workload, WorkloadConfig, verdict::verify},
 };
 
 const TOPIC: &str = "ledger";
@@ -42,7 +42,7 @@ fn a_lost_disk_costs_a_controller_and_its_node_becomes_one_again() -> Result<()>
         cluster.kill(other)?;
         cluster.await_controller(Some(other))?;
         workload.await_progress(PATIENCE)?;
-        judge(cluster, workload, TOPIC).map(drop)
+        verify(cluster, workload, TOPIC).map(drop)
     })
 }
 
@@ -65,7 +65,7 @@ fn nodes_are_restarted_one_after_the_other_under_load() -> Result<()> {
             ensure!(!missed.text().contains(TOPIC), "{}", missed.text());
             workload.await_progress(PATIENCE)?;
         }
-        judge(cluster, workload, TOPIC).map(drop)
+        verify(cluster, workload, TOPIC).map(drop)
     })
 }
 

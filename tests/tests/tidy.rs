@@ -62,16 +62,17 @@ const TOP_LEVEL: &[&str] = &[
     "rust-toolchain.toml",
 ];
 
-/// A file that `main.rs` does not name would be no test at all, and nothing else would say so.
+/// A file that its parent module does not declare would silently run no tests.
 #[test]
 fn every_suite_is_part_of_the_program() {
-    let main = read("tests/tests/main.rs");
-    for path in tracked(".rs") {
-        let suite = path.strip_prefix("tests/tests/").and_then(|file| file.strip_suffix(".rs"));
-        let Some(suite) = suite.filter(|suite| !suite.contains('/') && *suite != "main") else {
-            continue;
-        };
-        assert!(main.contains(&format!("\nmod {suite};\n")), "main.rs lacks `mod {suite};`");
+    for path in tracked(".rs").iter().filter(|path| path.starts_with("tests/tests/")) {
+        let (folder, name) = path.trim_end_matches(".rs").rsplit_once('/').expect("in a folder");
+        let parent = if folder == "tests/tests" { "tests/tests/main" } else { folder };
+        let is_declared = read(&format!("{parent}.rs")).contains(&format!(
+            "mod {name};
+"
+        ));
+        assert!(is_declared || name == "main", "{parent}.rs lacks `mod {name};`");
     }
 }
 

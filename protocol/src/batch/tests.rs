@@ -287,8 +287,9 @@ fn malformed_records_are_refused_whether_compressed_or_not() {
     // length, attributes, timestamp delta, offset delta, key, value, header count
     const GOOD: &[u8] = &[12, 0, 0, 0, 1, 1, 0];
     for compression in Compression::ALL {
-        let judge = |records: &[u8], count| validated(&with_records(compression, records, count));
-        judge(GOOD, 1).unwrap();
+        let validate_records =
+            |records: &[u8], count| validated(&with_records(compression, records, count));
+        validate_records(GOOD, 1).unwrap();
         for (why, records, count) in [
             ("left over", &[12, 0, 0, 0, 1, 1, 0, 0][..], 1),
             ("cut off", &GOOD[..6], 1),
@@ -307,7 +308,7 @@ fn malformed_records_are_refused_whether_compressed_or_not() {
             ("too many headers", &[16, 0, 0, 0, 1, 1, 0x82, 0x10, 0], 1),
             ("timestamp below zero", &[12, 0, 3, 0, 1, 1, 0], 1),
         ] {
-            let refused = judge(records, count);
+            let refused = validate_records(records, count);
             assert!(refused.is_err(), "{compression}: {why}");
         }
     }

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- A whole Apache Kafka, which `tests/src/judge/apache.rs` starts to ask it. -->
+<!-- A whole Apache Kafka, which `tests/src/conformance/apache.rs` starts to ask it. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0"
          xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"
          xsi:schemaLocation="http://maven.apache.org/POM/4.0.0 https://maven.apache.org/xsd/maven-4.0.0.xsd">

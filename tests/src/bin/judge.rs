@@ -1,22 +1,22 @@
-//! `judge`: holds a conversation with a real Apache Kafka and with Tidemark, and shows what differs.
+//! `judge`: the conformance tool. Sends the same requests to Apache Kafka and to Tidemark, and shows what differs.
 #![expect(clippy::print_stdout, reason = "what it finds is its output")]
 
 use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
 use tidemark_tests::{
-    judge::{
+    conformance::{
         answers,
         apache::Kafka,
         commands,
         conversation::{self, hold},
-        differences::{find, judge},
+        differences::{evaluate, find},
         schema,
     },
     process::BrokerConfig,
     tools,
 };
 
-/// Kafka is the judge: compares Tidemark's answers with those of Apache Kafka.
+/// Conformance test: compares Tidemark's responses with those of Apache Kafka.
 ///
 /// `tests/data/kafka/README.md` says how to add a case.
 #[derive(Parser)]
@@ -72,7 +72,7 @@ fn main() -> Result<()> {
                 }
                 return Ok(());
             }
-            let verdict = judge(found, api.is_empty())?;
+            let verdict = evaluate(found, api.is_empty())?;
             verdict.unexpected.iter().for_each(|one| println!("{one}"));
             verdict.gone.iter().for_each(|one| println!("no longer differs: {one}"));
             Ok(())

@@ -2,7 +2,7 @@
 //! acknowledged.
 //!
 //! Not part of `cargo test`: it wants root, loop devices and minutes. Every node's data lies on an ext4 file system in an
-//! image; see [`tidemark_tests::image`] for what losing power means. The history checker is the judge.
+//! image; see [`tidemark_tests::image`] for what losing power means. The history checker verifies the result.
 #![expect(clippy::print_stdout, reason = "a program that reports to a person")]
 
 use std::{

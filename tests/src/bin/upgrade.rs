@@ -20,7 +20,7 @@ use tidemark_tests::{
     cluster::{self, Cluster, ClusterConfig, PATIENCE},
     faults::Faults,
     tools::{check_script, python},
-    workload::{Workload, WorkloadConfig, verdict::judge},
+    workload::{Workload, WorkloadConfig, verdict::verify},
 };
 
 const PARTITIONS: u32 = 3;
@@ -77,7 +77,7 @@ fn main() -> Result<()> {
         upgraded?;
         check_script(&output).context("librdkafka")?;
         print!("{}", String::from_utf8_lossy(&output.stdout));
-        println!("{}", judge(cluster, workload, LEDGER)?);
+        println!("{}", verify(cluster, workload, LEDGER)?);
         Ok(())
     })
     .with_context(|| format!("--seed {}", arguments.seed))

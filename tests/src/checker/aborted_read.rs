@@ -26,7 +26,7 @@ pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
 #[cfg(test)]
 mod tests {
     use crate::{
-        checker::{Kind, story::*},
+        checker::{Kind, scenario::*},
         history::{Action, Outcome, Poll, Send, TransactionId},
     };
 
@@ -41,29 +41,29 @@ mod tests {
 
     #[test]
     fn a_refused_value_was_read() {
-        Story::default().fail(1, 10).poll(2, &[(0, 10)]).finds(&[Kind::AbortedRead]);
+        Scenario::default().fail(1, 10).poll(2, &[(0, 10)]).finds(&[Kind::AbortedRead]);
     }
 
     #[test]
     fn a_value_of_unknown_outcome_may_be_read() {
-        Story::default().info(1, 10).poll(2, &[(0, 10)]).is_clean();
+        Scenario::default().info(1, 10).poll(2, &[(0, 10)]).is_clean();
     }
 
     #[test]
     fn a_value_of_an_aborted_transaction_was_read() {
-        let story = Story::default().acknowledged(1, in_transaction(10), 0);
-        let story = story.did(1, end(false), Outcome::Ok);
-        story.poll(2, &[(0, 10)]).finds(&[Kind::AbortedRead]);
+        let scenario = Scenario::default().acknowledged(1, in_transaction(10), 0);
+        let scenario = scenario.did(1, end(false), Outcome::Ok);
+        scenario.poll(2, &[(0, 10)]).finds(&[Kind::AbortedRead]);
     }
 
     #[test]
     fn who_asks_for_uncommitted_records_may_read_them_and_others_what_was_committed() {
-        let story = Story::default().acknowledged(1, in_transaction(10), 0);
+        let scenario = Scenario::default().acknowledged(1, in_transaction(10), 0);
         let records = vec![(partition(), reads(&[(0, 10)]))];
         let poll = Poll { records, uncommitted: true, ..Poll::default() };
-        let story = story.did(2, Action::Poll(poll), Outcome::Ok);
-        story.did(1, end(false), Outcome::Ok).is_clean();
-        let story = Story::default().acknowledged(1, in_transaction(10), 0);
-        story.did(1, end(true), Outcome::Ok).poll(2, &[(0, 10)]).is_clean();
+        let scenario = scenario.did(2, Action::Poll(poll), Outcome::Ok);
+        scenario.did(1, end(false), Outcome::Ok).is_clean();
+        let scenario = Scenario::default().acknowledged(1, in_transaction(10), 0);
+        scenario.did(1, end(true), Outcome::Ok).poll(2, &[(0, 10)]).is_clean();
     }
 }

@@ -68,7 +68,7 @@ impl Register<'_> {
 #[cfg(test)]
 mod tests {
     use crate::{
-        checker::{Kind, story::*},
+        checker::{Kind, scenario::*},
         history::{Action, Outcome},
     };
 
@@ -80,9 +80,9 @@ mod tests {
         Action::FetchOffset { group: "g".into(), partition: partition(), offset }
     }
 
-    fn after(last: Outcome, answer: Option<u64>) -> Story {
-        let story = Story::default().did(1, commit(5), Outcome::Ok).did(1, commit(9), last);
-        story.did(2, fetch(answer), Outcome::Ok)
+    fn after(last: Outcome, answer: Option<u64>) -> Scenario {
+        let scenario = Scenario::default().did(1, commit(5), Outcome::Ok).did(1, commit(9), last);
+        scenario.did(2, fetch(answer), Outcome::Ok)
     }
 
     #[test]
@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn going_back_on_purpose_is_no_regression() {
-        let story = Story::default().did(1, commit(9), Outcome::Ok).did(1, commit(5), Outcome::Ok);
-        story.did(2, fetch(Some(5)), Outcome::Ok).is_clean();
+        let scenario =
+            Scenario::default().did(1, commit(9), Outcome::Ok).did(1, commit(5), Outcome::Ok);
+        scenario.did(2, fetch(Some(5)), Outcome::Ok).is_clean();
     }
 }

@@ -79,7 +79,7 @@ fn by_offset(log: &ReplicaLog) -> BTreeMap<Offset, Read> {
 #[cfg(test)]
 mod tests {
     use crate::{
-        checker::{Kind, story::*},
+        checker::{Kind, scenario::*},
         history::ReplicaLog,
     };
 
@@ -88,43 +88,46 @@ mod tests {
         ReplicaLog { node, partition, start: 0, end, records, complete: true }
     }
 
-    fn story(logs: [ReplicaLog; 2]) -> Story {
-        let mut story = Story::default().ok(1, 10, 0).ok(1, 11, 1);
-        story.history.replicas = logs.into();
-        story
+    fn scenario(logs: [ReplicaLog; 2]) -> Scenario {
+        let mut scenario = Scenario::default().ok(1, 10, 0).ok(1, 11, 1);
+        scenario.history.replicas = logs.into();
+        scenario
     }
 
     #[test]
     fn two_replicas_hold_different_records() {
-        let story =
-            story([log(1, 3, &[(0, 10), (1, 11), (2, 7)]), log(2, 3, &[(0, 10), (1, 11), (2, 8)])]);
-        story.finds(&[Kind::Divergence]);
+        let scenario = scenario([
+            log(1, 3, &[(0, 10), (1, 11), (2, 7)]),
+            log(2, 3, &[(0, 10), (1, 11), (2, 8)]),
+        ]);
+        scenario.finds(&[Kind::Divergence]);
     }
 
     #[test]
     fn one_replica_has_a_hole() {
-        let story = story([
+        let scenario = scenario([
             log(1, 4, &[(0, 10), (1, 11), (3, 7)]),
             log(2, 4, &[(0, 10), (1, 11), (2, 8), (3, 7)]),
         ]);
-        story.finds(&[Kind::Divergence]);
+        scenario.finds(&[Kind::Divergence]);
     }
 
     #[test]
     fn replicas_that_agree_may_lack_what_was_acknowledged() {
-        let story = story([log(1, 1, &[(0, 10)]), log(2, 1, &[(0, 10)])]);
-        story.finds(&[Kind::Divergence]);
+        let scenario = scenario([log(1, 1, &[(0, 10)]), log(2, 1, &[(0, 10)])]);
+        scenario.finds(&[Kind::Divergence]);
     }
 
     #[test]
     fn a_replica_that_was_not_in_sync_may_be_behind() {
         let behind = ReplicaLog { complete: false, ..log(2, 1, &[(0, 10)]) };
-        story([log(1, 2, &[(0, 10), (1, 11)]), behind]).is_clean();
+        scenario([log(1, 2, &[(0, 10), (1, 11)]), behind]).is_clean();
     }
 
     #[test]
     fn a_replica_may_hold_more_than_was_acknowledged() {
-        let story = story([log(1, 3, &[(0, 10), (1, 11), (2, 7)]), log(2, 2, &[(0, 10), (1, 11)])]);
-        story.is_clean();
+        let scenario =
+            scenario([log(1, 3, &[(0, 10), (1, 11), (2, 7)]), log(2, 2, &[(0, 10), (1, 11)])]);
+        scenario.is_clean();
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
 #[cfg(test)]
 mod tests {
     use crate::{
-        checker::{Kind, story::*},
+        checker::{Kind, scenario::*},
         history::{Action, Member, Outcome, Poll},
     };
 
@@ -39,13 +39,13 @@ mod tests {
 
     #[test]
     fn two_members_read_a_partition_in_one_generation() {
-        let story = Story::default().ok(1, 10, 0).did(2, poll("a", 3), Outcome::Ok);
-        story.did(3, poll("b", 3), Outcome::Ok).finds(&[Kind::DoubleDelivery]);
+        let scenario = Scenario::default().ok(1, 10, 0).did(2, poll("a", 3), Outcome::Ok);
+        scenario.did(3, poll("b", 3), Outcome::Ok).finds(&[Kind::DoubleDelivery]);
     }
 
     #[test]
     fn the_next_generation_may_read_again() {
-        let story = Story::default().ok(1, 10, 0).did(2, poll("a", 3), Outcome::Ok);
-        story.did(3, poll("b", 4), Outcome::Ok).is_clean();
+        let scenario = Scenario::default().ok(1, 10, 0).did(2, poll("a", 3), Outcome::Ok);
+        scenario.did(3, poll("b", 4), Outcome::Ok).is_clean();
     }
 }

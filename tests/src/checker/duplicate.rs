@@ -27,31 +27,31 @@ pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
 #[cfg(test)]
 mod tests {
     use crate::{
-        checker::{Kind, story::*},
+        checker::{Kind, scenario::*},
         history::{Repeats, Send},
     };
 
     #[test]
     fn a_value_was_read_at_two_offsets() {
-        let story = Story::default().info(1, 10).ok(1, 11, 1);
-        story.poll(2, &[(0, 10), (1, 11), (2, 10)]).finds(&[Kind::Duplicate]);
+        let scenario = Scenario::default().info(1, 10).ok(1, 11, 1);
+        scenario.poll(2, &[(0, 10), (1, 11), (2, 10)]).finds(&[Kind::Duplicate]);
     }
 
     #[test]
     fn a_value_was_read_elsewhere_than_acknowledged() {
-        let story = Story::default().ok(1, 10, 0);
-        story.poll(2, &[(1, 10)]).finds(&[Kind::Duplicate]);
+        let scenario = Scenario::default().ok(1, 10, 0);
+        scenario.poll(2, &[(1, 10)]).finds(&[Kind::Duplicate]);
     }
 
     #[test]
     fn two_readers_of_one_record_are_no_duplicate() {
-        Story::default().ok(1, 10, 0).poll(2, &[(0, 10)]).poll(3, &[(0, 10)]).is_clean();
+        Scenario::default().ok(1, 10, 0).poll(2, &[(0, 10)]).poll(3, &[(0, 10)]).is_clean();
     }
 
     #[test]
     fn who_repeats_blindly_may_write_twice() {
         let blind = Send { repeats: Repeats::Blindly, ..sent(10) };
-        let story = Story::default().acknowledged(1, blind, 1);
-        story.poll(2, &[(0, 10), (1, 10)]).is_clean();
+        let scenario = Scenario::default().acknowledged(1, blind, 1);
+        scenario.poll(2, &[(0, 10), (1, 10)]).is_clean();
     }
 }

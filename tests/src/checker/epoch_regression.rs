@@ -26,7 +26,7 @@ pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
 #[cfg(test)]
 mod tests {
     use crate::{
-        checker::{Kind, story::*},
+        checker::{Kind, scenario::*},
         history::{Action, Outcome, Poll, Read},
     };
 
@@ -37,26 +37,26 @@ mod tests {
         Action::Poll(Poll { records: vec![(partition(), reads)], ..Poll::default() })
     }
 
-    fn story() -> Story {
-        Story::default().info(1, 0).info(1, 1).info(1, 2)
+    fn scenario() -> Scenario {
+        Scenario::default().info(1, 0).info(1, 1).info(1, 2)
     }
 
     #[test]
     fn epochs_go_down_along_the_log() {
-        let story = story().did(2, poll(&[(0, 1), (1, 3), (2, 2)]), Outcome::Ok);
-        story.finds(&[Kind::EpochRegression]);
+        let scenario = scenario().did(2, poll(&[(0, 1), (1, 3), (2, 2)]), Outcome::Ok);
+        scenario.finds(&[Kind::EpochRegression]);
     }
 
     #[test]
     fn one_offset_was_written_twice() {
-        let story =
-            story().did(2, poll(&[(0, 1)]), Outcome::Ok).did(3, poll(&[(0, 2)]), Outcome::Ok);
-        story.finds(&[Kind::EpochRegression]);
+        let scenario =
+            scenario().did(2, poll(&[(0, 1)]), Outcome::Ok).did(3, poll(&[(0, 2)]), Outcome::Ok);
+        scenario.finds(&[Kind::EpochRegression]);
     }
 
     #[test]
     fn epochs_that_grow_or_stay_are_as_they_should_be() {
-        let story = story().did(2, poll(&[(0, 1), (1, 1), (2, 4)]), Outcome::Ok);
-        story.did(3, poll(&[(1, 1)]), Outcome::Ok).is_clean();
+        let scenario = scenario().did(2, poll(&[(0, 1), (1, 1), (2, 4)]), Outcome::Ok);
+        scenario.did(3, poll(&[(1, 1)]), Outcome::Ok).is_clean();
     }
 }

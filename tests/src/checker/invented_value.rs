@@ -24,28 +24,28 @@ pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
 #[cfg(test)]
 mod tests {
     use crate::{
-        checker::{Kind, story::*},
+        checker::{Kind, scenario::*},
         history::{Action, Outcome, Partition, Repeats, Send},
     };
 
     #[test]
     fn nobody_sent_it() {
-        Story::default().ok(1, 10, 0).poll(2, &[(0, 10), (1, 99)]).finds(&[Kind::InventedValue]);
+        Scenario::default().ok(1, 10, 0).poll(2, &[(0, 10), (1, 99)]).finds(&[Kind::InventedValue]);
     }
 
     #[test]
     fn it_was_sent_to_another_partition() {
         let send = Send::durable(Partition::new("t", 1), 10, Repeats::Never);
-        let story = Story::default().did(1, Action::Send(send), Outcome::Info);
-        story.poll(2, &[(0, 10)]).finds(&[Kind::InventedValue]);
+        let scenario = Scenario::default().did(1, Action::Send(send), Outcome::Info);
+        scenario.poll(2, &[(0, 10)]).finds(&[Kind::InventedValue]);
     }
 
     #[test]
     fn a_value_may_be_read_before_its_sender_hears_of_it() {
-        let mut story = Story::default();
-        let op = story.history.invoke(1, 1, Action::Send(sent(10)));
-        let mut story = story.poll(2, &[(0, 10)]);
-        story.history.acknowledge(op, 1_000, 0, 1);
-        story.is_clean();
+        let mut scenario = Scenario::default();
+        let op = scenario.history.invoke(1, 1, Action::Send(sent(10)));
+        let mut scenario = scenario.poll(2, &[(0, 10)]);
+        scenario.history.acknowledge(op, 1_000, 0, 1);
+        scenario.is_clean();
     }
 }

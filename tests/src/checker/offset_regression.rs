@@ -124,7 +124,7 @@ fn out_of_range(index: &Index<'_>, findings: &mut Findings) {
 #[cfg(test)]
 mod tests {
     use crate::{
-        checker::{Kind, story::*},
+        checker::{Kind, scenario::*},
         history::{Action, Outcome},
     };
 
@@ -134,45 +134,48 @@ mod tests {
 
     #[test]
     fn the_end_goes_back_under_one_leader() {
-        let story = Story::default().did(2, end(5, 1), Outcome::Ok).did(3, end(4, 1), Outcome::Ok);
-        story.finds(&[Kind::OffsetRegression]);
+        let scenario =
+            Scenario::default().did(2, end(5, 1), Outcome::Ok).did(3, end(4, 1), Outcome::Ok);
+        scenario.finds(&[Kind::OffsetRegression]);
     }
 
     #[test]
     fn a_later_leader_ends_before_an_earlier_one_whoever_was_asked_first() {
-        let story = Story::default().did(2, end(4, 2), Outcome::Ok).did(3, end(5, 1), Outcome::Ok);
-        story.finds(&[Kind::OffsetRegression]);
+        let scenario =
+            Scenario::default().did(2, end(4, 2), Outcome::Ok).did(3, end(5, 1), Outcome::Ok);
+        scenario.finds(&[Kind::OffsetRegression]);
     }
 
     #[test]
     fn the_end_is_before_what_was_acknowledged() {
-        let story = Story::default().ok(1, 10, 4);
-        story.did(2, end(4, 1), Outcome::Ok).finds(&[Kind::OffsetRegression]);
+        let scenario = Scenario::default().ok(1, 10, 4);
+        scenario.did(2, end(4, 1), Outcome::Ok).finds(&[Kind::OffsetRegression]);
     }
 
     #[test]
     fn a_replaced_leader_may_still_tell_its_old_end() {
-        let story = Story::default().did(2, end(5, 2), Outcome::Ok).did(3, end(4, 1), Outcome::Ok);
-        story.is_clean();
+        let scenario =
+            Scenario::default().did(2, end(5, 2), Outcome::Ok).did(3, end(4, 1), Outcome::Ok);
+        scenario.is_clean();
     }
 
     #[test]
     fn answers_that_overlap_may_come_in_any_order() {
-        let mut story = Story::default();
-        let ops = [end(5, 1), end(4, 1)].map(|action| story.history.invoke(2, 1, action));
+        let mut scenario = Scenario::default();
+        let ops = [end(5, 1), end(4, 1)].map(|action| scenario.history.invoke(2, 1, action));
         for op in ops {
-            story.history.complete(op, 9, Outcome::Ok);
+            scenario.history.complete(op, 9, Outcome::Ok);
         }
-        story.is_clean();
+        scenario.is_clean();
     }
 
     #[test]
     fn a_position_that_was_reached_is_out_of_range() {
-        let story = |position| {
+        let scenario = |position| {
             let out = Action::OutOfRange { partition: partition(), position };
-            Story::default().ok(1, 10, 0).poll(2, &[(0, 10)]).did(3, out, Outcome::Ok)
+            Scenario::default().ok(1, 10, 0).poll(2, &[(0, 10)]).did(3, out, Outcome::Ok)
         };
-        story(1).finds(&[Kind::OffsetRegression]);
-        story(7).is_clean();
+        scenario(1).finds(&[Kind::OffsetRegression]);
+        scenario(7).is_clean();
     }
 }

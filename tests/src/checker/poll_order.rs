@@ -53,40 +53,44 @@ fn follow<'a>(
 
 #[cfg(test)]
 mod tests {
-    use crate::checker::{Kind, story::*};
+    use crate::checker::{Kind, scenario::*};
 
     #[test]
     fn a_poll_skips_what_another_consumer_read() {
-        let story = Story::default().info(1, 10).info(1, 11).info(1, 12);
-        let story = story.poll(2, &[(0, 10), (1, 11), (2, 12)]);
-        story.poll(3, &[(0, 10), (2, 12)]).finds(&[Kind::PollSkip]);
+        let scenario = Scenario::default().info(1, 10).info(1, 11).info(1, 12);
+        let scenario = scenario.poll(2, &[(0, 10), (1, 11), (2, 12)]);
+        scenario.poll(3, &[(0, 10), (2, 12)]).finds(&[Kind::PollSkip]);
     }
 
     #[test]
     fn the_next_poll_skips_or_an_assignment_does() {
-        let story =
-            || Story::default().ok(1, 10, 0).ok(1, 11, 1).ok(1, 12, 2).poll(2, &[(0, 10), (1, 11)]);
-        story().poll(3, &[(0, 10)]).poll(3, &[(2, 12)]).finds(&[Kind::PollSkip]);
-        story().assign(3, 1).poll(3, &[(2, 12)]).finds(&[Kind::PollSkip]);
+        let scenario = || {
+            Scenario::default().ok(1, 10, 0).ok(1, 11, 1).ok(1, 12, 2).poll(2, &[(0, 10), (1, 11)])
+        };
+        scenario().poll(3, &[(0, 10)]).poll(3, &[(2, 12)]).finds(&[Kind::PollSkip]);
+        scenario().assign(3, 1).poll(3, &[(2, 12)]).finds(&[Kind::PollSkip]);
     }
 
     #[test]
     fn offsets_where_nobody_saw_anything_may_be_skipped() {
-        let story = Story::default().ok(1, 10, 0).ok(1, 12, 2);
-        story.assign(2, 0).poll(2, &[(0, 10), (2, 12)]).is_clean();
+        let scenario = Scenario::default().ok(1, 10, 0).ok(1, 12, 2);
+        scenario.assign(2, 0).poll(2, &[(0, 10), (2, 12)]).is_clean();
     }
 
     #[test]
     fn a_consumer_reads_backwards() {
-        let story = || Story::default().ok(1, 10, 0).ok(1, 11, 1);
-        story().poll(2, &[(0, 10), (1, 11)]).poll(2, &[(1, 11)]).finds(&[Kind::NonmonotonicPoll]);
-        story().poll(2, &[(1, 11), (0, 10)]).finds(&[Kind::NonmonotonicPoll]);
+        let scenario = || Scenario::default().ok(1, 10, 0).ok(1, 11, 1);
+        scenario()
+            .poll(2, &[(0, 10), (1, 11)])
+            .poll(2, &[(1, 11)])
+            .finds(&[Kind::NonmonotonicPoll]);
+        scenario().poll(2, &[(1, 11), (0, 10)]).finds(&[Kind::NonmonotonicPoll]);
     }
 
     #[test]
     fn who_seeks_may_read_again_and_leave_out() {
-        let story = Story::default().ok(1, 10, 0).ok(1, 11, 1).ok(1, 12, 2);
-        let story = story.assign(2, 0).poll(2, &[(0, 10), (1, 11)]).assign(2, 0);
-        story.poll(2, &[(0, 10)]).assign(2, 2).poll(2, &[(2, 12)]).is_clean();
+        let scenario = Scenario::default().ok(1, 10, 0).ok(1, 11, 1).ok(1, 12, 2);
+        let scenario = scenario.assign(2, 0).poll(2, &[(0, 10), (1, 11)]).assign(2, 0);
+        scenario.poll(2, &[(0, 10)]).assign(2, 2).poll(2, &[(2, 12)]).is_clean();
     }
 }

@@ -96,15 +96,15 @@ fn summary(mut lags: Vec<TimeNs>) -> Lag {
 
 #[cfg(test)]
 mod tests {
-    use crate::checker::{check, story::*};
+    use crate::checker::{check, scenario::*};
 
     #[test]
     fn lag_counts_from_the_oldest_acknowledgement_that_was_not_read() {
         // Acknowledged at 25 and 35, polled at 40 and 50.
-        let story = Story::default().assign(2, 0).ok(1, 10, 0).ok(1, 11, 1);
-        let lag = check(&story.poll(2, &[]).poll(2, &[(0, 10)]).history).lag;
+        let scenario = Scenario::default().assign(2, 0).ok(1, 10, 0).ok(1, 11, 1);
+        let lag = check(&scenario.poll(2, &[]).poll(2, &[(0, 10)]).history).lag;
         assert_eq!((lag.polls, lag.max_ns), (2, 15));
-        let story = Story::default().assign(2, 0).ok(1, 10, 0);
-        assert_eq!(check(&story.poll(2, &[(0, 10)]).history).lag.max_ns, 0);
+        let scenario = Scenario::default().assign(2, 0).ok(1, 10, 0);
+        assert_eq!(check(&scenario.poll(2, &[(0, 10)]).history).lag.max_ns, 0);
     }
 }

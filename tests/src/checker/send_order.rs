@@ -105,51 +105,52 @@ fn report(partition: &Partition, before: &Landed, after: &Landed, findings: &mut
 #[cfg(test)]
 mod tests {
     use crate::{
-        checker::{Kind, story::*},
+        checker::{Kind, scenario::*},
         history::{Action, Outcome, Repeats, Send},
     };
 
     #[test]
     fn the_second_of_a_process_lands_first() {
-        Story::default().ok(1, 10, 1).ok(1, 11, 0).finds(&[Kind::NonmonotonicSend]);
+        Scenario::default().ok(1, 10, 1).ok(1, 11, 0).finds(&[Kind::NonmonotonicSend]);
     }
 
     #[test]
     fn sends_that_overlap_are_ordered_too_if_one_process_sent_them() {
-        let mut story = Story::default();
-        let ops = [10, 11].map(|value| story.history.invoke(1, value, Action::Send(sent(value))));
-        story.history.acknowledge(ops[0], 20, 1, 1);
-        story.history.acknowledge(ops[1], 20, 0, 1);
-        story.finds(&[Kind::NonmonotonicSend]);
+        let mut scenario = Scenario::default();
+        let ops =
+            [10, 11].map(|value| scenario.history.invoke(1, value, Action::Send(sent(value))));
+        scenario.history.acknowledge(ops[0], 20, 1, 1);
+        scenario.history.acknowledge(ops[1], 20, 0, 1);
+        scenario.finds(&[Kind::NonmonotonicSend]);
     }
 
     #[test]
     fn sends_of_two_processes_are_ordered_only_if_they_do_not_overlap() {
-        let mut story = Story::default();
+        let mut scenario = Scenario::default();
         let ops = [10, 11].map(|value| {
             let process = u32::try_from(value).unwrap();
-            story.history.invoke(process, value, Action::Send(sent(value)))
+            scenario.history.invoke(process, value, Action::Send(sent(value)))
         });
-        story.history.acknowledge(ops[0], 20, 1, 1);
-        story.history.acknowledge(ops[1], 20, 0, 1);
-        story.is_clean();
-        Story::default().ok(1, 10, 1).ok(2, 11, 0).finds(&[Kind::NonmonotonicSend]);
+        scenario.history.acknowledge(ops[0], 20, 1, 1);
+        scenario.history.acknowledge(ops[1], 20, 0, 1);
+        scenario.is_clean();
+        Scenario::default().ok(1, 10, 1).ok(2, 11, 0).finds(&[Kind::NonmonotonicSend]);
     }
 
     #[test]
     fn what_was_not_acknowledged_may_land_late_unless_it_has_a_number() {
-        let story = |repeats| {
+        let scenario = |repeats| {
             let late = Send { repeats, ..sent(10) };
-            let story = Story::default().did(1, Action::Send(late), Outcome::Info);
-            story.ok(1, 11, 0).poll(2, &[(0, 11), (1, 10)])
+            let scenario = Scenario::default().did(1, Action::Send(late), Outcome::Info);
+            scenario.ok(1, 11, 0).poll(2, &[(0, 11), (1, 10)])
         };
-        story(Repeats::Never).is_clean();
-        story(Repeats::Numbered).finds(&[Kind::NonmonotonicSend]);
+        scenario(Repeats::Never).is_clean();
+        scenario(Repeats::Numbered).finds(&[Kind::NonmonotonicSend]);
     }
 
     #[test]
     fn what_was_not_acknowledged_may_not_land_before_what_was() {
-        let story = Story::default().ok(1, 10, 1).info(1, 11);
-        story.poll(2, &[(0, 11), (1, 10)]).finds(&[Kind::NonmonotonicSend]);
+        let scenario = Scenario::default().ok(1, 10, 1).info(1, 11);
+        scenario.poll(2, &[(0, 11), (1, 10)]).finds(&[Kind::NonmonotonicSend]);
     }
 }

@@ -86,7 +86,7 @@ pub(super) fn find_zombies(index: &Index<'_>, findings: &mut Findings) {
 #[cfg(test)]
 mod tests {
     use crate::{
-        checker::{Kind, story::*},
+        checker::{Kind, scenario::*},
         history::{Action, Outcome, Poll, ProducerEpoch, Send, TransactionId},
     };
 
@@ -104,26 +104,26 @@ mod tests {
         let poll = |transaction| {
             Action::Poll(Poll { records: records.clone(), transaction, ..Poll::default() })
         };
-        let story = || Story::default().acknowledged(1, in_transaction(10), 0);
-        story().did(1, poll(Some(transaction())), Outcome::Ok).finds(&[Kind::PrecommittedRead]);
-        story().did(1, poll(None), Outcome::Ok).is_clean();
+        let scenario = || Scenario::default().acknowledged(1, in_transaction(10), 0);
+        scenario().did(1, poll(Some(transaction())), Outcome::Ok).finds(&[Kind::PrecommittedRead]);
+        scenario().did(1, poll(None), Outcome::Ok).is_clean();
     }
 
     #[test]
     fn a_part_of_a_transaction_was_read() {
-        let story = || {
-            let story = Story::default().acknowledged(1, in_transaction(10), 0);
-            story.acknowledged(1, in_transaction(11), 1).ok(3, 12, 5)
+        let scenario = || {
+            let scenario = Scenario::default().acknowledged(1, in_transaction(10), 0);
+            scenario.acknowledged(1, in_transaction(11), 1).ok(3, 12, 5)
         };
-        story().poll(2, &[(0, 10), (5, 12)]).finds(&[Kind::TornTransaction]);
-        story().poll(2, &[(0, 10), (1, 11), (5, 12)]).is_clean();
-        story().poll(2, &[(0, 10)]).is_clean();
+        scenario().poll(2, &[(0, 10), (5, 12)]).finds(&[Kind::TornTransaction]);
+        scenario().poll(2, &[(0, 10), (1, 11), (5, 12)]).is_clean();
+        scenario().poll(2, &[(0, 10)]).is_clean();
     }
 
     #[test]
     fn an_aborted_transaction_is_read_by_nobody_and_not_torn() {
-        let story = Story::default().acknowledged(1, in_transaction(10), 0).ok(3, 12, 5);
-        story.poll(2, &[(5, 12)]).is_clean();
+        let scenario = Scenario::default().acknowledged(1, in_transaction(10), 0).ok(3, 12, 5);
+        scenario.poll(2, &[(5, 12)]).is_clean();
     }
 
     #[test]
@@ -132,9 +132,10 @@ mod tests {
             let producer = Some(ProducerEpoch { producer: "p".into(), epoch });
             Send { producer, ..sent(value) }
         };
-        let story =
-            |last| Story::default().acknowledged(1, by(10, 2), 0).acknowledged(2, by(11, last), 1);
-        story(1).finds(&[Kind::ZombieWrite]);
-        story(3).is_clean();
+        let scenario = |last| {
+            Scenario::default().acknowledged(1, by(10, 2), 0).acknowledged(2, by(11, last), 1)
+        };
+        scenario(1).finds(&[Kind::ZombieWrite]);
+        scenario(3).is_clean();
     }
 }

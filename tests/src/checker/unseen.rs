@@ -25,22 +25,22 @@ pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
 
 #[cfg(test)]
 mod tests {
-    use crate::checker::{Kind, story::*};
+    use crate::checker::{Kind, scenario::*};
 
     #[test]
     fn the_last_acknowledged_values_were_never_read() {
-        let story = Story::default().ok(1, 10, 0).ok(1, 11, 1).healed();
-        story.poll(2, &[(0, 10)]).finds(&[Kind::Unseen]);
+        let scenario = Scenario::default().ok(1, 10, 0).ok(1, 11, 1).healed();
+        scenario.poll(2, &[(0, 10)]).finds(&[Kind::Unseen]);
     }
 
     #[test]
     fn without_a_final_read_nobody_need_have_seen_them() {
-        Story::default().ok(1, 10, 0).ok(1, 11, 1).poll(2, &[(0, 10)]).is_clean();
+        Scenario::default().ok(1, 10, 0).ok(1, 11, 1).poll(2, &[(0, 10)]).is_clean();
     }
 
     #[test]
     fn what_failed_or_is_open_need_not_be_seen() {
-        let story = Story::default().ok(1, 10, 0).fail(1, 11).info(1, 12).healed();
-        story.poll(2, &[(0, 10)]).is_clean();
+        let scenario = Scenario::default().ok(1, 10, 0).fail(1, 11).info(1, 12).healed();
+        scenario.poll(2, &[(0, 10)]).is_clean();
     }
 }

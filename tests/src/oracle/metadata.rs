@@ -70,7 +70,7 @@ impl Ghost {
         let changed = isr_cas::check(&before, &after, &entry.records, figures)?;
         self.levels.check((&before, &after), &self.loss, figures)?;
         figures.check("metadata entries");
-        self.judge_in_sync(&after, &changed, figures);
+        self.check_isr(&after, &changed, figures);
         self.draw_conclusions(&before, &after, entry, &changed)
     }
 

@@ -40,7 +40,7 @@ impl Ghost {
     /// it. This happens when a partition with one replica moves and the new replica's disk is
     /// replaced just as its leader proposes it. Losing the disks of all in-sync replicas is beyond
     /// any promise.
-    pub(super) fn judge_in_sync(
+    pub(super) fn check_isr(
         &mut self,
         image: &Image,
         changed: &[TopicPartition],

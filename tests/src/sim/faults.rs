@@ -154,7 +154,7 @@ impl World {
         if !had_stopped {
             self.ghost.ended(id);
             self.ghost.loss.lost(id, in_memory);
-            self.judge_promises(id);
+            self.check_promises(id);
         }
         self.start_later(id, 5 * SECOND);
         Ok(())
@@ -392,7 +392,7 @@ impl World {
     pub(super) fn replace_disk(&mut self, id: NodeId, held: Vec<TopicPartition>) {
         self.ghost.loss.lost(id, held.iter().copied());
         self.ghost.replaced.insert(id);
-        self.judge_promises(id);
+        self.check_promises(id);
         for partition in held {
             self.ghost.removed((id, partition));
             self.ghost.wiped.insert(partition);

@@ -55,7 +55,7 @@ impl World {
             self.ghost.scan.compare_copies().map_err(Wrong::Safety)?;
         }
         self.compare_all_compacted().map_err(Wrong::Safety)?;
-        self.judge_history().map_err(Wrong::Safety)
+        self.check_history().map_err(Wrong::Safety)
     }
 
     fn mend_all(&mut self) -> Verdict {
@@ -115,7 +115,7 @@ impl World {
     }
 
     /// What clients have seen, judged by the checker that judges real processes.
-    fn judge_history(&mut self) -> Verdict {
+    fn check_history(&mut self) -> Verdict {
         let served = liveness::served(self);
         let stuck = self.partitions().len() - served.len();
         self.core.figures.happened_times("partitions left to the operator", stuck as u64);

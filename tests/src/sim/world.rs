@@ -466,7 +466,7 @@ impl World {
         node.crash(&mut self.core, &mut self.net);
         self.ghost.ended(id);
         self.ghost.loss.crashed(id);
-        self.judge_promises(id);
+        self.check_promises(id);
     }
 
     pub fn start_later(&mut self, id: NodeId, within_us: Micros) {

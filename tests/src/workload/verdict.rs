@@ -13,9 +13,12 @@ use crate::{
     process::failure_dir,
 };
 
+#[doc(hidden)]
+pub use self::verify as judge;
+
 /// Waits until the cluster has recovered, reads everything, compares the replicas, and fails on any
 /// anomaly. Ends all processes.
-pub fn judge(cluster: &mut Cluster, workload: Workload, topic: &str) -> Result<Report> {
+pub fn verify(cluster: &mut Cluster, workload: Workload, topic: &str) -> Result<Report> {
     cluster.heal()?;
     cluster.await_in_sync(topic)?;
     workload.await_progress(PATIENCE).context("when all was well again")?;

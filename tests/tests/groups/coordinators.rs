@@ -23,10 +23,10 @@ use tidemark_protocol::{
 use tidemark_tests::{
     checker,
     cluster::{self, Cluster, ClusterConfig, PATIENCE},
+    conformance::{schema, talk::Connection},
     effort,
     history::{Action, History, Outcome, Partition},
     http,
-    judge::{schema, talk::Connection},
 };
 
 use super::rig::{Worker, await_all, block_on, client, config, create, group, produce};

@@ -183,7 +183,7 @@ fn poll(records: &[ConsumedRecord], member: Member) -> Poll {
 }
 
 /// Fails if two of them were handed records of a partition in one epoch.
-fn judge(workers: &[&Worker]) -> Result<()> {
+fn verify(workers: &[&Worker]) -> Result<()> {
     let mut history = History::default();
     for (process, worker) in (0..).zip(workers) {
         for poll in worker.seen().polls {
@@ -208,7 +208,7 @@ pub(crate) async fn await_all(
     loop {
         let all: BTreeSet<_> = workers.iter().flat_map(|worker| worker.seen().records).collect();
         if all.len() >= total {
-            return judge(workers);
+            return verify(workers);
         }
         ensure!(Instant::now() < deadline, "{} of {total} records were read", all.len());
         let mut changes: Vec<_> = workers.iter().map(|worker| worker.seen.clone()).collect();

@@ -10,7 +10,7 @@ mod chaos;
 mod cluster;
 mod network;
 mod oracle;
-mod stories;
+mod scenarios;
 
 use chaos::Life;
 

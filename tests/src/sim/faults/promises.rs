@@ -32,7 +32,7 @@ impl World {
 
     /// A node has lost something, or was killed while another one lacks something: topics in memory
     /// may have lost records that were acknowledged, if that is more than they promise to survive.
-    pub(in crate::sim) fn judge_promises(&mut self, id: NodeId) {
+    pub(in crate::sim) fn check_promises(&mut self, id: NodeId) {
         for partition in self.in_memory_on(id) {
             let Some(assigned) = self.ghost.metadata.partition(partition) else { continue };
             let mut electable = assigned.isr.iter().chain(&assigned.elr);
@@ -54,7 +54,7 @@ impl World {
         for partition in self.in_memory_on(id) {
             self.ghost.loss.lost_replica(id, partition);
         }
-        self.judge_promises(id);
+        self.check_promises(id);
     }
 
     /// Whether some replica, running or not, has everything that was committed.

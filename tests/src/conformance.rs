@@ -1,4 +1,4 @@
-//! Kafka is the judge: the same conversation with a real Apache Kafka and with Tidemark, and what
+//! Conformance tests: the same requests to a real Apache Kafka and with Tidemark, and what
 //! differs in the answers.
 //!
 //! | What | Where |
@@ -26,7 +26,7 @@ pub mod talk;
 
 use std::path::{Path, PathBuf};
 
-/// A file of the judge's data.
+/// A file of the conformance test data.
 pub fn data(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("data/kafka").join(name)
 }

@@ -1,4 +1,4 @@
-//! One line of a story: `verb key=value ...`. An event has its time in front: `12ms verb ...`.
+//! One line of a scenario: `verb key=value ...`. An event has its time in front: `12ms verb ...`.
 //!
 //! A replica is written `2`, or `2@7` with its broker epoch if that is not 1, or `2!` if it is not
 //! eligible.

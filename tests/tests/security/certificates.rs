@@ -14,7 +14,7 @@ use tidemark_tests::{
     tools::{check_script, debian_program, python},
 };
 
-use crate::kafka_clients::PRESENT;
+use crate::kafka::clients::PRESENT;
 
 const P256: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
 

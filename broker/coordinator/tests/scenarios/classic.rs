@@ -23,7 +23,7 @@ use crate::{
     words::{Words, partition},
 };
 
-/// The version in which members of a story encode.
+/// The version in which the members of a scenario encode.
 const VERSION: i16 = 1;
 
 pub(crate) fn request(words: &Words<'_>) -> Option<GroupRequest> {
@@ -113,7 +113,7 @@ fn name(partition: &TopicPartition) -> TopicName {
     TopicName(StrBytes::from_string(char::from(partition.topic_id.0[0]).to_string()))
 }
 
-/// What a member wants or has, in the words of a story.
+/// What a member wants or has, in scenario syntax.
 fn text(bytes: &[u8]) -> String {
     let bytes = Bytes::copy_from_slice(bytes);
     if let Some(assignment) = decode_assignment(bytes.clone()) {

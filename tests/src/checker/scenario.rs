@@ -7,7 +7,7 @@ use crate::history::{
 
 /// A history in which every operation is over before the next one begins.
 #[derive(Default)]
-pub(super) struct Story {
+pub(super) struct Scenario {
     pub(super) history: History,
     now_ns: u64,
 }
@@ -20,7 +20,7 @@ pub(super) fn sent(value: Value) -> Send {
     Send::durable(partition(), value, Repeats::Never)
 }
 
-impl Story {
+impl Scenario {
     /// Anything, over before the next begins.
     pub(super) fn did(mut self, process: ProcessId, action: Action, outcome: Outcome) -> Self {
         self.now_ns += 10;

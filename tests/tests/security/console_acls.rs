@@ -30,7 +30,7 @@ use tidemark_tests::{
     raw::Raw,
 };
 
-use crate::kafka_logins::allow;
+use crate::security::sasl::allow;
 
 const PASSWORD: &str = "a password for a test";
 /// The address from which Istio's sidecar forwards inbound connections.

@@ -1,4 +1,4 @@
-//! The words of a line of a story, and the values in them.
+//! Parses one line of a scenario into words and values.
 
 use std::{collections::BTreeMap, str::FromStr};
 

@@ -20,7 +20,7 @@ use tidemark_client::{
 use tidemark_tests::process::{Broker, BrokerConfig};
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
-use crate::kafka_logins::allow;
+use crate::security::sasl::allow;
 
 pub(crate) const TOPIC: &str = "orders";
 pub(crate) const PASSWORD: &str = "the first password";

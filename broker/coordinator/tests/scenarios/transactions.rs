@@ -1,4 +1,4 @@
-//! Stories of transactional ids.
+//! Scenarios for transactional ids.
 
 use tidemark_coordinator::{
     Now, Record, TransactionConfig, TransactionCoordinator, TransactionLoader,

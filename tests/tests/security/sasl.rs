@@ -27,8 +27,8 @@ use tidemark_tests::{
 use tokio::task::block_in_place;
 
 use crate::{
-    kafka_clients::{FORMER, PRESENT},
-    security::await_log,
+    kafka::clients::{FORMER, PRESENT},
+    security::nodes::await_log,
 };
 
 /// It repeats its nonce, and checks nothing that newer ones check.

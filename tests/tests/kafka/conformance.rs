@@ -2,10 +2,10 @@
 
 use anyhow::{Result, ensure};
 use tidemark_tests::{
-    judge::{
+    conformance::{
         commands,
         conversation::{self, hold},
-        differences::{find, judge},
+        differences::{evaluate, find},
         schema,
     },
     process::BrokerConfig,
@@ -19,7 +19,7 @@ fn kafka_would_have_answered_the_same() -> Result<()> {
     let broker = BrokerConfig::new(dir.path())?.start()?;
     let held = hold(&apis, broker.address().parse()?, &cases)?;
     ensure!(held.failures.is_empty(), "{}", held.failures.join("\n"));
-    let verdict = judge(find(&held.answers)?, true)?;
+    let verdict = evaluate(find(&held.answers)?, true)?;
     let unexpected: Vec<_> = verdict.unexpected.iter().map(ToString::to_string).collect();
     let unexpected = unexpected.join("\n");
     ensure!(

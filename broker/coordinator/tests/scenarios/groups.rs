@@ -1,4 +1,4 @@
-//! Stories of one group, called `g`.
+//! Scenarios for one group, called `g`.
 
 use std::{collections::BTreeSet, sync::Arc};
 

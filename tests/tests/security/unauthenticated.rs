@@ -19,19 +19,21 @@ use tidemark_tests::{process::Broker, raw::Raw};
 use tokio::task::block_in_place;
 
 use crate::{
-    access_changes::{PASSWORD, TOPIC, log_in, with_users},
     hostile::{kafka_answer, kafka_request, peak_bytes, resident_bytes},
-    security::await_log,
+    security::{
+        access_changes::{PASSWORD, TOPIC, log_in, with_users},
+        nodes::await_log,
+    },
 };
 
 const SASL_HANDSHAKE: i16 = 17;
 const SASL_AUTHENTICATE: i16 = 36;
 const ILLEGAL_SASL_STATE: i16 = 34;
 const CONNECTIONS_MAX: u64 = 1_000;
-/// What a few strangers may cost, with the code that they make the broker load.
+/// Memory that a few unauthenticated clients may cost, including the code that they page in.
 const FEW_BYTES_MAX: u64 = 16 << 20;
 
-/// A secured broker, and a client that has logged in before the strangers come.
+/// A secured broker, and a client that authenticated before the others connect.
 struct Fixture {
     broker: Broker,
     earlier: Client,
@@ -55,7 +57,7 @@ impl Fixture {
             client.send(ProducerRecord::to(TOPIC).value("after")).await?;
         }
         let grown = peak_bytes(&self.broker)?.saturating_sub(self.resident_bytes);
-        ensure!(grown < grown_bytes_max, "the strangers cost {} MiB", grown >> 20);
+        ensure!(grown < grown_bytes_max, "unauthenticated clients cost {} MiB", grown >> 20);
         Ok(())
     }
 
@@ -81,13 +83,13 @@ async fn ten_thousand_cost_bounded_memory_and_stop_no_user() -> Result<()> {
     let head = encode_head(FrameKind::Request, 20, 1, &MetadataRequest::default(), 60_000)?;
     let unfinished = [&head[..], &vec![1; 50_000]].concat();
     let open = |number| {
-        let mut stranger = Raw::open(&fixture.broker)?;
+        let mut client = Raw::open(&fixture.broker)?;
         if number % 4 == 0 {
-            stranger.send(&unfinished)?;
+            client.send(&unfinished)?;
         }
-        Ok(stranger)
+        Ok(client)
     };
-    let _strangers = block_in_place(|| (0..10_000).map(open).collect::<Result<Vec<_>>>())?;
+    let _unauthenticated = block_in_place(|| (0..10_000).map(open).collect::<Result<Vec<_>>>())?;
     fixture.check(CONNECTIONS_MAX * (96 << 10)).await
 }
 

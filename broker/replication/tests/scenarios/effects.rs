@@ -1,4 +1,4 @@
-//! How a story describes effects and the state of followers.
+//! Prints effects and follower state in scenario syntax.
 
 use tidemark_protocol::messages::ReplicaRefusal;
 use tidemark_replication::{Effect, FetchId, FollowerStatus, Receipt, ReplicaId};

@@ -8,7 +8,7 @@ use tidemark_client::{
 use tokio::task::block_in_place;
 
 use super::Company;
-use crate::kafka_logins::allow;
+use crate::security::sasl::allow;
 
 #[test]
 fn openssl_and_kafka_spellings_and_long_subjects_match() -> Result<()> {

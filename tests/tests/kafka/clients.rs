@@ -17,7 +17,7 @@ use tidemark_client::{
 };
 use tidemark_tests::{
     cluster::{self, Cluster, ClusterConfig},
-    judge::{schema, talk::Connection},
+    conformance::{schema, talk::Connection},
     process::{Broker, BrokerConfig},
     tools::{check_script, debian_program, java, python},
 };

@@ -14,7 +14,7 @@ use tidemark_tests::{
     tools::{check_script, python},
 };
 
-use crate::kafka_clients::PRESENT;
+use crate::kafka::clients::PRESENT;
 
 /// An authority that is not the cluster's.
 struct Company {

@@ -19,7 +19,7 @@ use tidemark_tests::{
     up::signal,
 };
 
-use crate::{kafka_clients::PRESENT, tour};
+use crate::{kafka::clients::PRESENT, tour};
 
 /// Most commands from nothing to clients that can connect.
 const COMMANDS_MAX: usize = 5;

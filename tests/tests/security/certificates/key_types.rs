@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::Result;
 
 use super::Company;
-use crate::security::await_log;
+use crate::security::nodes::await_log;
 
 const P521: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes";
 const SUPPORTED: &str = "supported are RSA with at least 2048 bits, ECDSA with P-256 or P-384";

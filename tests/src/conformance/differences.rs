@@ -149,9 +149,12 @@ pub struct Verdict {
     pub gone: Vec<String>,
 }
 
-/// Judges all differences. `is_whole`: all cases were asked, so that an entry without a difference
-/// is one too many.
-pub fn judge(differences: Vec<Difference>, is_whole: bool) -> Result<Verdict> {
+#[doc(hidden)]
+pub use self::evaluate as judge;
+
+/// Compares the differences with the expected ones. `is_whole`: all cases ran, so an expected
+/// difference that was not found is reported too.
+pub fn evaluate(differences: Vec<Difference>, is_whole: bool) -> Result<Verdict> {
     let meant = meant()?;
     let mut verdict = Verdict::default();
     let is_gone =

@@ -1,10 +1,10 @@
-//! Stories: the text files beside this one are scripts of events, with the resulting effects
+//! Golden-file tests: each text file beside this one is a scenario of events, with the resulting effects
 //! indented below each event.
 //!
-//! The test fails if the effects differ, and prints the story with the actual ones.
-//! `TIDEMARK_STORIES=update` writes them to the file instead.
+//! The test fails if the effects differ, and prints the scenario with the actual ones.
+//! `TIDEMARK_SCENARIOS=update` writes them to the file instead.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot be read is a failed test")]
+#![expect(clippy::unwrap_used, reason = "an unreadable scenario fails the test")]
 
 mod effects;
 mod line;
@@ -21,13 +21,13 @@ use self::{
 };
 
 #[test]
-fn stories_match_the_effects() {
-    let update = env::var("TIDEMARK_STORIES").is_ok_and(|value| value == "update");
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stories");
+fn scenarios_match_the_effects() {
+    let update = env::var("TIDEMARK_SCENARIOS").is_ok_and(|value| value == "update");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
     let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
     paths.sort();
-    assert!(!paths.is_empty(), "no stories found");
+    assert!(!paths.is_empty(), "no scenarios found");
     for path in paths {
         let expected = fs::read_to_string(&path).unwrap();
         let actual = replay(&expected);
@@ -39,11 +39,11 @@ fn stories_match_the_effects() {
     }
 }
 
-/// The story with its actual effects.
-fn replay(story: &str) -> String {
+/// The scenario with its actual effects.
+fn replay(scenario: &str) -> String {
     let mut transcript = String::new();
     let mut player = None;
-    for text in story.lines().filter(|text| !text.starts_with("  ")) {
+    for text in scenario.lines().filter(|text| !text.starts_with("  ")) {
         writeln!(transcript, "{text}").unwrap();
         if text.is_empty() || text.starts_with('#') {
             continue;
@@ -61,7 +61,7 @@ fn replay(story: &str) -> String {
     transcript
 }
 
-/// Replays a story on a replica, and keeps the state of the log that the story describes.
+/// Replays a scenario on a replica, and tracks the log state that it describes.
 struct Player {
     replica: Replica,
     assignment: Option<Assignment>,
@@ -178,7 +178,7 @@ impl Player {
         };
     }
 
-    /// Changes the log as this line says; the rest stays as the story left it.
+    /// Changes the log as this line says; other fields keep their values.
     fn set_log(&mut self, line: &Line<'_>) {
         for (epoch, start) in line.history() {
             self.history.assign(epoch, start);

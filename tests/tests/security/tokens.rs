@@ -16,7 +16,7 @@ use tidemark_tests::{
     tools::{check_script, java, python},
 };
 
-use crate::{kafka_clients::PRESENT, security::await_log};
+use crate::{kafka::clients::PRESENT, security::nodes::await_log};
 
 /// An issuer's public key, and two tokens until the year 2100. The private key is gone.
 const TOKENS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/tokens");

@@ -1,0 +1,495 @@
+//! Secured nodes and clusters: what one setting does, how a running cluster gets it, and what each mistake is answered.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+    process::Stdio,
+    thread,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::json;
+use tempfile::TempDir;
+use tidemark_client::{AccessChanges, Client, ClientConfig, ErrorCode, NewTopic, Security};
+use tidemark_protocol::{
+    DirectoryId, NodeId,
+    message::Api,
+    messages::{
+        ChangeAccessRequest, MetadataRequest, Operation, Permission, QuorumHelloRequest,
+        ResourceKind, Rule,
+    },
+};
+use tidemark_tests::{
+    cli::Cli,
+    cluster::{self, Cluster, ClusterConfig, PATIENCE, view},
+    conformance::{
+        schema,
+        talk::{CLOSED, Connection},
+    },
+    http::{self, Answer},
+    network::Place,
+    process::{Broker, BrokerConfig},
+    raw::{Raw, batch},
+    tools::{check_script, python},
+    workload::{
+        Workload, WorkloadConfig,
+        verdict::{demand_clean, verify},
+    },
+};
+
+use crate::{
+    kafka::clients::{PRESENT, kill_leaders},
+    security::sasl::allow,
+};
+
+const PARTITIONS: u32 = 3;
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+
+/// A secured node of its own, in `dir`.
+fn config(dir: &TempDir) -> Result<BrokerConfig> {
+    let secure = dir.path().join("secure");
+    let config = BrokerConfig::new(&dir.path().join("data"))?;
+    Ok(config.flag("security-dir", &secure.display().to_string()))
+}
+
+fn administrator(broker: &Broker, dir: &TempDir) -> Cli {
+    let secure = dir.path().join("secure");
+    Cli::new(broker).variable("TIDEMARK_SECURITY_DIR", &secure.display().to_string())
+}
+
+#[test]
+fn a_user_logs_in_with_the_file_that_was_printed_for_it() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = config(&dir)?.start()?;
+    let admin = administrator(&broker, &dir);
+    admin.done(&["topic", "create", "prices"]);
+    let create = ["user", "create", "shop", "--consume", "prices", "--produce", "prices"];
+    let printed = admin.done(&[&create[..], &["--print", "tidemark"]].concat()).text().to_owned();
+    let file = dir.path().join("shop.toml");
+    fs::write(&file, &printed)?;
+
+    let user = Cli::new(&broker).variable("TIDEMARK_LOGIN", &file.display().to_string());
+    user.pipe(&["produce", "prices"], b"by a user\n").exits(0);
+    let read = &["consume", "prices", "--offset", "start", "--exit-at-end"];
+    assert_eq!(user.done(read).text(), "by a user\n");
+    let export = dir.path().join("prices.export").display().to_string();
+    let hidden = "user grant USER --allow 'describe-configs topic prices'";
+    user.run(&["topic", "export", "prices", &export]).exits(0).says(&[hidden]);
+    user.run(&["topic", "create", "mine"]).exits(1).says(&["no rule allows user shop"]);
+
+    fs::write(&file, printed.replace("password = \"", "password = \"x"))?;
+    user.run(&["topic", "list"]).exits(1).says(&["the password is wrong"]);
+    Ok(())
+}
+
+#[test]
+fn one_setting_secures_a_node_of_its_own() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = config(&dir)?.start()?;
+    let secret = dir.path().join("secure/cluster.pem");
+    ensure!(fs::metadata(&secret)?.permissions().mode() & 0o777 == 0o600, "others may read it");
+    let cli = administrator(&broker, &dir);
+    cli.done(&["topic", "create", "orders"]);
+    cli.pipe(&["produce", "orders"], b"over TLS\n").exits(0);
+    let read = &["consume", "orders", "--offset", "start", "--exit-at-end"];
+    assert_eq!(cli.done(read).text(), "over TLS\n");
+    // From the first moment on no client may do what no rule allows, and there are no rules yet.
+    let ca = secret.display().to_string();
+    let anonymous = Cli::new(&broker).run(&["--ca", &ca, "topic", "list"]);
+    anonymous.exits(1).says(&["log in first"]);
+    // The file stays the same over a restart.
+    let content = fs::read(&secret)?;
+    let broker = broker.kill()?.start()?;
+    assert_eq!(administrator(&broker, &dir).done(read).text(), "over TLS\n");
+    assert_eq!(fs::read(&secret)?, content);
+    ensure!(!broker.log().contains("PRIVATE"), "the key is in the log");
+    Ok(())
+}
+
+#[tokio::test]
+async fn kafkas_clients_connect_with_tls() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = config(&dir)?.start()?;
+    let security = Security::administrator(&dir.path().join("secure"))?;
+    let client = Client::connect_with(ClientConfig::new(broker.address()), security).await?;
+    // They have no logins here.
+    let open = AccessChanges { enforced: Some(false), ..AccessChanges::default() };
+    client.admin().change_access(open).await?;
+    let other = dir.path().join("other").display().to_string();
+    Cli::new(&broker).done(&["cluster", "secure", &other]);
+    let clients = ["confluent-kafka==2.16.2", "kafka-python==3.0.12", "aiokafka==0.14.0"];
+    let mut script = python("kafka/tls.py", &clients)?;
+    let port = broker.address().rsplit(':').next().context("host:port")?.to_owned();
+    let secret = dir.path().join("secure/cluster.pem").display().to_string();
+    script.args([port, secret, format!("{other}/cluster.pem")]);
+    check_script(&script.output()?).with_context(|| broker.log())
+}
+
+#[test]
+fn rights_are_given_and_taken_away() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = config(&dir)?.start()?;
+    let cli = administrator(&broker, &dir);
+    cli.done(&["user", "create", "shop", "--produce", "orders*"]);
+    cli.done(&["user", "can", "shop", "write", "orders-eu"]);
+    let invoices = &["user", "can", "shop", "write", "invoices"];
+    cli.run(invoices).exits(4);
+    cli.run(&["user", "can", "nobody", "write", "orders"]).exits(3).says(&["no user"]);
+    cli.done(&["user", "grant", "shop", "--allow", "write topic invoices"]);
+    cli.done(invoices);
+    cli.done(&["user", "revoke", "shop", "--produce", "invoices"]);
+    cli.run(invoices).exits(4);
+    cli.done(&["user", "can", "shop", "write", "orders"]);
+    cli.done(&["user", "grant", "shop", "--consume", "orders"]);
+    cli.done(&["user", "can", "shop", "read", "--group", "shop-1"]);
+    cli.run(&["user", "can", "shop", "read", "--group", "shopping"]).exits(4);
+    let access = cli.done(&["access", "-o", "json"]).json();
+    ensure!(access["enforced"] == true, "{access}");
+    cli.done(&["cluster", "enforce-access", "--off", "--yes"]);
+    cli.done(&["cluster", "enforce-access", "--yes"]);
+    let log = broker.log();
+    for what in [
+        "user \"shop\" has a new password for SCRAM-SHA-256",
+        "new rule: allow \"shop\" from \"*\" to write topic \"invoices\"",
+        "rules are not enforced",
+    ] {
+        let line = log.lines().find(|line| line.contains(&format!("access changed: {what}")));
+        let line = line.with_context(|| format!("no `{what}` in\n{log}"))?;
+        ensure!(line.contains("the administrator") && line.contains("127.0.0.1"), "{line}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_client_that_trusts_another_authority_says_so() -> Result<()> {
+    let (ours, theirs) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let broker = config(&ours)?.start()?;
+    let other = theirs.path().join("secure").display().to_string();
+    Cli::new(&broker).done(&["cluster", "secure", &other]);
+    Cli::new(&broker).run(&["cluster", "secure", &other]).exits(1).says(&["is there already"]);
+    let words = ["no secure connection", "of another authority"];
+    let other_cluster = Cli::new(&broker).variable("TIDEMARK_SECURITY_DIR", &other);
+    other_cluster.run(&["topic", "list"]).exits(1).says(&words);
+    let ca = format!("{other}/cluster.pem");
+    Cli::new(&broker).run(&["--ca", &ca, "topic", "list"]).exits(1).says(&words);
+    await_log(&broker, "does not trust the certificate shown here")
+}
+
+#[test]
+fn tls_to_a_broker_without_certificates_is_explained_on_both_sides() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = BrokerConfig::new(&dir.path().join("data"))?.start()?;
+    let secure = dir.path().join("secure").display().to_string();
+    Cli::new(&broker).done(&["cluster", "secure", &secure]);
+    let ran = Cli::new(&broker).variable("TIDEMARK_SECURITY_DIR", &secure).run(&["topic", "list"]);
+    ran.exits(1).says(&["may not speak TLS"]);
+    await_log(&broker, "set `security_dir`")
+}
+
+pub(crate) fn await_log(broker: &Broker, words: &str) -> Result<()> {
+    await_that(|| broker.log().contains(words), words).with_context(|| broker.log())
+}
+
+#[test]
+fn a_node_refuses_a_secret_that_is_missing_or_open() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let secret = dir.path().join("secure/cluster.pem");
+    let cluster = config(&dir)?.flag("controllers", "1@127.0.0.1:1,2@127.0.0.1:2,3@127.0.0.1:3");
+    let refused = |words: &str| -> Result<()> {
+        let output = cluster.start_refused()?;
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        ensure!(output.status.code() == Some(1) && said.contains(words), "no `{words}` in {said}");
+        Ok(())
+    };
+    // A node that made its own would never find the others.
+    refused("tidemark cluster secure")?;
+    config(&dir)?.start()?.terminate()?;
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o644))?;
+    refused("chmod 600")?;
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o600))?;
+    fs::write(&secret, "no secret")?;
+    refused("no private key")
+}
+
+/// Nodes get their certificates one after the other, while clients write and read. Then the cluster refuses nodes without
+/// any, and goes on when each of its own has to connect anew. One of Kafka's clients writes without TLS through all of it.
+#[test]
+fn a_running_cluster_is_secured_node_by_node() -> Result<()> {
+    let mut script = python("kafka/failover.py", PRESENT)?;
+    let dir = tempfile::tempdir()?;
+    let secure = dir.path().join("secure");
+    cluster::with(ClusterConfig::nodes(3), |cluster| {
+        let shown = secure.display().to_string();
+        cluster.cli().done(&["cluster", "secure", &shown]);
+        let administrator = Security::administrator(&secure)?;
+        let topic = NewTopic::new("failover").partitions(PARTITIONS).replication_factor(3);
+        cluster.create_topic(topic.setting("min_insync_replicas", "2"))?;
+        script.arg(cluster.bootstrap().join(","));
+        let pipes = script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let producer = pipes.spawn()?;
+        let open = begin(cluster, "open", Security::default())?;
+        for id in cluster.ids() {
+            cluster.await_in_sync("open")?;
+            cluster.terminate(id)?;
+            cluster.set_flag(id, "security-dir", &shown)?;
+            cluster.start_node(id)?;
+            open.await_progress(PATIENCE).with_context(|| format!("node {id} has certificates"))?;
+        }
+        demand_clean(&open.finish(cluster.client_config(), PATIENCE)?)?;
+
+        cluster.connect_as(administrator.clone());
+        let enforced = begin(cluster, "enforced", administrator)?;
+        let grant = |operation, name| allow("ANONYMOUS", operation, name);
+        let add_rules = vec![
+            grant(Operation::Write, (ResourceKind::Topic, "failover")),
+            grant(Operation::Read, (ResourceKind::Topic, "failover")),
+            grant(Operation::Read, (ResourceKind::Group, "nobody")),
+        ];
+        let enforce = AccessChanges { enforced: Some(true), add_rules, ..AccessChanges::default() };
+        let plain = |id| connect_as_plain_node(cluster, id);
+        let plain: Vec<_> = cluster.ids().into_iter().map(plain).collect::<Result<_>>()?;
+        cluster.ask(async |admin| Ok(admin.change_access(enforce).await?))?;
+        for (id, mut plain) in cluster.ids().into_iter().zip(plain) {
+            // What it remembers counts from its start on, before it has any metadata.
+            let marker = cluster.files(id)?.join("enforced");
+            await_that(|| marker.exists(), "the node follows the metadata")?;
+            refuses_unauthenticated_clients(cluster, id)?;
+            plain.request(Api::QuorumMessage.number(), &(), &[])?;
+            plain.expect_close().context("a node's messages are dropped, and it cannot tell")?;
+            cluster.kill(id)?;
+            cluster.start_node(id)?;
+            cluster.await_in_sync("enforced")?;
+            enforced.await_progress(PATIENCE).with_context(|| format!("node {id} is back"))?;
+        }
+        check_script(&producer.wait_with_output()?)?;
+        verify(cluster, enforced, "enforced").map(drop)
+    })
+}
+
+/// The node that takes over has not heard of the change when the leader dies.
+#[test]
+fn a_right_that_was_taken_away_stays_so_through_a_failover() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let shown = dir.path().display().to_string();
+    Cli::at("").done(&["cluster", "secure", &shown]);
+    cluster::with(ClusterConfig::nodes(3).secured(dir.path())?, |cluster| {
+        cluster.create_topic(NewTopic::new("orders").replication_factor(3))?;
+        cluster.await_in_sync("orders")?;
+        let leader = cluster.await_leader("orders", 0, None)?;
+        let at = |id| anyhow::Ok(cluster.place(id)?.listen);
+        let administrator =
+            Cli::at(at(leader)?.to_string()).variable("TIDEMARK_SECURITY_DIR", &shown);
+        administrator.done(&["user", "grant", "ANONYMOUS", "--produce", "orders"]);
+        let metadata = cluster.metadata()?;
+        let topic = view::find(&metadata, "orders").context("it was created")?;
+        let produce = |address| {
+            let outcome =
+                Raw::open_at(address, PATIENCE)?.produce((topic.id, 0).into(), &batch(&[b"x"]))?;
+            anyhow::Ok(outcome.err().map(|failure| failure.code))
+        };
+        ensure!(produce(at(leader)?)?.is_none(), "the right does not count");
+        let next = topic.partitions[0].replicas.iter().find(|id| **id != leader);
+        let next = *next.context("there are followers")?;
+        let address = at(next)?;
+        cluster.pause(next)?;
+        cluster.await_controller(Some(next))?;
+        let writes = allow("ANONYMOUS", Operation::Write, (ResourceKind::Topic, "orders"));
+        let add_rules = vec![Rule { permission: Permission::Deny, ..writes }];
+        let deny = AccessChanges { add_rules, ..AccessChanges::default() };
+        cluster.ask(async |admin| Ok(admin.change_access(deny).await?.remove(0)?))?;
+        cluster.kill(leader)?;
+        cluster.resume(next)?;
+        let is_refused = || match produce(address) {
+            Ok(Some(code)) => code == ErrorCode::NotAuthenticated,
+            other => panic!("node {next} answers {other:?}"),
+        };
+        await_that(is_refused, "the node knows the rule")
+    })
+}
+
+/// A broker starts without any metadata, and a controller with what it had when it died. Neither may decide by that: it would
+/// forward unauthenticated changes to the active controller, or tell a user that its password is wrong.
+#[test]
+fn a_node_that_starts_serves_no_client_before_it_knows_the_rules() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let shown = dir.path().display().to_string();
+    Cli::at("").done(&["cluster", "secure", &shown]);
+    let (starting, others) = ([1, 4], [2, 3]);
+    cluster::with(ClusterConfig::apart(3, 1).secured(dir.path())?, |cluster| {
+        let administrator = cluster.cli().variable("TIDEMARK_SECURITY_DIR", &shown);
+        administrator.done(&["user", "grant", "ANONYMOUS", "--admin"]);
+        cluster.kill(1)?;
+        cluster.await_controller(Some(1))?;
+        administrator.done(&["user", "revoke", "ANONYMOUS", "--admin"]);
+        cluster.kill(4)?;
+        others.into_iter().try_for_each(|id| cluster.pause(id))?;
+        for id in starting {
+            cluster.spawn(id)?;
+            cluster.await_listening(id)?;
+            puts_clients_off(cluster, id).with_context(|| format!("node {id}"))?;
+        }
+        others.into_iter().try_for_each(|id| cluster.resume(id))?;
+        for id in starting {
+            cluster.await_ready(id)?;
+            let code = end_enforcement(cluster.place(id)?.listen)?;
+            ensure!(code == Some(ErrorCode::NotAuthenticated), "node {id} answers {code:?}");
+        }
+        Ok(())
+    })
+}
+
+/// In each protocol, and in a way that has them try again.
+fn puts_clients_off(cluster: &mut Cluster, id: NodeId) -> Result<()> {
+    let Place { listen, http_listen, .. } = *cluster.place(id)?;
+    let code = end_enforcement(listen)?;
+    ensure!(
+        code == Some(ErrorCode::NotReady),
+        "an unauthenticated change is answered with {code:?}"
+    );
+
+    let config = ClientConfig::new(listen.to_string());
+    let login = Client::connect_as(config, Security::default(), "shop", "secret");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let error = runtime.block_on(login).err().context("a login succeeds")?;
+    ensure!(error.is_retriable() && error.to_string().contains("is starting"), "{error}");
+
+    let apis = schema::load()?;
+    let api = |name| apis.get(name).context("Kafka describes it");
+    let login = json!({"mechanism": "SCRAM-SHA-256"});
+    for (name, request) in
+        [("SaslHandshake", login), ("DeleteTopics", json!({"topicNames": ["orders"]}))]
+    {
+        let mut connection = Connection::open(listen)?;
+        connection.send(api("ApiVersions")?, 0, &json!({}), true)?;
+        ensure!(connection.receive()?["errorCode"] == 0, "the versions are not told");
+        connection.send(api(name)?, 1, &request, true)?;
+        let answer = connection.receive()?;
+        ensure!(answer == CLOSED, "{name} is answered with {answer}");
+    }
+
+    // Otherwise each caller comes from this machine, and needs no login.
+    if cluster.network().tells_pairs_apart() {
+        let Answer { status, body } = http::get(http_listen, "/")?;
+        ensure!(status == 503 && body.contains("waits for the metadata"), "{status}: {body}");
+    }
+    Ok(())
+}
+
+/// Asks for it without a login. Returns the code of the refusal.
+fn end_enforcement(address: SocketAddr) -> Result<Option<ErrorCode>> {
+    let request = ChangeAccessRequest {
+        enforced: Some(false),
+        timeout_ms: 1_000,
+        ..ChangeAccessRequest::default()
+    };
+    let (answer, _) = Raw::open_at(address, PATIENCE)?.call(&request, &[])?;
+    Ok(answer.err().map(|failure| failure.code))
+}
+
+/// In the steps that the manual has for it. Each node is killed meanwhile, and has to connect to the others anew.
+#[test]
+fn the_secret_of_a_cluster_is_replaced_while_kafkas_client_writes() -> Result<()> {
+    let mut script = python("kafka/failover.py", PRESENT)?;
+    let dir = tempfile::tempdir()?;
+    let [secure, elsewhere] = ["secure", "elsewhere"].map(|name| dir.path().join(name));
+    let file = secure.join("cluster.pem");
+    for dir in [&secure, &elsewhere] {
+        Cli::at("").done(&["cluster", "secure", &dir.display().to_string()]);
+    }
+    let (old, new) =
+        (fs::read_to_string(&file)?, fs::read_to_string(elsewhere.join("cluster.pem"))?);
+    let certificate = |secret: &str| {
+        let begin = secret.find("-----BEGIN CERTIFICATE").context("it has a certificate")?;
+        anyhow::Ok(secret[begin..].to_owned())
+    };
+    let trusted = dir.path().join("ca.pem");
+    fs::write(&trusted, certificate(&old)? + &certificate(&new)?)?;
+
+    cluster::with(ClusterConfig::nodes(3).secured(&secure)?, |cluster| {
+        let former = Security::administrator(&secure)?;
+        replace(cluster, &file, &(old.clone() + &certificate(&new)?), 1)?;
+        cluster.connect_as(Security::administrator(&secure)?);
+        let topic = NewTopic::new("failover").partitions(PARTITIONS).replication_factor(3);
+        cluster.create_topic(topic.setting("min_insync_replicas", "2"))?;
+        let administrator =
+            cluster.cli().variable("TIDEMARK_SECURITY_DIR", &secure.display().to_string());
+        let grant = "user grant ANONYMOUS --produce failover --consume failover --group nobody";
+        administrator.done(&grant.split(' ').collect::<Vec<_>>());
+
+        script.args([cluster.bootstrap().join(","), "security.protocol=ssl".to_owned()]);
+        script.arg(format!("ssl.ca.location={}", trusted.display()));
+        let pipes = script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut producer = pipes.spawn()?;
+        let replaced = replace(cluster, &file, &(new.clone() + &certificate(&old)?), 2)
+            .and_then(|()| kill_leaders(cluster, &mut producer));
+        check_script(&producer.wait_with_output()?)?;
+        replaced?;
+
+        replace(cluster, &file, &new, 3)?;
+        cluster.connect_as(former);
+        ensure!(cluster.voters().is_err(), "the old secret still counts");
+        cluster.connect_as(Security::administrator(&secure)?);
+        cluster.kill(1)?;
+        cluster.start_node(1)?;
+        cluster.await_in_sync("failover")
+    })
+}
+
+/// Replaces the secret of all nodes, and waits until each has noticed it that often.
+fn replace(cluster: &Cluster, file: &Path, secret: &str, times: usize) -> Result<()> {
+    // A node must not read half of it.
+    let written = file.with_extension("new");
+    fs::write(&written, secret)?;
+    fs::set_permissions(&written, fs::Permissions::from_mode(0o600))?;
+    fs::rename(&written, file)?;
+    for id in cluster.ids() {
+        let notices = || {
+            let log = cluster.broker(id).map(Broker::log).unwrap_or_default();
+            log.matches("new connections use the replaced files").count()
+        };
+        await_that(|| notices() >= times, "the node reads its secret again")?;
+    }
+    Ok(())
+}
+
+/// A connection as a node has it that came before its certificates, or before those of node `id`.
+fn connect_as_plain_node(cluster: &Cluster, id: NodeId) -> Result<Raw> {
+    let mut raw = Raw::open_at(cluster.place(id)?.listen, PATIENCE)?.introduced()?;
+    // The introduction has no answer.
+    raw.call(&MetadataRequest::default(), &[])?.0?;
+    Ok(raw)
+}
+
+/// Without a certificate one cannot ask what only nodes may ask.
+fn refuses_unauthenticated_clients(cluster: &Cluster, id: NodeId) -> Result<()> {
+    let hello = QuorumHelloRequest {
+        node: id,
+        directory: DirectoryId([7; 16]),
+        cluster_id: String::new(),
+        controllers: Vec::new(),
+    };
+    let (answer, _) = Raw::open_at(cluster.place(id)?.listen, PATIENCE)?.call(&hello, &[])?;
+    let code = answer.err().map(|failure| failure.code);
+    ensure!(code == Some(ErrorCode::NotAuthorized), "answered with {code:?}");
+    Ok(())
+}
+
+fn begin(cluster: &Cluster, topic: &str, security: Security) -> Result<Workload> {
+    let new = NewTopic::new(topic).partitions(PARTITIONS).replication_factor(3);
+    cluster.create_topic(new.setting("min_insync_replicas", "2"))?;
+    let config = WorkloadConfig { security, ..WorkloadConfig::new(topic, PARTITIONS) };
+    Workload::start(cluster.client_config(), config)
+}
+
+/// Files and logs of a process have no event to wait for.
+fn await_that(mut holds: impl FnMut() -> bool, what: &str) -> Result<()> {
+    let deadline = Instant::now() + PATIENCE;
+    while !holds() {
+        ensure!(Instant::now() < deadline, "not in time: {what}");
+        thread::sleep(LOOK_AGAIN_AFTER);
+    }
+    Ok(())
+}

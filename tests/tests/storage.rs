@@ -1,0 +1,7 @@
+//! Durability, corruption, full disks, file systems, and data directories of earlier releases.
+
+mod corruption;
+mod data_directory;
+mod disk_full;
+mod durability;
+mod file_systems;
