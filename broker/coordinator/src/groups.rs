@@ -1,46 +1,47 @@
 //! The group coordinator: one for each partition of the internal topic of groups.
 //!
-//! This file loads the log, dispatches requests, runs timers and writes records. The requests
-//! themselves are handled in one file per family. A refused request changes nothing.
+//! [`GroupCoordinator`] loads the log, and routes each request and timer to one of four parts:
+//!
+//! | Part | Responsibility |
+//! |---|---|
+//! | `ClassicMembership` | groups of the classic protocol: `JoinGroup`, `SyncGroup`, rebalances |
+//! | `ConsumerMembership` | groups with server-side assignment (KIP-848), and protocol changes |
+//! | `OffsetManager` | committed offsets: plain and transactional commits, resets, expiry |
+//! | `Inspector` | lists and describes groups |
+//!
+//! All parts write to one log and one decision, so each borrows the shared `Context` for the length
+//! of a call. A rejected request changes nothing.
 
 pub mod assignor;
 mod classic;
-mod commit;
 mod consumer;
+mod context;
 mod describe;
 mod embedded;
-mod expire;
-mod membership;
-mod mixed;
 mod offsets;
-mod reconcile;
 pub mod record;
 pub mod request;
-mod seek;
 pub mod signed_offset;
 pub mod state;
 mod subscription;
-mod target;
-mod transactional;
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
-};
+use std::sync::Arc;
 
-use tidemark_protocol::{ErrorCode, Failure, Offset, TopicPartition};
+use tidemark_protocol::{ErrorCode, Failure, Offset};
 
 pub use self::{assignor::Assignor, request::*, state::State};
 use self::{
-    classic::ClassicGroup, record::Change, state::Group, target::Cause, transactional::Guards,
+    classic::ClassicMembership,
+    consumer::ConsumerMembership,
+    context::{Context, Timer},
+    describe::Inspector,
+    offsets::{Guards, OffsetManager},
+    record::Change,
 };
 use crate::{
-    deadlines::Deadlines,
-    decision::{Decision, Now, Reply, Token},
-    limits::{
-        DECISION_BYTES_MAX, GROUP_NAME_BYTES_MAX, GROUPS_MAX, ID_BYTES_MAX, NAME_BYTES_MAX,
-        REMOVALS_KEPT,
-    },
+    ProducerEpoch, ProducerId,
+    decision::{Decision, Now, Token},
+    limits::{GROUP_NAME_BYTES_MAX, GROUPS_MAX, ID_BYTES_MAX, NAME_BYTES_MAX},
     record::{LoadError, Record},
     topics::Topics,
 };
@@ -91,39 +92,6 @@ impl Default for GroupConfig {
     }
 }
 
-/// What can expire.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Timer {
-    /// No heartbeat of the member arrived in time.
-    Session { group: String, member: String },
-    /// The member has not revoked its partitions in time. Or it uses the classic protocol and has
-    /// not sent `JoinGroup` or `SyncGroup` in time.
-    Revocation { group: String, member: String },
-    /// A classic group waits for its members to join.
-    Join { group: String },
-    /// A classic group waits for its members to send `SyncGroup`, its leader among them.
-    Sync { group: String },
-    /// A classic member got an id and has not joined with it.
-    PendingJoin { group: String, member: String },
-    /// Time to look for idle offsets and producers.
-    Expire,
-    /// Work is left that did not fit the last decision.
-    Backlog,
-}
-
-/// What the coordinator knows of a group beyond its log.
-#[derive(Clone, Debug, Default)]
-struct SoftState {
-    /// The last sequence number of each member's heartbeats.
-    sequences: BTreeMap<String, u64>,
-    /// The partitions that a classic member gave up before it joined. They are free once it has
-    /// asked for its assignment.
-    given_up: BTreeMap<String, BTreeSet<TopicPartition>>,
-    classic: Option<ClassicGroup>,
-    /// The most recent ones, oldest first.
-    removals: VecDeque<Removal>,
-}
-
 /// Replays a coordinator's log.
 #[derive(Clone, Debug, Default)]
 pub struct GroupLoader {
@@ -168,17 +136,11 @@ impl GroupLoader {
             return Err(LoadError::Order { offset, expected });
         }
         self.state.check()?;
-        let mut coordinator = GroupCoordinator {
-            config,
-            state: self.state,
-            topics: Arc::default(),
-            soft_state: BTreeMap::new(),
-            deadlines: Deadlines::default(),
-            guards: Guards::default(),
-            stale_targets: BTreeMap::new(),
-            out: Output::new(log_end_offset),
-        };
-        coordinator.restore_timers(now);
+        let context = Context::new(config, self.state, log_end_offset);
+        let mut coordinator = GroupCoordinator { context, guards: Guards::default() };
+        coordinator.consumer().restore(now);
+        coordinator.classic().restore(now);
+        coordinator.offsets().schedule_expiry(now);
         let decision = coordinator.on_topics(topics);
         Ok((coordinator, decision))
     }
@@ -187,45 +149,8 @@ impl GroupLoader {
 /// The groups of one partition of the internal topic, with their members and offsets.
 #[derive(Debug)]
 pub struct GroupCoordinator {
-    config: GroupConfig,
-    state: State,
-    topics: Arc<Topics>,
-    soft_state: BTreeMap<String, SoftState>,
-    deadlines: Deadlines<Timer>,
+    context: Context,
     guards: Guards,
-    /// Groups whose targets may be outdated. They are updated as soon as a decision has room.
-    stale_targets: BTreeMap<String, Cause>,
-    out: Output,
-}
-
-/// The decision under construction.
-#[derive(Debug)]
-struct Output {
-    base_offset: Offset,
-    records: Vec<Record>,
-    records_bytes: usize,
-    replies: Vec<Reply<GroupResponse>>,
-    effects: Vec<GroupEffect>,
-    /// Members whose held heartbeats have news, with their groups.
-    released_heartbeats: BTreeSet<(String, String)>,
-}
-
-impl Output {
-    fn new(base_offset: Offset) -> Self {
-        Self {
-            base_offset,
-            records: Vec::new(),
-            records_bytes: 0,
-            replies: Vec::new(),
-            effects: Vec::new(),
-            released_heartbeats: BTreeSet::new(),
-        }
-    }
-
-    /// Whether work that can wait must go into a later decision.
-    fn is_full(&self) -> bool {
-        self.records_bytes >= DECISION_BYTES_MAX
-    }
 }
 
 /// The response to a request, or `None` if a later decision answers it.
@@ -234,23 +159,46 @@ type Outcome = Result<Option<GroupResponse>, Failure>;
 impl GroupCoordinator {
     /// The replayed state, including uncommitted records.
     pub fn state(&self) -> &State {
-        &self.state
+        &self.context.state
     }
 
     pub fn config(&self) -> &GroupConfig {
-        &self.config
+        &self.context.config
+    }
+
+    /// All groups in the order of their names, including uncommitted changes.
+    pub fn list_groups(&self) -> Vec<GroupListing> {
+        self.inspector().list_groups()
+    }
+
+    /// The first group at rest whose state differs from the log. For tests: there must never be
+    /// one.
+    pub fn unwritten_generation(&self) -> Option<&str> {
+        self.context.soft_state.iter().find_map(|(name, soft)| {
+            let written = self.context.state.group(name).and_then(|group| group.classic.as_ref());
+            soft.classic.as_ref()?.is_unwritten(written).then_some(name.as_str())
+        })
+    }
+
+    /// Must be called before transactional offsets are committed.
+    pub fn begin_verification(
+        &mut self,
+        producer_id: ProducerId,
+        producer_epoch: ProducerEpoch,
+    ) -> Verification {
+        self.offsets().begin_verification(producer_id, producer_epoch)
     }
 
     /// Decides on a request. The request is answered once, in this decision or in a later one.
     pub fn handle(&mut self, now: Now, token: Token, request: GroupRequest) -> GroupDecision {
         let outcome = self.dispatch(now, token, request);
-        let (written, refused) = (self.out.records.len(), outcome.is_err());
+        let (written, refused) = (self.context.out.records.len(), outcome.is_err());
         assert!(!refused || written == 0, "refused after {written} records: {outcome:?}");
         if let Some(outcome) = outcome.transpose() {
-            self.reply(token, outcome);
+            self.context.reply(token, outcome);
         }
-        self.make_room_soon(now);
-        self.finish_decision()
+        self.offsets().make_room_soon(now);
+        self.context.finish_decision()
     }
 
     /// Returns whether the response to `request` needs a new proof that this is still the
@@ -266,25 +214,26 @@ impl GroupCoordinator {
             // session timeouts. The member stops one session timeout after the last response from
             // here. So the proof may be half a session timeout old.
             GroupRequest::Heartbeat(beat) if !self.gains_partitions(beat) => {
-                self.config.session_timeout_ms / 2
+                self.context.config.session_timeout_ms / 2
             }
             // The member may have revoked these partitions already, in a heartbeat to a later
             // coordinator.
             GroupRequest::Heartbeat(_) | GroupRequest::SyncGroup(_) => 0,
             GroupRequest::ClassicHeartbeat(beat) => {
-                let session_timeout_ms = self.classic_session_timeout_ms(&beat.group, &beat.member);
+                let session_timeout_ms =
+                    self.context.classic_session_timeout_ms(&beat.group, &beat.member);
                 session_timeout_ms.map_or(u64::MAX, |timeout_ms| timeout_ms / 2)
             }
             _ => return false,
         };
         let is_due = age_ms >= age_ms_max;
-        self.out.base_offset += Offset::from(is_due);
+        self.context.out.base_offset += Offset::from(is_due);
         is_due
     }
 
     /// Whether the response assigns partitions that the member does not own yet.
     fn gains_partitions(&self, beat: &Heartbeat) -> bool {
-        let group = self.state.group(&beat.group);
+        let group = self.context.state.group(&beat.group);
         let current = group.and_then(|group| group.currents.get(&beat.member));
         current.is_some_and(|current| match &beat.owned {
             Some(owned) => !current.assigned.is_subset(owned),
@@ -294,49 +243,47 @@ impl GroupCoordinator {
 
     /// Handles the timers that have expired.
     pub fn on_timer(&mut self, now: Now) -> GroupDecision {
-        while !self.out.is_full()
-            && let Some(timer) = self.deadlines.pop_expired(now.mono_ms)
+        while !self.context.out.is_full()
+            && let Some(timer) = self.context.deadlines.pop_expired(now.mono_ms)
         {
             match timer {
                 Timer::Session { group, member } => self.session_expired(now, &group, &member),
                 Timer::Revocation { group, member } => {
-                    self.revocation_expired(now, &group, &member);
+                    self.consumer().revocation_expired(now, &group, &member);
                 }
-                Timer::Join { group } => self.join_expired(now, &group),
-                Timer::Sync { group } => self.sync_expired(now, &group),
+                Timer::Join { group } => self.classic().join_expired(now, &group),
+                Timer::Sync { group } => self.classic().sync_expired(now, &group),
                 Timer::PendingJoin { group, member } => {
-                    self.pending_join_expired(now, &group, &member);
+                    self.classic().pending_join_expired(now, &group, &member);
                 }
-                Timer::Expire => self.expire(now),
-                Timer::Backlog => self.drop_offsets_of_deleted_topics(),
+                Timer::Expire => self.offsets().expire(now),
+                Timer::Backlog => self.offsets().drop_offsets_of_deleted_topics(),
             }
         }
-        self.update_stale_targets();
-        self.finish_decision()
+        self.consumer().update_stale_targets();
+        self.context.finish_decision()
     }
 
     /// Takes new metadata. Deletes the offsets of deleted topics and assigns new partitions to
     /// members. `topics` must never be older than before.
     pub fn on_topics(&mut self, topics: Arc<Topics>) -> GroupDecision {
-        let before = std::mem::replace(&mut self.topics, topics);
+        let before = std::mem::replace(&mut self.context.topics, topics);
         // A new coordinator knows no topics yet, and does not know which were deleted.
         let is_new = before.iter().next().is_none();
-        if is_new || before.iter().any(|topic| self.topics.get(topic.id).is_none()) {
-            self.drop_offsets_of_deleted_topics();
+        if is_new || before.iter().any(|topic| self.context.topics.get(topic.id).is_none()) {
+            self.offsets().drop_offsets_of_deleted_topics();
         }
-        // There may be many groups that came and went, and they have no targets.
-        let has_targets = |group: &Group| !group.members.is_empty() || group.topics.is_some();
-        for (name, _) in self.state.groups().filter(|(_, group)| has_targets(group)) {
-            self.stale_targets.entry(name.to_owned()).or_insert(Cause::Topics);
-        }
-        self.update_stale_targets();
-        self.finish_decision()
+        self.consumer().invalidate_targets();
+        self.consumer().update_stale_targets();
+        self.context.finish_decision()
     }
 
     fn dispatch(&mut self, now: Now, token: Token, request: GroupRequest) -> Outcome {
         use GroupResponse as R;
         let response = match request {
-            GroupRequest::Heartbeat(heartbeat) => R::Heartbeat(self.heartbeat(now, &heartbeat)?),
+            GroupRequest::Heartbeat(heartbeat) => {
+                R::Heartbeat(self.consumer().heartbeat(now, &heartbeat)?)
+            }
             GroupRequest::JoinGroup(join) => return self.join_group(now, token, join),
             GroupRequest::SyncGroup(sync) => return self.sync_group(now, token, sync),
             GroupRequest::ClassicHeartbeat(heartbeat) => {
@@ -345,24 +292,34 @@ impl GroupCoordinator {
             }
             GroupRequest::LeaveGroup(leave) => R::LeaveGroup(self.leave_group(now, &leave)?),
             GroupRequest::CommitOffsets(commit) => {
-                R::CommitOffsets(self.commit_offsets(now, &commit)?)
+                R::CommitOffsets(self.offsets().commit_offsets(now, &commit)?)
             }
-            GroupRequest::FetchOffsets(fetch) => R::FetchOffsets(self.fetch_offsets(&fetch)?),
-            GroupRequest::DeleteOffsets(delete) => R::DeleteOffsets(self.delete_offsets(&delete)?),
-            GroupRequest::SeekOffsets(seek) => R::SeekOffsets(self.seek_offsets(now, &seek)?),
-            GroupRequest::UndoSeek(undo) => R::UndoSeek(self.undo_seek(now, &undo)?),
-            GroupRequest::SeekHistory { group } => R::SeekHistory(self.seek_history(&group)?),
-            GroupRequest::CommitTransactionalOffsets(commit) => {
-                R::CommitTransactionalOffsets(self.commit_transactional_offsets(now, &commit)?)
+            GroupRequest::FetchOffsets(fetch) => {
+                R::FetchOffsets(self.offsets().fetch_offsets(&fetch)?)
             }
+            GroupRequest::DeleteOffsets(delete) => {
+                R::DeleteOffsets(self.offsets().delete_offsets(&delete)?)
+            }
+            GroupRequest::SeekOffsets(seek) => {
+                R::SeekOffsets(self.offsets().seek_offsets(now, &seek)?)
+            }
+            GroupRequest::UndoSeek(undo) => R::UndoSeek(self.offsets().undo_seek(now, &undo)?),
+            GroupRequest::SeekHistory { group } => {
+                R::SeekHistory(self.offsets().seek_history(&group)?)
+            }
+            GroupRequest::CommitTransactionalOffsets(commit) => R::CommitTransactionalOffsets(
+                self.offsets().commit_transactional_offsets(now, &commit)?,
+            ),
             GroupRequest::EndTransaction(end) => {
-                self.end_transaction(now, end)?;
+                self.offsets().end_transaction(now, end)?;
                 R::EndTransaction
             }
             GroupRequest::ListGroups => R::ListGroups(self.list_groups()),
-            GroupRequest::DescribeGroup { group } => R::DescribeGroup(self.describe_group(&group)?),
+            GroupRequest::DescribeGroup { group } => {
+                R::DescribeGroup(self.inspector().describe_group(&group)?)
+            }
             GroupRequest::DeleteGroup { group } => {
-                self.delete_group(&group)?;
+                self.offsets().delete_group(&group)?;
                 R::DeleteGroup
             }
             GroupRequest::RemoveMember(remove) => {
@@ -373,61 +330,75 @@ impl GroupCoordinator {
         Ok(Some(response))
     }
 
-    /// Appends a record and applies it. Nothing else changes the state.
-    fn write(&mut self, change: Change) {
-        let offset = self.out.base_offset + self.out.records.len() as u64;
-        let record = change.encode();
-        self.out.records_bytes += record.bytes();
-        self.out.records.push(record);
-        self.state.apply(offset, change);
-    }
+    // The requests of the classic protocol also come from classic members of a group with
+    // server-side assignment.
 
-    fn reply(&mut self, token: Token, outcome: Result<GroupResponse, Failure>) {
-        self.out.replies.push(Reply { token, outcome });
-    }
-
-    fn effect(&mut self, effect: GroupEffect) {
-        self.out.effects.push(effect);
-    }
-
-    fn release_heartbeat(&mut self, group: &str, member: &str) {
-        self.out.released_heartbeats.insert((group.to_owned(), member.to_owned()));
-    }
-
-    fn soft_state_mut(&mut self, group: &str) -> &mut SoftState {
-        if !self.soft_state.contains_key(group) {
-            self.soft_state.insert(group.to_owned(), SoftState::default());
+    fn join_group(&mut self, now: Now, token: Token, join: JoinGroup) -> Outcome {
+        self.classic().check_join(&join)?;
+        if self.context.is_mixed(&join.group) {
+            return self.consumer().join_mixed(now, token, join);
         }
-        self.soft_state.get_mut(group).expect("inserted above")
+        self.classic().join_group(now, token, join)
     }
 
-    fn push_removal(&mut self, group: &str, removal: Removal) {
-        let removals = &mut self.soft_state_mut(group).removals;
-        if removals.len() == REMOVALS_KEPT {
-            removals.pop_front();
+    fn sync_group(&mut self, now: Now, token: Token, sync: SyncGroup) -> Outcome {
+        check_group_name(&sync.group)?;
+        if self.context.is_mixed(&sync.group) {
+            return self.consumer().sync_mixed(now, &sync);
         }
-        removals.push_back(removal.clone());
-        self.effect(GroupEffect::Removed { group: group.to_owned(), removal });
+        self.classic().sync_group(now, token, sync)
     }
 
-    fn finish_decision(&mut self) -> GroupDecision {
-        let next_offset = self.out.base_offset + self.out.records.len() as u64;
-        let mut out = std::mem::replace(&mut self.out, Output::new(next_offset));
-        let is_member = |(group, member): &(String, String)| {
-            let member = self.state.group(group).and_then(|group| group.members.get(member));
-            // Those of classic members are never held.
-            member.is_some_and(|member| member.classic.is_none())
-        };
-        let released = out.released_heartbeats.into_iter().filter(is_member);
-        let released = released.map(|(group, member)| GroupEffect::Nudge { group, member });
-        out.effects.extend(released);
-        Decision {
-            base_offset: out.base_offset,
-            records: out.records,
-            replies: out.replies,
-            effects: out.effects,
-            wake_at_ms: self.deadlines.next_ms(),
+    fn classic_heartbeat(&mut self, now: Now, heartbeat: &ClassicHeartbeat) -> Result<(), Failure> {
+        check_group_name(&heartbeat.group)?;
+        if self.context.is_mixed(&heartbeat.group) {
+            return self.consumer().heartbeat_mixed(now, heartbeat);
         }
+        self.classic().heartbeat(now, heartbeat)
+    }
+
+    fn leave_group(
+        &mut self,
+        now: Now,
+        leave: &LeaveGroup,
+    ) -> Result<Vec<Result<(), ErrorCode>>, Failure> {
+        check_group_name(&leave.group)?;
+        if self.context.is_classic(&leave.group) {
+            return Ok(self.classic().leave_group(now, leave));
+        }
+        Ok(self.consumer().leave_mixed(now, leave))
+    }
+
+    fn remove_member(&mut self, now: Now, remove: &RemoveMember) -> Result<(), Failure> {
+        let RemoveMember { group, member } = remove;
+        if self.context.is_classic(group) {
+            return self.classic().remove_member(now, group, member);
+        }
+        self.consumer().remove_member(now, group, member)
+    }
+
+    fn session_expired(&mut self, now: Now, group: &str, member: &str) {
+        if self.context.state.group(group).is_some_and(|group| group.members.contains_key(member)) {
+            self.consumer().session_expired(now, group, member);
+        } else {
+            self.classic().session_expired(now, group, member);
+        }
+    }
+
+    fn classic(&mut self) -> ClassicMembership<'_> {
+        ClassicMembership::new(&mut self.context)
+    }
+
+    fn consumer(&mut self) -> ConsumerMembership<'_> {
+        ConsumerMembership::new(&mut self.context)
+    }
+
+    fn offsets(&mut self) -> OffsetManager<'_> {
+        OffsetManager::new(&mut self.context, &mut self.guards)
+    }
+
+    fn inspector(&self) -> Inspector<'_> {
+        Inspector::new(&self.context)
     }
 }
 

@@ -23,13 +23,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidemark_protocol::{ErrorCode, Failure, TimestampMs, messages::GroupState};
 
 use super::{
-    GroupCoordinator, Timer,
-    commit::CommitKind,
+    Timer,
+    context::Context,
     record::{Change, ClassicGeneration, ClassicMember, MemberState},
     request::{GroupDescription, MemberDescription, Subscription},
     unknown_member,
 };
-use crate::decision::{Now, Token};
+use crate::{
+    deadlines::Deadlines,
+    decision::{Now, Token},
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -201,6 +204,91 @@ impl ClassicGroup {
         }
         Err(illegal_generation(self.generation, generation))
     }
+
+    pub(super) fn member_count(&self) -> usize {
+        self.members.len()
+    }
+
+    /// Whether the group has members, or has issued ids for some.
+    pub(super) fn expects_members(&self) -> bool {
+        !self.members.is_empty() || !self.pending_joins.is_empty()
+    }
+
+    /// Whether the members wait for the leader's assignment.
+    pub(super) fn is_completing(&self) -> bool {
+        self.phase == Phase::Completing
+    }
+
+    pub(super) fn state(&self) -> GroupState {
+        match self.phase {
+            Phase::Empty => GroupState::Empty,
+            Phase::Preparing { .. } => GroupState::PreparingRebalance,
+            Phase::Completing => GroupState::CompletingRebalance,
+            Phase::Stable => GroupState::Stable,
+        }
+    }
+
+    pub(super) fn protocol_type(&self) -> Option<&str> {
+        self.protocol_type.as_deref()
+    }
+
+    pub(super) fn session_timeout_ms(&self, member: &str) -> Option<u64> {
+        self.members.get(member).map(|active| active.session_timeout_ms.into())
+    }
+
+    /// Whether the group is at rest and differs from `written`, its record in the log.
+    pub(super) fn is_unwritten(&self, written: Option<&ClassicGeneration>) -> bool {
+        match self.phase {
+            Phase::Stable => written != Some(&self.to_record()),
+            Phase::Empty => written.is_some_and(|written| *written != self.to_record()),
+            Phase::Preparing { .. } | Phase::Completing => false,
+        }
+    }
+
+    /// Rejects a committer that is not a member of the current generation.
+    pub(super) fn check_committer(
+        &self,
+        name: &str,
+        member: &str,
+        instance: Option<&str>,
+        generation: i32,
+    ) -> Result<(), Failure> {
+        self.require(name, member, instance)?;
+        self.require_generation(generation)?;
+        Ok(())
+    }
+
+    pub(super) fn describe(
+        &self,
+        name: &str,
+        deadlines: &Deadlines<Timer>,
+        description: &mut GroupDescription,
+    ) {
+        description.epoch = self.generation;
+        description.protocol.clone_from(&self.protocol);
+        let protocol = self.protocol.as_deref().unwrap_or_default();
+        let member = |(id, active): (&String, &ActiveMember)| MemberDescription {
+            member: id.clone(),
+            instance: active.instance.clone(),
+            client_id: active.client_id.clone(),
+            host: active.host.clone(),
+            epoch: self.generation,
+            state: MemberState::Stable,
+            is_away: false,
+            assigned: BTreeSet::new(),
+            revoking: BTreeSet::new(),
+            target: BTreeSet::new(),
+            is_classic: true,
+            subscription: Subscription::default(),
+            rack: None,
+            classic_metadata: active.metadata(protocol).unwrap_or_default().to_vec(),
+            classic_assignment: active.assignment.clone(),
+            session_deadline_ms: deadlines
+                .get(&Timer::Session { group: name.to_owned(), member: id.clone() }),
+            revocation_deadline_ms: None,
+        };
+        description.members = self.members.iter().map(member).collect();
+    }
 }
 
 pub(super) fn illegal_generation(current: i32, requested: i32) -> Failure {
@@ -213,187 +301,80 @@ pub(super) fn rebalance_in_progress(group: &str) -> Failure {
     Failure::new(ErrorCode::RebalanceInProgress, message)
 }
 
-impl GroupCoordinator {
-    fn classic(&self, group: &str) -> Option<&ClassicGroup> {
-        self.soft_state.get(group)?.classic.as_ref()
+/// Serves groups whose members all use the classic protocol.
+pub(super) struct ClassicMembership<'a> {
+    context: &'a mut Context,
+}
+
+impl<'a> ClassicMembership<'a> {
+    pub(super) fn new(context: &'a mut Context) -> Self {
+        Self { context }
     }
 
-    fn classic_mut(&mut self, group: &str) -> &mut ClassicGroup {
-        self.soft_state_mut(group).classic.as_mut().expect("the caller found the group")
-    }
-
-    pub(super) fn is_classic(&self, group: &str) -> bool {
-        self.classic(group).is_some()
-    }
-
-    pub(super) fn has_classic_members(&self, group: &str) -> bool {
-        self.classic(group).is_some_and(|classic| !classic.members.is_empty())
-    }
-
-    /// Whether a classic group has members, or has issued ids for some.
-    pub(super) fn expects_classic_members(&self, group: &str) -> bool {
-        let classic = self.classic(group);
-        classic.is_some_and(|it| !it.members.is_empty() || !it.pending_joins.is_empty())
-    }
-
-    pub(super) fn classic_state(&self, group: &str) -> Option<GroupState> {
-        Some(match self.classic(group)?.phase {
-            Phase::Empty => GroupState::Empty,
-            Phase::Preparing { .. } => GroupState::PreparingRebalance,
-            Phase::Completing => GroupState::CompletingRebalance,
-            Phase::Stable => GroupState::Stable,
-        })
-    }
-
-    pub(super) fn member_count(&self, group: &str) -> usize {
-        match self.classic(group) {
-            Some(classic) => classic.members.len(),
-            None => self.state.group(group).map_or(0, |group| group.members.len()),
+    /// Rebuilds the groups and their sessions from a log that has just been loaded.
+    pub(super) fn restore(&mut self, now: Now) {
+        let groups = self.context.state.groups().filter(|(_, group)| group.classic.is_some());
+        let names: Vec<_> = groups.map(|(name, _)| name.to_owned()).collect();
+        for name in names {
+            self.restore_group(now, &name);
         }
     }
 
-    /// The first group at rest whose state differs from the log. For tests: there must never be
-    /// one.
-    pub fn unwritten_generation(&self) -> Option<&str> {
-        let is_unwritten = |name: &str, classic: &ClassicGroup| {
-            let written = self.state.group(name).and_then(|group| group.classic.as_ref());
-            match classic.phase {
-                Phase::Stable => written != Some(&classic.to_record()),
-                Phase::Empty => written.is_some_and(|written| *written != classic.to_record()),
-                Phase::Preparing { .. } | Phase::Completing => false,
-            }
-        };
-        let mut soft = self.soft_state.iter();
-        let found = soft.find(|(name, soft)| {
-            soft.classic.as_ref().is_some_and(|classic| is_unwritten(name, classic))
-        });
-        found.map(|(name, _)| name.as_str())
-    }
-
-    pub(super) fn restore_classic(&mut self, now: Now, name: &str) {
-        let group = self.state.group(name).and_then(|group| group.classic.as_ref());
+    fn restore_group(&mut self, now: Now, name: &str) {
+        let group = self.context.state.group(name).and_then(|group| group.classic.as_ref());
         let Some(classic) = group.map(ClassicGroup::from_record) else { return };
         let sessions = classic.members.iter();
         let sessions: Vec<_> = sessions
             .map(|(id, active)| (id.clone(), u64::from(active.session_timeout_ms)))
             .collect();
-        self.soft_state_mut(name).classic = Some(classic);
+        self.context.soft_state_mut(name).classic = Some(classic);
         for (member, timeout_ms) in sessions {
-            // The same extension as in `restore_timers`.
-            self.extend_session(name, &member, now.mono_ms + timeout_ms * 3 / 2);
+            // The same extension as in `ConsumerMembership::restore`.
+            self.context.extend_session(name, &member, now.mono_ms + timeout_ms * 3 / 2);
         }
     }
 
     /// Turns a group without members into a classic one. Its generation continues from the group
     /// epoch.
-    fn begin_classic(&mut self, name: &str) {
-        if self.is_classic(name) {
+    fn begin(&mut self, name: &str) {
+        if self.context.is_classic(name) {
             return;
         }
-        let group = self.state.group(name);
+        let group = self.context.state.group(name);
         let epochs = group.and_then(|group| group.epochs);
         let has_topics = group.is_some_and(|group| group.topics.is_some());
         // Its last members may have expired together with many others, and its targets may still be
         // pending.
-        self.stale_targets.remove(name);
+        self.context.stale_targets.remove(name);
         if has_topics {
-            self.write(Change::Topics(name.to_owned(), None));
+            self.context.write(Change::Topics(name.to_owned(), None));
         }
         let classic = ClassicGroup::new(epochs.map_or(0, |epochs| epochs.epoch));
         if epochs.is_some() {
-            self.write(Change::Classic(name.to_owned(), Some(classic.to_record())));
-            self.write(Change::Epochs(name.to_owned(), None));
+            self.context.write(Change::Classic(name.to_owned(), Some(classic.to_record())));
+            self.context.write(Change::Epochs(name.to_owned(), None));
         }
-        self.soft_state_mut(name).classic = Some(classic);
+        self.context.soft_state_mut(name).classic = Some(classic);
     }
 
     /// Ends a classic group, and returns its generation. No member waits for a response any more.
-    pub(super) fn end_classic(&mut self, name: &str) -> i32 {
-        let classic = self.soft_state.get_mut(name).and_then(|soft| soft.classic.take());
+    pub(super) fn end(&mut self, name: &str) -> i32 {
+        let classic = self.context.soft_state.get_mut(name).and_then(|soft| soft.classic.take());
         let generation = classic.as_ref().map_or(0, |classic| classic.generation);
         for member in classic.into_iter().flat_map(|classic| classic.pending_joins) {
-            self.deadlines.cancel(&Timer::PendingJoin { group: name.to_owned(), member });
+            self.context.deadlines.cancel(&Timer::PendingJoin { group: name.to_owned(), member });
         }
-        self.deadlines.cancel(&Timer::Join { group: name.to_owned() });
-        self.deadlines.cancel(&Timer::Sync { group: name.to_owned() });
-        if self.state.group(name).is_some_and(|group| group.classic.is_some()) {
-            self.write(Change::Classic(name.to_owned(), None));
+        self.context.deadlines.cancel(&Timer::Join { group: name.to_owned() });
+        self.context.deadlines.cancel(&Timer::Sync { group: name.to_owned() });
+        if self.context.state.group(name).is_some_and(|group| group.classic.is_some()) {
+            self.context.write(Change::Classic(name.to_owned(), None));
         }
         generation
     }
 
     /// Writes since when a classic group has had no members.
-    pub(super) fn mark_classic_empty(&mut self, now: Now, name: &str) {
-        self.classic_mut(name).empty_since_ms = Some(now.wall_ms);
+    pub(super) fn mark_empty(&mut self, now: Now, name: &str) {
+        self.context.classic_mut(name).empty_since_ms = Some(now.wall_ms);
         self.write_generation(name);
-    }
-
-    /// The session timeout that a classic member asked for.
-    pub(super) fn classic_session_timeout_ms(&self, group: &str, member: &str) -> Option<u64> {
-        if let Some(classic) = self.classic(group) {
-            return classic.members.get(member).map(|active| active.session_timeout_ms.into());
-        }
-        let found = self.state.group(group)?.members.get(member)?;
-        found.classic.as_ref().map(|classic| classic.session_timeout_ms.into())
-    }
-
-    /// Restarts the session of a classic member that sent a request.
-    pub(super) fn renew_classic_session(&mut self, now: Now, group: &str, member: &str) {
-        let Some(timeout_ms) = self.classic_session_timeout_ms(group, member) else { return };
-        self.extend_session(group, member, now.mono_ms + timeout_ms);
-    }
-
-    /// Refuses a commit from outside the current generation of a classic group.
-    pub(super) fn check_classic_commit(
-        &self,
-        name: &str,
-        member: &str,
-        generation: i32,
-        instance: Option<&str>,
-        kind: CommitKind,
-    ) -> Result<(), Failure> {
-        let classic = self.classic(name).ok_or_else(|| unknown_member(name, member))?;
-        classic.require(name, member, instance)?;
-        classic.require_generation(generation)?;
-        match (classic.phase, kind) {
-            // In the next generation the partition may belong to another member. Within a
-            // transaction the commit is safe, because the next owner waits for the end of the
-            // transaction. Kafka's producers would treat this error as fatal.
-            (Phase::Completing, CommitKind::Plain) => Err(rebalance_in_progress(name)),
-            _ => Ok(()),
-        }
-    }
-
-    pub(super) fn classic_protocol_type(&self, name: &str) -> Option<String> {
-        self.classic(name)?.protocol_type.clone()
-    }
-
-    pub(super) fn describe_classic(&self, name: &str, description: &mut GroupDescription) {
-        let Some(classic) = self.classic(name) else { return };
-        description.epoch = classic.generation;
-        description.protocol.clone_from(&classic.protocol);
-        let protocol = classic.protocol.as_deref().unwrap_or_default();
-        let member = |(id, active): (&String, &ActiveMember)| MemberDescription {
-            member: id.clone(),
-            instance: active.instance.clone(),
-            client_id: active.client_id.clone(),
-            host: active.host.clone(),
-            epoch: classic.generation,
-            state: MemberState::Stable,
-            is_away: false,
-            assigned: BTreeSet::new(),
-            revoking: BTreeSet::new(),
-            target: BTreeSet::new(),
-            is_classic: true,
-            subscription: Subscription::default(),
-            rack: None,
-            classic_metadata: active.metadata(protocol).unwrap_or_default().to_vec(),
-            classic_assignment: active.assignment.clone(),
-            session_deadline_ms: self
-                .deadlines
-                .get(&Timer::Session { group: name.to_owned(), member: id.clone() }),
-            revocation_deadline_ms: None,
-        };
-        description.members = classic.members.iter().map(member).collect();
     }
 }

@@ -1,22 +1,37 @@
-//! Heartbeats of members of groups with server-side assignment (KIP-848).
+//! Groups with server-side assignment (KIP-848). This file handles the heartbeats of their members.
+
+mod convert;
+mod membership;
+mod mixed;
+mod reconcile;
+mod target;
 
 use std::collections::BTreeSet;
 
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition, messages::RemovalReason};
 
+use self::reconcile::{MemberTarget, reconcile};
+pub(super) use self::target::assignor_of;
 use super::{
-    Assignor, GroupCoordinator, Timer, check_group_name, check_instance, check_name,
-    reconcile::{MemberTarget, reconcile},
+    Assignor, Timer, check_group_name, check_instance, check_name,
+    context::{Cause, Context},
     record::{Change, Current, Member, MemberState},
     request::{Heartbeat, HeartbeatResponse, JOIN_EPOCH, LEAVE_EPOCH, LEAVE_STATIC_EPOCH},
     state::Group,
     subscription,
-    target::Cause,
-    unknown_member,
 };
 use crate::decision::Now;
 
-impl GroupCoordinator {
+/// Serves groups with server-side assignment, including their members of the classic protocol.
+pub(super) struct ConsumerMembership<'a> {
+    context: &'a mut Context,
+}
+
+impl<'a> ConsumerMembership<'a> {
+    pub(super) fn new(context: &'a mut Context) -> Self {
+        Self { context }
+    }
+
     pub(super) fn heartbeat(
         &mut self,
         now: Now,
@@ -35,14 +50,14 @@ impl GroupCoordinator {
         let Heartbeat { group, member, sequence, epoch, .. } = heartbeat;
         self.renew_session(now, group, member);
         if let Some(sequence) = sequence {
-            self.soft_state_mut(group).sequences.insert(member.clone(), *sequence);
+            self.context.soft_state_mut(group).sequences.insert(member.clone(), *sequence);
         }
         // A member that joins owns nothing: what it had under this id before is void.
         let nothing = BTreeSet::new();
         let owned = if *epoch == JOIN_EPOCH { Some(&nothing) } else { heartbeat.owned.as_ref() };
         self.reconcile(now, group, member, owned);
         // This response carries the news already.
-        self.out.released_heartbeats.remove(&(group.clone(), member.clone()));
+        self.context.out.released_heartbeats.remove(&(group.clone(), member.clone()));
         Ok(self.heartbeat_response(group, member, owned))
     }
 
@@ -51,17 +66,17 @@ impl GroupCoordinator {
     /// request counts.
     fn reject_possibly_stale(&mut self, heartbeat: &Heartbeat) -> Result<(), Failure> {
         let Heartbeat { group, member, epoch, owned, .. } = heartbeat;
-        let known = self.state.group(group).and_then(|group| group.currents.get(member));
+        let known = self.context.state.group(group).and_then(|group| group.currents.get(member));
         let (Some(sequence), Some(current)) = (heartbeat.sequence, known) else { return Ok(()) };
         let keeps = |partition| {
             *epoch > JOIN_EPOCH && owned.as_ref().is_none_or(|owned| owned.contains(partition))
         };
-        let sequences = self.soft_state.get(group).map(|soft| &soft.sequences);
+        let sequences = self.context.soft_state.get(group).map(|soft| &soft.sequences);
         let is_first = !sequences.is_some_and(|sequences| sequences.contains_key(member));
         if !is_first || current.held().all(keeps) {
             return Ok(());
         }
-        self.soft_state_mut(group).sequences.insert(member.clone(), sequence);
+        self.context.soft_state_mut(group).sequences.insert(member.clone(), sequence);
         let message = format!("group {group:?} has a new coordinator; resend the heartbeat");
         Err(Failure::new(ErrorCode::StaleRequest, message))
     }
@@ -87,14 +102,14 @@ impl GroupCoordinator {
             let message = format!("there is no assignor {name:?}; use sticky, uniform or range");
             return Err(Failure::new(ErrorCode::UnknownAssignor, message));
         }
-        let limit_ms = self.config.rebalance_timeout_ms_max;
+        let limit_ms = self.context.config.rebalance_timeout_ms_max;
         if heartbeat.rebalance_timeout_ms.is_some_and(|ms| !(1..=limit_ms).contains(&ms)) {
             return refuse(format!("the rebalance timeout must be 1 to {limit_ms} ms"));
         }
         if heartbeat.epoch < LEAVE_STATIC_EPOCH {
             return refuse(format!("invalid member epoch {}", heartbeat.epoch));
         }
-        let soft = self.soft_state.get(&heartbeat.group);
+        let soft = self.context.soft_state.get(&heartbeat.group);
         let last = soft.and_then(|soft| soft.sequences.get(&heartbeat.member));
         match (heartbeat.sequence, last) {
             (Some(sequence), Some(last)) if sequence <= *last => {
@@ -109,9 +124,14 @@ impl GroupCoordinator {
         let Heartbeat { group: name, member: id, .. } = heartbeat;
         // Not read from the log: the log does not have a first generation that is still being
         // formed.
-        let converted =
-            self.has_classic_members(name).then(|| self.as_consumer_group(name)).transpose()?;
-        let group = converted.as_ref().or(self.state.group(name));
+        let converted = match self.context.classic(name) {
+            Some(classic) if classic.member_count() > 0 => {
+                self.check_can_mix(name)?;
+                Some(classic.to_consumer_group(name, &self.context.topics)?)
+            }
+            _ => None,
+        };
+        let group = converted.as_ref().or(self.context.state.group(name));
         let kind = self.join_kind(now, heartbeat, group)?;
         let member = updated_member(kind.before(group, id), heartbeat)?;
         match converted {
@@ -119,7 +139,7 @@ impl GroupCoordinator {
             None => self.leave_classic_protocol(name),
         }
         self.enter(now, name, id, kind, member);
-        if self.state.group(name).is_some_and(|group| group.topics.is_none()) {
+        if self.context.state.group(name).is_some_and(|group| group.topics.is_none()) {
             // Only a static member was replaced, in a group that was a classic one until now.
             self.update_targets(name, Cause::Members);
         }
@@ -128,14 +148,14 @@ impl GroupCoordinator {
 
     /// Writes what a joining member says about itself, and new targets if they depend on it.
     pub(super) fn enter(&mut self, now: Now, name: &str, id: &str, kind: JoinKind, member: Member) {
-        let before = kind.before(self.state.group(name), id);
+        let before = kind.before(self.context.state.group(name), id);
         let is_unchanged = before == Some(&member);
         let same = before.is_some_and(|before| has_same_assignor_input(before, &member));
         match kind {
             JoinKind::Rejoin if is_unchanged => {}
             JoinKind::Replace(old) => self.replace_member(now, name, (&old, id), member),
             JoinKind::Rejoin | JoinKind::New => {
-                self.write(Change::Member(name.to_owned(), id.to_owned(), Some(member)));
+                self.context.write(Change::Member(name.to_owned(), id.to_owned(), Some(member)));
             }
         }
         if !same {
@@ -152,7 +172,7 @@ impl GroupCoordinator {
     ) -> Result<JoinKind, Failure> {
         let Heartbeat { group: name, member: id, .. } = heartbeat;
         let Some(group) = group else {
-            return self.check_group_count(name).map(|()| JoinKind::New);
+            return self.context.check_group_count(name).map(|()| JoinKind::New);
         };
         if let Some(member) = group.members.get(id)
             && member.instance != heartbeat.instance
@@ -184,7 +204,7 @@ impl GroupCoordinator {
 
     /// Refuses a new member if the group has as many as it takes.
     pub(super) fn check_member_count(&self, name: &str, group: &Group) -> Result<(), Failure> {
-        let members_max = self.config.members_max;
+        let members_max = self.context.config.members_max;
         if group.members.len() < members_max {
             return Ok(());
         }
@@ -194,10 +214,11 @@ impl GroupCoordinator {
 
     /// Tells a member whose instance name is taken which member to stop, or how long to wait.
     fn unreleased_instance(&self, now: Now, name: &str, holder: &str) -> Failure {
-        let host = self.state.group(name).map_or("", |group| group.members[holder].host.as_str());
+        let host =
+            self.context.state.group(name).map_or("", |group| group.members[holder].host.as_str());
         let at = if host.is_empty() { String::new() } else { format!(" at {host}") };
         let timer = Timer::Session { group: name.to_owned(), member: holder.to_owned() };
-        let session_ends_ms = self.deadlines.get(&timer).unwrap_or(now.mono_ms);
+        let session_ends_ms = self.context.deadlines.get(&timer).unwrap_or(now.mono_ms);
         let left_ms = session_ends_ms.saturating_sub(now.mono_ms);
         let message = format!(
             "member {holder:?}{at} holds this instance; its session ends in {left_ms} ms unless \
@@ -208,14 +229,15 @@ impl GroupCoordinator {
 
     fn stay(&mut self, heartbeat: &Heartbeat) -> Result<(), Failure> {
         let Heartbeat { group: name, member: id, .. } = heartbeat;
-        let (group, member) = self.require_member(name, id, heartbeat.instance.as_deref())?;
+        let (group, member) =
+            self.context.require_member(name, id, heartbeat.instance.as_deref())?;
         check_epoch(&group.currents[id], heartbeat)?;
         let changed = updated_member(Some(member), heartbeat)?;
         if changed == *member {
             return Ok(());
         }
         let same = has_same_assignor_input(member, &changed);
-        self.write(Change::Member(name.clone(), id.clone(), Some(changed)));
+        self.context.write(Change::Member(name.clone(), id.clone(), Some(changed)));
         if !same {
             self.update_targets(name, Cause::Members);
         }
@@ -224,7 +246,8 @@ impl GroupCoordinator {
 
     fn leave(&mut self, now: Now, heartbeat: &Heartbeat) -> Result<(), Failure> {
         let Heartbeat { group, member, .. } = heartbeat;
-        let (_, found) = self.require_member(group, member, heartbeat.instance.as_deref())?;
+        let (_, found) =
+            self.context.require_member(group, member, heartbeat.instance.as_deref())?;
         if heartbeat.epoch == LEAVE_STATIC_EPOCH {
             if found.instance.is_none() {
                 let message = "only a static member can leave temporarily".to_owned();
@@ -244,24 +267,6 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    /// Returns the group and its member. If the request names an instance, the member must hold it.
-    pub(super) fn require_member(
-        &self,
-        name: &str,
-        id: &str,
-        instance: Option<&str>,
-    ) -> Result<(&Group, &Member), Failure> {
-        let group = self.state.group(name).ok_or_else(|| unknown_member(name, id))?;
-        if let Some(holder) = instance.and_then(|instance| group.member_of_instance(instance))
-            && holder != id
-        {
-            let message = format!("member {holder:?} has taken over this instance");
-            return Err(Failure::new(ErrorCode::FencedInstance, message));
-        }
-        let member = group.members.get(id).ok_or_else(|| unknown_member(name, id))?;
-        Ok((group, member))
-    }
-
     /// Moves a member one step towards its target, given the partitions that it reports to own.
     fn reconcile(
         &mut self,
@@ -276,7 +281,7 @@ impl GroupCoordinator {
         }
         let frees_partitions =
             known.is_some_and(|known| known.held().any(|partition| !next.holds(partition)));
-        self.write(Change::Current(name.to_owned(), id.to_owned(), Some(next)));
+        self.context.write(Change::Current(name.to_owned(), id.to_owned(), Some(next)));
         self.update_revocation_timer(now, name, id);
         if frees_partitions {
             self.release_waiting_heartbeats(name);
@@ -290,7 +295,7 @@ impl GroupCoordinator {
         id: &str,
         owned: Option<&BTreeSet<TopicPartition>>,
     ) -> (Option<Current>, Current) {
-        let group = self.state.group(name).expect("it has this member");
+        let group = self.context.state.group(name).expect("it has this member");
         let epochs = group.epochs.expect("a group with members has epochs");
         let target =
             MemberTarget { epoch: epochs.assignment, partitions: &group.targets[id].partitions };
@@ -307,18 +312,18 @@ impl GroupCoordinator {
         id: &str,
         owned: Option<&BTreeSet<TopicPartition>>,
     ) -> HeartbeatResponse {
-        let group = self.state.group(name).expect("it has this member");
+        let group = self.context.state.group(name).expect("it has this member");
         let current = &group.currents[id];
         let known = owned == Some(&current.assigned);
         let settled = current.state == MemberState::Stable && (known || owned.is_none());
         HeartbeatResponse {
             epoch: current.epoch,
             heartbeat_interval_ms: if settled {
-                self.config.heartbeat_interval_ms
+                self.context.config.heartbeat_interval_ms
             } else {
-                self.config.reconcile_interval_ms
+                self.context.config.reconcile_interval_ms
             },
-            session_timeout_ms: self.config.session_timeout_ms,
+            session_timeout_ms: self.context.config.session_timeout_ms,
             assignment: (!known).then(|| current.assigned.clone()),
         }
     }
@@ -326,8 +331,8 @@ impl GroupCoordinator {
     fn leave_response(&self, epoch: i32) -> HeartbeatResponse {
         HeartbeatResponse {
             epoch,
-            heartbeat_interval_ms: self.config.heartbeat_interval_ms,
-            session_timeout_ms: self.config.session_timeout_ms,
+            heartbeat_interval_ms: self.context.config.heartbeat_interval_ms,
+            session_timeout_ms: self.context.config.session_timeout_ms,
             assignment: None,
         }
     }

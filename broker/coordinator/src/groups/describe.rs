@@ -1,49 +1,60 @@
-//! Lists, describes and changes groups for operators.
+//! Lists and describes groups.
 
 use std::collections::BTreeSet;
 
-use tidemark_protocol::{
-    Failure,
-    messages::{GroupState, RemovalReason},
-};
+use tidemark_protocol::{Failure, messages::GroupState};
 
 use super::{
-    GroupCoordinator, Timer,
+    Timer,
+    classic::ClassicGroup,
+    consumer::assignor_of,
+    context::Context,
     record::MemberState,
     request::{
         CONSUMER, GroupDescription, GroupListing, LEAVE_STATIC_EPOCH, MemberDescription,
-        MemberName, RemoveMember, Subscription,
+        Subscription,
     },
     state::Group,
-    unknown_group, unknown_member,
+    unknown_group,
 };
-use crate::decision::Now;
 
-impl GroupCoordinator {
-    /// All groups in the order of their names, including uncommitted changes.
-    pub fn list_groups(&self) -> Vec<GroupListing> {
-        let mut names: BTreeSet<&str> = self.state.groups().map(|(name, _)| name).collect();
+/// A read-only view of the groups of both protocols.
+pub(super) struct Inspector<'a> {
+    context: &'a Context,
+}
+
+impl<'a> Inspector<'a> {
+    pub(super) fn new(context: &'a Context) -> Self {
+        Self { context }
+    }
+
+    pub(super) fn list_groups(&self) -> Vec<GroupListing> {
+        let mut names: BTreeSet<&str> = self.context.state.groups().map(|(name, _)| name).collect();
         names.extend(
-            self.soft_state.iter().filter(|(_, l)| l.classic.is_some()).map(|(n, _)| n.as_str()),
+            self.context
+                .soft_state
+                .iter()
+                .filter(|(_, l)| l.classic.is_some())
+                .map(|(n, _)| n.as_str()),
         );
         let listing = |name: &str| GroupListing {
             group: name.to_owned(),
             state: self.group_state(name),
-            is_classic: self.is_classic(name),
+            is_classic: self.context.is_classic(name),
             protocol_type: self.protocol_type(name),
-            members: self.member_count(name),
+            members: self.context.member_count(name),
         };
         names.into_iter().map(listing).collect()
     }
 
     pub(super) fn describe_group(&self, name: &str) -> Result<GroupDescription, Failure> {
-        let is_classic = self.is_classic(name);
-        let group = self.state.group(name);
+        let is_classic = self.context.is_classic(name);
+        let group = self.context.state.group(name);
         if group.is_none() && !is_classic {
             return Err(unknown_group(name));
         }
         let removals =
-            self.soft_state.get(name).map(|soft| soft.removals.iter().cloned().collect());
+            self.context.soft_state.get(name).map(|soft| soft.removals.iter().cloned().collect());
         let mut description = GroupDescription {
             group: name.to_owned(),
             state: self.group_state(name),
@@ -51,12 +62,12 @@ impl GroupCoordinator {
             epoch: group.and_then(|group| group.epochs).map_or(0, |epochs| epochs.epoch),
             protocol_type: self.protocol_type(name),
             protocol: None,
-            assignor: (!is_classic).then(|| self.assignor_of(group)),
+            assignor: (!is_classic).then(|| assignor_of(group, &self.context.config)),
             members: Vec::new(),
             removals: removals.unwrap_or_default(),
         };
-        if is_classic {
-            self.describe_classic(name, &mut description);
+        if let Some(classic) = self.context.classic(name) {
+            classic.describe(name, &self.context.deadlines, &mut description);
         } else if let Some(group) = group {
             description.members =
                 group.members.keys().map(|id| self.describe_member(name, group, id)).collect();
@@ -90,43 +101,25 @@ impl GroupCoordinator {
             rack: member.rack.clone(),
             classic_metadata: Vec::new(),
             classic_assignment: Vec::new(),
-            session_deadline_ms: self.deadlines.get(&session),
-            revocation_deadline_ms: self.deadlines.get(&revocation),
+            session_deadline_ms: self.context.deadlines.get(&session),
+            revocation_deadline_ms: self.context.deadlines.get(&revocation),
         }
-    }
-
-    pub(super) fn remove_member(&mut self, now: Now, remove: &RemoveMember) -> Result<(), Failure> {
-        let RemoveMember { group: name, member } = remove;
-        if self.is_classic(name) {
-            return self.remove_classic_member(now, name, member);
-        }
-        let group = self.state.group(name).ok_or_else(|| unknown_group(name))?;
-        let id = match member {
-            MemberName::Id(id) => group.members.contains_key(id).then_some(id.as_str()),
-            MemberName::Instance(instance) => group.member_of_instance(instance),
-        };
-        let requested = match member {
-            MemberName::Id(name) | MemberName::Instance(name) => name,
-        };
-        let id = id.ok_or_else(|| unknown_member(name, requested))?.to_owned();
-        self.remove(now, name, &id, RemovalReason::Kicked);
-        self.members_left(now, name);
-        Ok(())
     }
 
     fn protocol_type(&self, name: &str) -> String {
-        if let Some(of_members) = self.classic_protocol_type(name) {
-            return of_members;
+        if let Some(of_members) = self.context.classic(name).and_then(ClassicGroup::protocol_type) {
+            return of_members.to_owned();
         }
-        let has_had_members = self.state.group(name).is_some_and(|group| group.epochs.is_some());
+        let has_had_members =
+            self.context.state.group(name).is_some_and(|group| group.epochs.is_some());
         if has_had_members { CONSUMER.to_owned() } else { String::new() }
     }
 
     fn group_state(&self, name: &str) -> GroupState {
-        if let Some(state) = self.classic_state(name) {
-            return state;
+        if let Some(classic) = self.context.classic(name) {
+            return classic.state();
         }
-        let Some(group) = self.state.group(name) else { return GroupState::Empty };
+        let Some(group) = self.context.state.group(name) else { return GroupState::Empty };
         if group.members.is_empty() {
             return GroupState::Empty;
         }

@@ -1,23 +1,41 @@
-//! Fetches and deletes committed offsets, and deletes groups.
+//! Committed offsets. This file fetches and deletes them, and deletes groups. Commits, resets and
+//! expiry have their own files.
+
+mod commit;
+mod expire;
+mod seek;
+mod transactional;
 
 use tidemark_protocol::{ErrorCode, Failure, TopicId, TopicPartition};
 
+use self::commit::CommitKind;
+pub(super) use self::transactional::Guards;
 use super::{
-    GroupCoordinator, GroupEffect, check_group_name,
-    classic::illegal_generation,
-    commit::CommitKind,
+    GroupEffect, check_group_name,
+    classic::{ClassicMembership, illegal_generation},
+    context::Context,
     record::Change,
     request::{CommittedOffset, DeleteOffsets, FetchOffsets, FetchedOffset},
     state::{Committed, Group},
     unknown_group, unknown_member,
 };
 
-impl GroupCoordinator {
+/// Commits, fetches, resets and expires the offsets of groups of either protocol.
+pub(super) struct OffsetManager<'a> {
+    context: &'a mut Context,
+    guards: &'a mut Guards,
+}
+
+impl<'a> OffsetManager<'a> {
+    pub(super) fn new(context: &'a mut Context, guards: &'a mut Guards) -> Self {
+        Self { context, guards }
+    }
+
     pub(super) fn fetch_offsets(
         &self,
         fetch: &FetchOffsets,
     ) -> Result<Vec<FetchedOffset>, Failure> {
-        let group = self.state.group(&fetch.group);
+        let group = self.context.state.group(&fetch.group);
         if let Some((member, epoch)) = &fetch.member {
             self.check_reader(&fetch.group, member, *epoch)?;
         }
@@ -41,7 +59,7 @@ impl GroupCoordinator {
 
     /// Refuses a member with an outdated epoch: it might start from outdated offsets.
     fn check_reader(&self, name: &str, member: &str, epoch: i32) -> Result<(), Failure> {
-        let group = self.state.group(name).ok_or_else(|| unknown_member(name, member))?;
+        let group = self.context.state.group(name).ok_or_else(|| unknown_member(name, member))?;
         if group.epochs.is_none() {
             return self.check_classic_commit(name, member, epoch, None, CommitKind::Plain);
         }
@@ -62,7 +80,7 @@ impl GroupCoordinator {
     ) -> Result<Vec<Result<(), ErrorCode>>, Failure> {
         let name = &delete.group;
         check_group_name(name)?;
-        let group = self.state.group(name).ok_or_else(|| unknown_group(name))?;
+        let group = self.context.state.group(name).ok_or_else(|| unknown_group(name))?;
         if group.epochs.is_none() {
             self.check_empty(name)?;
         }
@@ -84,14 +102,14 @@ impl GroupCoordinator {
     pub(super) fn delete_group(&mut self, name: &str) -> Result<(), Failure> {
         // Members of a first generation that is not complete are not in the log yet.
         self.check_empty(name)?;
-        self.state.group(name).ok_or_else(|| unknown_group(name))?;
+        self.context.state.group(name).ok_or_else(|| unknown_group(name))?;
         self.erase_group(name);
         Ok(())
     }
 
     /// Writes tombstones for everything that the log has of a group without members.
     pub(super) fn erase_group(&mut self, name: &str) {
-        let group = self.state.group(name).expect("the caller found it");
+        let group = self.context.state.group(name).expect("the caller found it");
         let partitions: Vec<_> =
             group.offsets.keys().chain(group.pending.keys()).copied().collect();
         let seeks: Vec<u64> = group.seeks.keys().copied().collect();
@@ -101,52 +119,53 @@ impl GroupCoordinator {
             self.drop_offset(name, partition);
         }
         for id in seeks {
-            self.write(Change::Seek(name.to_owned(), id, None));
+            self.context.write(Change::Seek(name.to_owned(), id, None));
         }
         if has_topics {
-            self.write(Change::Topics(name.to_owned(), None));
+            self.context.write(Change::Topics(name.to_owned(), None));
         }
         if has_epochs {
-            self.write(Change::Epochs(name.to_owned(), None));
+            self.context.write(Change::Epochs(name.to_owned(), None));
         }
         if has_classic {
-            self.end_classic(name);
+            ClassicMembership::new(self.context).end(name);
         }
-        self.soft_state.remove(name);
+        self.context.soft_state.remove(name);
     }
 
     /// Removes a committed offset, and the pending ones that would replace it.
     pub(super) fn drop_offset(&mut self, name: &str, partition: TopicPartition) {
-        let Some(group) = self.state.group(name) else { return };
+        let Some(group) = self.context.state.group(name) else { return };
         let has_offset = group.offsets.contains_key(&partition);
         let pending = group.pending.get(&partition).into_iter().flatten();
         let producers: Vec<_> = pending.map(|(id, _)| *id).collect();
         if has_offset {
-            self.write(Change::Offset(name.to_owned(), partition, None));
+            self.context.write(Change::Offset(name.to_owned(), partition, None));
         }
         for producer_id in producers {
-            self.write(Change::Pending(name.to_owned(), producer_id, partition, None));
+            self.context.write(Change::Pending(name.to_owned(), producer_id, partition, None));
         }
     }
 
     pub(super) fn drop_offsets_of_deleted_topics(&mut self) {
         let mut deleted: Vec<(String, TopicPartition)> = Vec::new();
-        for (name, group) in self.state.groups() {
+        for (name, group) in self.context.state.groups() {
             let partitions = group.offsets.keys().chain(group.pending.keys());
-            let of_deleted = partitions.filter(|one| self.topics.get(one.topic_id).is_none());
+            let of_deleted =
+                partitions.filter(|one| self.context.topics.get(one.topic_id).is_none());
             deleted.extend(of_deleted.map(|one| (name.to_owned(), *one)));
         }
         let mut reported = None;
         for (group, partition) in deleted {
-            if self.out.is_full() {
-                self.schedule_backlog();
+            if self.context.out.is_full() {
+                self.context.schedule_backlog();
                 return;
             }
             self.drop_offset(&group, partition);
             let topic_id = partition.topic_id;
             if reported != Some((group.clone(), topic_id)) {
                 reported = Some((group.clone(), topic_id));
-                self.effect(GroupEffect::OffsetsDropped { group, topic_id });
+                self.context.effect(GroupEffect::OffsetsDropped { group, topic_id });
             }
         }
     }

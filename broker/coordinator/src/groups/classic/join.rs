@@ -2,57 +2,56 @@
 
 use tidemark_protocol::{ErrorCode, Failure};
 
-use super::{ActiveMember, ClassicGroup, Phase};
+use super::{ActiveMember, ClassicGroup, ClassicMembership, Phase};
 use crate::{
     decision::{Now, Token},
     groups::{
-        GroupCoordinator, Outcome, Timer, check_group_name, check_instance, check_name,
+        Outcome, Timer, check_group_name, check_instance, check_name,
         request::{GroupResponse, JoinGroup, JoinedGroup, JoinedMember},
         unknown_member,
     },
     limits::{CLASSIC_MEMBER_BYTES_MAX, CLASSIC_PROTOCOLS_MAX},
 };
 
-impl GroupCoordinator {
+impl ClassicMembership<'_> {
     pub(in crate::groups) fn join_group(
         &mut self,
         now: Now,
         token: Token,
         join: JoinGroup,
     ) -> Outcome {
-        self.check_join(&join)?;
-        if self.is_mixed(&join.group) {
-            return self.join_mixed(now, token, join);
-        }
         self.check_protocols(&join)?;
         let name = join.group.clone();
         let is_member = |classic: &ClassicGroup| classic.members.contains_key(&join.member);
-        if self.classic(&name).is_some_and(is_member) {
+        if self.context.classic(&name).is_some_and(is_member) {
             return self.rejoin(now, token, join);
         }
         if let Some(holder) = self.check_new_member(&join)? {
-            self.begin_classic(&name);
+            self.begin(&name);
             return Ok(self.replace_static_member(now, token, &holder, join));
         }
-        self.begin_classic(&name);
+        self.begin(&name);
         if join.member.is_empty() && join.require_known_member && join.instance.is_none() {
             return Ok(Some(self.issue_member_id(now, &join)));
         }
         let id = if join.member.is_empty() { join.new_member.clone() } else { join.member.clone() };
-        self.deadlines.cancel(&Timer::PendingJoin { group: name.clone(), member: id.clone() });
-        let classic = self.classic_mut(&name);
+        self.context
+            .deadlines
+            .cancel(&Timer::PendingJoin { group: name.clone(), member: id.clone() });
+        let classic = self.context.classic_mut(&name);
         classic.pending_joins.remove(&id);
         classic.protocol_type = Some(join.protocol_type.clone());
         classic.members.insert(id.clone(), active_member(join, Some(token)));
         if let Phase::Preparing { has_grown, .. } = &mut classic.phase {
             *has_grown = true;
         }
-        self.renew_classic_session(now, &name, &id);
+        self.context.renew_classic_session(now, &name, &id);
         self.rebalance(now, &name);
         Ok(None)
     }
 
-    fn check_join(&self, join: &JoinGroup) -> Result<(), Failure> {
+    /// Rejects what is invalid in any state of the group.
+    pub(in crate::groups) fn check_join(&self, join: &JoinGroup) -> Result<(), Failure> {
         let refuse = |message: String| Err(Failure::new(ErrorCode::InvalidRequest, message));
         check_group_name(&join.group)?;
         check_name(
@@ -70,11 +69,11 @@ impl GroupCoordinator {
                 check_name(what, name)?;
             }
         }
-        let (least_ms, most_ms) = self.config.classic_session_timeout_ms;
+        let (least_ms, most_ms) = self.context.config.classic_session_timeout_ms;
         if !(least_ms..=most_ms).contains(&join.session_timeout_ms) {
             return refuse(format!("the session timeout must be {least_ms} to {most_ms} ms"));
         }
-        let limit_ms = self.config.rebalance_timeout_ms_max;
+        let limit_ms = self.context.config.rebalance_timeout_ms_max;
         if !(1..=limit_ms).contains(&join.rebalance_timeout_ms) {
             return refuse(format!("the rebalance timeout must be 1 to {limit_ms} ms"));
         }
@@ -96,7 +95,7 @@ impl GroupCoordinator {
     /// The member must have the group's protocol type, and a protocol that all other members
     /// support.
     fn check_protocols(&self, join: &JoinGroup) -> Result<(), Failure> {
-        let Some(classic) = self.classic(&join.group) else { return Ok(()) };
+        let Some(classic) = self.context.classic(&join.group) else { return Ok(()) };
         let others = || {
             let is_other = |id: &str, active: &ActiveMember| {
                 id != join.member && (join.instance.is_none() || active.instance != join.instance)
@@ -123,7 +122,7 @@ impl GroupCoordinator {
     /// Checks whether a new member may join. Returns the static member that it replaces, if any.
     fn check_new_member(&self, join: &JoinGroup) -> Result<Option<String>, Failure> {
         let JoinGroup { group: name, member, instance, .. } = join;
-        let classic = self.classic(name);
+        let classic = self.context.classic(name);
         if member.is_empty() && classic.is_some_and(|c| c.members.contains_key(&join.new_member)) {
             let message = "the id for the new member is already in use".to_owned();
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
@@ -141,10 +140,10 @@ impl GroupCoordinator {
         if !member.is_empty() && !has_issued_id {
             return Err(unknown_member(name, member));
         }
-        self.check_group_count(name)?;
+        self.context.check_group_count(name)?;
         let pending_joins = classic.map_or(0, |classic| classic.pending_joins.len());
-        let expected = self.member_count(name) + pending_joins - usize::from(has_issued_id);
-        if expected >= self.config.members_max {
+        let expected = self.context.member_count(name) + pending_joins - usize::from(has_issued_id);
+        if expected >= self.context.config.members_max {
             let message = format!("group {name:?} accepts no more members");
             return Err(Failure::new(ErrorCode::GroupFull, message));
         }
@@ -153,16 +152,16 @@ impl GroupCoordinator {
 
     fn issue_member_id(&mut self, now: Now, join: &JoinGroup) -> GroupResponse {
         let member = join.new_member.clone();
-        self.classic_mut(&join.group).pending_joins.insert(member.clone());
+        self.context.classic_mut(&join.group).pending_joins.insert(member.clone());
         let timer = Timer::PendingJoin { group: join.group.clone(), member: member.clone() };
-        self.deadlines.set(timer, now.mono_ms + u64::from(join.session_timeout_ms));
+        self.context.deadlines.set(timer, now.mono_ms + u64::from(join.session_timeout_ms));
         GroupResponse::MemberIdRequired { member }
     }
 
     /// An existing member joins: for a new generation, or because its last response got lost.
     fn rejoin(&mut self, now: Now, token: Token, join: JoinGroup) -> Outcome {
         let (name, id) = (join.group.clone(), join.member.clone());
-        let classic = self.classic(&name).expect("the caller found it");
+        let classic = self.context.classic(&name).expect("the caller found it");
         let active = classic.require(&name, &id, join.instance.as_deref())?;
         let is_same = active.protocols == join.protocols
             || classic.protocol.as_deref().is_some_and(|protocol| {
@@ -172,15 +171,15 @@ impl GroupCoordinator {
                     && active.protocols.len() == 1
             });
         let is_leader = classic.leader.as_deref() == Some(&id);
-        self.renew_classic_session(now, &name, &id);
-        let repeats_response = match self.classic_mut(&name).phase {
+        self.context.renew_classic_session(now, &name, &id);
+        let repeats_response = match self.context.classic_mut(&name).phase {
             Phase::Completing => is_same,
             // A leader rejoins to assign again.
             Phase::Stable => is_same && !is_leader,
             Phase::Empty | Phase::Preparing { .. } => false,
         };
         if repeats_response {
-            let classic = self.classic_mut(&name);
+            let classic = self.context.classic_mut(&name);
             return Ok(Some(GroupResponse::JoinGroup(classic.join_response(&id))));
         }
         self.update_member(&id, join, token);
@@ -190,14 +189,15 @@ impl GroupCoordinator {
 
     fn update_member(&mut self, id: &str, join: JoinGroup, token: Token) {
         let name = join.group.clone();
-        let active = self.classic_mut(&name).members.get_mut(id).expect("the caller found it");
+        let active =
+            self.context.classic_mut(&name).members.get_mut(id).expect("the caller found it");
         active.protocols = join.protocols;
         active.session_timeout_ms = join.session_timeout_ms;
         active.rebalance_timeout_ms = join.rebalance_timeout_ms;
         // The new request replaces the one that the member gave up.
         if let Some(before) = active.join.replace(token) {
             let message = "a newer request of the member replaced this one".to_owned();
-            self.reply(before, Err(Failure::new(ErrorCode::StaleRequest, message)));
+            self.context.reply(before, Err(Failure::new(ErrorCode::StaleRequest, message)));
         }
     }
 
@@ -211,9 +211,11 @@ impl GroupCoordinator {
         join: JoinGroup,
     ) -> Option<GroupResponse> {
         let (name, id) = (join.group.clone(), join.new_member.clone());
-        self.deadlines.cancel(&Timer::Session { group: name.clone(), member: old.to_owned() });
+        self.context
+            .deadlines
+            .cancel(&Timer::Session { group: name.clone(), member: old.to_owned() });
         self.fence_waiting_requests(&name, old);
-        let classic = self.classic_mut(&name);
+        let classic = self.context.classic_mut(&name);
         let before = classic.members.remove(old).expect("the caller found it");
         classic.pending_syncs.remove(old);
         if classic.leader.as_deref() == Some(old) {
@@ -227,27 +229,28 @@ impl GroupCoordinator {
         let keeps_protocol =
             has_same_metadata && classic.select_protocol().as_deref() == Some(&protocol);
         let is_stable = classic.phase == Phase::Stable;
-        self.renew_classic_session(now, &name, &id);
+        self.context.renew_classic_session(now, &name, &id);
         if is_stable && keeps_protocol {
             self.write_generation(&name);
-            let mut joined = self.classic_mut(&name).join_response(&id);
+            let mut joined = self.context.classic_mut(&name).join_response(&id);
             joined.skip_assignment = joined.leader == joined.member;
             joined.previous_leader = joined.skip_assignment.then(|| old.to_owned());
             return Some(GroupResponse::JoinGroup(joined));
         }
-        let active = self.classic_mut(&name).members.get_mut(&id).expect("inserted above");
+        let active = self.context.classic_mut(&name).members.get_mut(&id).expect("inserted above");
         active.join = Some(token);
         self.rebalance(now, &name);
         None
     }
 
     fn fence_waiting_requests(&mut self, name: &str, member: &str) {
-        let active = self.classic_mut(name).members.get_mut(member).expect("the caller found it");
+        let active =
+            self.context.classic_mut(name).members.get_mut(member).expect("the caller found it");
         let waiting: Vec<Token> =
             active.join.take().into_iter().chain(active.sync.take()).collect();
         for token in waiting {
             let message = "another process has taken over this instance".to_owned();
-            self.reply(token, Err(Failure::new(ErrorCode::FencedInstance, message)));
+            self.context.reply(token, Err(Failure::new(ErrorCode::FencedInstance, message)));
         }
     }
 }

@@ -2,32 +2,28 @@
 
 use tidemark_protocol::{ErrorCode, Failure, messages::RemovalReason};
 
-use super::rebalance_in_progress;
+use super::{ClassicMembership, rebalance_in_progress};
 use crate::{
     decision::Now,
     groups::{
-        GroupCoordinator, Timer, check_group_name,
+        Timer,
         request::{ClassicHeartbeat, LeaveGroup, LeavingMember, MemberName},
         unknown_group, unknown_member,
     },
 };
 
-impl GroupCoordinator {
-    pub(in crate::groups) fn classic_heartbeat(
+impl ClassicMembership<'_> {
+    pub(in crate::groups) fn heartbeat(
         &mut self,
         now: Now,
         heartbeat: &ClassicHeartbeat,
     ) -> Result<(), Failure> {
         let ClassicHeartbeat { group: name, member, instance, generation } = heartbeat;
-        check_group_name(name)?;
-        if self.is_mixed(name) {
-            return self.heartbeat_mixed(now, heartbeat);
-        }
-        let classic = self.classic(name).ok_or_else(|| unknown_member(name, member))?;
+        let classic = self.context.classic(name).ok_or_else(|| unknown_member(name, member))?;
         classic.require(name, member, instance.as_deref())?;
         classic.require_generation(*generation)?;
         let is_preparing = classic.is_preparing();
-        self.renew_classic_session(now, name, member);
+        self.context.renew_classic_session(now, name, member);
         if is_preparing { Err(rebalance_in_progress(name)) } else { Ok(()) }
     }
 
@@ -35,23 +31,19 @@ impl GroupCoordinator {
         &mut self,
         now: Now,
         leave: &LeaveGroup,
-    ) -> Result<Vec<Result<(), ErrorCode>>, Failure> {
+    ) -> Vec<Result<(), ErrorCode>> {
         let name = &leave.group;
-        check_group_name(name)?;
-        if !self.is_classic(name) {
-            return Ok(self.leave_mixed(now, leave));
-        }
-        let members_before = self.member_count(name);
+        let members_before = self.context.member_count(name);
         let results =
             leave.members.iter().map(|one| self.leave_member(now, name, one)).collect::<Vec<_>>();
-        if self.member_count(name) < members_before {
+        if self.context.member_count(name) < members_before {
             self.rebalance(now, name);
         } else if !self.drop_if_unused(name) {
             // No member left, only an issued id was returned. The group may have waited for nothing
             // else.
             self.complete_if_all_joined(now, name);
         }
-        Ok(results)
+        results
     }
 
     fn leave_member(
@@ -61,10 +53,10 @@ impl GroupCoordinator {
         leaving: &LeavingMember,
     ) -> Result<(), ErrorCode> {
         let LeavingMember { member, instance } = leaving;
-        let classic = self.classic_mut(name);
+        let classic = self.context.classic_mut(name);
         if classic.pending_joins.remove(member) {
             let timer = Timer::PendingJoin { group: name.to_owned(), member: member.clone() };
-            self.deadlines.cancel(&timer);
+            self.context.deadlines.cancel(&timer);
             return Ok(());
         }
         let holder = instance.as_deref().and_then(|instance| classic.member_of_instance(instance));
@@ -73,13 +65,13 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    pub(in crate::groups) fn remove_classic_member(
+    pub(in crate::groups) fn remove_member(
         &mut self,
         now: Now,
         name: &str,
         member: &MemberName,
     ) -> Result<(), Failure> {
-        let classic = self.classic(name).ok_or_else(|| unknown_group(name))?;
+        let classic = self.context.classic(name).ok_or_else(|| unknown_group(name))?;
         let (requested, id) = match member {
             MemberName::Id(id) => (id, classic.members.contains_key(id).then(|| id.clone())),
             MemberName::Instance(instance) => {

@@ -2,23 +2,23 @@
 
 use tidemark_protocol::messages::RemovalReason;
 
-use super::{ActiveMember, ClassicGroup, Phase, rebalance_in_progress};
+use super::{ActiveMember, ClassicGroup, ClassicMembership, Phase, rebalance_in_progress};
 use crate::{
     decision::Now,
     groups::{
-        GroupCoordinator, Timer,
+        Timer,
         record::Change,
         request::{GroupResponse, Removal},
         unknown_member,
     },
 };
 
-impl GroupCoordinator {
+impl ClassicMembership<'_> {
     /// Starts a new generation unless one is being prepared. Completes it if all members have
     /// joined.
     pub(super) fn rebalance(&mut self, now: Now, name: &str) {
-        let delay_ms = self.config.initial_rebalance_delay_ms;
-        let classic = self.classic_mut(name);
+        let delay_ms = self.context.config.initial_rebalance_delay_ms;
+        let classic = self.context.classic_mut(name);
         if !matches!(classic.phase, Phase::Preparing { .. }) {
             let is_initial = classic.phase == Phase::Empty && delay_ms > 0;
             let timeout_ms = classic.rebalance_timeout_ms();
@@ -30,16 +30,18 @@ impl GroupCoordinator {
             let waiting: Vec<_> =
                 classic.members.values_mut().filter_map(|active| active.sync.take()).collect();
             for token in waiting {
-                self.reply(token, Err(rebalance_in_progress(name)));
+                self.context.reply(token, Err(rebalance_in_progress(name)));
             }
-            self.deadlines.cancel(&Timer::Sync { group: name.to_owned() });
-            self.deadlines.set(Timer::Join { group: name.to_owned() }, now.mono_ms + wait_ms);
+            self.context.deadlines.cancel(&Timer::Sync { group: name.to_owned() });
+            self.context
+                .deadlines
+                .set(Timer::Join { group: name.to_owned() }, now.mono_ms + wait_ms);
         }
         self.complete_if_all_joined(now, name);
     }
 
     pub(super) fn complete_if_all_joined(&mut self, now: Now, name: &str) {
-        let classic = self.classic_mut(name);
+        let classic = self.context.classic_mut(name);
         let Phase::Preparing { is_initial, .. } = classic.phase else { return };
         let all_joined = classic.members.values().all(|active| active.join.is_some());
         let is_empty = classic.members.is_empty();
@@ -49,8 +51,9 @@ impl GroupCoordinator {
     }
 
     pub(in crate::groups) fn join_expired(&mut self, now: Now, name: &str) {
-        let delay_ms = self.config.initial_rebalance_delay_ms;
-        let Some(classic) = self.soft_state.get_mut(name).and_then(|soft| soft.classic.as_mut())
+        let delay_ms = self.context.config.initial_rebalance_delay_ms;
+        let Some(classic) =
+            self.context.soft_state.get_mut(name).and_then(|soft| soft.classic.as_mut())
         else {
             return;
         };
@@ -60,7 +63,7 @@ impl GroupCoordinator {
             // each.
             classic.phase = Phase::Preparing { is_initial, has_grown: false, deadline_ms };
             let at_ms = deadline_ms.min(now.mono_ms + delay_ms);
-            self.deadlines.set(Timer::Join { group: name.to_owned() }, at_ms);
+            self.context.deadlines.set(Timer::Join { group: name.to_owned() }, at_ms);
             return;
         }
         self.complete_join(now, name);
@@ -70,7 +73,7 @@ impl GroupCoordinator {
     /// have not. Static ones keep their place until their session ends.
     fn complete_join(&mut self, now: Now, name: &str) {
         let is_late = |active: &ActiveMember| active.join.is_none() && active.instance.is_none();
-        let classic = self.classic_mut(name);
+        let classic = self.context.classic_mut(name);
         let late: Vec<String> = classic
             .members
             .iter()
@@ -80,7 +83,7 @@ impl GroupCoordinator {
         for member in late {
             self.drop_member(now, name, &member, RemovalReason::MissedRebalanceDeadline);
         }
-        let classic = self.classic_mut(name);
+        let classic = self.context.classic_mut(name);
         let has_joined = |id: &String| classic.members.get(id).is_some_and(|p| p.join.is_some());
         let leader = classic.leader.clone().filter(&has_joined);
         let leader = leader.or_else(|| classic.members.keys().find(|id| has_joined(id)).cloned());
@@ -88,11 +91,11 @@ impl GroupCoordinator {
             // All members are static, and none has joined. Wait for one to join or for their
             // sessions to end.
             let at_ms = now.mono_ms + classic.rebalance_timeout_ms();
-            self.deadlines.set(Timer::Join { group: name.to_owned() }, at_ms);
+            self.context.deadlines.set(Timer::Join { group: name.to_owned() }, at_ms);
             return;
         }
-        self.deadlines.cancel(&Timer::Join { group: name.to_owned() });
-        let classic = self.classic_mut(name);
+        self.context.deadlines.cancel(&Timer::Join { group: name.to_owned() });
+        let classic = self.context.classic_mut(name);
         classic.generation = next_generation(classic.generation);
         classic.leader = leader;
         classic.protocol = classic.select_protocol();
@@ -107,7 +110,7 @@ impl GroupCoordinator {
 
     /// Sends the new generation to its members, and waits for their `SyncGroup`.
     fn send_join_responses(&mut self, now: Now, name: &str) {
-        let classic = self.classic_mut(name);
+        let classic = self.context.classic_mut(name);
         let mut waiting = Vec::new();
         for (id, active) in &mut classic.members {
             active.assignment.clear();
@@ -118,18 +121,21 @@ impl GroupCoordinator {
         classic.pending_syncs = waiting.iter().map(|(id, _)| id.clone()).collect();
         let timeout_ms = classic.rebalance_timeout_ms();
         for (id, token) in waiting {
-            let joined = self.classic_mut(name).join_response(&id);
-            self.reply(token, Ok(GroupResponse::JoinGroup(joined)));
-            self.renew_classic_session(now, name, &id);
+            let joined = self.context.classic_mut(name).join_response(&id);
+            self.context.reply(token, Ok(GroupResponse::JoinGroup(joined)));
+            self.context.renew_classic_session(now, name, &id);
         }
-        self.deadlines.set(Timer::Sync { group: name.to_owned() }, now.mono_ms + timeout_ms);
+        self.context
+            .deadlines
+            .set(Timer::Sync { group: name.to_owned() }, now.mono_ms + timeout_ms);
     }
 
     pub(in crate::groups) fn sync_expired(&mut self, now: Now, name: &str) {
-        if !self.is_classic(name) {
+        if !self.context.is_classic(name) {
             return;
         }
-        let late: Vec<String> = self.classic_mut(name).pending_syncs.iter().cloned().collect();
+        let late: Vec<String> =
+            self.context.classic_mut(name).pending_syncs.iter().cloned().collect();
         for member in &late {
             self.drop_member(now, name, member, RemovalReason::MissedRebalanceDeadline);
         }
@@ -139,10 +145,10 @@ impl GroupCoordinator {
     }
 
     pub(in crate::groups) fn pending_join_expired(&mut self, now: Now, name: &str, member: &str) {
-        if !self.is_classic(name) {
+        if !self.context.is_classic(name) {
             return;
         }
-        self.classic_mut(name).pending_joins.remove(member);
+        self.context.classic_mut(name).pending_joins.remove(member);
         if !self.drop_if_unused(name) {
             self.complete_if_all_joined(now, name);
         }
@@ -150,26 +156,21 @@ impl GroupCoordinator {
 
     /// Removes a group that never had a member, once no issued id is left. Returns whether it did.
     pub(super) fn drop_if_unused(&mut self, name: &str) -> bool {
-        let classic = self.classic_mut(name);
+        let classic = self.context.classic_mut(name);
         let is_unused = classic.phase == Phase::Empty && classic.pending_joins.is_empty();
-        let is_unused = is_unused && self.state.group(name).is_none();
+        let is_unused = is_unused && self.context.state.group(name).is_none();
         if is_unused {
-            self.soft_state.remove(name);
+            self.context.soft_state.remove(name);
         }
         is_unused
     }
 
-    pub(in crate::groups) fn classic_session_expired(
-        &mut self,
-        now: Now,
-        name: &str,
-        member: &str,
-    ) {
-        let active = self.classic(name).and_then(|classic| classic.members.get(member));
+    pub(in crate::groups) fn session_expired(&mut self, now: Now, name: &str, member: &str) {
+        let active = self.context.classic(name).and_then(|classic| classic.members.get(member));
         let Some(active) = active else { return };
         if active.join.is_some() || active.sync.is_some() {
             // A member cannot send heartbeats while it waits for a response.
-            self.renew_classic_session(now, name, member);
+            self.context.renew_classic_session(now, name, member);
             return;
         }
         self.drop_member(now, name, member, RemovalReason::SessionTimedOut);
@@ -179,15 +180,15 @@ impl GroupCoordinator {
     /// Removes a member from the group. The caller starts a new generation if one is needed.
     pub(super) fn drop_member(&mut self, now: Now, name: &str, id: &str, reason: RemovalReason) {
         let timer = Timer::Session { group: name.to_owned(), member: id.to_owned() };
-        self.deadlines.cancel(&timer);
-        let classic = self.classic_mut(name);
+        self.context.deadlines.cancel(&timer);
+        let classic = self.context.classic_mut(name);
         classic.pending_syncs.remove(id);
         if classic.leader.as_deref() == Some(id) {
             classic.leader = None;
         }
         let Some(active) = classic.members.remove(id) else { return };
         for token in active.join.into_iter().chain(active.sync) {
-            self.reply(token, Err(unknown_member(name, id)));
+            self.context.reply(token, Err(unknown_member(name, id)));
         }
         let removal = Removal {
             member: id.to_owned(),
@@ -197,12 +198,12 @@ impl GroupCoordinator {
             reason,
             at_ms: now.wall_ms,
         };
-        self.push_removal(name, removal);
+        self.context.push_removal(name, removal);
     }
 
     pub(super) fn write_generation(&mut self, name: &str) {
-        let generation = self.classic_mut(name).to_record();
-        self.write(Change::Classic(name.to_owned(), Some(generation)));
+        let generation = self.context.classic_mut(name).to_record();
+        self.context.write(Change::Classic(name.to_owned(), Some(generation)));
     }
 }
 

@@ -4,30 +4,26 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{ErrorCode, Failure};
 
-use super::{ActiveMember, ClassicGroup, Phase, rebalance_in_progress};
+use super::{ActiveMember, ClassicGroup, ClassicMembership, Phase, rebalance_in_progress};
 use crate::{
     decision::{Now, Token},
     groups::{
-        GroupCoordinator, Outcome, Timer, check_group_name,
+        Outcome, Timer,
         request::{GroupResponse, SyncGroup, SyncedGroup},
         unknown_member,
     },
     limits::CLASSIC_GROUP_BYTES_MAX,
 };
 
-impl GroupCoordinator {
+impl ClassicMembership<'_> {
     pub(in crate::groups) fn sync_group(
         &mut self,
         now: Now,
         token: Token,
         sync: SyncGroup,
     ) -> Outcome {
-        check_group_name(&sync.group)?;
-        if self.is_mixed(&sync.group) {
-            return self.sync_mixed(now, &sync);
-        }
         let (name, id) = (sync.group.clone(), sync.member.clone());
-        let classic = self.classic(&name).ok_or_else(|| unknown_member(&name, &id))?;
+        let classic = self.context.classic(&name).ok_or_else(|| unknown_member(&name, &id))?;
         classic.require(&name, &id, sync.instance.as_deref())?;
         classic.require_generation(sync.generation)?;
         classic.check_protocol(&sync)?;
@@ -38,8 +34,8 @@ impl GroupCoordinator {
         if assigns {
             classic.check_size(&sync.assignments)?;
         }
-        self.renew_classic_session(now, &name, &id);
-        let classic = self.classic_mut(&name);
+        self.context.renew_classic_session(now, &name, &id);
+        let classic = self.context.classic_mut(&name);
         classic.pending_syncs.remove(&id);
         if classic.phase == Phase::Stable {
             let synced = classic.sync_response(&id);
@@ -49,7 +45,7 @@ impl GroupCoordinator {
         let active = classic.members.get_mut(&id).expect("it was found above");
         if let Some(before) = active.sync.replace(token) {
             let message = "a newer request of the member replaced this one".to_owned();
-            self.reply(before, Err(Failure::new(ErrorCode::StaleRequest, message)));
+            self.context.reply(before, Err(Failure::new(ErrorCode::StaleRequest, message)));
         }
         if assigns {
             self.assign(now, &name, sync.assignments);
@@ -58,7 +54,7 @@ impl GroupCoordinator {
     }
 
     fn assign(&mut self, now: Now, name: &str, mut assignments: BTreeMap<String, Vec<u8>>) {
-        let classic = self.classic_mut(name);
+        let classic = self.context.classic_mut(name);
         classic.phase = Phase::Stable;
         let mut waiting = Vec::new();
         for (id, active) in &mut classic.members {
@@ -67,17 +63,17 @@ impl GroupCoordinator {
         }
         self.write_generation(name);
         for (id, token) in waiting {
-            let synced = self.classic_mut(name).sync_response(&id);
-            self.reply(token, Ok(GroupResponse::SyncGroup(synced)));
-            self.renew_classic_session(now, name, &id);
+            let synced = self.context.classic_mut(name).sync_response(&id);
+            self.context.reply(token, Ok(GroupResponse::SyncGroup(synced)));
+            self.context.renew_classic_session(now, name, &id);
         }
         self.end_sync(name);
     }
 
     /// Stops the timer when all members have sent `SyncGroup`.
     fn end_sync(&mut self, name: &str) {
-        if self.classic_mut(name).pending_syncs.is_empty() {
-            self.deadlines.cancel(&Timer::Sync { group: name.to_owned() });
+        if self.context.classic_mut(name).pending_syncs.is_empty() {
+            self.context.deadlines.cancel(&Timer::Sync { group: name.to_owned() });
         }
     }
 }

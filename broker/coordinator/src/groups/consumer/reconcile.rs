@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use tidemark_protocol::TopicPartition;
 
-use super::record::{Current, MemberState};
+use crate::groups::record::{Current, MemberState};
 
 /// The target of one member, and its epoch.
 #[derive(Clone, Copy, Debug)]

@@ -1,26 +1,29 @@
 //! The lifecycle of members of groups with server-side assignment: sessions, replacement, removal.
 //! Other files decide when each happens.
 
-use tidemark_protocol::messages::RemovalReason;
+use tidemark_protocol::{Failure, messages::RemovalReason};
 
-use super::{
-    GroupCoordinator, Timer,
-    record::{Change, Current, Member, MemberState},
-    request::{LEAVE_STATIC_EPOCH, Removal},
-    target::Cause,
+use super::ConsumerMembership;
+use crate::{
+    decision::Now,
+    groups::{
+        Timer,
+        context::Cause,
+        record::{Change, Current, Member, MemberState},
+        request::{LEAVE_STATIC_EPOCH, MemberName, Removal},
+        unknown_group, unknown_member,
+    },
 };
-use crate::decision::Now;
 
-impl GroupCoordinator {
+impl ConsumerMembership<'_> {
     /// Sets the timers of a coordinator that has just loaded its log. Sessions get half a session
     /// timeout more than usual. For that long a replaced coordinator may have answered members,
-    /// because it did not know of its successor ([`GroupCoordinator::reserve_proof`]).
-    pub(super) fn restore_timers(&mut self, now: Now) {
+    /// because it did not know of its successor (`reserve_proof`).
+    pub(in crate::groups) fn restore(&mut self, now: Now) {
         let mut sessions = Vec::new();
         let mut revocations = Vec::new();
-        let mut classic = Vec::new();
         let mut unsure = Vec::new();
-        for (name, group) in self.state.groups() {
+        for (name, group) in self.context.state.groups() {
             for (id, current) in &group.currents {
                 sessions.push((name.to_owned(), id.clone()));
                 if current.state == MemberState::Unrevoked {
@@ -30,68 +33,55 @@ impl GroupCoordinator {
                     unsure.push((name.to_owned(), id.clone()));
                 }
             }
-            if group.classic.is_some() {
-                classic.push(name.to_owned());
-            }
         }
         for (group, member) in sessions {
             let timeout_ms = self.session_timeout_ms(&group, &member);
-            self.extend_session(&group, &member, now.mono_ms + timeout_ms * 3 / 2);
+            self.context.extend_session(&group, &member, now.mono_ms + timeout_ms * 3 / 2);
         }
         for (group, member) in revocations {
             self.update_revocation_timer(now, &group, &member);
         }
-        for group in classic {
-            self.restore_classic(now, &group);
-        }
         for (group, member) in unsure {
             // Its share may have changed by a late copy of a `JoinGroup`, of which it has not heard. So it has to ask.
-            self.soft_state_mut(&group).given_up.entry(member).or_default();
+            self.context.soft_state_mut(&group).given_up.entry(member).or_default();
         }
-        self.schedule_expiry(now);
     }
 
     /// Restarts the session of a member that sent a request.
     pub(super) fn renew_session(&mut self, now: Now, group: &str, member: &str) {
         let timeout_ms = self.session_timeout_ms(group, member);
-        self.extend_session(group, member, now.mono_ms + timeout_ms);
+        self.context.extend_session(group, member, now.mono_ms + timeout_ms);
     }
 
     /// The session timeout of a member: its own if it uses the classic protocol, or the group's.
     fn session_timeout_ms(&self, group: &str, member: &str) -> u64 {
-        self.classic_session_timeout_ms(group, member).unwrap_or(self.config.session_timeout_ms)
-    }
-
-    /// Moves the end of a session to `at_ms`, never to an earlier time. Sessions are longer after a
-    /// failover, and an early request must not shorten them.
-    pub(super) fn extend_session(&mut self, group: &str, member: &str, at_ms: u64) {
-        let timer = Timer::Session { group: group.to_owned(), member: member.to_owned() };
-        let at_ms = self.deadlines.get(&timer).map_or(at_ms, |known_ms| known_ms.max(at_ms));
-        self.deadlines.set(timer, at_ms);
+        self.context
+            .classic_session_timeout_ms(group, member)
+            .unwrap_or(self.context.config.session_timeout_ms)
     }
 
     /// Starts or stops the deadline for revoking partitions. Call it only when the member's state
     /// has changed: repeated requests must not extend the deadline.
     pub(super) fn update_revocation_timer(&mut self, now: Now, group: &str, member: &str) {
         let timer = Timer::Revocation { group: group.to_owned(), member: member.to_owned() };
-        let current = self.state.group(group).and_then(|group| group.currents.get(member));
+        let current = self.context.state.group(group).and_then(|group| group.currents.get(member));
         if current.is_some_and(|current| current.state == MemberState::Unrevoked) {
             let at_ms = self.revocation_deadline_ms(now, group, member);
-            self.deadlines.set(timer, at_ms);
+            self.context.deadlines.set(timer, at_ms);
         } else {
-            self.deadlines.cancel(&timer);
+            self.context.deadlines.cancel(&timer);
         }
     }
 
     /// When a member must have done what it was asked to now.
     pub(super) fn revocation_deadline_ms(&self, now: Now, group: &str, member: &str) -> u64 {
-        let found = self.state.group(group).and_then(|group| group.members.get(member));
+        let found = self.context.state.group(group).and_then(|group| group.members.get(member));
         let timeout_ms = found.map_or(0, |member| member.rebalance_timeout_ms);
         // The member may have missed the first response that asked it, and count from a later one.
         // If it gets no response at all, it stops when its session ends. Only after both may another
         // member get its partitions.
         let session = Timer::Session { group: group.to_owned(), member: member.to_owned() };
-        let session_ends_ms = self.deadlines.get(&session).unwrap_or(0);
+        let session_ends_ms = self.context.deadlines.get(&session).unwrap_or(0);
         let timeout_of_session_ms = self.session_timeout_ms(group, member);
         session_ends_ms.max(now.mono_ms + timeout_of_session_ms) + u64::from(timeout_ms)
     }
@@ -105,14 +95,14 @@ impl GroupCoordinator {
         (old, new): (&str, &str),
         member: Member,
     ) {
-        let found = self.state.group(group).expect("the caller found the member in it");
+        let found = self.context.state.group(group).expect("the caller found the member in it");
         let target = found.targets.get(old).cloned().unwrap_or_default();
         self.drop_soft_state(group, old);
         self.record_removal(now, group, old, RemovalReason::Replaced);
         self.write_tombstones(group, old);
         let (group, new) = (group.to_owned(), new.to_owned());
-        self.write(Change::Member(group.clone(), new.clone(), Some(member)));
-        self.write(Change::Target(group, new, Some(target)));
+        self.context.write(Change::Member(group.clone(), new.clone(), Some(member)));
+        self.context.write(Change::Target(group, new, Some(target)));
     }
 
     /// A static member leaves temporarily. Its partitions are free, and it keeps its place until
@@ -121,7 +111,7 @@ impl GroupCoordinator {
         let away = Current { epoch: LEAVE_STATIC_EPOCH, ..Current::new() };
         self.cancel_revocation(group, member);
         self.release_waiting_heartbeats(group);
-        self.write(Change::Current(group.to_owned(), member.to_owned(), Some(away)));
+        self.context.write(Change::Current(group.to_owned(), member.to_owned(), Some(away)));
     }
 
     /// Removes a member with all its state. The caller updates the targets.
@@ -132,19 +122,34 @@ impl GroupCoordinator {
         self.write_tombstones(group, member);
     }
 
-    pub(super) fn session_expired(&mut self, now: Now, group: &str, member: &str) {
-        let found = self.state.group(group);
-        if found.is_some_and(|group| group.members.contains_key(member)) {
-            self.remove(now, group, member, RemovalReason::SessionTimedOut);
-            self.members_left_later(now, group);
-        } else {
-            self.classic_session_expired(now, group, member);
-        }
+    pub(in crate::groups) fn remove_member(
+        &mut self,
+        now: Now,
+        name: &str,
+        member: &MemberName,
+    ) -> Result<(), Failure> {
+        let group = self.context.state.group(name).ok_or_else(|| unknown_group(name))?;
+        let id = match member {
+            MemberName::Id(id) => group.members.contains_key(id).then_some(id.as_str()),
+            MemberName::Instance(instance) => group.member_of_instance(instance),
+        };
+        let requested = match member {
+            MemberName::Id(name) | MemberName::Instance(name) => name,
+        };
+        let id = id.ok_or_else(|| unknown_member(name, requested))?.to_owned();
+        self.remove(now, name, &id, RemovalReason::Kicked);
+        self.members_left(now, name);
+        Ok(())
     }
 
-    pub(super) fn revocation_expired(&mut self, now: Now, group: &str, member: &str) {
+    pub(in crate::groups) fn session_expired(&mut self, now: Now, group: &str, member: &str) {
+        self.remove(now, group, member, RemovalReason::SessionTimedOut);
+        self.members_left_later(now, group);
+    }
+
+    pub(in crate::groups) fn revocation_expired(&mut self, now: Now, group: &str, member: &str) {
         // The timer of a classic member runs while it has to send `JoinGroup` or `SyncGroup`.
-        let is_late = self.state.group(group).is_some_and(|group| {
+        let is_late = self.context.state.group(group).is_some_and(|group| {
             let is_classic = group.members.get(member).is_some_and(|it| it.classic.is_some());
             let current = group.currents.get(member);
             is_classic || current.is_some_and(|it| it.state == MemberState::Unrevoked)
@@ -167,44 +172,44 @@ impl GroupCoordinator {
     /// after all of them.
     fn members_left_later(&mut self, now: Now, group: &str) {
         if !self.convert_to_classic(now, group, None) {
-            self.stale_targets.insert(group.to_owned(), Cause::Members);
+            self.context.stale_targets.insert(group.to_owned(), Cause::Members);
         }
     }
 
     /// Releases the heartbeats of members that wait for partitions, because some have become free.
     pub(super) fn release_waiting_heartbeats(&mut self, group: &str) {
-        let Some(found) = self.state.group(group) else { return };
+        let Some(found) = self.context.state.group(group) else { return };
         let waiting =
             found.currents.iter().filter(|(_, current)| current.state == MemberState::Unreleased);
         let waiting: Vec<String> = waiting.map(|(id, _)| id.clone()).collect();
         for member in waiting {
-            self.release_heartbeat(group, &member);
+            self.context.release_heartbeat(group, &member);
         }
     }
 
     pub(super) fn write_tombstones(&mut self, group: &str, member: &str) {
         let (group, member) = (group.to_owned(), member.to_owned());
-        self.write(Change::Current(group.clone(), member.clone(), None));
-        self.write(Change::Target(group.clone(), member.clone(), None));
-        self.write(Change::Member(group, member, None));
+        self.context.write(Change::Current(group.clone(), member.clone(), None));
+        self.context.write(Change::Target(group.clone(), member.clone(), None));
+        self.context.write(Change::Member(group, member, None));
     }
 
     fn drop_soft_state(&mut self, group: &str, member: &str) {
-        let soft_state = self.soft_state_mut(group);
+        let soft_state = self.context.soft_state_mut(group);
         soft_state.sequences.remove(member);
         soft_state.given_up.remove(member);
         self.cancel_revocation(group, member);
         let (group, member) = (group.to_owned(), member.to_owned());
-        self.deadlines.cancel(&Timer::Session { group, member });
+        self.context.deadlines.cancel(&Timer::Session { group, member });
     }
 
     pub(super) fn cancel_revocation(&mut self, group: &str, member: &str) {
         let (group, member) = (group.to_owned(), member.to_owned());
-        self.deadlines.cancel(&Timer::Revocation { group, member });
+        self.context.deadlines.cancel(&Timer::Revocation { group, member });
     }
 
     fn record_removal(&mut self, now: Now, group: &str, id: &str, reason: RemovalReason) {
-        let Some(found) = self.state.group(group) else { return };
+        let Some(found) = self.context.state.group(group) else { return };
         let Some(member) = found.members.get(id) else { return };
         let removal = Removal {
             member: id.to_owned(),
@@ -214,6 +219,6 @@ impl GroupCoordinator {
             reason,
             at_ms: now.wall_ms,
         };
-        self.push_removal(group, removal);
+        self.context.push_removal(group, removal);
     }
 }

@@ -2,15 +2,17 @@
 
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition, messages::OffsetToCommit};
 
-use super::{
-    GroupCoordinator, check_group_name,
-    classic::illegal_generation,
-    record::{Change, Current, OffsetValue},
-    request::{CommitOffsets, Committer, NO_OFFSET},
-    state::Group,
-};
+use super::OffsetManager;
 use crate::{
     decision::Now,
+    groups::{
+        check_group_name,
+        classic::{illegal_generation, rebalance_in_progress},
+        record::{Change, Current, OffsetValue},
+        request::{CommitOffsets, Committer, NO_OFFSET},
+        state::Group,
+        unknown_member,
+    },
     limits::{GROUP_OFFSETS_MAX, OFFSET_METADATA_BYTES_MAX},
 };
 
@@ -53,8 +55,8 @@ impl Permit<'_> {
     }
 }
 
-impl GroupCoordinator {
-    pub(super) fn commit_offsets(
+impl OffsetManager<'_> {
+    pub(in crate::groups) fn commit_offsets(
         &mut self,
         now: Now,
         commit: &CommitOffsets,
@@ -78,7 +80,7 @@ impl GroupCoordinator {
             }
             let room = checked.and_then(|value| self.check_room(group, one).map(|()| value));
             results.push(room.map(|value| {
-                self.write(Change::Offset(group.clone(), one.partition, Some(value)));
+                self.context.write(Change::Offset(group.clone(), one.partition, Some(value)));
             }));
         }
         if let Some(mut reset) = reset {
@@ -100,8 +102,8 @@ impl GroupCoordinator {
         kind: CommitKind,
     ) -> Result<Permit<'_>, Failure> {
         check_group_name(name)?;
-        let group = self.state.group(name);
-        self.check_group_count(name)?;
+        let group = self.context.state.group(name);
+        self.context.check_group_count(name)?;
         if self.is_standalone(name, committer) {
             return Ok(Permit::Everything);
         }
@@ -115,7 +117,7 @@ impl GroupCoordinator {
             Committer::Member { member, epoch, instance }
             | Committer::KafkaMember { member, epoch, instance } => match group {
                 Some(found) if found.epochs.is_some() => {
-                    self.require_member(name, member, instance.as_deref())?;
+                    self.context.require_member(name, member, instance.as_deref())?;
                     let permit = member_permit(found, member, *epoch)?;
                     let is_free = matches!(committer, Committer::KafkaMember { .. });
                     Ok(if is_free { permit.widened() } else { permit })
@@ -125,6 +127,26 @@ impl GroupCoordinator {
                     .map(|()| Permit::Everything),
             },
         }
+    }
+
+    /// Refuses a commit from outside the current generation of a classic group.
+    pub(super) fn check_classic_commit(
+        &self,
+        name: &str,
+        member: &str,
+        generation: i32,
+        instance: Option<&str>,
+        kind: CommitKind,
+    ) -> Result<(), Failure> {
+        let classic = self.context.classic(name).ok_or_else(|| unknown_member(name, member))?;
+        classic.check_committer(name, member, instance, generation)?;
+        // In the next generation the partition may belong to another member. Within a transaction
+        // the commit is safe, because the next owner waits for the end of the transaction. Kafka's
+        // producers would treat this error as fatal.
+        if classic.is_completing() && kind == CommitKind::Plain {
+            return Err(rebalance_in_progress(name));
+        }
+        Ok(())
     }
 
     /// Whether a Kafka client commits for an empty group without having joined it. As in Kafka, the
@@ -137,8 +159,8 @@ impl GroupCoordinator {
     /// Refuses unless the group has no members of either protocol, including members that are
     /// joining.
     pub(super) fn check_empty(&self, name: &str) -> Result<(), Failure> {
-        let has_members = self.state.group(name).is_some_and(Group::has_members);
-        if has_members || self.has_classic_members(name) {
+        let has_members = self.context.state.group(name).is_some_and(Group::has_members);
+        if has_members || self.context.has_classic_members(name) {
             let message = format!("group {name:?} has members: stop them first");
             return Err(Failure::new(ErrorCode::GroupNotEmpty, message));
         }
@@ -151,7 +173,7 @@ impl GroupCoordinator {
         now: Now,
         commit: &OffsetToCommit,
     ) -> Result<OffsetValue, ErrorCode> {
-        if !self.topics.contains(&commit.partition) {
+        if !self.context.topics.contains(&commit.partition) {
             return Err(ErrorCode::UnknownTopicOrPartition);
         }
         if commit.metadata.len() > OFFSET_METADATA_BYTES_MAX {
@@ -167,7 +189,7 @@ impl GroupCoordinator {
     }
 
     pub(super) fn check_room(&self, name: &str, commit: &OffsetToCommit) -> Result<(), ErrorCode> {
-        let Some(group) = self.state.group(name) else { return Ok(()) };
+        let Some(group) = self.context.state.group(name) else { return Ok(()) };
         let known = group.offsets.contains_key(&commit.partition)
             || group.pending.contains_key(&commit.partition);
         let count = group.offsets.len() + group.pending.len();
@@ -177,7 +199,7 @@ impl GroupCoordinator {
     /// A commit counts as a sign of life. Kafka's clients rely on that in classic groups.
     fn renew_committer_session(&mut self, now: Now, group: &str, committer: &Committer) {
         if let Some(member) = committer.member() {
-            self.renew_classic_session(now, group, member);
+            self.context.renew_classic_session(now, group, member);
         }
     }
 }

@@ -10,16 +10,15 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition};
 
-use super::{
-    GroupCoordinator,
-    commit::CommitKind,
-    record::{Change, OffsetValue, ProducerFence},
-    request::{CommitTransactionalOffsets, EndTransaction, NO_OFFSET, Verification},
-    state::Committed,
-};
+use super::{OffsetManager, commit::CommitKind};
 use crate::{
     ProducerEpoch, ProducerId,
     decision::Now,
+    groups::{
+        record::{Change, OffsetValue, ProducerFence},
+        request::{CommitTransactionalOffsets, EndTransaction, NO_OFFSET, Verification},
+        state::Committed,
+    },
     limits::{METADATA_BYTES_MAX, TRANSACTION_OFFSETS_MAX},
 };
 
@@ -27,7 +26,7 @@ use crate::{
 /// with it. A late response of the transaction coordinator therefore admits nothing into the next
 /// one.
 #[derive(Debug, Default)]
-pub(super) struct Guards {
+pub(in crate::groups) struct Guards {
     last: u64,
     by_producer: BTreeMap<ProducerId, (ProducerEpoch, u64)>,
 }
@@ -35,14 +34,13 @@ pub(super) struct Guards {
 /// Most verifications at once. Beyond that all are dropped, and their requests must verify again.
 const GUARDS_MAX: usize = 10_000;
 
-impl GroupCoordinator {
-    /// Must be called before transactional offsets are committed.
-    pub fn begin_verification(
+impl OffsetManager<'_> {
+    pub(in crate::groups) fn begin_verification(
         &mut self,
         producer_id: ProducerId,
         producer_epoch: ProducerEpoch,
     ) -> Verification {
-        let fence = self.state.producer(producer_id);
+        let fence = self.context.state.producer(producer_id);
         let is_open = fence.is_some_and(|fence| fence.is_open && fence.epoch == producer_epoch);
         if is_open {
             return Verification::NotNeeded;
@@ -59,7 +57,7 @@ impl GroupCoordinator {
         Verification::Needed { guard: known.1 }
     }
 
-    pub(super) fn commit_transactional_offsets(
+    pub(in crate::groups) fn commit_transactional_offsets(
         &mut self,
         now: Now,
         commit: &CommitTransactionalOffsets,
@@ -77,7 +75,7 @@ impl GroupCoordinator {
             })
             .collect();
         self.guards.by_producer.remove(producer_id);
-        let before = self.state.producer(*producer_id);
+        let before = self.context.state.producer(*producer_id);
         if !before.is_some_and(|fence| fence.is_open && fence.epoch == *producer_epoch) {
             let fence = ProducerFence {
                 epoch: *producer_epoch,
@@ -85,14 +83,14 @@ impl GroupCoordinator {
                 is_open: true,
                 updated_ms: now.wall_ms,
             };
-            self.write(Change::Producer(*producer_id, Some(fence)));
+            self.context.write(Change::Producer(*producer_id, Some(fence)));
         }
         let mut results = Vec::with_capacity(commit.offsets.len());
         for (one, checked) in commit.offsets.iter().zip(checked) {
             let room = checked.and_then(|value| self.check_room(group, one).map(|()| value));
             results.push(room.map(|value| {
                 let (group, id) = (group.clone(), *producer_id);
-                self.write(Change::Pending(group, id, one.partition, Some(value)));
+                self.context.write(Change::Pending(group, id, one.partition, Some(value)));
             }));
         }
         Ok(results)
@@ -102,8 +100,8 @@ impl GroupCoordinator {
     fn check_pending(&self, commit: &CommitTransactionalOffsets) -> Result<(), Failure> {
         let mut count = commit.offsets.len();
         let mut bytes: usize = commit.offsets.iter().map(|one| one.metadata.len()).sum();
-        for (group, partition) in self.state.pending_of(commit.producer_id) {
-            let group = self.state.group(&group).expect("the index says so");
+        for (group, partition) in self.context.state.pending_of(commit.producer_id) {
+            let group = self.context.state.group(&group).expect("the index says so");
             count += 1;
             bytes += group.pending[&partition][&commit.producer_id].value.metadata.len();
         }
@@ -123,7 +121,7 @@ impl GroupCoordinator {
             let message = "a transactional commit needs a producer id and an epoch".to_owned();
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
-        let fence = self.state.producer(id);
+        let fence = self.context.state.producer(id);
         if let Some(fence) = fence.filter(|fence| epoch < fence.epoch) {
             let message = format!("producer {id} is at epoch {}, not {epoch}", fence.epoch);
             return Err(Failure::new(ErrorCode::InvalidProducerEpoch, message));
@@ -146,9 +144,13 @@ impl GroupCoordinator {
         Err(Failure::new(ErrorCode::TransactionUnverified, message))
     }
 
-    pub(super) fn end_transaction(&mut self, now: Now, end: EndTransaction) -> Result<(), Failure> {
+    pub(in crate::groups) fn end_transaction(
+        &mut self,
+        now: Now,
+        end: EndTransaction,
+    ) -> Result<(), Failure> {
         let id = end.producer_id;
-        let fence = self.state.producer(id).copied();
+        let fence = self.context.state.producer(id).copied();
         if let Some(fence) = fence {
             check_marker(&end, &fence)?;
             // The transaction coordinator repeats an end whose response got lost.
@@ -157,12 +159,12 @@ impl GroupCoordinator {
             }
         }
         self.guards.by_producer.remove(&id);
-        for (group, partition) in self.state.pending_of(id) {
-            let found = self.state.group(&group).expect("the index says so");
+        for (group, partition) in self.context.state.pending_of(id) {
+            let found = self.context.state.group(&group).expect("the index says so");
             let pending = found.pending[&partition][&id].clone();
             let replaces =
                 end.commit && replaces(&pending, found.offsets.get(&partition).map(AsRef::as_ref));
-            self.write(Change::Pending(group.clone(), id, partition, None));
+            self.context.write(Change::Pending(group.clone(), id, partition, None));
             if replaces {
                 self.write_committed_offset(group, partition, pending);
             }
@@ -173,7 +175,7 @@ impl GroupCoordinator {
             is_open: false,
             updated_ms: now.wall_ms,
         };
-        self.write(Change::Producer(id, Some(fence)));
+        self.context.write(Change::Producer(id, Some(fence)));
         Ok(())
     }
 
@@ -185,7 +187,7 @@ impl GroupCoordinator {
     ) {
         let value = OffsetValue { position: Some(pending.position), ..pending.value };
         let value = (value.offset != NO_OFFSET).then_some(value);
-        self.write(Change::Offset(group, partition, value));
+        self.context.write(Change::Offset(group, partition, value));
     }
 }
 

@@ -4,32 +4,37 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{ErrorCode, Failure, Offset, TopicPartition, messages::OffsetToCommit};
 
-use super::{
-    GroupCoordinator, check_group_name, check_name,
-    record::{Change, OffsetValue, Seek, SeekChange},
-    request::{CommitOffsets, NO_OFFSET, SeekOffsets, UndoSeek},
-    unknown_group,
-};
+use super::OffsetManager;
 use crate::{
     decision::Now,
+    groups::{
+        check_group_name, check_name,
+        record::{Change, OffsetValue, Seek, SeekChange},
+        request::{CommitOffsets, NO_OFFSET, SeekOffsets, UndoSeek},
+        unknown_group,
+    },
     limits::{GROUP_OFFSETS_MAX, METADATA_BYTES_MAX, SEEKS_KEPT},
 };
 
 /// The author of a change that a non-member committed. Records contain it: never change it.
 const BY_COMMIT: &str = "a commit from outside";
 
-impl GroupCoordinator {
-    pub(super) fn seek_offsets(&mut self, now: Now, seek: &SeekOffsets) -> Result<Seek, Failure> {
+impl OffsetManager<'_> {
+    pub(in crate::groups) fn seek_offsets(
+        &mut self,
+        now: Now,
+        seek: &SeekOffsets,
+    ) -> Result<Seek, Failure> {
         let SeekOffsets { group, by, offsets, dry_run } = seek;
         self.check_seek(group, by)?;
-        self.check_group_count(group)?;
+        self.context.check_group_count(group)?;
         for (partition, _) in offsets {
-            if !self.topics.contains(partition) {
+            if !self.context.topics.contains(partition) {
                 let message = format!("there is no partition {partition}");
                 return Err(Failure::new(ErrorCode::UnknownTopicOrPartition, message));
             }
         }
-        let known = self.state.group(group).map_or(0, |group| group.offsets.len());
+        let known = self.context.state.group(group).map_or(0, |group| group.offsets.len());
         if known + offsets.len() > GROUP_OFFSETS_MAX {
             let message = format!("a group has at most {GROUP_OFFSETS_MAX} offsets");
             return Err(Failure::new(ErrorCode::GroupFull, message));
@@ -46,10 +51,14 @@ impl GroupCoordinator {
         Ok(seek)
     }
 
-    pub(super) fn undo_seek(&mut self, now: Now, undo: &UndoSeek) -> Result<Seek, Failure> {
+    pub(in crate::groups) fn undo_seek(
+        &mut self,
+        now: Now,
+        undo: &UndoSeek,
+    ) -> Result<Seek, Failure> {
         let UndoSeek { group, by, id, dry_run } = undo;
         self.check_seek(group, by)?;
-        let found = self.state.group(group).ok_or_else(|| unknown_group(group))?;
+        let found = self.context.state.group(group).ok_or_else(|| unknown_group(group))?;
         let undone = match id {
             Some(id) => found.seeks.get_key_value(id),
             None => found.seeks.last_key_value(),
@@ -59,7 +68,8 @@ impl GroupCoordinator {
             return Err(Failure::new(ErrorCode::UnknownSeek, message));
         };
         // Partitions of topics that were deleted since are left out.
-        let exists = undone.changes.iter().filter(|one| self.topics.contains(&one.partition));
+        let exists =
+            undone.changes.iter().filter(|one| self.context.topics.contains(&one.partition));
         let changes: Vec<SeekChange> =
             exists.map(|one| self.change(group, one.partition, one.before)).collect();
         if changes.is_empty() {
@@ -86,7 +96,7 @@ impl GroupCoordinator {
         if committer.member().is_some() && !self.is_standalone(group, committer) {
             return None;
         }
-        let found = self.state.group(group)?;
+        let found = self.context.state.group(group)?;
         let has_had_members = found.epochs.is_some() || found.classic.is_some();
         if !has_had_members {
             return None;
@@ -103,7 +113,9 @@ impl GroupCoordinator {
     /// Keeps the offsets that a non-member's commit has replaced.
     pub(super) fn write_reset(&mut self, group: &str, reset: &Seek) {
         match self.merge_into_last(group, reset) {
-            Some((id, merged)) => self.write(Change::Seek(group.to_owned(), id, Some(merged))),
+            Some((id, merged)) => {
+                self.context.write(Change::Seek(group.to_owned(), id, Some(merged)));
+            }
             None => self.write_seek(group, reset),
         }
     }
@@ -112,7 +124,7 @@ impl GroupCoordinator {
     /// continues it. A consumer with manual assignment may use the group's name. Its commits must
     /// not push all other changes out of the history.
     fn merge_into_last(&self, group: &str, reset: &Seek) -> Option<(u64, Seek)> {
-        let (id, last) = self.state.group(group)?.seeks.last_key_value()?;
+        let (id, last) = self.context.state.group(group)?.seeks.last_key_value()?;
         let new: BTreeMap<_, _> = reset.changes.iter().map(|one| (one.partition, one)).collect();
         let mut merged = Seek { at_ms: reset.at_ms, ..last.clone() };
         let mut known = 0;
@@ -128,8 +140,8 @@ impl GroupCoordinator {
     }
 
     /// The changes that can be undone, oldest first.
-    pub(super) fn seek_history(&self, group: &str) -> Result<Vec<(u64, Seek)>, Failure> {
-        let found = self.state.group(group).ok_or_else(|| unknown_group(group))?;
+    pub(in crate::groups) fn seek_history(&self, group: &str) -> Result<Vec<(u64, Seek)>, Failure> {
+        let found = self.context.state.group(group).ok_or_else(|| unknown_group(group))?;
         Ok(found.seeks.iter().map(|(id, seek)| (*id, seek.clone())).collect())
     }
 
@@ -140,7 +152,7 @@ impl GroupCoordinator {
     }
 
     fn change(&self, group: &str, partition: TopicPartition, after: Option<Offset>) -> SeekChange {
-        let found = self.state.group(group).and_then(|group| group.offsets.get(&partition));
+        let found = self.context.state.group(group).and_then(|group| group.offsets.get(&partition));
         let before = found.map(|committed| committed.value.offset);
         let metadata = found.map(|committed| committed.value.metadata.clone());
         SeekChange { partition, before, before_metadata: metadata.unwrap_or_default(), after }
@@ -167,20 +179,20 @@ impl GroupCoordinator {
                 committed_ms: now.wall_ms,
                 position: None,
             };
-            self.write(Change::Offset(group.to_owned(), partition, Some(value)));
+            self.context.write(Change::Offset(group.to_owned(), partition, Some(value)));
         }
     }
 
     /// Adds the change to the group's history. Removes the oldest one if there are too many.
     fn write_seek(&mut self, group: &str, seek: &Seek) {
-        let seeks = self.state.group(group).map(|group| &group.seeks);
+        let seeks = self.context.state.group(group).map(|group| &group.seeks);
         let ids: Vec<u64> = seeks.map(|seeks| seeks.keys().copied().collect()).unwrap_or_default();
         let id = ids.last().map_or(1, |last| last + 1);
         let too_many = (ids.len() + 1).saturating_sub(SEEKS_KEPT);
         for oldest in &ids[..too_many] {
-            self.write(Change::Seek(group.to_owned(), *oldest, None));
+            self.context.write(Change::Seek(group.to_owned(), *oldest, None));
         }
-        self.write(Change::Seek(group.to_owned(), id, Some(seek.clone())));
+        self.context.write(Change::Seek(group.to_owned(), id, Some(seek.clone())));
     }
 }
 

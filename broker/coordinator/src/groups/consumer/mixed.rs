@@ -12,31 +12,28 @@ use std::collections::BTreeSet;
 
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition, messages::RemovalReason};
 
-use super::{
-    GroupCoordinator, Outcome, Timer,
-    classic::{illegal_generation, rebalance_in_progress},
-    consumer::JoinKind,
-    embedded::{Subscribed, read_subscription, write_assignment},
-    record::{Change, ClassicProtocol, ClassicProtocols, Current, Member, MemberState},
-    request::{
-        CONSUMER, ClassicHeartbeat, GroupResponse, JoinGroup, JoinedGroup, LeaveGroup,
-        LeavingMember, SyncGroup, SyncedGroup,
+use super::{ConsumerMembership, JoinKind};
+use crate::{
+    decision::{Now, Token},
+    groups::{
+        Outcome, Timer,
+        classic::{illegal_generation, rebalance_in_progress},
+        embedded::{Subscribed, read_subscription, write_assignment},
+        record::{Change, ClassicProtocol, ClassicProtocols, Current, Member, MemberState},
+        request::{
+            CONSUMER, ClassicHeartbeat, GroupResponse, JoinGroup, JoinedGroup, LeaveGroup,
+            LeavingMember, SyncGroup, SyncedGroup,
+        },
+        state::Group,
+        unknown_member,
     },
-    state::Group,
-    unknown_member,
 };
-use crate::decision::{Now, Token};
 
-impl GroupCoordinator {
-    /// Whether the group has members to which the coordinator assigns.
-    pub(super) fn is_mixed(&self, name: &str) -> bool {
-        self.state.group(name).is_some_and(|group| !group.members.is_empty())
-    }
-
+impl ConsumerMembership<'_> {
     /// Refuses to begin with both protocols in one group while its next coordinator may be a broker that
     /// turns the classic members away for good.
     pub(super) fn check_can_mix(&self, name: &str) -> Result<(), Failure> {
-        if !self.topics.has_first_release() {
+        if !self.context.topics.has_first_release() {
             return Ok(());
         }
         let message = format!(
@@ -46,9 +43,14 @@ impl GroupCoordinator {
         Err(Failure::new(ErrorCode::GroupProtocolMismatch, message))
     }
 
-    pub(super) fn join_mixed(&mut self, now: Now, token: Token, join: JoinGroup) -> Outcome {
+    pub(in crate::groups) fn join_mixed(
+        &mut self,
+        now: Now,
+        token: Token,
+        join: JoinGroup,
+    ) -> Outcome {
         let name = join.group.clone();
-        let group = self.state.group(&name).expect("the caller found its members");
+        let group = self.context.state.group(&name).expect("the caller found its members");
         if group.members.values().all(|member| member.classic.is_none()) {
             self.check_can_mix(&name)?;
         }
@@ -69,8 +71,10 @@ impl GroupCoordinator {
             return Ok(None);
         }
         let at_ms = self.revocation_deadline_ms(now, &name, &id);
-        self.deadlines.set(Timer::Revocation { group: name.clone(), member: id.clone() }, at_ms);
-        let group = self.state.group(&name).expect("the member is in it");
+        self.context
+            .deadlines
+            .set(Timer::Revocation { group: name.clone(), member: id.clone() }, at_ms);
+        let group = self.context.state.group(&name).expect("the member is in it");
         Ok(Some(GroupResponse::JoinGroup(JoinedGroup {
             generation: group.currents[&id].epoch,
             protocol_type: CONSUMER.to_owned(),
@@ -105,7 +109,7 @@ impl GroupCoordinator {
             let message = "the member supports no protocol that all other classic members support";
             return Err(refuse(message.to_owned()));
         }
-        read_subscription(&join.protocols[0].1, &self.topics).ok_or_else(|| {
+        read_subscription(&join.protocols[0].1, &self.context.topics).ok_or_else(|| {
             refuse("the member's metadata is not the subscription of a Kafka consumer".to_owned())
         })
     }
@@ -118,6 +122,7 @@ impl GroupCoordinator {
             Some(holder) if member.is_empty() => return Ok(JoinKind::Replace(holder.to_owned())),
             Some(_) => {
                 return self
+                    .context
                     .require_member(name, member, instance.as_deref())
                     .map(|_| JoinKind::Rejoin);
             }
@@ -144,13 +149,13 @@ impl GroupCoordinator {
             next.revoking.extend(&given_up);
             next.state = MemberState::Unrevoked;
         }
-        self.soft_state_mut(name).given_up.insert(id.to_owned(), given_up);
+        self.context.soft_state_mut(name).given_up.insert(id.to_owned(), given_up);
         if known.as_ref() != Some(&next) {
-            self.write(Change::Current(name.to_owned(), id.to_owned(), Some(next)));
+            self.context.write(Change::Current(name.to_owned(), id.to_owned(), Some(next)));
         }
     }
 
-    pub(super) fn sync_mixed(&mut self, now: Now, sync: &SyncGroup) -> Outcome {
+    pub(in crate::groups) fn sync_mixed(&mut self, now: Now, sync: &SyncGroup) -> Outcome {
         let SyncGroup { group: name, member: id, instance, generation, .. } = sync;
         let (group, classic) = self.require_classic(name, id, instance.as_deref(), *generation)?;
         check_protocol(sync, &classic.first().name)?;
@@ -161,39 +166,39 @@ impl GroupCoordinator {
         }
         self.free_given_up(name, id);
         self.renew_session(now, name, id);
-        let group = self.state.group(name).expect("the member is in it");
+        let group = self.context.state.group(name).expect("the member is in it");
         let (current, first) = (&group.currents[id], group.members[id].classic.as_ref());
         let first = first.expect("it was found above").first();
         let synced = SyncedGroup {
             protocol_type: CONSUMER.to_owned(),
             protocol: first.name.clone(),
-            assignment: write_assignment(&current.assigned, &first.metadata, &self.topics),
+            assignment: write_assignment(&current.assigned, &first.metadata, &self.context.topics),
         };
         if current.state != MemberState::Unrevoked {
             let (group, member) = (name.clone(), id.clone());
-            self.deadlines.cancel(&Timer::Revocation { group, member });
+            self.context.deadlines.cancel(&Timer::Revocation { group, member });
         }
         Ok(Some(GroupResponse::SyncGroup(synced)))
     }
 
     /// Frees what a member gave up before its last `JoinGroup`.
     fn free_given_up(&mut self, name: &str, id: &str) {
-        let given_up = self.soft_state_mut(name).given_up.remove(id).unwrap_or_default();
+        let given_up = self.context.soft_state_mut(name).given_up.remove(id).unwrap_or_default();
         if given_up.is_empty() {
             return;
         }
-        let group = self.state.group(name).expect("the caller found the member in it");
+        let group = self.context.state.group(name).expect("the caller found the member in it");
         let mut current = group.currents[id].clone();
         current.revoking.retain(|partition| !given_up.contains(partition));
         if current.revoking.is_empty() {
             let has_all = current.assigned == group.targets[id].partitions;
             current.state = if has_all { MemberState::Stable } else { MemberState::Unreleased };
         }
-        self.write(Change::Current(name.to_owned(), id.to_owned(), Some(current)));
+        self.context.write(Change::Current(name.to_owned(), id.to_owned(), Some(current)));
         self.release_waiting_heartbeats(name);
     }
 
-    pub(super) fn heartbeat_mixed(
+    pub(in crate::groups) fn heartbeat_mixed(
         &mut self,
         now: Now,
         heartbeat: &ClassicHeartbeat,
@@ -210,12 +215,12 @@ impl GroupCoordinator {
 
     /// Whether a member has to join again to get or to give up partitions.
     fn must_join(&self, name: &str, id: &str) -> bool {
-        let group = self.state.group(name).expect("the caller found the member in it");
+        let group = self.context.state.group(name).expect("the caller found the member in it");
         let (current, epochs) = (&group.currents[id], group.epochs.expect("it has members"));
         // It has not asked for its share since the last `JoinGroup`. If that was a late copy, the member
         // does not know that its share has changed.
         let awaits_sync =
-            self.soft_state.get(name).is_some_and(|soft| soft.given_up.contains_key(id));
+            self.context.soft_state.get(name).is_some_and(|soft| soft.given_up.contains_key(id));
         let is_free = |partition| group.holder(partition).is_none_or(|holder| holder == id);
         awaits_sync
             || epochs.epoch > current.epoch
@@ -232,9 +237,9 @@ impl GroupCoordinator {
     /// Gives a member its rebalance timeout to join, from the first time that it is asked to.
     fn expect_join(&mut self, now: Now, name: &str, id: &str) {
         let timer = Timer::Revocation { group: name.to_owned(), member: id.to_owned() };
-        if self.deadlines.get(&timer).is_none() {
+        if self.context.deadlines.get(&timer).is_none() {
             let at_ms = self.revocation_deadline_ms(now, name, id);
-            self.deadlines.set(timer, at_ms);
+            self.context.deadlines.set(timer, at_ms);
         }
     }
 
@@ -247,7 +252,7 @@ impl GroupCoordinator {
         instance: Option<&str>,
         generation: i32,
     ) -> Result<(&Group, &ClassicProtocols), Failure> {
-        let (group, member) = self.require_member(name, id, instance)?;
+        let (group, member) = self.context.require_member(name, id, instance)?;
         let classic = member.classic.as_ref().ok_or_else(|| unknown_member(name, id))?;
         let epoch = group.currents[id].epoch;
         if epoch == generation {
@@ -258,7 +263,7 @@ impl GroupCoordinator {
     }
 
     /// Removes members of either protocol.
-    pub(super) fn leave_mixed(
+    pub(in crate::groups) fn leave_mixed(
         &mut self,
         now: Now,
         leave: &LeaveGroup,
@@ -278,7 +283,7 @@ impl GroupCoordinator {
         name: &str,
         leaving: &LeavingMember,
     ) -> Result<(), ErrorCode> {
-        let group = self.state.group(name).ok_or(ErrorCode::UnknownMember)?;
+        let group = self.context.state.group(name).ok_or(ErrorCode::UnknownMember)?;
         let holder = leaving.instance.as_deref().and_then(|it| group.member_of_instance(it));
         let id = leaving.id(holder, group.members.contains_key(&leaving.member))?.to_owned();
         // Others leave by a heartbeat. So an administrator removes them.

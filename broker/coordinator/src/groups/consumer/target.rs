@@ -4,54 +4,48 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_protocol::TopicId;
 
-use super::{
-    GroupCoordinator, Timer,
-    assignor::{Assignor, Candidate},
-    record::{Change, Epochs, SubscribedTopics, Target},
-    state::Group,
-    subscription,
+use super::ConsumerMembership;
+use crate::{
+    groups::{
+        GroupConfig,
+        assignor::{Assignor, Candidate},
+        context::Cause,
+        record::{Change, Epochs, SubscribedTopics, Target},
+        state::Group,
+        subscription,
+    },
+    topics::Topics,
 };
-use crate::topics::Topics;
 
-/// Why the targets may be outdated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
-    /// Members joined, left or changed their subscription.
-    Members,
-    /// The cluster's topics changed, perhaps none that this group subscribes to.
-    Topics,
-}
+impl ConsumerMembership<'_> {
+    /// Marks all targets as possibly outdated, after the cluster's topics have changed.
+    pub(in crate::groups) fn invalidate_targets(&mut self) {
+        // There may be many groups that came and went, and they have no targets.
+        let has_targets = |group: &Group| !group.members.is_empty() || group.topics.is_some();
+        for (name, _) in self.context.state.groups().filter(|(_, group)| has_targets(group)) {
+            self.context.stale_targets.entry(name.to_owned()).or_insert(Cause::Topics);
+        }
+    }
 
-impl GroupCoordinator {
     /// Updates outdated targets, for as many groups as fit the decision.
-    pub(super) fn update_stale_targets(&mut self) {
-        while !self.out.is_full() {
-            let Some((group, cause)) = self.stale_targets.pop_first() else { return };
+    pub(in crate::groups) fn update_stale_targets(&mut self) {
+        while !self.context.out.is_full() {
+            let Some((group, cause)) = self.context.stale_targets.pop_first() else { return };
             self.update_targets(&group, cause);
         }
-        if !self.stale_targets.is_empty() {
-            self.schedule_backlog();
+        if !self.context.stale_targets.is_empty() {
+            self.context.schedule_backlog();
         }
-    }
-
-    /// Asks the caller to call again immediately.
-    pub(super) fn schedule_backlog(&mut self) {
-        self.deadlines.set(Timer::Backlog, 0);
-    }
-
-    /// The assignor that a group with server-side assignment uses.
-    pub(super) fn assignor_of(&self, group: Option<&Group>) -> Assignor {
-        group.and_then(preferred_assignor).unwrap_or(self.config.assignor)
     }
 
     /// Computes new targets in a new group epoch, unless the targets are still valid.
     pub(super) fn update_targets(&mut self, name: &str, cause: Cause) {
-        let Some(group) = self.state.group(name) else { return };
+        let Some(group) = self.context.state.group(name) else { return };
         if group.epochs.is_none() && cause == Cause::Topics {
             return;
         }
-        let resolved = subscription::resolve(&group.members, &self.topics);
-        let topics = subscribed_topics(resolved.values(), &self.topics);
+        let resolved = subscription::resolve(&group.members, &self.context.topics);
+        let topics = subscribed_topics(resolved.values(), &self.context.topics);
         let topics = (!topics.partitions.is_empty()).then_some(topics);
         let same_topics = topics == group.topics;
         let is_valid =
@@ -59,8 +53,8 @@ impl GroupCoordinator {
         if is_valid && cause == Cause::Topics {
             return;
         }
-        let assignor = self.assignor_of(Some(group));
-        let targets = compute_targets(group, &resolved, assignor, &self.topics);
+        let assignor = assignor_of(Some(group), &self.context.config);
+        let targets = compute_targets(group, &resolved, assignor, &self.context.topics);
         let epoch = group.epochs.map_or(1, |epochs| epochs.epoch + 1);
         let changed: Vec<(String, Target)> = targets
             .into_iter()
@@ -69,15 +63,20 @@ impl GroupCoordinator {
 
         let name = name.to_owned();
         if !same_topics {
-            self.write(Change::Topics(name.clone(), topics));
+            self.context.write(Change::Topics(name.clone(), topics));
         }
         for (member, target) in changed {
-            self.release_heartbeat(&name, &member);
-            self.write(Change::Target(name.clone(), member, Some(target)));
+            self.context.release_heartbeat(&name, &member);
+            self.context.write(Change::Target(name.clone(), member, Some(target)));
         }
         let epochs = Epochs { epoch, assignment: epoch, empty_since_ms: None };
-        self.write(Change::Epochs(name, Some(epochs)));
+        self.context.write(Change::Epochs(name, Some(epochs)));
     }
+}
+
+/// The assignor that a group with server-side assignment uses.
+pub(in crate::groups) fn assignor_of(group: Option<&Group>, config: &GroupConfig) -> Assignor {
+    group.and_then(preferred_assignor).unwrap_or(config.assignor)
 }
 
 fn subscribed_topics<'a>(
