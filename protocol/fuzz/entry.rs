@@ -28,6 +28,7 @@ use tidemark_protocol::{
         SeekGroupRequest, SeekHistoryRequest, SubscribeRequest, UndoSeekRequest,
         WriteMarkersRequest,
     },
+    quantity::{parse_bytes, parse_duration_ms},
 };
 
 /// The first byte says how many bytes arrive at a time, the rest is the stream. Pieces and the
@@ -203,4 +204,15 @@ fn encoded<T: Serialize>(message: &T) -> Vec<u8> {
     let mut out = Vec::new();
     messagepack::encode(message, &mut out).expect("a message can be written");
     out
+}
+
+/// Any text is parsed or rejected, and a parsed value reads back from its smallest unit.
+pub fn quantity(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    if let Some(bytes) = parse_bytes(&text) {
+        assert_eq!(parse_bytes(&format!("{bytes}B")), Some(bytes));
+    }
+    if let Some(ms) = parse_duration_ms(&text) {
+        assert_eq!(parse_duration_ms(&format!("{ms}ms")), Some(ms));
+    }
 }

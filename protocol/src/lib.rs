@@ -18,6 +18,7 @@ pub mod message;
 pub mod messagepack;
 pub mod messages;
 pub mod partitioner;
+pub mod quantity;
 pub mod scram;
 
 pub use compression::Compression;

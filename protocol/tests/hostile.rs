@@ -13,8 +13,12 @@ use tidemark_protocol::messages::FetchMetadataResponse;
 
 type Target = fn(&[u8]);
 
-const TARGETS: [(&str, Target); 3] =
-    [("frame", entry::frame), ("batch", entry::batch), ("message", entry::message)];
+const TARGETS: [(&str, Target); 4] = [
+    ("frame", entry::frame),
+    ("batch", entry::batch),
+    ("message", entry::message),
+    ("quantity", entry::quantity),
+];
 
 /// The corpus of a target, sorted by file name.
 fn corpus(target: &str) -> Vec<Vec<u8>> {

@@ -12,6 +12,8 @@ use std::{
     time::Duration,
 };
 
+use tidemark_protocol::quantity::{parse_bytes, parse_duration_ms};
+
 use super::memory_limit;
 
 /// A kind of value. `Value` is what the program uses; the text is what people write.
@@ -29,35 +31,21 @@ pub trait Kind {
 #[derive(Debug)]
 pub struct Bytes;
 
-const BYTE_UNITS: &[(&str, u64)] = &[
-    ("TiB", 1 << 40),
-    ("GiB", 1 << 30),
-    ("MiB", 1 << 20),
-    ("KiB", 1 << 10),
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("KB", 1_000),
-    ("B", 1),
-    // As `ls -h`, `dd` and Java's `-Xmx` have them.
-    ("T", 1 << 40),
-    ("G", 1 << 30),
-    ("M", 1 << 20),
-    ("K", 1 << 10),
-];
+/// Units for formatting, largest first.
+const BYTE_UNITS: &[(&str, u64)] =
+    &[("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 impl Kind for Bytes {
     type Value = u64;
     const PLACEHOLDER: &'static str = "SIZE";
 
     fn parse(text: &str) -> Result<u64, String> {
-        scaled(text, BYTE_UNITS)
+        parse_bytes(text)
             .ok_or_else(|| format!("must be a size such as 64MiB, 1.5GiB or 4096, not `{text}`"))
     }
 
     fn render(value: &u64) -> String {
-        let binary = BYTE_UNITS.iter().filter(|(unit, _)| unit.ends_with("iB"));
-        for (unit, scale) in binary {
+        for (unit, scale) in BYTE_UNITS {
             if *value > 0 && value.is_multiple_of(*scale) {
                 return format!("{}{unit}", value / scale);
             }
@@ -79,7 +67,7 @@ impl Kind for Memory {
         if text == "auto" {
             return Ok(memory_limit::default_budget_bytes());
         }
-        scaled(text, BYTE_UNITS)
+        parse_bytes(text)
             .ok_or_else(|| format!("must be `auto` or a size such as 512MiB, not `{text}`"))
     }
 
@@ -92,84 +80,26 @@ impl Kind for Memory {
 #[derive(Debug)]
 pub struct Time;
 
-/// The first name of each unit is the one that is written.
-const TIME_UNITS: &[(&str, u64)] = &[
-    ("d", 86_400_000),
-    ("h", 3_600_000),
-    ("ms", 1),
-    ("m", 60_000),
-    ("s", 1_000),
-    ("w", 7 * 86_400_000),
-    ("day", 86_400_000),
-    ("days", 86_400_000),
-    ("hour", 3_600_000),
-    ("hours", 3_600_000),
-    ("min", 60_000),
-    ("minutes", 60_000),
-    ("sec", 1_000),
-    ("seconds", 1_000),
-];
+/// Units for formatting, largest first.
+const TIME_UNITS: &[(&str, u64)] =
+    &[("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 impl Kind for Time {
     type Value = Duration;
     const PLACEHOLDER: &'static str = "TIME";
 
     fn parse(text: &str) -> Result<Duration, String> {
-        let has_unit = text.ends_with(|last: char| last.is_ascii_alphabetic());
-        let ms = if has_unit { span_ms(text) } else { (text == "0").then_some(0) };
         let wanted =
             || format!("must be a time with its unit such as 250ms, 5s or 12h, not `{text}`");
-        ms.map(Duration::from_millis).ok_or_else(wanted)
+        parse_duration_ms(text).map(Duration::from_millis).ok_or_else(wanted)
     }
 
     fn render(value: &Duration) -> String {
         let ms = u64::try_from(value.as_millis()).unwrap_or(u64::MAX);
         let whole = |(_, scale): &&(&str, u64)| ms > 0 && ms.is_multiple_of(*scale);
-        let (unit, scale) = TIME_UNITS[..5]
-            .iter()
-            .filter(whole)
-            .max_by_key(|(_, scale)| *scale)
-            .unwrap_or(&("s", 1_000));
+        let (unit, scale) = TIME_UNITS.iter().find(whole).unwrap_or(&("s", 1_000));
         format!("{}{unit}", ms / scale)
     }
-}
-
-/// The sum of `1h30m`.
-fn span_ms(text: &str) -> Option<u64> {
-    let (mut rest, mut total) = (text.trim(), 0_u64);
-    while !rest.is_empty() {
-        let unit = rest.find(|c: char| c.is_ascii_alphabetic())?;
-        let end = rest[unit..].find(|c: char| !c.is_ascii_alphabetic());
-        let (one, others) = rest.split_at(end.map_or(rest.len(), |end| unit + end));
-        total = total.checked_add(scaled(one, TIME_UNITS)?)?;
-        rest = others.trim_start();
-    }
-    Some(total)
-}
-
-/// Parses `<number><unit>`, with or without a space, case-insensitively, into a whole number of the
-/// smallest unit, which is also the default unit.
-fn scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let text = text.trim();
-    let digits_end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits_end);
-    let unit = unit.trim_start();
-    let scale = match unit {
-        "" => 1,
-        unit => units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?.1,
-    };
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() || number.ends_with('.') || fraction.len() > 9 {
-        return None;
-    }
-    // In integers: a size must not depend on how a float rounds.
-    let mut value = whole.parse::<u64>().ok()?.checked_mul(scale)?;
-    if !fraction.is_empty() {
-        let denominator = 10_u128.pow(u32::try_from(fraction.len()).ok()?);
-        let part = u128::from(fraction.parse::<u64>().ok()?) * u128::from(scale) / denominator;
-        value = value.checked_add(u64::try_from(part).ok()?)?;
-    }
-    Some(value)
 }
 
 /// Yes or no.
@@ -503,7 +433,7 @@ mod tests {
             assert_eq!(Bytes::render(&bytes), shown);
             assert_eq!(Bytes::parse(shown), Ok(bytes), "{shown}");
         }
-        for text in ["", "MiB", "1XB", "-1", "1.", ".5MiB", "1.2.3", "99999999999TiB", "1e3"] {
+        for text in ["", "MiB", "1XB", "-1", "1.2.3", "99999999999TiB", "1e3"] {
             assert!(Bytes::parse(text).is_err(), "{text}");
         }
     }

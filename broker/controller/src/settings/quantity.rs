@@ -1,70 +1,22 @@
-//! Parses sizes and spans of time as people write them: `64MiB`, `7d`. Integers only, so that
-//! values are exact.
+//! Numbers in topic settings. They may have the units of [`tidemark_protocol::quantity`].
+
+use tidemark_protocol::quantity::{parse_bytes, parse_duration_ms};
 
 use super::kind::Unit;
 
-const BYTE_UNITS: &[(&str, u64)] = &[
-    ("", 1),
-    ("b", 1),
-    ("kib", 1 << 10),
-    ("mib", 1 << 20),
-    ("gib", 1 << 30),
-    ("tib", 1 << 40),
-    ("k", 1 << 10),
-    ("m", 1 << 20),
-    ("g", 1 << 30),
-    ("t", 1 << 40),
-    ("kb", 1_000),
-    ("mb", 1_000_000),
-    ("gb", 1_000_000_000),
-    ("tb", 1_000_000_000_000),
-];
-
-const MILLISECOND_UNITS: &[(&str, u64)] = &[
-    ("", 1),
-    ("ms", 1),
-    ("s", 1_000),
-    ("m", 60_000),
-    ("min", 60_000),
-    ("h", 3_600_000),
-    ("d", 86_400_000),
-    ("w", 604_800_000),
-];
-
-/// The number that a text means; `None` if it is not one of that unit.
+/// `None` if `text` is not a quantity of that unit.
 pub(super) fn parse(text: &str, unit: Unit) -> Option<u64> {
+    // No fractions: rounding `retention.ms=0.5` down to zero would delete the topic's records.
+    if text.contains('.') {
+        return None;
+    }
     match unit {
-        Unit::Bytes => with_unit(text, BYTE_UNITS),
-        Unit::Milliseconds => span(text),
+        Unit::Bytes => parse_bytes(text),
+        // As in Kafka, a plain number is in milliseconds.
+        Unit::Milliseconds if text.bytes().all(|byte| byte.is_ascii_digit()) => text.parse().ok(),
+        Unit::Milliseconds => parse_duration_ms(text),
         Unit::Count => text.parse().ok(),
     }
-}
-
-/// A span may have several parts: `1h30m`.
-fn span(text: &str) -> Option<u64> {
-    let (mut rest, mut total) = (text, 0_u64);
-    loop {
-        let unit = rest.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(rest.len());
-        let end = rest[unit..].find(|c: char| c.is_ascii_digit());
-        let (part, others) = rest.split_at(end.map_or(rest.len(), |end| unit + end));
-        // Beside other parts, a bare number would be a riddle.
-        if unit == rest.len() && rest.len() < text.len() {
-            return None;
-        }
-        total = total.checked_add(with_unit(part.trim_end(), MILLISECOND_UNITS)?)?;
-        if others.is_empty() {
-            return Some(total);
-        }
-        rest = others;
-    }
-}
-
-fn with_unit(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let digits_end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(digits_end);
-    let unit = unit.trim_start().to_ascii_lowercase();
-    let (_, factor) = units.iter().find(|(name, _)| *name == unit)?;
-    digits.parse::<u64>().ok()?.checked_mul(*factor)
 }
 
 #[cfg(test)]
@@ -107,7 +59,7 @@ mod tests {
         ] {
             assert_eq!(bytes(text), None, "{text:?}");
         }
-        for text in ["5MiB", "", "1h30", "1h-5m", "h1"] {
+        for text in ["5MiB", "", "0.5", "0.5ms", "1h30", "1h-5m", "h1"] {
             assert_eq!(milliseconds(text), None, "{text:?}");
         }
     }

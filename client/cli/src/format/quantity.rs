@@ -5,34 +5,12 @@
 use std::time::Duration;
 
 pub(crate) use tidemark_client::quantity::{bytes, count, counted};
-use tidemark_protocol::TimestampMs;
+use tidemark_protocol::{TimestampMs, quantity};
 
-/// Parses a size in bytes: `512`, `64k` or `64KiB` (times 1024), `64KB` (times 1000), up to `G`.
+/// Parses a size in bytes: `512`, `64k` or `64KiB` (times 1024), `64KB` (times 1000), up to `T`.
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
-    let problem = || format!("`{text}` is not a size; write it like 512, 64KiB, 1.5MiB or 1GB");
-    let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "kb" => 1_000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        _ => return Err(problem()),
-    };
-    if let Ok(whole) = number.parse::<u64>() {
-        return whole.checked_mul(factor).ok_or_else(problem);
-    }
-    let value: f64 = number.parse().map_err(|_| problem())?;
-    #[expect(clippy::cast_precision_loss, reason = "the factor is a power of 2 or 10")]
-    let bytes = value * factor as f64;
-    if !(0.0..9e15).contains(&bytes) {
-        return Err(problem());
-    }
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "range checked")]
-    Ok(bytes as u64)
+    quantity::parse_bytes(text)
+        .ok_or_else(|| format!("`{text}` is not a size; write it like 512, 64KiB, 1.5MiB or 1GB"))
 }
 
 /// Parses a count: `1000`, `10k` (times 1000), `5M`, `1_000_000`.
@@ -50,37 +28,11 @@ pub(crate) fn parse_count(text: &str) -> Result<u64, String> {
 
 /// Parses a duration: `500ms`, `30s`, `5m`, `1h30m`, `2d`, `1w`, `0`. Other numbers need a unit.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let problem =
-        || format!("`{text}` is not a duration; write it like 500ms, 30s, 5m, 1h30m, 2d or 1w");
-    if text == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let mut rest = text;
-    let mut total_ms: u64 = 0;
-    if rest.is_empty() {
-        return Err(problem());
-    }
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(problem)?;
-        let count: u64 = rest[..digits].parse().map_err(|_| problem())?;
-        rest = &rest[digits..];
-        let unit = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
-        let unit_ms: u64 = match &rest[..unit] {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            "w" => 7 * 86_400_000,
-            _ => return Err(problem()),
-        };
-        rest = &rest[unit..];
-        total_ms = count
-            .checked_mul(unit_ms)
-            .and_then(|ms| total_ms.checked_add(ms))
-            .ok_or_else(problem)?;
-    }
-    Ok(Duration::from_millis(total_ms))
+    // `1M` may be meant as a month, and `topic trim` must not take it for a minute.
+    let ms = quantity::parse_duration_ms(text).filter(|_| !text.contains('M'));
+    ms.map(Duration::from_millis).ok_or_else(|| {
+        format!("`{text}` is not a duration; write it like 500ms, 30s, 5m, 1h30m, 2d or 1w")
+    })
 }
 
 /// A duration in its two largest units: `3d 4h`, `2m 5s`, `1.50s`, `12ms`.
@@ -181,7 +133,7 @@ mod tests {
         assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(parse_duration("1w"), Ok(Duration::from_hours(168)));
         assert_eq!(parse_duration("0"), Ok(Duration::ZERO));
-        for wrong in ["", "5", "h", "-1h", "1y", "99999999999999999w"] {
+        for wrong in ["", "5", "h", "-1h", "1y", "1M", "99999999999999999w"] {
             assert!(parse_duration(wrong).is_err(), "{wrong} was accepted");
         }
     }

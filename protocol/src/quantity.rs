@@ -1,0 +1,138 @@
+//! Parses sizes and durations. Broker settings, topic settings and command-line flags all use this
+//! grammar, so a value means the same everywhere.
+//!
+//! A quantity is a decimal number and a unit, optionally separated by spaces. Units are
+//! case-insensitive. Fractions are computed in integers and rounded down.
+
+/// A single letter is a binary unit, as in `dd` and Java's `-Xmx`.
+const BYTE_UNITS: &[(&[&str], u64)] = &[
+    (&["", "B"], 1),
+    (&["K", "KiB"], 1 << 10),
+    (&["M", "MiB"], 1 << 20),
+    (&["G", "GiB"], 1 << 30),
+    (&["T", "TiB"], 1 << 40),
+    (&["KB"], 1_000),
+    (&["MB"], 1_000_000),
+    (&["GB"], 1_000_000_000),
+    (&["TB"], 1_000_000_000_000),
+];
+
+const MILLISECOND_UNITS: &[(&[&str], u64)] = &[
+    (&["ms"], 1),
+    (&["s", "sec", "seconds"], 1_000),
+    (&["m", "min", "minutes"], 60_000),
+    (&["h", "hour", "hours"], 3_600_000),
+    (&["d", "day", "days"], 86_400_000),
+    (&["w"], 604_800_000),
+];
+
+/// Parses a size in bytes: `4096`, `64k`, `1.5GiB`, `100MB`. `None` if it is malformed or overflows.
+pub fn parse_bytes(text: &str) -> Option<u64> {
+    let (bytes, rest) = take_quantity(text.trim(), BYTE_UNITS)?;
+    rest.is_empty().then_some(bytes)
+}
+
+/// Parses a duration in milliseconds: `250ms`, `1.5s`, `1h30m`, `7 days`. Every number needs a
+/// unit, except a lone `0`. `None` if it is malformed or overflows.
+pub fn parse_duration_ms(text: &str) -> Option<u64> {
+    let mut rest = text.trim();
+    if rest == "0" {
+        return Some(0);
+    }
+    let mut total_ms = 0_u64;
+    loop {
+        let (part_ms, after) = take_quantity(rest, MILLISECOND_UNITS)?;
+        total_ms = total_ms.checked_add(part_ms)?;
+        if after.is_empty() {
+            return Some(total_ms);
+        }
+        rest = after.trim_start();
+    }
+}
+
+/// Parses the number and unit at the start of `text`. Returns their product and the remaining text.
+fn take_quantity<'a>(text: &'a str, units: &[(&[&str], u64)]) -> Option<(u64, &'a str)> {
+    let (whole, rest) = split_while(text, char::is_ascii_digit);
+    let (fraction, rest) =
+        rest.strip_prefix('.').map_or(("", rest), |rest| split_while(rest, char::is_ascii_digit));
+    if whole.is_empty() && fraction.is_empty() {
+        return None;
+    }
+    let (unit, rest) = split_while(rest.trim_start(), char::is_ascii_alphabetic);
+    let &(_, scale) =
+        units.iter().find(|(names, _)| names.iter().any(|name| name.eq_ignore_ascii_case(unit)))?;
+
+    let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
+    // Horner's method from the last digit: exact for any number of digits, and always below `scale`.
+    let digits = fraction.bytes().rev().map(|digit| u64::from(digit - b'0'));
+    let fraction = digits.fold(0, |sum, digit| (digit * scale + sum) / 10);
+    Some((whole.checked_mul(scale)?.checked_add(fraction)?, rest))
+}
+
+fn split_while(text: &str, matches: fn(&char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !matches(&c)).unwrap_or(text.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn sizes_have_binary_and_decimal_units() {
+        for (text, bytes) in [
+            ("0", 0),
+            ("7B", 7),
+            ("64k", 64 << 10),
+            (" 64 mib ", 64 << 20),
+            ("2T", 2 << 40),
+            ("100MB", 100_000_000),
+            ("1.5GiB", 3 << 29),
+            (".5MiB", 1 << 19),
+            ("1.", 1),
+            ("4.1MB", 4_100_000),
+            ("0.99999999999999999999999KB", 999),
+            ("18446744073709551615", u64::MAX),
+        ] {
+            assert_eq!(parse_bytes(text), Some(bytes), "{text:?}");
+        }
+        for text in ["", ".", "MiB", "-1", "+1", "1.2.3", "1e3", "0x10", "1M 1K", "16777216TiB"] {
+            assert_eq!(parse_bytes(text), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn durations_add_up_their_parts_and_need_units() {
+        for (text, ms) in [
+            ("0", 0),
+            ("250ms", 250),
+            ("1.5s", 1_500),
+            ("1h30m", 5_400_000),
+            ("1H 30 min", 5_400_000),
+            ("7 days", 604_800_000),
+            ("2w", 1_209_600_000),
+        ] {
+            assert_eq!(parse_duration_ms(text), Some(ms), "{text:?}");
+        }
+        for text in ["", "5", "s", "1h30", "h1", "1h-5m", "5MiB", "1y", "99999999999999999w"] {
+            assert_eq!(parse_duration_ms(text), None, "{text:?}");
+        }
+        assert_eq!(parse_duration_ms("18446744073709551615ms 1ms"), None);
+    }
+
+    proptest! {
+        #[test]
+        fn fractions_are_exact(whole in 0..1_u64 << 20, billionths in 0..1_000_000_000_u64) {
+            let exact = (u128::from(whole * 1_000_000_000 + billionths) << 40) / 1_000_000_000;
+            let parsed = parse_bytes(&format!("{whole}.{billionths:09}TiB"));
+            prop_assert_eq!(parsed.map(u128::from), Some(exact));
+        }
+
+        #[test]
+        fn only_text_with_a_digit_is_accepted(text in r"([0-9]{1,21}|[. kKmMsShdiB]|\PC){0,6}") {
+            let is_accepted = parse_bytes(&text).or(parse_duration_ms(&text)).is_some();
+            prop_assert!(!is_accepted || text.contains(|c: char| c.is_ascii_digit()));
+        }
+    }
+}
