@@ -31,11 +31,28 @@ Examples:
   tidemark topic describe orders
   tidemark bench e2e --records 100k";
 
+/// Index from the terms that Kafka operators search for to the commands.
+const TASKS: &str = "\
+Where to find:
+  ACLs                         tidemark user grant, tidemark cluster enforce-access
+  SASL users                   tidemark user create
+  TLS and mTLS                 tidemark cluster secure, tidemark user grant --certificate
+  ISR, under-replication       tidemark partition list, tidemark partition describe
+  fsync before acknowledging   tidemark topic alter --set durability=disk
+  reassign partitions          tidemark partition move
+  rebalance replicas           tidemark partition balance
+  preferred leader election    tidemark partition elect
+  decommission a broker        tidemark broker drain, tidemark broker remove
+  consumer lag, rebalances     tidemark group lag, tidemark group describe
+  reset offsets                tidemark group seek
+  throttling, backpressure     tidemark quota set; for the broker's limits see tidemarkd --help
+  rolling upgrade              tidemark cluster health --wait 10m, tidemark cluster info";
+
 const PLUGINS: &str = "\
-Plugins: `tidemark foo` runs the program `tidemark-foo` on your path, with the brokers in
+Plugins: `tidemark foo` runs the program `tidemark-foo` from your PATH, and passes the brokers in
 TIDEMARK_BROKERS.";
 
-/// Tidemark's command line: topics, records, groups, brokers and benchmarks
+/// Manage a Tidemark cluster, and produce and consume records
 #[derive(Debug, Parser)]
 #[command(
     name = "tidemark",
@@ -44,7 +61,7 @@ TIDEMARK_BROKERS.";
     subcommand_required = true,
     arg_required_else_help = true,
     after_help = EXAMPLES,
-    after_long_help = format!("{EXAMPLES}\n\n{PLUGINS}\n\n{EXIT_CODES_HELP}"),
+    after_long_help = format!("{EXAMPLES}\n\n{TASKS}\n\n{PLUGINS}\n\n{EXIT_CODES_HELP}"),
 )]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -57,26 +74,26 @@ pub(crate) struct Cli {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Globals {
-    /// Brokers to connect to first, as host:port, separated by commas; `TIDEMARK_BROKERS`
-    /// also sets them [default: 127.0.0.1:9092]
+    /// Bootstrap brokers, as comma-separated host:port; also set by `TIDEMARK_BROKERS` [default:
+    /// 127.0.0.1:9092]
     #[arg(short, long, global = true, value_delimiter = ',')]
     pub brokers: Vec<String>,
 
-    /// Cluster to use, as `tidemark profile` knows it; `TIDEMARK_PROFILE` also sets it
+    /// Use this cluster profile (see `tidemark profile`); also set by `TIDEMARK_PROFILE`
     #[arg(long, global = true, value_name = "NAME", conflicts_with = "brokers")]
     pub profile: Option<String>,
 
-    /// Connect with TLS, and trust the certificates in this file; `TIDEMARK_CA` also names it, and with
-    /// `TIDEMARK_SECURITY_DIR` you are the administrator
+    /// Connect with TLS and trust the CA certificates in this file; also set by `TIDEMARK_CA`. Set
+    /// `TIDEMARK_SECURITY_DIR` instead to connect as the administrator
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
 
-    /// Log in as the user in this file, which `tidemark user create --print tidemark` writes; `TIDEMARK_LOGIN` also
-    /// names it
+    /// Authenticate with the SASL/SCRAM credentials in this file, written by `tidemark user create
+    /// --print tidemark`; also set by `TIDEMARK_LOGIN`
     #[arg(long, global = true, value_name = "FILE")]
     pub login: Option<PathBuf>,
 
-    /// How to print the result; `wide`: a table with every column, however narrow the terminal
+    /// Output format; `wide` prints every column regardless of the terminal width
     #[arg(short, long, global = true, value_enum, default_value_t, hide_possible_values = true)]
     #[arg(value_name = "table|wide|json|yaml|csv|name")]
     pub output: Format,
@@ -90,7 +107,7 @@ pub(crate) struct Globals {
     #[arg(value_name = "auto|always|never")]
     pub color: Color,
 
-    /// How long to wait for an answer of the cluster [default: 10s; 2m to deliver a record]
+    /// How long to wait for a response from the cluster [default: 10s; 2m to deliver a record]
     #[arg(long, global = true, value_name = "DURATION", value_parser = quantity::parse_duration)]
     pub timeout: Option<Duration>,
 
@@ -102,33 +119,33 @@ pub(crate) struct Globals {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create, list, describe, change, trim and delete topics
+    /// Create, list, describe, alter, trim, copy and delete topics
     Topic(topic::TopicArgs),
     Produce(Box<produce::ProduceArgs>),
     Consume(Box<consume::ConsumeArgs>),
-    /// List and describe consumer groups, set their offsets, remove members
+    /// Inspect consumer groups and their lag, reset offsets, remove members
     Group(group::GroupArgs),
     /// Measure throughput and latency
     Bench(Box<bench::BenchArgs>),
-    /// List, describe, drain and remove brokers
+    /// List, describe, drain (decommission) and remove brokers
     Broker(broker::BrokerArgs),
-    /// Show the cluster's health, nodes and controllers
+    /// Check health, manage the controller quorum, set up TLS, enforce ACLs
     Cluster(cluster::ClusterArgs),
-    /// List and describe partitions, move their replicas, elect their leaders
+    /// Inspect partitions and their ISR, reassign replicas, elect preferred leaders
     Partition(partition::PartitionArgs),
     /// List, describe and abort transactions
     Txn(txn::TxnArgs),
-    /// Limit what clients write and read in a second
+    /// Manage client quotas: produce, consume and connection rates
     Quota(quota::QuotaArgs),
     Up(up::UpArgs),
-    /// Create, list and delete users, and change their passwords
+    /// Manage SASL users and ACLs
     User(user::UserArgs),
     Access(cluster::access::AccessArgs),
-    /// List, choose and change profiles: names for clusters
+    /// Manage profiles (named clusters)
     Profile(profile::ProfileArgs),
-    /// Print a script for shell completion, with the names of topics and groups
+    /// Print a shell completion script, which also completes topic and group names
     Completion(CompletionArgs),
-    /// Print the versions of this program and of its protocol
+    /// Print the program and protocol versions
     Version,
 }
 

@@ -26,7 +26,8 @@ impl Consent {
         if !stdin.is_terminal() {
             return Err(CliError::new(Exit::Conflict, "not confirmed, nothing was changed")
                 .with_hint(
-                    "there is no terminal to ask on; add --yes to confirm, or --dry-run to see what would happen",
+                    "cannot ask for confirmation without a terminal; add --yes to confirm, or \
+                     --dry-run to preview",
                 ));
         }
         let mut stderr = io::stderr();
@@ -34,7 +35,7 @@ impl Consent {
         write!(stderr, "{question} [y/N] ")
             .and_then(|()| stderr.flush())
             .and_then(|()| stdin.lock().read_line(&mut answer))
-            .map_err(|error| CliError::error(format!("cannot ask: {error}")))?;
+            .map_err(|error| CliError::error(format!("cannot ask for confirmation: {error}")))?;
         if is_yes(&answer) {
             Ok(())
         } else {

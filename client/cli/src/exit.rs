@@ -48,8 +48,8 @@ pub(crate) const EXIT_CODES_HELP: &str = "\
 Exit codes:
   0 success              4 conflict, or not confirmed
   1 error                5 timed out
-  2 wrong usage          6 cluster degraded
-  3 not found            7 partly done";
+  2 usage error          6 cluster degraded
+  3 not found            7 partial success";
 
 /// Why a command failed, and what the user can do about it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -148,7 +148,7 @@ fn hint_for(code: ErrorCode) -> Option<&'static str> {
             "`tidemark group history GROUP` shows the changes that can be undone"
         }
         ErrorCode::NotCoordinator | ErrorCode::CoordinatorLoading => {
-            "the coordinator is moving or still reading its log; try again in a moment"
+            "the coordinator is moving or still loading; retry in a moment"
         }
         ErrorCode::TopicExists => "add --if-not-exists to accept an existing topic",
         ErrorCode::InvalidConfig => {
@@ -161,31 +161,34 @@ fn hint_for(code: ErrorCode) -> Option<&'static str> {
             "raise the limit with `tidemark topic alter TOPIC --set max_batch_bytes=...`, or send smaller records"
         }
         ErrorCode::Timeout => {
-            "the request may still take effect: check before you repeat it, or raise --timeout"
+            "the request may still take effect: check before you retry, or raise --timeout"
         }
         ErrorCode::NotReady | ErrorCode::NotController | ErrorCode::NotLeader => {
-            "a broker is starting or stopping, or a leader is moving; `tidemark cluster health --wait 30s` waits until that is over"
+            "a broker is starting or stopping, or leadership is moving; `tidemark cluster health \
+             --wait 30s` waits for the cluster to recover"
         }
         ErrorCode::DiskFull => {
             "free disk space, for example with `tidemark topic trim` or `tidemark topic delete`; reading still works"
         }
         ErrorCode::StorageFailed => {
-            "the broker accepts no more writes; `tidemark broker describe` and its log name the failed directory"
+            "the broker no longer accepts writes; `tidemark broker describe` and the broker's \
+             log name the failed directory"
         }
         ErrorCode::CorruptData => {
-            "`tidemark topic describe TOPIC` names the damaged offsets; continue after them with --offset"
+            "`tidemark topic describe TOPIC` lists the corrupt offsets; skip them with --offset"
         }
         ErrorCode::NotEnoughReplicas | ErrorCode::NotEnoughReplicasAfterAppend => {
-            "too few replicas are in sync; `tidemark cluster health` names the brokers that are missing"
+            "the ISR is too small; `tidemark cluster health` lists the missing brokers"
         }
         ErrorCode::UnknownBroker => {
             "`tidemark broker list` shows the brokers, `tidemark cluster quorum` the controllers"
         }
         ErrorCode::IneligibleReplica => {
-            "`tidemark partition describe` shows which replicas are in sync"
+            "`tidemark partition describe` shows the in-sync replicas (ISR)"
         }
         ErrorCode::ChangeInProgress => {
-            "only one change at a time is possible; `tidemark cluster quorum` and `tidemark partition move` show the current one"
+            "another change is in progress; `tidemark cluster quorum` and `tidemark partition \
+             move` show it"
         }
         ErrorCode::UnsupportedApi => {
             "the broker is older than this program; compare `tidemark version` with `tidemark broker describe`"

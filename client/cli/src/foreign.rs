@@ -1,5 +1,5 @@
-//! Answers to command lines that people know from other tools: a verb that has another name here,
-//! and `-o` for a position.
+//! Hints for command lines that people know from other tools: a command that has another name
+//! here, and `-o` for an offset.
 
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 
@@ -25,6 +25,11 @@ const TRANSLATIONS: &[Translation] = &[
     ("", &["reset", "seek"], "group seek GROUP TOPIC"),
     ("", &["brokers", "nodes"], "broker list"),
     ("", &["decommission", "drain"], "broker drain BROKER"),
+    ("", &["reassign", "reassign-partitions"], "partition move PARTITION"),
+    ("", &["rebalance", "balance"], "partition balance"),
+    ("", &["elect", "leader-election"], "partition elect"),
+    ("", &["acl", "acls", "sasl", "users"], "user --help"),
+    ("", &["tls", "mtls", "ssl"], "cluster secure DIR"),
     ("", &["server", "start", "run"], "up"),
     ("", &["transaction", "transactions"], "txn list"),
     ("topic", &["show", "get", "info", "desc"], "topic describe TOPIC"),
@@ -37,17 +42,18 @@ const TRANSLATIONS: &[Translation] = &[
     ("topic", &["restore", "load"], "topic import FILE"),
     ("topic", &["consume", "tail", "read"], "consume TOPIC"),
     ("topic", &["produce", "send"], "produce TOPIC"),
-    ("group", &["reset", "reset-offsets", "offsets", "rewind", "set"], "group seek GROUP TOPIC"),
+    ("group", &["reset", "offsets", "rewind", "set"], "group seek GROUP TOPIC"),
     ("group", &["show", "get", "info", "members", "status"], "group describe GROUP"),
     ("group", &["remove"], "group delete GROUP"),
     ("group", &["top", "watch", "health"], "group list --watch"),
     ("broker", &["show", "get", "info", "config"], "broker describe BROKER"),
-    ("broker", &["decommission", "evacuate"], "broker drain BROKER"),
+    ("broker", &["evacuate"], "broker drain BROKER"),
     ("broker", &["status", "health"], "cluster health"),
     ("cluster", &["status"], "cluster health"),
     ("cluster", &["show", "get", "describe", "metadata"], "cluster info"),
     ("partition", &["show", "get", "info"], "partition describe PARTITION"),
-    ("partition", &["reassign", "relocate"], "partition move PARTITION"),
+    ("partition", &["relocate"], "partition move PARTITION"),
+    ("user", &["acl", "acls", "allow"], "user grant USER"),
     ("txn", &["show", "get", "info"], "txn describe ID"),
 ];
 
@@ -60,11 +66,10 @@ const TYPO_MAX: usize = 2;
 /// A better answer than the parser's own to a wrong command line, if there is one.
 pub(crate) fn explain(error: &Error, words: &[String]) -> Option<CliError> {
     if let Some((output, position)) = position_as_output(words) {
-        let hint = format!(
-            "`{output}` chooses the form of the output; did you mean `--offset {position}`?"
-        );
+        let hint =
+            format!("`{output}` sets the output format; did you mean `--offset {position}`?");
         return Some(
-            CliError::usage(format!("`{position}` is not a form of output")).with_hint(hint),
+            CliError::usage(format!("`{position}` is not an output format")).with_hint(hint),
         );
     }
     let Some(ContextValue::String(verb)) = error.get(ContextKind::InvalidSubcommand) else {
@@ -78,11 +83,11 @@ pub(crate) fn explain(error: &Error, words: &[String]) -> Option<CliError> {
     let parent = words[..at].iter().rev().find(|word| parents().any(|it| it == word.as_str()));
     let parent = parent.map_or("", String::as_str);
     let refusal =
-        CliError::usage(format!("there is no verb `{}`", format!("{parent} {verb}").trim()));
+        CliError::usage(format!("unknown command `{}`", format!("{parent} {verb}").trim()));
     let known =
         TRANSLATIONS.iter().find(|(of, words, _)| *of == parent && words.contains(&&**verb));
     if let Some((.., here)) = known {
-        return Some(refusal.with_hint(format!("`tidemark {here}` does that")));
+        return Some(refusal.with_hint(format!("use `tidemark {here}`")));
     }
     let proposed = match error.get(ContextKind::SuggestedSubcommand) {
         Some(ContextValue::String(one)) => std::slice::from_ref(one),
@@ -91,7 +96,7 @@ pub(crate) fn explain(error: &Error, words: &[String]) -> Option<CliError> {
     };
     let is_typo = |proposed: &str| strsim::damerau_levenshtein(verb, proposed) <= TYPO_MAX;
     let is_harmful = proposed.iter().any(|it| DESTRUCTIVE.contains(&it.as_str()) && !is_typo(it));
-    let help = format!("`{} --help` lists the verbs", format!("tidemark {parent}").trim());
+    let help = format!("`{} --help` lists the commands", format!("tidemark {parent}").trim());
     is_harmful.then(|| refusal.with_hint(help))
 }
 
@@ -126,7 +131,10 @@ mod tests {
             ("tidemark topic truncate t", "tidemark topic trim"),
             ("tidemark list", "tidemark topic list"),
             ("tidemark tail t", "tidemark consume"),
-            ("tidemark -b a:1 broker decommission 3", "tidemark broker drain"),
+            ("tidemark acl list", "tidemark user"),
+            ("tidemark user acls", "tidemark user grant"),
+            ("tidemark reassign t", "tidemark partition move"),
+            ("tidemark -b a:1 broker evacuate 3", "tidemark broker drain"),
             ("tidemark consume t -o -3 -e", "--offset -3"),
             ("tidemark consume t -o earliest", "--offset earliest"),
         ] {
@@ -137,7 +145,7 @@ mod tests {
 
     #[test]
     fn nothing_that_destroys_is_proposed_by_chance() {
-        assert!(answer("tidemark group select g").unwrap().contains("lists the verbs"));
+        assert!(answer("tidemark group select g").unwrap().contains("lists the commands"));
         assert_eq!(answer("tidemark group delte g"), None, "that is a typing error");
         assert_eq!(answer("tidemark tpoic"), None, "the parser's own answer is right");
     }

@@ -31,8 +31,8 @@ const MOVES_PER_REQUEST: usize = 1000;
 /// How to carry out moves.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Pace {
-    /// Limit on the bytes per second that each broker copies, such as 50MiB; it applies to all
-    /// moves and stays in force; 0: no limit [default: unchanged]
+    /// Replication throttle per broker, in bytes per second, such as 50MiB; applies to all
+    /// reassignments and stays in effect afterwards; 0 removes it [default: unchanged]
     #[arg(long, value_name = "SIZE", value_parser = parse_throttle)]
     pub(crate) throttle: Option<u64>,
 
@@ -259,10 +259,10 @@ impl Plan {
                     None
                 }
                 Some(now) => Some(format!(
-                    "the move was cancelled or replaced; the replicas now belong on {}",
+                    "the move was cancelled or replaced; the replicas are now assigned to {}",
                     placement::ids(&now.target())
                 )),
-                None => Some("the topic was deleted meanwhile".to_owned()),
+                None => Some("the topic has been deleted".to_owned()),
             };
         }
     }
@@ -436,7 +436,7 @@ mod tests {
         assert!(text.contains("cancelled or replaced") && text.ends_with("on 1,2\n"), "{text}");
         let (status, exit, text) = ended(&[], 0);
         assert_eq!((status, exit), (Status::Cancelled, Exit::Error));
-        assert!(text.ends_with("orders/0: the topic was deleted meanwhile\n"), "{text}");
+        assert!(text.ends_with("orders/0: the topic has been deleted\n"), "{text}");
     }
 
     #[test]

@@ -23,7 +23,8 @@ impl FromStr for Selection {
     fn from_str(text: &str) -> Result<Self, String> {
         let problem = || {
             format!(
-                "`{text}` is not a list of partitions; write it like orders, orders/2, orders/0,3 or orders/0-5"
+                "`{text}` is not a list of partitions; use a form such as orders, orders/2, \
+                 orders/0,3 or orders/0-5"
             )
         };
         let (topic, partitions) = match text.split_once('/') {

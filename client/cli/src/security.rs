@@ -37,7 +37,8 @@ pub(crate) fn find(ca: Option<&Path>) -> Result<Security, CliError> {
             Some(dir) => {
                 return Security::administrator(&dir).map_err(|error| {
                     CliError::usage(error.to_string()).with_hint(
-                        "TIDEMARK_SECURITY_DIR names the directory; unset it to connect as another user, or without TLS",
+                        "this directory comes from TIDEMARK_SECURITY_DIR; unset it to connect as \
+                         another user, or without TLS",
                     )
                 });
             }
@@ -46,8 +47,11 @@ pub(crate) fn find(ca: Option<&Path>) -> Result<Security, CliError> {
     };
     let Some(path) = ca else { return Ok(Security::default()) };
     let unusable = |why: String| {
-        CliError::usage(format!("cannot trust the certificates in {}: {why}", path.display()))
-            .with_hint("it has to be the certificate in the cluster's `cluster.pem`, or that of the broker's authority")
+        CliError::usage(format!("cannot use the CA certificates in {}: {why}", path.display()))
+            .with_hint(
+                "use the certificate in the cluster's `cluster.pem`, or that of the CA that \
+                 issued the broker's certificate",
+            )
     };
     let authorities = fs::read(&path).map_err(|error| unusable(error.to_string()))?;
     Security::trusting(&authorities).map_err(|error| unusable(error.to_string()))

@@ -87,7 +87,8 @@ pub(crate) fn unknown_topic(name: &str, known: &MetadataResponse) -> CliError {
     }
     let is_name = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     if !name.chars().all(is_name) {
-        return error.with_hint("no topic can have this name; `tidemark topic list` shows all");
+        return error
+            .with_hint("this is not a valid topic name; `tidemark topic list` shows all topics");
     }
     let near = near_names(name, known.topics.iter().map(|topic| topic.name.as_str()));
     if near.is_empty() {
@@ -124,23 +125,28 @@ impl From<ConnectError> for CliError {
                 "check the port in --brokers: clients usually connect to 9092; 9644 is for HTTP only"
             }
             ConnectError::NoBootstrap | ConnectError::BadAddress { .. } => {
-                "write it like --brokers 127.0.0.1:9092, several separated by commas"
+                "use host:port, such as --brokers 127.0.0.1:9092; separate several with commas"
             }
             ConnectError::Unadvertised { .. } => {
-                "set `advertised_address` of the broker to an address that works from here; in a container, that is the published port, such as 127.0.0.1:19592"
+                "set the broker's `advertised_address` to an address that is reachable from \
+                 here; in a container, that is the published port, such as 127.0.0.1:19592"
             }
             ConnectError::Insecure { .. } => {
-                "see `docs/operations/security.md`: --ca names the certificate to trust, TIDEMARK_SECURITY_DIR makes you \
-                 the administrator"
+                "pass the CA certificate with --ca, or set TIDEMARK_SECURITY_DIR to connect as \
+                 the administrator; see `docs/operations/security.md`"
             }
             ConnectError::LoginRefused { .. } => {
                 "the broker's log says whether the user or the password is wrong; `tidemark user list` shows all users"
             }
             ConnectError::Metadata { .. } => {
-                "if it wants a login: --login names the file of a user, TIDEMARK_SECURITY_DIR makes you the administrator"
+                "if the broker requires authentication, pass a credentials file with --login, or \
+                 set TIDEMARK_SECURITY_DIR to connect as the administrator"
             }
             ConnectError::UnknownBroker { .. } => "`tidemark broker list` shows all brokers",
-            _ => "start a broker with `tidemarkd`, or name one with --brokers or TIDEMARK_BROKERS",
+            _ => {
+                "start a broker with `tidemarkd`, or specify one with --brokers or \
+                 TIDEMARK_BROKERS"
+            }
         };
         Self::new(exit, error.to_string()).with_hint(hint)
     }
@@ -171,7 +177,7 @@ impl From<AdminError> for CliError {
                     .with_hint("`tidemark topic list` shows all topics")
             }
             AdminError::NoLeader { .. } => Self::error(error.to_string())
-                .with_hint("`tidemark cluster health` names the brokers that are missing"),
+                .with_hint("`tidemark cluster health` lists the missing brokers"),
             _ => Self::error(error.to_string()),
         }
     }
@@ -213,7 +219,7 @@ impl From<ConsumeError> for CliError {
                 Self::new(Exit::NotFound, message)
             }
             ConsumeError::OffsetOutOfRange { .. } => Self::new(Exit::Conflict, message)
-                .with_hint("the records were deleted meanwhile; start again with --offset start"),
+                .with_hint("the records have been deleted; start again with --offset start"),
             _ => Self::error(message),
         }
     }

@@ -69,8 +69,9 @@ struct Signals {
 impl Signals {
     fn new() -> Result<Self, CliError> {
         let watch = |kind| {
-            signal(kind)
-                .map_err(|error| CliError::error(format!("cannot watch for signals: {error}")))
+            signal(kind).map_err(|error| {
+                CliError::error(format!("cannot install signal handlers: {error}"))
+            })
         };
         Ok(Self {
             interrupt: watch(SignalKind::interrupt())?,

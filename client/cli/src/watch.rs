@@ -20,7 +20,7 @@ const FAILURES_MAX: u32 = 30;
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct WatchArgs {
-    /// Print it anew every two seconds until Ctrl-C, or at another interval, as in --watch=10s
+    /// Refresh every two seconds until Ctrl-C, or at another interval, as in --watch=10s
     #[arg(long, value_name = "INTERVAL", value_parser = parse_interval)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "2s")]
     watch: Option<Duration>,

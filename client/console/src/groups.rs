@@ -242,7 +242,7 @@ fn reason(reason: RemovalReason) -> &'static str {
         RemovalReason::SessionTimedOut => "session timed out",
         RemovalReason::MissedRebalanceDeadline => "did not release its partitions in time",
         RemovalReason::Kicked => "removed by an operator",
-        RemovalReason::Replaced => "replaced by a member with its name",
+        RemovalReason::Replaced => "replaced by a member with the same instance ID",
     }
 }
 

@@ -208,7 +208,7 @@ fn an_import_that_goes_on_keeps_the_old_records_of_its_first_run() -> Result<()>
     let whole = export.bytes();
     let import = ["topic", "import", "-", "import"];
     cli.pipe(&import, &whole[..whole.len() - 1]).exits(7).says(&["2 records before that"]);
-    cli.pipe(&import, whole).exits(0).says(&["import keeps records without a limit"]);
+    cli.pipe(&import, whole).exits(0).says(&["import has unlimited retention"]);
     Ok(())
 }
 

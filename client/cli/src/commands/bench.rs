@@ -46,7 +46,7 @@ enum Verb {
 /// The topic to measure, and where the result goes.
 #[derive(Debug, Args)]
 struct Setup {
-    /// An existing topic [default: a new one named bench-…, deleted at the end]
+    /// Use an existing topic [default: create bench-…, and delete it at the end]
     #[arg(short, long)]
     topic: Option<String>,
 
@@ -71,7 +71,7 @@ struct Setup {
 /// How many records to send, of which size.
 #[derive(Clone, Debug, Args)]
 struct Volume {
-    /// Number of records [default: 500,000, or as many as fit into --duration]
+    /// Number of records [default: 500,000, or as many as fit in --duration]
     #[arg(short = 'n', long, value_name = "COUNT", value_parser = quantity::parse_count)]
     records: Option<u64>,
 
@@ -102,7 +102,7 @@ pub(crate) async fn run(session: &Session, args: BenchArgs) -> Result<Exit, CliE
         Verb::E2e(args) => &args.setup,
     };
     if setup.json.as_deref() == Some(Path::new("-")) {
-        return Err(CliError::usage("--json needs the name of a file")
+        return Err(CliError::usage("--json requires a file name")
             .with_hint("-o json prints the report as JSON on standard output"));
     }
     let client = session.client().await?;

@@ -58,18 +58,20 @@ Examples:
   tidemark consume orders -p 3 --offset 100:+5 --meta-only
   tidemark consume orders --group billing";
 
-/// Read records from topics
+/// Consume records from topics
 ///
-/// Starts at the first record and follows the topic until Ctrl-C. With -e it stops at the end, with
-/// -n after a number of records, and with a range like 100:200 at the end of the range or of the
-/// topic. Prints the value of each record, byte for byte, and a line end.
+/// Starts at the earliest record and follows the topic until Ctrl-C. Stops at the end of the topic
+/// with -e, after a number of records with -n, and at the end of a range such as 100:200 (or of the
+/// topic, if that comes first). Prints each value unchanged, followed by a newline.
 ///
-/// With -o json, values stay text, so that `tidemark produce --json` sends the same bytes. For jq, put
-/// values that are JSON into a format: `-f '{"at":"%d","key":%k{json},"value":%v}\n'`.
+/// With -o json, values are printed as strings, so that `tidemark produce --json` reproduces the
+/// same bytes. To embed JSON values for jq, use a format: `-f
+/// '{"at":"%d","key":%k{json},"value":%v}\n'`.
 ///
-/// With -o csv, values that are JSON objects become rows, and their fields columns, as
-/// `tidemark produce --csv` reads them. The first record names the columns. Other values follow
-/// their keys. An apostrophe before =, +, - or @ tells a spreadsheet that this is no formula.
+/// With -o csv, each value that is a JSON object becomes a row, in the form that `tidemark produce
+/// --csv` reads. The first record's fields define the columns. Other values are printed after their
+/// keys. Text that starts with =, +, - or @ is prefixed with an apostrophe, so that spreadsheets do
+/// not evaluate it.
 #[derive(Debug, Args)]
 #[command(
     after_help = EXAMPLES,
@@ -77,7 +79,7 @@ Examples:
 )]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct ConsumeArgs {
-    /// Names of the topics; `*` matches anything
+    /// Topic names; `*` is a wildcard
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
 
@@ -85,7 +87,7 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, value_name = "POSITION", default_value = "start", allow_hyphen_values = true)]
     offset: String,
 
-    /// Only the last COUNT records of all partitions together, in order of time
+    /// Only the last COUNT records across all partitions, in timestamp order
     #[arg(long, value_name = "COUNT", value_parser = parse_last)]
     #[arg(conflicts_with_all = ["offset", "group", "num"])]
     last: Option<u64>,
@@ -94,7 +96,7 @@ pub(crate) struct ConsumeArgs {
     #[arg(short, long)]
     exit_at_end: bool,
 
-    /// Wait for new records, even if a range says where to stop; the default without a range
+    /// Wait for new records even if a range sets an end; the default without a range
     #[arg(long, conflicts_with = "exit_at_end")]
     follow: bool,
 
@@ -102,16 +104,15 @@ pub(crate) struct ConsumeArgs {
     #[arg(short, long, value_name = "COUNT", value_parser = quantity::parse_count)]
     num: Option<u64>,
 
-    /// Print at most about this many records per second
+    /// Limit the output to about this many records per second
     #[arg(long, value_name = "COUNT", value_parser = parse_rate)]
     rate: Option<u64>,
 
-    /// Read as a member of this consumer group, which assigns the partitions and remembers the
-    /// position
+    /// Join this consumer group, which assigns partitions and stores committed offsets
     #[arg(short, long, value_name = "GROUP")]
     group: Option<String>,
 
-    /// Static name of this member: it keeps its partitions during a short absence
+    /// Static member ID (`group.instance.id`): keeps the member's partitions across a short restart
     #[arg(long, value_name = "NAME", requires = "group")]
     instance: Option<String>,
 
@@ -127,11 +128,11 @@ pub(crate) struct ConsumeArgs {
     #[arg(long)]
     meta_only: bool,
 
-    /// Print missing keys and values as NULL, and their size as -1
+    /// Print null keys and values as NULL, and their size as -1
     #[arg(short = 'Z', long)]
     null: bool,
 
-    /// Leave out records of aborted transactions, and wait for the end of open ones
+    /// Skip aborted transactions and wait for open ones to end (`isolation.level=read_committed`)
     #[arg(long)]
     read_committed: bool,
 
@@ -271,7 +272,7 @@ fn printer(session: &Session, args: &ConsumeArgs) -> Result<Printer, CliError> {
     let template = |text: &str| text.parse::<Template>().expect("the format is a constant");
     let style = match (session.output.format, &args.format) {
         (Format::Json | Format::Csv, Some(_)) => {
-            return Err(CliError::usage("-f and -o exclude each other: choose one format"));
+            return Err(CliError::usage("-f and -o cannot be used together: choose one format"));
         }
         (Format::Csv, None) if args.meta_only => {
             return Err(CliError::usage("--meta-only cannot be printed as CSV")

@@ -34,16 +34,20 @@ use source::Source;
 /// Time limit to deliver a record when `--timeout` is not given.
 const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// Write records from standard input or files into a topic
+/// Produce records to a topic from standard input or files
 ///
-/// Every line is a record, without its line end; an empty line is a record with an empty value.
-/// With -K, each line is split into key and value, and blank lines are skipped. With --json, each
-/// object is a record as `tidemark consume -o json`, `kcat -J` or `rpk` print it:
-/// `{"key":…,"value":…,"headers":[{"key":…,"value":…}],"timestamp_ms":…}`, with `key_base64` and
-/// `value_base64` for bytes that are not text. With --csv, each row becomes a JSON object; the
-/// apostrophe that keeps a spreadsheet from taking '=1+1 for a formula is left out. Lines with `#`
-/// above the header are skipped; unnamed and repeated columns become `column_1` and `name_2`.
-/// Reading stops at the first record that is wrong; --skip continues after it is corrected.
+/// By default each line is one record, without its newline; an empty line is a record with an empty
+/// value. With -K, each line is split into key and value, and blank lines are skipped.
+///
+/// With --json, each object is one record, as printed by `tidemark consume -o json`, `kcat -J` or
+/// `rpk`: `{"key":…,"value":…,"headers":[{"key":…,"value":…}],"timestamp_ms":…}`. Use `key_base64`
+/// and `value_base64` for binary data.
+///
+/// With --csv, each row becomes a JSON object. The apostrophe that escapes a spreadsheet formula,
+/// as in '=1+1, is removed. Lines that start with `#` above the header are skipped; unnamed and
+/// duplicate columns become `column_1` and `name_2`.
+///
+/// The command stops at the first invalid record. Correct it, then resume with --skip.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -59,7 +63,7 @@ pub(crate) struct ProduceArgs {
     /// Name of the topic
     topic: String,
 
-    /// Files to read, one after the other; `-` is standard input [default: standard input]
+    /// Files to read, in order; `-` is standard input [default: standard input]
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
 
@@ -72,12 +76,12 @@ pub(crate) struct ProduceArgs {
     #[command(flatten)]
     tuning: Tuning,
 
-    /// Leave out this many records at the beginning, as after a run that stopped half-way
+    /// Skip this many records at the start of the input, for example to resume an interrupted run
     #[arg(long, value_name = "COUNT", value_parser = quantity::parse_count, default_value = "0")]
     #[arg(hide_default_value = true)]
     skip: u64,
 
-    /// Read and check the input, but send nothing
+    /// Validate the input without sending anything
     #[arg(long)]
     check: bool,
 
@@ -94,7 +98,7 @@ pub(crate) struct ProduceArgs {
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 struct InputArgs {
-    /// Value of a record to send instead of reading input; may be repeated
+    /// Send this value instead of reading input; may be repeated
     #[arg(
         long = "value",
         value_name = "TEXT",
@@ -107,7 +111,7 @@ struct InputArgs {
     #[arg(short = 'D', long, value_parser = parse_delimiter)]
     delimiter: Vec<Bytes>,
 
-    /// Records end with a zero byte, as `find -print0` writes them
+    /// Records are NUL-terminated, as from `find -print0`
     #[arg(short = '0', long, conflicts_with_all = ["delimiter", "json", "whole"])]
     null: bool,
 
@@ -119,19 +123,21 @@ struct InputArgs {
     #[arg(long, conflicts_with_all = ["delimiter", "null", "json", "whole", "key_delimiter"])]
     csv: bool,
 
-    /// Character between the columns of --csv, such as ';' or '\t' [default: as the first line has it]
+    /// Column separator for --csv, such as ';' or '\t' [default: detected from the first line]
     #[arg(long, value_name = "CHARACTER", requires = "csv", value_parser = parse_separator)]
     separator: Option<u8>,
 
-    /// Line of --csv that names the columns; lines above it are skipped [default: the first that is no comment]
+    /// Line number of the --csv header; earlier lines are skipped [default: the first line that is
+    /// not a comment]
     #[arg(long, value_name = "NUMBER", requires = "csv", value_parser = clap::value_parser!(u64).range(1..))]
     header_line: Option<u64>,
 
-    /// Quotation marks in --csv are ordinary characters, as in many tab-separated files
+    /// Treat quotation marks in --csv as ordinary characters, as in many tab-separated files
     #[arg(long, requires = "csv")]
     no_quoting: bool,
 
-    /// Field or column that is the key; without --csv, the input is JSON objects to send as values
+    /// Field or column to use as the key; without --csv, the input is JSON objects, which are sent
+    /// as values
     #[arg(long, value_name = "NAME")]
     #[arg(conflicts_with_all = ["delimiter", "null", "whole", "key_delimiter", "key"])]
     key_field: Option<String>,
@@ -160,7 +166,7 @@ struct RecordArgs {
     #[arg(short = 'H', long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
     headers: Vec<RecordHeader>,
 
-    /// Partition for all records [default: chosen by the key; without a key, batches take turns]
+    /// Partition for all records [default: by key hash; without a key, round-robin per batch]
     #[arg(short, long)]
     partition: Option<PartitionIndex>,
 
@@ -168,7 +174,7 @@ struct RecordArgs {
     #[arg(long, requires = "json", conflicts_with = "partition")]
     keep_partitions: bool,
 
-    /// Give the records the current time instead of that in their JSON objects
+    /// Use the current time instead of the timestamps in the JSON input
     #[arg(long, requires = "json")]
     now: bool,
 }
@@ -176,13 +182,14 @@ struct RecordArgs {
 /// Acknowledgements and batching.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Tuning {
-    /// Replicas that must have a record before it is acknowledged: 0 none, 1 the leader, all
-    /// in-sync replicas
+    /// Replicas that must have a record before it is acknowledged: 0 (none), 1 (the leader) or all
+    /// (the ISR)
     #[arg(long, value_enum, default_value_t = AcksArg::All, hide_possible_values = true)]
     #[arg(value_name = "0|1|all")]
     pub acks: AcksArg,
 
-    /// How durable each replica's copy must be: as the topic is configured, in memory, or on disk
+    /// When a replica acknowledges a record: as the topic is configured, once in memory, or after
+    /// fsync to disk
     #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
     #[arg(value_name = "topic|memory|disk")]
     pub durability: DurabilityArg,
@@ -278,7 +285,7 @@ impl InputArgs {
 fn parse_separator(text: &str) -> Result<u8, String> {
     match escape::unescape(text)?[..] {
         [byte] if byte != b'"' && byte != b'\n' => Ok(byte),
-        _ => Err("columns are separated by one character, such as ; or \\t".to_owned()),
+        _ => Err("the separator must be one character, such as ; or \\t".to_owned()),
     }
 }
 
@@ -294,7 +301,7 @@ fn parse_header(text: &str) -> Result<RecordHeader, String> {
         Some((key, value)) => {
             Ok(RecordHeader { key: key.to_owned(), value: Some(Bytes::from(value.to_owned())) })
         }
-        None => Err(format!("`{text}` is not a header; write it like trace=abc")),
+        None => Err(format!("`{text}` is not a header; expected name=value, such as trace=abc")),
     }
 }
 
@@ -376,7 +383,7 @@ async fn check(session: &Session, args: &ProduceArgs, source: Source) -> Result<
     }
     if !args.quiet && session.output.format == Format::Table {
         output::note(format_args!(
-            "{}, all fine; nothing was sent",
+            "{}, all valid; nothing was sent",
             quantity::counted(records, "record")
         ));
     }
@@ -434,8 +441,8 @@ impl Target {
         let places = args.record.keep_partitions || args.record.partition.is_some();
         if tally.displaced > 0 && !places && self.partitions > 1 {
             warnings.push(
-                "the partitions that the input names were not used\n  hint: --keep-partitions \
-                 sends each record to its own"
+                "the partitions in the input were ignored\n  hint: --keep-partitions sends each \
+                 record to its original partition"
                     .to_owned(),
             );
         }

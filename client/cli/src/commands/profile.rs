@@ -64,7 +64,8 @@ struct SetArgs {
     #[arg(long, value_name = "BROKERS", value_delimiter = ',')]
     at: Vec<String>,
 
-    /// Colour in which every command names the cluster: red, yellow, green, blue or none
+    /// Background colour of the cluster name that every command shows: red, yellow, green, blue or
+    /// none
     #[arg(long, value_name = "COLOUR", value_enum, hide_possible_values = true)]
     mark: Option<Mark>,
 }
@@ -188,7 +189,7 @@ impl Profiles {
             let hint = if known.is_empty() {
                 format!("add it with `tidemark profile set {name} --at HOST:PORT`")
             } else {
-                format!("there is {}", known.join(", "))
+                format!("available profiles: {}", known.join(", "))
             };
             CliError::new(Exit::NotFound, format!("no profile `{name}`")).with_hint(hint)
         })
@@ -258,7 +259,7 @@ impl Report for Listed {
 
 pub(crate) fn run(session: &Session, args: ProfileArgs) -> Result<Exit, CliError> {
     let path = path().ok_or_else(|| {
-        CliError::usage("there is no folder for profiles: HOME and XDG_CONFIG_HOME are not set")
+        CliError::usage("cannot locate the profiles: neither HOME nor XDG_CONFIG_HOME is set")
     })?;
     let mut profiles = Profiles::read(&path)?;
     match args.verb {

@@ -28,9 +28,10 @@ enum Verb {
     /// List all quotas
     #[command(visible_alias = "ls")]
     List,
-    /// Limit what a client writes and reads in a second, on each broker
+    /// Set a client's rate limits, which apply per broker
     ///
-    /// A client over its quota has to wait, and loses nothing. What is not named stays as it is.
+    /// A client that exceeds its quota is throttled, which it sees as backpressure; no data is
+    /// lost. Limits that you do not specify are unchanged.
     #[command(after_help = "\
 Examples:
   tidemark quota set --client-id reports --consume 10MiB
@@ -39,13 +40,13 @@ Examples:
     Set {
         #[command(flatten)]
         client: Entity,
-        /// Bytes that it may write
+        /// Produce rate, in bytes per second (`producer_byte_rate`)
         #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
         produce: Option<u64>,
-        /// Bytes that it may read
+        /// Consume rate, in bytes per second (`consumer_byte_rate`)
         #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
         consume: Option<u64>,
-        /// Connections that it may open; only for an IP address
+        /// New connections per second (`connection_creation_rate`); only with --ip
         #[arg(long, value_name = "COUNT", value_parser = parse_count)]
         connections: Option<u64>,
     },
@@ -63,10 +64,10 @@ Examples:
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 struct Entity {
-    /// A user, or '*' for each user without a quota of its own
+    /// A user, or '*' for the default of users without their own quota
     #[arg(long)]
     user: Option<String>,
-    /// A client id of Kafka's clients, or '*'
+    /// A Kafka `client.id`, or '*'
     #[arg(long)]
     client_id: Option<String>,
     /// An IP address, or '*'
@@ -166,7 +167,7 @@ pub(crate) async fn run(session: &Session, args: QuotaArgs) -> Result<Exit, CliE
             return Ok(Exit::Success);
         }
         Verb::Set { produce: None, consume: None, connections: None, .. } => {
-            return Err(CliError::usage("name a limit: --produce, --consume or --connections"));
+            return Err(CliError::usage("specify a limit: --produce, --consume or --connections"));
         }
         Verb::Set { client, produce, consume, connections } => {
             let entity = client.entity();

@@ -189,7 +189,9 @@ impl Described {
 pub(crate) fn parse_setting(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.replace('.', "_"), value.to_owned())),
-        _ => Err(format!("`{text}` is not a setting; write it like retention_ms=7d")),
+        _ => {
+            Err(format!("`{text}` is not a setting; expected name=value, such as retention_ms=7d"))
+        }
     }
 }
 

@@ -38,9 +38,9 @@ Examples:
     },
     /// Abort the open transaction of a transactional id
     ///
-    /// Use it if a producer has died and its transaction timeout is long: until the transaction
-    /// ends, `consume --read-committed` waits at its first record. A producer that still runs gets
-    /// an error and can start the next transaction.
+    /// Use this when a producer with a long transaction timeout has died: an open transaction
+    /// blocks `read_committed` consumers at its first record. If the producer is still running, it
+    /// receives an error and can start a new transaction.
     #[command(after_help = "\
 Examples:
   tidemark txn abort bank-1
@@ -51,11 +51,11 @@ Examples:
         #[command(flatten)]
         consent: Consent,
     },
-    /// List hanging transactions: open in partitions, but unknown to every coordinator; --abort
-    /// ends them
+    /// List hanging transactions, or abort them with --abort
     ///
-    /// They remain if a coordinator's log is lost, and never end by themselves:
-    /// `consume --read-committed` waits at their first record.
+    /// A hanging transaction is open in a partition but unknown to every coordinator, which can
+    /// happen if a coordinator's log is lost. It never times out, and it blocks `read_committed`
+    /// consumers at its first record.
     #[command(after_help = "\
 Examples:
   tidemark txn hanging
@@ -64,8 +64,7 @@ Examples:
         /// Abort all of them, which discards their records
         #[arg(long)]
         abort: bool,
-        /// Only transactions that have been open for longer than this; coordinators end others in
-        /// time
+        /// Only transactions open for longer than this; coordinators time out the others
         #[arg(long, value_name = "TIME", default_value = "20m")]
         #[arg(value_parser = crate::format::quantity::parse_duration)]
         open_for: Duration,

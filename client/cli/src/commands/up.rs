@@ -38,7 +38,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 ///
 /// Runs `tidemarkd` processes on the loopback interface until Ctrl-C, and prints their logs on
 /// standard error. If a node dies, the others continue, and a command to restart it is shown. The
-/// data is deleted at the end unless you give --dir.
+/// data is deleted at the end unless you pass --dir.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -53,19 +53,19 @@ pub(crate) struct UpArgs {
     #[arg(value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
 
-    /// Keep the data in this directory; the same directory brings the same cluster back
+    /// Keep the data in this directory; reuse it to restart the same cluster
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 
-    /// Port of the first node; the others use the next ones; 0: any free ports
+    /// Port of the first node; the others use consecutive ports; 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 9092)]
     port: u16,
 
-    /// HTTP port of the first node; the others use the next ones; 0: any free ports
+    /// HTTP port of the first node; the others use consecutive ports; 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 9644)]
     http_port: u16,
 
-    /// Secure the cluster: with TLS, and only for users that it knows
+    /// Enable TLS and require clients to authenticate
     #[arg(long)]
     secure: bool,
 
@@ -102,11 +102,13 @@ impl Report for Up {
         let what = if self.nodes.len() == 1 { "node is" } else { "nodes are" };
         page.title(&format!("{} {what} ready", self.nodes.len()));
         let mut rows = Rows::new(&[">NODE", "ADDRESS", "HTTP", ">PID", "DATA"]);
+        // The console of a secured cluster rejects plain HTTP.
+        let scheme = if self.security_dir.is_some() { "https" } else { "http" };
         for it in &self.nodes {
             rows.push(vec![
                 it.id.to_string(),
                 it.address.clone(),
-                format!("http://{}", it.http_address),
+                format!("{scheme}://{}", it.http_address),
                 it.pid.to_string(),
                 it.data_dir.display().to_string(),
             ]);
@@ -141,7 +143,7 @@ impl Up {
         ]);
         if self.security_dir.is_some() {
             let create = "tidemark user create shop --produce orders --consume orders --save shop";
-            lines.push(format!("{create}    # settings for programs"));
+            lines.push(format!("{create}    # client configuration"));
         }
         if let ([first, ..], true) = (&self.nodes[..], self.nodes.len() > 2) {
             lines
@@ -277,7 +279,7 @@ async fn all_ready(nodes: &mut [Node], timeout: Duration) -> Result<(), CliError
         ready = ready::wait_for_all(&addresses, deadline) => ready,
         (at, how) = node::any_ended(nodes) => {
             let message = format!("node {} {how} before it was ready", nodes[at].config.id);
-            Err(CliError::error(message).with_hint("its last log lines above say why"))
+            Err(CliError::error(message).with_hint("see its last log lines above"))
         }
     }
 }
@@ -424,10 +426,11 @@ mod tests {
         };
         let output = Output::new(Format::Table, true, Color::Never);
         let text = |count| String::from_utf8(output.render(&up(count)).unwrap()).unwrap();
+        assert!(text(1).contains("  http://127.0.0.1:9644  "), "no TLS without --secure");
         let three = text(3);
         for says in [
             "3 nodes are ready\n",
-            "1  127.0.0.1:9092  http://127.0.0.1:9644  4001  /data/node-1\n",
+            "1  127.0.0.1:9092  https://127.0.0.1:9644  4001  /data/node-1\n",
             "export TIDEMARK_BROKERS=127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094\n",
             "export TIDEMARK_SECURITY_DIR='/my data/secure'\n",
             "--replication-factor 3\n",

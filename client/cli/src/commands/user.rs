@@ -60,15 +60,15 @@ pub(crate) async fn run(session: &Session, args: UserArgs) -> Result<Exit, CliEr
 /// Who has rights, or is to have them.
 #[derive(Debug, Args)]
 struct Holder {
-    /// Name of the user, or the subject of its certificate
+    /// User name, or the subject of an mTLS client certificate
     #[arg(value_name = "USER")]
     name: String,
 
-    /// The user logs in with tokens, so that brokers have no list with its name
+    /// The user authenticates with SASL/OAUTHBEARER tokens, so it need not exist in the cluster
     #[arg(long)]
     token: bool,
 
-    /// USER is the path of the client's certificate, in PEM format
+    /// USER is the path of an mTLS client certificate, in PEM format
     #[arg(long, conflicts_with = "token")]
     certificate: bool,
 }
@@ -86,14 +86,17 @@ impl Holder {
         }
         let error = no_user(&self.name);
         if Path::new(&self.name).is_file() {
-            return Err(error.with_hint("--certificate takes the name from a certificate file"));
+            return Err(
+                error.with_hint("use --certificate to read the name from a certificate file")
+            );
         }
         Err(error)
     }
 }
 
 fn principal_in(path: &str) -> Result<String, CliError> {
-    let unusable = |why: String| CliError::usage(format!("cannot take a name from {path}: {why}"));
+    let unusable =
+        |why: String| CliError::usage(format!("cannot read a user name from {path}: {why}"));
     let mut text = Vec::new();
     File::open(path)
         .and_then(|file| file.take(CERTIFICATE_BYTES_MAX).read_to_end(&mut text))
@@ -101,7 +104,8 @@ fn principal_in(path: &str) -> Result<String, CliError> {
     let principal = x509::principal_in_pem(&text).map_err(|error| unusable(error.to_string()))?;
     for subject in x509::unsupported_keys(&text) {
         output::note(format_args!(
-            "warning: brokers do not support the key of the certificate {subject:?}; supported are {KEY_TYPES}"
+            "warning: brokers do not support the key of the certificate {subject:?}; supported \
+             types: {KEY_TYPES}"
         ));
     }
     Ok(principal)

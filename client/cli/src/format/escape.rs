@@ -37,7 +37,7 @@ pub(crate) fn escape(chars: &mut Peekable<Chars<'_>>) -> Result<u8, String> {
             ));
         }
         None => {
-            return Err("nothing follows the last backslash; write \\\\ for a backslash".to_owned());
+            return Err("trailing backslash; write \\\\ for a literal backslash".to_owned());
         }
     })
 }
@@ -114,9 +114,12 @@ mod tests {
 
     #[test]
     fn wrong_escapes_are_named() {
-        for (wrong, says) in
-            [(r"\q", r"\q"), (r"\x1", "two hex"), (r"\xgg", "two hex"), ("\\", "last backslash")]
-        {
+        for (wrong, says) in [
+            (r"\q", r"\q"),
+            (r"\x1", "two hex"),
+            (r"\xgg", "two hex"),
+            ("\\", "trailing backslash"),
+        ] {
             let error = unescape(wrong).expect_err(wrong);
             assert!(error.contains(says), "{error}");
         }

@@ -307,8 +307,8 @@ impl<'a> Splitter<'a> {
                     records.push(self.json(&raw, line)?);
                 }
                 Ok(Part::Unfinished) if at_end && !scanner.is_complete() => {
-                    let detail = "the input ends in the middle of what begins here; is the file \
-                                  complete?";
+                    let detail = "the input ends in the middle of the record that starts here; is the \
+                         file complete?";
                     return Err(InputError::Text { line, detail: detail.to_owned() });
                 }
                 Ok(Part::Unfinished) if self.buffer.len() > self.options.record_bytes_max => {

@@ -28,18 +28,18 @@ pub(crate) use columns::Rows;
 /// How a result is printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people: aligned columns, as many as the terminal has room for.
+    /// Aligned columns, as many as fit the terminal.
     #[default]
     Table,
-    /// The same with every column.
+    /// A table with every column.
     Wide,
-    /// For programs: one JSON object with a versioned schema.
+    /// One JSON object with a versioned schema.
     Json,
     /// The same object as YAML.
     Yaml,
-    /// For spreadsheets: the rows of a list, with the fields of the JSON form as columns.
+    /// The rows of a list, with the JSON fields as columns.
     Csv,
-    /// For shell loops: names only, one per line.
+    /// Names only, one per line.
     Name,
 }
 

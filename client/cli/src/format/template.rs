@@ -154,8 +154,8 @@ fn placeholder(chars: &mut Peekable<Chars<'_>>) -> Result<Piece, String> {
         }
         Some('h') => Piece::Headers,
         Some('H') => Piece::HeaderCount,
-        Some(other) => return Err(format!("`%{other}` has no meaning")),
-        None => return Err("nothing follows the last `%`; write %% for a percent sign".to_owned()),
+        Some(other) => return Err(format!("`%{other}` is not a placeholder")),
+        None => return Err("trailing `%`; write %% for a percent sign".to_owned()),
     })
 }
 

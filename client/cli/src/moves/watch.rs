@@ -59,7 +59,7 @@ pub(crate) async fn while_going(
             Err(error) => {
                 let hint =
                     "the moves continue without this command; run it again to see the progress";
-                return Err(error.context("cannot watch the moves any longer").with_hint(hint));
+                return Err(error.context("cannot track the moves any longer").with_hint(hint));
             }
         }
         // Polls, because no event tells when a move ends.
@@ -132,7 +132,7 @@ impl Display {
 
     fn missing(&self, error: &CliError) {
         if let Some(bar) = &self.bar {
-            bar.set_message(format!("the cluster does not answer: {error}"));
+            bar.set_message(format!("the cluster is not responding: {error}"));
             bar.tick();
         }
     }

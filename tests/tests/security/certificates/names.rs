@@ -31,7 +31,7 @@ fn openssl_and_kafka_spellings_and_long_subjects_match() -> Result<()> {
         let file = company.path("client.crt");
         admin.done(&["user", "can", "--certificate", &file, "write", "orders"]);
         let left = admin.done(&["user", "revoke", "--certificate", &file, "--produce", "orders"]);
-        assert!(left.text().contains("has no rights"), "{}", left.text());
+        assert!(left.text().contains("has no ACLs"), "{}", left.text());
     }
     assert!(!company.produces(&broker)?);
     Ok(())

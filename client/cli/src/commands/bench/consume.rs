@@ -18,9 +18,9 @@ use crate::{
 /// The benchmark fails if no record arrives for this long before the end.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Measure how fast a topic can be read from start to end
+/// Measure how fast a topic can be consumed from start to end
 ///
-/// Without --topic, a new topic is filled first, with the records and settings given here.
+/// Without --topic, first fills a new topic, using the record and topic options given here.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -34,7 +34,7 @@ pub(super) struct ConsumeArgs {
     #[command(flatten)]
     volume: Volume,
 
-    /// Fetch records with requests, as Kafka's consumers do, instead of having them pushed
+    /// Use fetch requests, as Kafka consumers do, instead of a push subscription
     #[arg(long)]
     fetch: bool,
 }

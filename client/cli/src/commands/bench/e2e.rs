@@ -33,10 +33,11 @@ const DURATION_DEFAULT: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 const POLL_WAIT: Duration = Duration::from_millis(100);
 
-/// Measure how long records take from a producer to a consumer
+/// Measure end-to-end latency from a producer to a consumer
 ///
-/// One producer and one consumer run in this process. Latency counts from when a record was due to
-/// be sent, so that a stall delays all records behind it.
+/// Runs one producer and one consumer in this process. Latency is measured from each record's
+/// scheduled send time, so a stall counts against every record that it delays (no coordinated
+/// omission).
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -158,12 +159,14 @@ impl Receiver {
 
     fn receive(&mut self, batch: &ConsumedBatch) -> Result<(), CliError> {
         let now = self.since.elapsed();
-        let broken = |detail: String| CliError::error(format!("a record cannot be read: {detail}"));
+        let broken = |detail: String| CliError::error(format!("cannot read a record: {detail}"));
         for record in batch.batch.iter_records().map_err(|error| broken(error.to_string()))? {
             let record = record.map_err(|error| broken(error.to_string()))?;
             let value = record.value.unwrap_or_default();
             let stamp = value.first_chunk::<STAMP_BYTES>().ok_or_else(|| {
-                broken("it has no time stamp; does another program write to this topic?".to_owned())
+                broken(
+                    "it has no timestamp; is another program producing to this topic?".to_owned(),
+                )
             })?;
             let due = Duration::from_nanos(u64::from_be_bytes(*stamp));
             report::record(&mut self.latency, now.saturating_sub(due));

@@ -19,7 +19,7 @@ use crate::{exit::CliError, format::progress::Progress, session::Session};
 /// How often the progress bar is updated.
 const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 
-/// Measure how fast records are acknowledged: throughput and latency
+/// Measure produce throughput and acknowledgement latency
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -33,7 +33,7 @@ pub(super) struct ProduceArgs {
     #[command(flatten)]
     volume: Volume,
 
-    /// Records per second, over all producers [default: as fast as possible]
+    /// Records per second, across all producers [default: as fast as possible]
     #[arg(short, long, value_name = "COUNT", value_parser = crate::format::quantity::parse_count)]
     rate: Option<u64>,
 

@@ -73,9 +73,9 @@ pub(super) enum LatencyOf {
 impl LatencyOf {
     fn text(self) -> &'static str {
         match self {
-            Self::DueToConsumed => "from when a record was due until it was consumed",
+            Self::DueToConsumed => "from scheduled send until consumed",
             Self::DueOrSentToAcknowledged => {
-                "from when a record was due (without --rate: sent) until it was acknowledged"
+                "from scheduled send (without --rate: actual send) until acknowledged"
             }
         }
     }

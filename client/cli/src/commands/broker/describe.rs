@@ -26,11 +26,11 @@ Examples:
   tidemark broker describe 2 --all
   tidemark broker describe -o json")]
 pub(crate) struct DescribeArgs {
-    /// Id of the broker [default: any broker that answers]
+    /// Broker ID [default: any reachable broker]
     #[arg(value_name = "BROKER")]
     id: Option<BrokerId>,
 
-    /// Show all settings with their meaning, not only those that were set
+    /// Show every setting with its description, not only the configured ones
     #[arg(short, long)]
     all: bool,
 }
@@ -108,7 +108,7 @@ impl Report for Described {
             rows.push_toned(row, if it.state == "ok" { Tone::Plain } else { Tone::Bad });
         }
         page.table(&rows);
-        page.title(if self.all { "Settings" } else { "Settings that were set" });
+        page.title(if self.all { "Settings" } else { "Configured settings" });
         if self.settings.is_empty() {
             page.line("none; --all shows all settings", Tone::Plain);
             return;

@@ -23,19 +23,22 @@ use crate::{
     session::Session,
 };
 
-/// Move all replicas off a broker, so that it can be removed
+/// Decommission a broker: reassign all its replicas so that it can be removed
 ///
-/// Shows the plan and asks for confirmation, then shows the progress until all replicas have moved.
-/// The broker gets no new replicas until `undrain`. If you run the command again during the drain,
-/// it shows the progress.
+/// Shows the plan, asks for confirmation, and reports progress until all replicas have moved. The
+/// broker receives no new replicas until `undrain`. Run the command again during a drain to see its
+/// progress.
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(
+    visible_alias = "decommission",
+    after_help = "\
 Examples:
   tidemark broker drain 3 --dry-run
   tidemark broker drain 3 --throttle 50MiB --yes
-  tidemark broker drain 3 --no-wait --yes")]
+  tidemark broker drain 3 --no-wait --yes"
+)]
 pub(crate) struct DrainArgs {
-    /// Id of the broker
+    /// Broker ID
     #[arg(value_name = "BROKER")]
     id: BrokerId,
 
@@ -46,15 +49,16 @@ pub(crate) struct DrainArgs {
     consent: Consent,
 }
 
-/// Let a broker have replicas again
+/// End a drain, so that the broker can receive replicas again
 ///
-/// Replicas that have moved away stay where they are; `tidemark partition balance` moves some back.
+/// Replicas that have already moved stay where they are; `tidemark partition balance` moves some
+/// back.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   tidemark broker undrain 3")]
 pub(crate) struct UndrainArgs {
-    /// Id of the broker
+    /// Broker ID
     #[arg(value_name = "BROKER")]
     id: BrokerId,
 }
@@ -75,7 +79,7 @@ impl Report for Changed {
     fn page(&self, page: &mut Page) {
         let held = quantity::counted(self.replicas.into(), "replica");
         page.line(
-            &format!("broker {} may have replicas again; it holds {held}", self.id),
+            &format!("broker {} can receive replicas again; it holds {held}", self.id),
             Tone::Plain,
         );
         if self.leaving > 0 {
@@ -135,7 +139,7 @@ pub(super) async fn run(session: &Session, args: DrainArgs) -> Result<Exit, CliE
         left => {
             let left = quantity::counted(left as u64, "replica");
             let message = format!(
-                "the drain of broker {} was ended by `undrain`; {left} left on it",
+                "the drain of broker {} was cancelled by `undrain`; {left} left on it",
                 args.id
             );
             Err(CliError::new(Exit::Partial, message))
@@ -196,13 +200,13 @@ fn no_target(id: BrokerId, metadata: &MetadataResponse, stuck: &[TopicPartition]
     let mut hint = match others.filter(|it| super::state(it) == "active").count() {
         0 => "start another broker first".to_owned(),
         others => format!(
-            "{} can take replicas: add another broker, or lower the number of replicas with \
+            "{} can take replicas: add another broker, or lower the replication factor with \
              `tidemark partition move {topics} --replication-factor {others}`",
             quantity::counted(others as u64, "other broker")
         ),
     };
     if super::find(metadata, id).is_ok_and(|it| it.draining) {
-        hint = format!("{hint}; `tidemark broker undrain {id}` ends the drain that is under way");
+        hint = format!("{hint}; `tidemark broker undrain {id}` cancels the drain in progress");
     }
     CliError::new(Exit::Conflict, message).with_hint(hint)
 }

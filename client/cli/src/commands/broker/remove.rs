@@ -11,10 +11,11 @@ use crate::{
     session::Session,
 };
 
-/// Remove a stopped broker without replicas from the cluster
+/// Remove a stopped, drained broker from the cluster
 ///
-/// Fails while the broker runs or has replicas: drain it and stop it first. If it is also a
-/// controller, remove it from the quorum with `tidemark cluster remove-controller`.
+/// This is the last step of decommissioning. It fails while the broker is running or has replicas:
+/// drain and stop it first. If the broker is also a controller, remove it from the quorum with
+/// `tidemark cluster remove-controller`.
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "rm",
@@ -24,7 +25,7 @@ Examples:
   tidemark broker remove 3 --dry-run"
 )]
 pub(crate) struct RemoveArgs {
-    /// Id of the broker
+    /// Broker ID
     #[arg(value_name = "BROKER")]
     id: BrokerId,
 

@@ -26,10 +26,11 @@ use crate::{
 /// What was wanted within this time counts as still in use.
 const RECENT: Duration = Duration::from_hours(1);
 
-/// Show what clients wanted to do and no rule allows
+/// Show requests that no ACL allows
 ///
-/// Until `tidemark cluster enforce-access` it is done all the same, so that you can see whom enforcement would stop.
-/// Each broker remembers the latest 1,000 since it started. `tidemark user can` says whether a user may do something.
+/// These requests succeed until you run `tidemark cluster enforce-access`, so you can see which
+/// clients enforcement would break. Each broker keeps the latest 1,000 since it started. `tidemark
+/// user can` checks a single permission.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -37,21 +38,25 @@ Examples:
   tidemark cluster access -o json")]
 pub(crate) struct AccessArgs {}
 
-/// Refuse from now on what no rule allows
+/// Enforce ACLs: deny every request that no ACL allows
 ///
-/// Changes nothing if a client was served within the last hour that would be refused, or if a node has no certificate: who
-/// reaches its port can then act as a node, whatever the rules say.
+/// Changes nothing if a request from the last hour would be denied, or if a node has no
+/// certificate. Without certificates, anyone who can reach a node's port can act as a node and
+/// bypass the ACLs.
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(
+    visible_alias = "enforce-acls",
+    after_help = "\
 Examples:
   tidemark cluster enforce-access
-  tidemark cluster enforce-access --off")]
+  tidemark cluster enforce-access --off"
+)]
 pub(crate) struct EnforceArgs {
-    /// Serve each client again, whatever the rules say
+    /// Stop enforcing ACLs and allow every request
     #[arg(long, conflicts_with = "anyway")]
     off: bool,
 
-    /// Do it although clients that are at work will be refused, or nodes have no certificates
+    /// Enforce even if active clients will be denied, or nodes have no certificates
     #[arg(long)]
     anyway: bool,
 
@@ -101,14 +106,14 @@ impl Report for Access {
 
     fn page(&self, page: &mut Page) {
         let state = match (self.enforced, self.refusals.is_empty()) {
-            (true, _) => "what no rule allows is refused",
-            (false, true) => "no client has done what no rule allows",
-            (false, false) => "no rule allows this, and it is still done",
+            (true, _) => "ACLs are enforced",
+            (false, true) => "ACLs are not enforced; no request so far would have been denied",
+            (false, false) => "ACLs are not enforced; these requests succeeded but would be denied",
         };
         page.line(state, Tone::Plain);
         if !self.silent_brokers.is_empty() {
             let silent: Vec<_> = self.silent_brokers.iter().map(ToString::to_string).collect();
-            page.line(&format!("no answer from broker {}", silent.join(", ")), Tone::Bad);
+            page.line(&format!("no response from broker {}", silent.join(", ")), Tone::Bad);
         }
         if self.refusals.is_empty() {
             return;
@@ -177,11 +182,9 @@ pub(super) async fn enforce(session: &Session, args: EnforceArgs) -> Result<Exit
     if access.enforced != enforced && !args.consent.dry_run {
         args.consent.obtain(&if enforced {
             let masters = masters(&admin.describe_access(None).await?.rules);
-            format!(
-                "Refuse from now on what no rule allows? May change the cluster then: {masters}"
-            )
+            format!("Enforce ACLs now? Only these will be able to alter the cluster: {masters}")
         } else {
-            "Let each client do everything?".to_owned()
+            "Stop enforcing ACLs, and allow every request from every client?".to_owned()
         })?;
         let changes = AccessChanges { enforced: Some(enforced), ..AccessChanges::default() };
         for outcome in admin.change_access(changes).await? {
@@ -202,12 +205,14 @@ async fn refuse_without_certificates(admin: &Admin) -> Result<(), CliError> {
             |setting: &SettingValue| setting.name == "security_dir" && !setting.value.is_empty();
         if !broker.settings.iter().any(has) {
             let message = format!(
-                "broker {} has no certificate, so who reaches its port can act as a node and change the rules",
+                "broker {} has no certificate, so anyone who can reach its port can act as a \
+                 node and change the ACLs",
                 broker.id
             );
             let error = CliError::new(Exit::Conflict, message);
             return Err(error.with_hint(
-                "set `security_dir` on each node first; --anyway enforces the rules all the same, against mistakes",
+                "set `security_dir` on every node first; --anyway enforces ACLs regardless, \
+                 which guards only against mistakes",
             ));
         }
     }
@@ -222,7 +227,7 @@ fn masters(rules: &[Rule]) -> String {
             && matches!(rule.operation, Operation::All | Operation::Alter)
     };
     let users = rules.iter().filter(may).map(|rule| rule.user.as_str());
-    let mut named = vec!["who has `cluster.pem`"];
+    let mut named = vec!["holders of `cluster.pem`"];
     named.extend(users.collect::<BTreeSet<_>>());
     named.join(", ")
 }
@@ -231,8 +236,8 @@ fn masters(rules: &[Rule]) -> String {
 fn refuse_early(access: &Access) -> Result<(), CliError> {
     let conflict = |message: String| CliError::new(Exit::Conflict, message);
     if let Some(broker) = access.silent_brokers.first() {
-        let message = format!("broker {broker} has not said whom it would refuse");
-        return Err(conflict(message).with_hint("--anyway enforces the rules all the same"));
+        let message = format!("broker {broker} did not report which requests it would deny");
+        return Err(conflict(message).with_hint("--anyway enforces ACLs regardless"));
     }
     let since_ms =
         session::now_ms().saturating_sub(TimestampMs::try_from(RECENT.as_millis()).unwrap_or(0));
@@ -241,8 +246,9 @@ fn refuse_early(access: &Access) -> Result<(), CliError> {
         return Ok(());
     }
     let message =
-        format!("clients have done {stopped} things within the last hour that no rule allows");
+        format!("clients made {stopped} kinds of request in the last hour that no ACL allows");
     Err(conflict(message).with_hint(
-        "`tidemark cluster access` shows them; `tidemark user grant` allows them, and --anyway refuses them",
+        "`tidemark cluster access` lists them; allow them with `tidemark user grant`, or pass \
+         --anyway to deny them",
     ))
 }

@@ -23,12 +23,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Topics that `--deep` describes at the same time.
 const TOPICS_IN_FLIGHT: usize = 16;
 
-/// Show whether the cluster is healthy, and if not, why
+/// Check cluster health and list any problems
 ///
-/// Exits with 0 if the cluster is healthy and with 6 if it is degraded: brokers are fenced or not
-/// ready, disks are full or failed, partitions have no leader or too few replicas in sync, all
-/// replicas in sync are damaged, or controllers do not answer. Moves of replicas and draining
-/// brokers are shown, but are no problem.
+/// Exits with 0 if the cluster is healthy and with 6 if it is degraded: a broker is fenced or not
+/// ready, a disk is full or has failed, a partition is offline or under-replicated, every replica
+/// in an ISR is corrupt, or a controller is unreachable. Reassignments and draining brokers are
+/// listed but do not count as problems.
+///
+/// In a rolling upgrade or restart, run this with --wait before you stop the next broker.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -36,11 +38,11 @@ Examples:
   tidemark cluster health --wait 30s
   tidemark cluster health --deep -o json")]
 pub(crate) struct HealthArgs {
-    /// Wait until the cluster is healthy, for at most this long; also waits for a broker to start
+    /// Wait up to this long for the cluster to become healthy; also waits for a broker to start
     #[arg(long, value_name = "DURATION", value_parser = quantity::parse_duration)]
     wait: Option<Duration>,
 
-    /// Also check the log of every partition for damage
+    /// Also check every partition's log for corruption
     #[arg(long)]
     deep: bool,
 }

@@ -20,6 +20,8 @@ use crate::{
 const LEVELS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Show the brokers, the controller, the feature level, and the number of topics
+///
+/// The feature level shows whether a rolling upgrade is complete.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

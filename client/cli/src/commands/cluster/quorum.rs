@@ -18,7 +18,7 @@ use crate::{
     session::Session,
 };
 
-/// Show the controllers: the active one, and how far each has replicated
+/// Show the controller quorum: the active controller, and each member's replication lag
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -26,16 +26,16 @@ Examples:
   tidemark cluster quorum -o json")]
 pub(crate) struct QuorumArgs {}
 
-/// Make a running node a controller
+/// Add a running node to the controller quorum
 ///
-/// The node catches up before it votes. With 3 controllers the cluster survives the loss of 1, with
-/// 5 of 2. Use an odd number: 4 controllers survive no more failures than 3.
+/// The node catches up before it votes. A quorum of 3 tolerates 1 failure, and a quorum of 5
+/// tolerates 2. Use an odd number: 4 controllers tolerate no more failures than 3.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   tidemark cluster add-controller 4 broker-4:9092")]
 pub(crate) struct AddArgs {
-    /// Id of the node
+    /// Node ID
     #[arg(value_name = "NODE")]
     node: NodeId,
 
@@ -54,7 +54,7 @@ Examples:
   tidemark cluster remove-controller 3
   tidemark cluster remove-controller 3 --dry-run")]
 pub(crate) struct RemoveArgs {
-    /// Id of the node
+    /// Node ID
     #[arg(value_name = "NODE")]
     node: NodeId,
 
@@ -66,7 +66,7 @@ fn parse_address(text: &str) -> Result<String, String> {
     let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty());
     match port.map(|(_, port)| port.parse::<u16>()) {
         Some(Ok(1..)) => Ok(text.to_owned()),
-        _ => Err(format!("`{text}` is not an address; write it like broker-4:9092")),
+        _ => Err(format!("`{text}` is not an address; expected host:port, such as broker-4:9092")),
     }
 }
 

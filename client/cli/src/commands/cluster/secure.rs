@@ -15,16 +15,17 @@ use crate::{
     session::{Session, now_ms},
 };
 
-/// Make the file that secures a cluster
+/// Create the cluster CA, which enables TLS for clients and mTLS between nodes
 ///
-/// Each node needs the same file. Who can read it is the administrator of the cluster.
+/// Writes `cluster.pem`. Every node needs the same file. Anyone who can read it has administrator
+/// access to the cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   tidemark cluster secure secure
   tidemark cluster secure /etc/tidemark/secure")]
 pub(crate) struct SecureArgs {
-    /// Directory for `cluster.pem`; it is made if it is missing
+    /// Directory for `cluster.pem`; created if missing
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
@@ -39,13 +40,14 @@ impl Report for Secured {
     const SCHEMA: &'static str = "tidemark/cluster.secure/1";
 
     fn page(&self, page: &mut Page) {
-        page.title(&format!("Made {}", self.file.display()));
+        page.title(&format!("Created {}", self.file.display()));
         let dir = self.security_dir.display();
         for line in [
-            "Copy it to each node, readable for the broker's user alone, and start the nodes with"
+            "Copy it to every node, make it readable only by the broker's user, and start the \
+             nodes with"
                 .to_owned(),
             format!("  tidemarkd --security-dir {dir}"),
-            "With it the command line is the administrator:".to_owned(),
+            "To use the command line as the administrator:".to_owned(),
             format!("  export TIDEMARK_SECURITY_DIR={dir}"),
         ] {
             page.line(&line, Tone::Plain);

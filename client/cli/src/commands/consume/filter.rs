@@ -21,7 +21,7 @@ pub(super) struct FilterArgs {
     #[arg(short, long, requires = "grep")]
     ignore_case: bool,
 
-    /// The text of --grep is a regular expression
+    /// Treat the --grep text as a regular expression
     #[arg(short = 'E', long, requires = "grep")]
     regex: bool,
 
@@ -72,7 +72,7 @@ impl Filter {
             let regex = RegexBuilder::new(&pattern).case_insensitive(args.ignore_case).build();
             regex.map(Needle::Regex).map_err(|error| {
                 CliError::usage(format!("--grep: {error}"))
-                    .with_hint("without --regex, the text is searched for as it is")
+                    .with_hint("without --regex, the text is matched literally")
             })
         };
         let needle = args.grep.as_ref().map(needle).transpose()?;

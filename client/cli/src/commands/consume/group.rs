@@ -170,7 +170,7 @@ fn report_refusal(committed: Result<(), GroupError>) -> Result<(), CliError> {
         // Other members have the partitions by now and will print these records again.
         Err(error) if error.code().is_some() => {
             output::note(format_args!(
-                "offsets not committed, other members will print these records again: {error}"
+                "offsets not committed, so other members will consume these records again: {error}"
             ));
             Ok(())
         }

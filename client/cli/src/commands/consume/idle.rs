@@ -63,7 +63,8 @@ impl Idle {
             let group = &self.group;
             match reason {
                 Reason::Others => output::note(format_args!(
-                    "waiting: other members of group `{group}` have all partitions; `tidemark group describe {group}` shows them"
+                    "waiting: other members of group `{group}` hold all partitions; `tidemark \
+                     group describe {group}` shows them"
                 )),
                 Reason::UnknownStart => output::note(
                     "waiting: some partitions have no leader, or an open transaction contains offsets for them; see `tidemark cluster health` and `tidemark txn list`",

@@ -200,7 +200,7 @@ fn damaged(batch: &ConsumedBatch, error: &BatchError) -> CliError {
     CliError::new(
         Exit::Error,
         format!(
-            "{}/{}: the batch at offset {} is damaged: {error} ({})",
+            "{}/{}: the batch at offset {} is corrupt: {error} ({})",
             batch.topic,
             batch.partition,
             batch.batch.header.base_offset,

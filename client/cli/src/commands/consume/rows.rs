@@ -50,7 +50,7 @@ impl Rows {
         };
         let Some(value) = record.value.as_deref() else {
             if !std::mem::replace(&mut self.has_told, true) {
-                output::note("records without a value (tombstones) are left out of CSV");
+                output::note("tombstones (null values) are omitted from CSV");
             }
             return Ok(());
         };
@@ -81,7 +81,7 @@ impl Rows {
                 let key = text(record.key.as_deref().unwrap_or_default())?;
                 csv::push_texts([&*key, &*value], out);
             }
-            (Columns::Fields(_), None) => return Err(refused("is no JSON object")),
+            (Columns::Fields(_), None) => return Err(refused("is not a JSON object")),
             (Columns::Fields(names), Some(fields)) => {
                 if let Some((other, _)) = fields.0.iter().find(|(name, _)| !names.contains(name)) {
                     return Err(refused(&format!(
@@ -154,6 +154,6 @@ mod tests {
         let error = printed(&[first.clone(), record(8, "k", Some(r#"{"c":1}"#))]).unwrap_err();
         assert!(error.contains("orders/2 at offset 8 has the field `c`"), "{error}");
         let error = printed(&[first, record(8, "k", Some("text"))]).unwrap_err();
-        assert!(error.contains("is no JSON object"), "{error}");
+        assert!(error.contains("is not a JSON object"), "{error}");
     }
 }

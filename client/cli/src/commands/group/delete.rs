@@ -10,9 +10,9 @@ use crate::{
     session::Session,
 };
 
-/// Delete consumer groups and their committed offsets, for good
+/// Permanently delete consumer groups and their committed offsets
 ///
-/// A group with members cannot be deleted: stop them first.
+/// A group with active members cannot be deleted: stop its consumers first.
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "rm",
@@ -87,7 +87,7 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
     }
     if !args.consent.dry_run {
         if !args.consent.yes {
-            output::note("This deletes for good:");
+            output::note("This permanently deletes:");
             for group in &report.groups {
                 output::note(format_args!("  {}: {} offsets", group.name, group.offsets));
             }

@@ -22,7 +22,7 @@ use crate::{
     session::{self, Session},
 };
 
-/// Describe a consumer group: members, partitions, lag, and why members left
+/// Describe a consumer group: members, partitions, lag, and the causes of recent rebalances
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -200,7 +200,7 @@ fn removal(removal: MemberRemoval) -> Removal {
             ("did not give up partitions", "did not give up its partitions in time")
         }
         RemovalReason::Kicked => ("kicked", "removed by an operator"),
-        RemovalReason::Replaced => ("replaced", "replaced by a member with its name"),
+        RemovalReason::Replaced => ("replaced", "replaced by a member with the same instance ID"),
     };
     Removal {
         id: removal.instance.unwrap_or(removal.member),

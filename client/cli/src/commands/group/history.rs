@@ -16,7 +16,7 @@ use crate::{
     session::{self, Session},
 };
 
-/// List the changes of a group's offsets that can be undone
+/// List a group's offset resets that can be undone
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -28,9 +28,10 @@ pub(crate) struct HistoryArgs {
     group: String,
 }
 
-/// Undo a `group seek`, or a reset by Kafka's tools
+/// Undo an offset reset made by `group seek` or by Kafka's tools
 ///
-/// The group must have no members. An undo is a change like any other, and can be undone, too.
+/// The group must have no active members. An undo is recorded like any other reset, so it can be
+/// undone too.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

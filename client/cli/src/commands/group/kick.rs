@@ -12,10 +12,10 @@ use crate::{
     session::Session,
 };
 
-/// Remove a member from its group, so that others get its partitions
+/// Remove a member from its group and rebalance its partitions
 ///
-/// The member's program gets an error and may join again. If it hangs, the group refuses what it
-/// commits later.
+/// The consumer receives an error and may rejoin. If it is hung, the group rejects any offsets that
+/// it commits later.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -26,7 +26,7 @@ pub(crate) struct KickArgs {
     #[arg(value_name = "GROUP")]
     group: String,
 
-    /// Id of the member, or its name as a static member, from `group describe`
+    /// Member ID or static instance ID, from `group describe`
     #[arg(value_name = "MEMBER")]
     member: String,
 

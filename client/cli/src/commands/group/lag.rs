@@ -23,11 +23,11 @@ use crate::{
 /// Interval between checks with `--wait`.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Show how far a consumer group is behind
+/// Show a consumer group's lag
 ///
-/// AGE: age of the oldest unread record. EMPTY IN: time until the group has caught up, at its
-/// current rate. DELETED IN: time until retention may delete unread records. LOST: records deleted
-/// before the group read them.
+/// AGE: age of the oldest unconsumed record. EMPTY IN: time until the group catches up at its
+/// current rate. DELETED IN: time until retention may delete unconsumed records. LOST: records
+/// deleted before the group consumed them.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -40,7 +40,7 @@ pub(crate) struct LagArgs {
     #[arg(value_name = "GROUP")]
     group: String,
 
-    /// Wait until the group has read everything, for at most this long; exits with 5 if it has not
+    /// Wait up to this long for the lag to reach zero; exits with 5 on timeout
     #[arg(long, value_name = "DURATION", value_parser = quantity::parse_duration)]
     wait: Option<Duration>,
 
@@ -135,7 +135,10 @@ impl Lag {
         );
         match self.lost_records {
             0 => behind,
-            lost => format!("{behind}; {} deleted unread", quantity::counted(lost, "record")),
+            lost => format!(
+                "{behind}; {} deleted before consumption",
+                quantity::counted(lost, "record")
+            ),
         }
     }
 

@@ -20,9 +20,9 @@ use crate::{
 /// Groups whose lag is asked for at the same time.
 const LAGS_AT_ONCE: usize = 16;
 
-/// List consumer groups, with how far they are behind
+/// List consumer groups and their lag
 ///
-/// AGE: age of the oldest unread record.
+/// AGE: age of the oldest unconsumed record.
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "ls",

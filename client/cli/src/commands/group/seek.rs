@@ -18,13 +18,14 @@ use crate::{
     session::{self, Session},
 };
 
-/// Set the offsets from which a consumer group continues
+/// Reset a consumer group's offsets
 ///
-/// The group must have no members: stop them first. Shows every offset before and after the change,
-/// and asks for confirmation. `tidemark group undo` undoes the change; `tidemark group history`
-/// lists the changes.
+/// The group must have no active members: stop its consumers first. Shows each offset before and
+/// after the reset, and asks for confirmation. `tidemark group undo` reverts a reset; `tidemark
+/// group history` lists past resets.
 #[derive(Debug, Args)]
 #[command(
+    visible_alias = "reset-offsets",
     group(ArgGroup::new("target").required(true).args(["to", "by"])),
     after_help = "\
 Examples:
@@ -47,15 +48,15 @@ pub(crate) struct SeekArgs {
     #[arg(value_name = "GROUP")]
     group: String,
 
-    /// Topics whose offsets to set; `*` matches anything among those that the group reads
+    /// Topics whose offsets to reset; `*` is a wildcard over the topics that the group consumes
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
 
-    /// The next record to read: an offset or a time, `start` or `end`; see --help
+    /// New position: an offset, a time, `start` or `end`; see --help
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     to: Option<String>,
 
-    /// Move forward (`+100`) or back (`-100`) by this many records from the committed offset
+    /// Shift the committed offset forward (`+100`) or back (`-100`) by this many records
     #[arg(long, value_name = "RECORDS", allow_hyphen_values = true)]
     by: Option<i64>,
 
@@ -109,7 +110,7 @@ pub(super) async fn run(session: &Session, args: SeekArgs) -> Result<Exit, CliEr
         if !args.consent.yes {
             output::note(output::plain_table(&table_of_changes(&report.changes)).trim_end());
         }
-        args.consent.obtain("Set these offsets?")?;
+        args.consent.obtain("Reset these offsets?")?;
         let done = admin.seek_group(&args.group, &user(), offsets, false).await?;
         report.changes = changes(&admin, &done).await?;
     }
@@ -127,7 +128,10 @@ async fn topics(admin: &Admin, args: &SeekArgs) -> Result<Vec<String>, CliError>
     let known = admin.list_topics().await?.into_iter().filter(|topic| read.contains(&topic.id));
     let known: Vec<_> = known.map(|topic| topic.name).collect();
     pattern::expand_among(&known, &args.topics).map_err(|error| {
-        error.with_hint(format!("`tidemark group describe {}` shows what it reads", args.group))
+        error.with_hint(format!(
+            "`tidemark group describe {}` shows the topics that it consumes",
+            args.group
+        ))
     })
 }
 

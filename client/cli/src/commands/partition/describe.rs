@@ -20,10 +20,10 @@ use crate::{
     session::Session,
 };
 
-/// Describe partitions: leader, in-sync replicas, and how far each replica is behind
+/// Describe partitions: leader, in-sync replicas (ISR), and replica lag
 ///
-/// Eligible replicas are not in sync but have every committed record; one of them may become the
-/// leader if no replica is in sync.
+/// Eligible replicas (ELR) are outside the ISR but have every committed record; one of them can
+/// become leader if the ISR is empty.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

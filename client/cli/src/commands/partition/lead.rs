@@ -16,7 +16,7 @@ use crate::{
     session::Session,
 };
 
-/// Make another in-sync replica the leader of partitions
+/// Transfer partition leadership to another in-sync replica
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -27,7 +27,7 @@ pub(crate) struct TransferArgs {
     #[arg(required = true, value_name = "PARTITION")]
     partitions: Vec<Selection>,
 
-    /// The new leader
+    /// Broker ID of the new leader
     #[arg(long, value_name = "BROKER")]
     to: BrokerId,
 
@@ -36,11 +36,11 @@ pub(crate) struct TransferArgs {
     dry_run: bool,
 }
 
-/// Elect the preferred leaders, or with --unclean a leader that may have lost records
+/// Run a preferred leader election, or an unclean election with --unclean
 ///
-/// The preferred leader is the first replica; it is elected if it is in sync. With --unclean,
-/// partitions without a leader get one although none of their in-sync replicas is left:
-/// acknowledged records may be lost.
+/// The preferred leader is the first replica; it is elected if it is in the ISR. With --unclean, an
+/// offline partition gets a leader even if no in-sync replica is available: acknowledged records
+/// may be lost.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -52,7 +52,7 @@ pub(crate) struct ElectArgs {
     #[arg(value_name = "PARTITION")]
     partitions: Vec<Selection>,
 
-    /// For partitions without a usable leader: elect a replica that is not in sync, which may lose
+    /// For partitions without a usable leader, elect a replica outside the ISR; may lose
     /// acknowledged records
     #[arg(long, requires = "partitions")]
     unclean: bool,
@@ -82,7 +82,7 @@ impl Report for Elected {
 
     fn page(&self, page: &mut Page) {
         if self.partitions.is_empty() {
-            page.line("no partition needs another leader", Tone::Plain);
+            page.line("no partition needs an election", Tone::Plain);
             return;
         }
         let after = if self.dry_run { ">WOULD BECOME" } else { ">LEADER NOW" };
@@ -154,9 +154,9 @@ pub(super) async fn elect(session: &Session, args: ElectArgs) -> Result<Exit, Cl
     if args.unclean && !chosen.is_empty() {
         let named: Vec<&Partition> = chosen.iter().collect();
         output::note(format_args!(
-            "An unclean election may lose acknowledged records of {}, for good. If you can restart \
-             a broker with an eligible replica instead, nothing is lost: \
-             `tidemark partition describe` shows them.",
+            "An unclean election may permanently lose acknowledged records of {}. To avoid data \
+             loss, restart a broker that has an eligible replica instead: `tidemark partition \
+             describe` lists them.",
             placement::named(&named)
         ));
         args.consent.obtain("Elect anyway?")?;
@@ -196,7 +196,7 @@ fn outcomes(
         None => Outcome::of(
             it,
             it.metadata.leader,
-            Some("the controller's answer leaves this partition out".to_owned()),
+            Some("the controller's response omits this partition".to_owned()),
         ),
     };
     chosen.iter().map(outcome).collect()
@@ -238,7 +238,7 @@ mod tests {
         assert_eq!(elected.exit(), Exit::Error);
         assert_eq!(
             outcomes(&chosen, BTreeMap::new())[0].error.as_deref(),
-            Some("the controller's answer leaves this partition out")
+            Some("the controller's response omits this partition")
         );
     }
 }

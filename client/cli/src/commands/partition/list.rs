@@ -11,10 +11,10 @@ use crate::{
     session::Session,
 };
 
-/// List partitions: leaders, replicas, and which are in sync
+/// List partitions with their leader, replicas and in-sync replicas (ISR)
 ///
-/// ELIGIBLE: replicas that are not in sync but have every committed record; one of them may become
-/// the leader if no replica is in sync. MIN: number of replicas that must be in sync for acks=all.
+/// ELIGIBLE: replicas outside the ISR that have every committed record; one of them can become
+/// leader if the ISR is empty. MIN: the minimum ISR size for acks=all.
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "ls",
@@ -39,12 +39,12 @@ pub(crate) struct ListArgs {
 #[derive(Debug, Default, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 struct Filter {
-    /// Only partitions with a replica that is not in sync
+    /// Only partitions with a replica outside the ISR
     #[arg(long)]
     under_replicated: bool,
 
-    /// Only partitions with fewer replicas in sync than `min_insync_replicas`, which refuse records
-    /// with acks=all
+    /// Only partitions whose ISR is smaller than `min_insync_replicas`; they reject writes with
+    /// acks=all
     #[arg(long)]
     under_min_isr: bool,
 
@@ -52,7 +52,7 @@ struct Filter {
     #[arg(long, visible_alias = "offline")]
     leaderless: bool,
 
-    /// Only partitions that are moving
+    /// Only partitions that are being reassigned
     #[arg(long)]
     moving: bool,
 

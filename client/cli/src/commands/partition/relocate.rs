@@ -19,18 +19,21 @@ use crate::{
     session::Session,
 };
 
-/// Move replicas to other brokers, or change the number of replicas
+/// Reassign partitions to other brokers, or change their replication factor
 ///
-/// Shows the plan and asks for confirmation, then shows the progress. The moves continue if this
-/// command ends: run it again, with the same arguments or with none, to see the progress.
+/// Shows the plan, asks for confirmation, and reports progress. The reassignment continues if this
+/// command exits: run it again, with the same arguments or none, to see the progress.
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(
+    visible_alias = "reassign",
+    after_help = "\
 Examples:
   tidemark partition move orders/0 --to 1,2,3
   tidemark partition move --topic orders --on 4,5,6 --replication-factor 3 --dry-run
   tidemark partition move orders --replication-factor 3 --throttle 50MiB --yes
   tidemark partition move
-  tidemark partition move --cancel")]
+  tidemark partition move --cancel"
+)]
 pub(crate) struct MoveArgs {
     /// Partitions, as TOPIC, TOPIC/2, TOPIC/0,3 or TOPIC/0-5
     #[arg(value_name = "PARTITION")]
@@ -40,7 +43,7 @@ pub(crate) struct MoveArgs {
     #[arg(long, value_name = "TOPIC")]
     topic: Vec<Selection>,
 
-    /// Brokers for the replicas of each partition, the preferred leader first
+    /// New replica list for each partition, preferred leader first
     #[arg(long, value_name = "BROKERS", value_delimiter = ',')]
     #[arg(conflicts_with_all = ["on", "replication_factor", "cancel"])]
     to: Vec<BrokerId>,
@@ -53,7 +56,7 @@ pub(crate) struct MoveArgs {
     #[arg(long, value_name = "COUNT", conflicts_with = "cancel")]
     replication_factor: Option<u16>,
 
-    /// Cancel the moves that are under way
+    /// Cancel the reassignments in progress
     #[arg(long, conflicts_with_all = ["throttle", "no_wait"])]
     cancel: bool,
 
@@ -64,14 +67,17 @@ pub(crate) struct MoveArgs {
     consent: Consent,
 }
 
-/// Spread replicas and leaders evenly over the brokers, with as few moves as possible
+/// Rebalance replicas and leaders across the brokers, with as few moves as possible
 ///
-/// Shows the plan and asks for confirmation, then shows the progress.
+/// Shows the plan, asks for confirmation, and reports progress.
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(
+    visible_alias = "rebalance",
+    after_help = "\
 Examples:
   tidemark partition balance --dry-run
-  tidemark partition balance orders payments --throttle 50MiB --yes")]
+  tidemark partition balance orders payments --throttle 50MiB --yes"
+)]
 pub(crate) struct BalanceArgs {
     /// Only these topics [default: all]
     #[arg(value_name = "TOPIC")]
@@ -245,8 +251,7 @@ async fn cancel(
     let is_left = |id: &BrokerId| chosen.iter().any(|it| it.metadata.removing.contains(id));
     if let Some(drained) = brokers.iter().find(|it| it.draining && is_left(&it.id)) {
         let id = drained.id;
-        let message =
-            format!("broker {id} is being drained: cancelled moves off it would soon start again");
+        let message = format!("broker {id} is being drained, so cancelled moves would restart");
         return Err(CliError::new(Exit::Conflict, message)
             .with_hint(format!("end the drain first, with `tidemark broker undrain {id}`")));
     }

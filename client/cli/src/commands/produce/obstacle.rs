@@ -37,7 +37,7 @@ impl Reporter {
     fn line(&mut self, obstacle: Option<(Duration, ProduceError)>) -> Option<String> {
         let obstacle = obstacle.filter(|(waited, _)| *waited >= REPORT_AFTER);
         let Some((waited, error)) = obstacle else {
-            return self.reported.take().map(|_| "records are being delivered again".to_owned());
+            return self.reported.take().map(|_| "delivery has resumed".to_owned());
         };
         let kind = error.code().map_or("no answer", ErrorCode::name);
         if self.reported.replace(kind) == Some(kind) {
@@ -76,7 +76,7 @@ mod tests {
         }
         assert_eq!(reporter.line(Some(obstacle(4, few))), None);
         assert!(reporter.line(Some(obstacle(5, ErrorCode::DiskFull))).is_some());
-        assert_eq!(reporter.line(None).as_deref(), Some("records are being delivered again"));
+        assert_eq!(reporter.line(None).as_deref(), Some("delivery has resumed"));
         assert_eq!(reporter.line(None), None);
     }
 }

@@ -137,7 +137,7 @@ fn unreadable(path: &Path, error: &io::Error) -> CliError {
     let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Error };
     let report = CliError::new(exit, format!("cannot read {}: {error}", path.display()));
     match exit {
-        Exit::NotFound => report.with_hint("--value sends a text itself, without a file"),
+        Exit::NotFound => report.with_hint("use --value to send literal text instead of a file"),
         _ => report,
     }
 }
@@ -151,15 +151,15 @@ fn bad_input(path: &Path, error: &InputError, passed: u64) -> CliError {
         InputError::NoKey { .. } => "with -K, every record needs the key delimiter",
         InputError::TooLarge { .. } => "check the delimiter: see -D, -0 and --whole",
         InputError::Text { .. } if passed == 0 => {
-            "`tidemark produce --help` shows the form of --json, --csv and --key-field"
+            "`tidemark produce --help` describes the input of --json, --csv and --key-field"
         }
-        InputError::Text { .. } => "mend it",
+        InputError::Text { .. } => "correct the record",
         InputError::Io(_) | InputError::NotText(_) | InputError::Stopped => return report,
     };
     match passed {
         0 => report.with_hint(cure),
         _ => report.with_hint(format!(
-            "{cure}; {} before it passed, so go on with --skip {passed}",
+            "{cure}; {} before it passed, so resume with --skip {passed}",
             quantity::counted(passed, "record")
         )),
     }

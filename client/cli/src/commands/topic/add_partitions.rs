@@ -12,11 +12,10 @@ use crate::{
     session::Session,
 };
 
-/// Raise the partition count of a topic
+/// Increase the partition count of a topic
 ///
-/// Existing records stay in their partitions. New records with the same key may go to another
-/// partition, so the order of a key's records is kept only among those before and among those after
-/// the change.
+/// Existing records stay in their partitions. New records with the same key may go to a different
+/// partition, so per-key ordering is not preserved across the change.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -30,7 +29,7 @@ pub(crate) struct AddPartitionsArgs {
     #[command(flatten)]
     goal: Goal,
 
-    /// Check the request, but change nothing
+    /// Validate the request without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -92,7 +91,7 @@ pub(super) async fn run(session: &Session, args: AddPartitionsArgs) -> Result<Ex
     }
     let partitions = admin.add_partitions(&args.name, total, args.dry_run).await?;
     if topic.record_count() > 0 {
-        output::note("note: records with a key may go to another partition than before");
+        output::note("note: keyed records may now go to a different partition than before");
     }
     session.output.print(&Grown {
         topic: args.name,

@@ -11,7 +11,10 @@ use crate::{
     session::Session,
 };
 
-/// Change settings of a topic
+/// Change a topic's settings
+///
+/// For example, `retention_ms` sets how long records are kept, `min_insync_replicas` the minimum ISR
+/// size, and `durability` whether a write is acknowledged only after fsync.
 #[derive(Debug, Args)]
 #[command(
     group(ArgGroup::new("changes").required(true).multiple(true).args(["set", "unset"])),
@@ -36,7 +39,7 @@ pub(crate) struct AlterArgs {
     #[arg(short, long, value_name = "NAME")]
     unset: Vec<String>,
 
-    /// Check the request, but change nothing
+    /// Validate the request without changing anything
     #[arg(long)]
     dry_run: bool,
 }

@@ -20,10 +20,10 @@ use crate::{
     stop::Stop,
 };
 
-/// Copy a topic with its settings, partitions, keys, headers and times
+/// Copy a topic with its settings, partitions, keys, headers and timestamps
 ///
-/// Copies the records that FROM has now into a new topic TO. If it is interrupted, the same command
-/// goes on, and copies nothing twice; nothing else may write to TO meanwhile.
+/// Copies the records currently in FROM to a new topic TO. If the copy is interrupted, run the same
+/// command to resume without duplicates. Nothing else may write to TO until the copy completes.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -39,11 +39,11 @@ pub(crate) struct CopyArgs {
     #[arg(value_name = "TO")]
     to: String,
 
-    /// Brokers of the cluster that gets the copy [default: the same cluster]
+    /// Brokers of the destination cluster [default: the same cluster]
     #[arg(long, value_name = "BROKERS", value_delimiter = ',')]
     to_brokers: Vec<String>,
 
-    /// Cluster that gets the copy, as `tidemark profile` knows it
+    /// Profile of the destination cluster (see `tidemark profile`)
     #[arg(long, value_name = "NAME", conflicts_with = "to_brokers")]
     to_profile: Option<String>,
 
@@ -54,11 +54,11 @@ pub(crate) struct CopyArgs {
 /// How the new topic differs from its origin.
 #[derive(Debug, Args)]
 pub(super) struct NewTopicArgs {
-    /// Number of replicas of each partition [default: as the broker is configured]
+    /// Number of replicas per partition [default: the broker's default]
     #[arg(short, long, value_name = "COUNT")]
     pub(super) replication_factor: Option<u16>,
 
-    /// Setting for the new topic, name=value; may be repeated [default: those of the origin]
+    /// Setting for the new topic, name=value; may be repeated [default: the source topic's settings]
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = super::parse_setting)]
     pub(super) set: Vec<(String, String)>,
 }
@@ -93,7 +93,7 @@ pub(super) async fn run(session: &Session, args: CopyArgs) -> Result<Exit, CliEr
     let stopped = copy(&client, &args.from, &partitions, &mut filler, &mut report).await?;
     if let Some(exit) = stopped {
         filler.save().await?;
-        output::note("stopped; the same command goes on");
+        output::note("interrupted; run the same command to resume");
         return Ok(exit);
     }
     filler.finish().await?;
@@ -118,8 +118,9 @@ pub(super) async fn describe(client: &Client, name: &str) -> Result<Described, C
     // There are some for each topic, but only for those who may see them.
     if admin.describe_topic(name).await?.settings.is_empty() {
         output::note(format!(
-            "you may not see the settings of `{name}`: the copy gets the defaults; an administrator can allow it with \
-             `tidemark user grant USER --allow 'describe-configs topic {name}'`"
+            "not authorized to read the settings of `{name}`, so the copy uses the defaults; an \
+             administrator can allow it with `tidemark user grant USER --allow 'describe-configs \
+             topic {name}'`"
         ));
     }
     let partitions: Vec<_> = (0..).take(topic.partitions.len()).collect();

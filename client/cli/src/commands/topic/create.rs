@@ -22,28 +22,28 @@ Examples:
   tidemark topic create orders payments --partitions 8 --set retention_ms=7d
   tidemark topic create users --set cleanup_policy=compact --if-not-exists")]
 pub(crate) struct CreateArgs {
-    /// Names of the topics, of letters, digits, dots, underscores and dashes
+    /// Topic names: letters, digits, dots, underscores and dashes
     #[arg(required = true, value_name = "TOPIC")]
     names: Vec<String>,
 
-    /// Number of partitions of each topic [default: as the broker is configured]
+    /// Number of partitions per topic [default: the broker's default]
     #[arg(short, long, value_name = "COUNT")]
     partitions: Option<u32>,
 
-    /// Number of replicas of each partition [default: as the broker is configured]
+    /// Number of replicas per partition [default: the broker's default]
     #[arg(short, long, value_name = "COUNT")]
     replication_factor: Option<u16>,
 
-    /// Setting that differs from its default, name=value; may be repeated
+    /// Topic setting, name=value; may be repeated
     #[arg(short, long, alias = "config", value_name = "NAME=VALUE")]
     #[arg(value_parser = super::parse_setting)]
     set: Vec<(String, String)>,
 
-    /// Accept existing topics, whatever their settings
+    /// Succeed if a topic already exists, regardless of its settings
     #[arg(long)]
     if_not_exists: bool,
 
-    /// Check the request, but create nothing
+    /// Validate the request without creating anything
     #[arg(long)]
     dry_run: bool,
 }

@@ -16,7 +16,7 @@ use crate::{
     session::Session,
 };
 
-/// Delete topics and all their records, for good
+/// Permanently delete topics and all their records
 ///
 /// Shows what will be deleted and asks for confirmation. Without a terminal, --yes is required.
 #[derive(Debug, Args)]
@@ -29,7 +29,7 @@ Examples:
   tidemark topic delete scratch --if-exists --yes"
 )]
 pub(crate) struct DeleteArgs {
-    /// Names of the topics; `*` matches anything
+    /// Topic names; `*` is a wildcard
     #[arg(required = true, value_name = "TOPIC")]
     names: Vec<String>,
 
@@ -133,7 +133,7 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
     }
     if !args.consent.dry_run {
         if !args.consent.yes {
-            output::note("This deletes for good:");
+            output::note("This permanently deletes:");
             report.topics.iter().for_each(|topic| output::note(format_args!("  {}", topic.loss())));
         }
         args.consent.obtain("Delete?")?;

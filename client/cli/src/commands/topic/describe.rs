@@ -22,8 +22,8 @@ use crate::{
 
 /// Describe topics: health, partitions, offsets, sizes and settings
 ///
-/// ELIGIBLE: replicas that are not in sync but have every committed record; one of them may become
-/// the leader if no replica is in sync. Consumers can read up to the HIGH WATERMARK.
+/// ELIGIBLE: replicas outside the ISR that have every committed record; one of them can become
+/// leader if the ISR is empty. Consumers can read up to the HIGH WATERMARK.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -31,11 +31,11 @@ Examples:
   tidemark topic describe orders --all
   tidemark topic describe orders -o json")]
 pub(crate) struct DescribeArgs {
-    /// Names of the topics; `*` matches anything
+    /// Topic names; `*` is a wildcard
     #[arg(required = true, value_name = "TOPIC")]
     names: Vec<String>,
 
-    /// Show all settings with their meaning, not only those that differ from the default
+    /// Show every setting with its description, not only the overridden ones
     #[arg(short, long)]
     all: bool,
 }
@@ -198,7 +198,7 @@ impl DescribedTopic {
             page.title("Replicas");
             page.table(&self.replica_rows());
         }
-        page.title(if all { "Settings" } else { "Settings that differ from their default" });
+        page.title(if all { "Settings" } else { "Overridden settings" });
         if self.settings.is_empty() {
             page.line("none; --all shows every setting", Tone::Plain);
         } else if all {
@@ -221,7 +221,7 @@ impl DescribedTopic {
     fn record_count(&self) -> String {
         let count = quantity::count(self.records);
         if self.compacted && self.records > 0 {
-            format!("at most {count}; compaction has removed some, or will")
+            format!("at most {count}; compaction removes records")
         } else {
             count
         }
@@ -334,7 +334,7 @@ fn problems(topic: &super::Described) -> Vec<String> {
             problems.push(format!("{it} has no leader: it cannot be read or written{eligible}"));
         } else if it.is_below_min_isr() {
             problems.push(format!(
-                "{it} refuses records with acks=all: {isr} in sync, min_insync_replicas requires {}",
+                "{it} rejects writes with acks=all: {isr} in sync, min_insync_replicas requires {}",
                 it.min_isr()
             ));
         } else if it.is_under_replicated() {

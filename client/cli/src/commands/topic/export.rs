@@ -28,10 +28,10 @@ use crate::{
 
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Write a topic into a file, with everything that `topic import` needs
+/// Export a topic to a file for `topic import`
 ///
-/// The file has the records that the topic has now, as the broker stores them, and the topic's
-/// settings. If it is interrupted, the same command goes on.
+/// The file contains the topic's settings and its current records, in the broker's storage format.
+/// If the export is interrupted, run the same command to resume.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -76,7 +76,7 @@ pub(super) async fn run(session: &Session, args: ExportArgs) -> Result<Exit, Cli
     report.resumed = begun.resumed;
     let exit = write(&client, &args, begun, &mut report).await?;
     if exit != Exit::Success {
-        output::note("stopped; the same command goes on");
+        output::note("interrupted; run the same command to resume");
     } else if is_stdout {
         output::note(String::from_utf8_lossy(&session.output.render(&report)?).trim_end());
     } else {
@@ -95,7 +95,7 @@ fn begin(out: Box<dyn Write>, title: Title) -> io::Result<Begun> {
 /// Goes on with a file that an earlier run left incomplete.
 fn resume(path: &Path, wanted: &Title, origin: &str) -> Result<Begun, CliError> {
     let shown = path.display();
-    let failed = |error: io::Error| CliError::error(format!("cannot go on with {shown}: {error}"));
+    let failed = |error: io::Error| CliError::error(format!("cannot resume {shown}: {error}"));
     let taken = |why: &str| {
         CliError::new(Exit::Conflict, format!("{shown} exists, and {why}"))
             .with_hint("choose another file, or delete that one first")
@@ -105,13 +105,13 @@ fn resume(path: &Path, wanted: &Title, origin: &str) -> Result<Begun, CliError> 
         .map_err(|_| taken("is not an export"))?;
     let is_same = reader.title.id.rsplit_once('@').is_some_and(|(id, _)| id == origin);
     if !is_same || reader.title.partitions.len() != wanted.partitions.len() {
-        return Err(taken("has an export of another topic"));
+        return Err(taken("contains an export of another topic"));
     }
     let mut positions: Vec<_> = reader.title.partitions.iter().map(|(start, _)| *start).collect();
     loop {
         match reader.next() {
             Ok(Some(it)) => positions[it.partition as usize] = it.batch.header.next_offset(),
-            Ok(None) => return Err(taken("has a complete export already")),
+            Ok(None) => return Err(taken("already contains a complete export")),
             Err(ArchiveError::Io(error)) => {
                 return Err(CliError::error(format!("cannot read {shown}: {error}")));
             }
@@ -135,7 +135,7 @@ async fn write(
     let Begun { mut writer, title, positions, .. } = begun;
     let failed = |error: io::Error| {
         CliError::error(format!("cannot write {}: {error}", args.file.display()))
-            .with_hint("the same command goes on")
+            .with_hint("run the same command to resume")
     };
     let began = Instant::now();
     let ranges = positions.into_iter().zip(&title.partitions).map(|(next, (_, end))| (next, *end));

@@ -29,11 +29,11 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Batches read ahead.
 const BATCHES_QUEUED_MAX: usize = 16;
 
-/// Create a topic from a file of `topic export`
+/// Create a topic from a file written by `topic export`
 ///
-/// The new topic has the settings, partitions, keys, headers and times of the exported one. If it is
-/// interrupted, the same command goes on, and writes nothing twice; nothing else may write to the
-/// topic meanwhile.
+/// The new topic has the settings, partitions, keys, headers and timestamps of the exported one. If
+/// the import is interrupted, run the same command to resume without duplicates. Nothing else may
+/// write to the topic until the import completes.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -88,7 +88,7 @@ pub(super) async fn run(session: &Session, args: ImportArgs) -> Result<Exit, Cli
         }
         Ok(Some(exit)) => {
             filler.save().await?;
-            output::note("stopped; the same command goes on");
+            output::note("interrupted; run the same command to resume");
             Ok(exit)
         }
         Err(Failure::File(error)) => {
@@ -96,7 +96,7 @@ pub(super) async fn run(session: &Session, args: ImportArgs) -> Result<Exit, Cli
             let taken = quantity::counted(filler.records, "record");
             let message = format!("{file}: {error}; {taken} before that are in {}", report.to);
             Err(CliError::new(Exit::Partial, message).with_hint(
-                "go on with an undamaged copy of the file, or delete the topic and export it again",
+                "resume with an intact copy of the file, or delete the topic and export it again",
             ))
         }
         Err(Failure::Cluster(error)) => Err(error),

@@ -28,11 +28,11 @@ Examples:
   tidemark topic list -o json"
 )]
 pub(crate) struct ListArgs {
-    /// Only topics with matching names; `*` matches anything
+    /// Only topics with matching names; `*` is a wildcard
     #[arg(value_name = "PATTERN")]
     patterns: Vec<String>,
 
-    /// Also list the topics in which the cluster keeps groups and transactions
+    /// Also list the internal topics, which store groups and transactions
     #[arg(long)]
     internal: bool,
 }

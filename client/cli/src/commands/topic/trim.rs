@@ -17,7 +17,7 @@ use crate::{
     session::{self, Session},
 };
 
-/// Delete the oldest records of a topic, for good
+/// Permanently delete the oldest records of a topic
 ///
 /// Deletes all records before the position, in every partition; the record at the position stays.
 /// Shows what will be deleted and asks for confirmation. Without a terminal, --yes is required.
@@ -117,7 +117,7 @@ pub(super) async fn run(session: &Session, args: TrimArgs) -> Result<Exit, CliEr
         if !args.consent.yes {
             let bytes = report.partitions.iter().map(|cut| cut.size_bytes_estimate).sum();
             output::note(format_args!(
-                "This deletes for good: {} of {}, about {}",
+                "This permanently deletes {} of {}, about {}",
                 quantity::counted(records, "record"),
                 args.name,
                 quantity::bytes(bytes)
@@ -148,9 +148,8 @@ async fn plan(
     let chosen = topic.partitions.iter().filter(|it| only.is_empty() || only.contains(&it.index));
     let unknown = |partition| {
         let message =
-            format!("cannot find out which records {name}/{partition} has; nothing was changed");
-        CliError::error(message)
-            .with_hint("`tidemark cluster health` names the brokers that are missing")
+            format!("cannot determine the offsets of {name}/{partition}; nothing was changed");
+        CliError::error(message).with_hint("`tidemark cluster health` lists the missing brokers")
     };
     let extents: Vec<super::Extent> = chosen
         .map(|it| topic.extent(it.index).ok_or_else(|| unknown(it.index)))

@@ -141,7 +141,7 @@ impl Node {
             CliError::error(format!("cannot start {}: {what}", program.path().display()))
         };
         let mut child = command.spawn().map_err(|error| problem(&error.to_string()))?;
-        let pid = child.id().ok_or_else(|| problem("it has ended already"))?;
+        let pid = child.id().ok_or_else(|| problem("it has already exited"))?;
         let log = child.stderr.take().map(|stderr| prefix_lines(config.id, stderr));
         let lifeline = child.stdin.take();
         Ok(Self { config, pid, child: Some(child), log, _lifeline: lifeline })
@@ -171,7 +171,7 @@ impl Node {
     /// Waits until the process has ended and its log is copied; returns how it ended. May be
     /// dropped and called again.
     pub(super) async fn ended(&mut self) -> String {
-        let Some(child) = &mut self.child else { return "had ended".to_owned() };
+        let Some(child) = &mut self.child else { return "had exited".to_owned() };
         let status = child.wait().await;
         if let Some(log) = &mut self.log {
             // A child of the process may hold the stream open.
@@ -198,10 +198,10 @@ fn ending(status: ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt as _;
     match (status.code(), status.signal()) {
         (Some(0), _) => "has stopped".to_owned(),
-        (Some(code), _) => format!("has failed with exit code {code}"),
+        (Some(code), _) => format!("exited with code {code}"),
         (None, Some(9)) => "was killed".to_owned(),
-        (None, Some(signal)) => format!("was ended by signal {signal}"),
-        (None, None) => "has ended".to_owned(),
+        (None, Some(signal)) => format!("was terminated by signal {signal}"),
+        (None, None) => "has exited".to_owned(),
     }
 }
 
@@ -255,11 +255,11 @@ mod tests {
         };
         let start = |script| Node::start(&program(script), config()).unwrap();
         let mut nodes = vec![start("exec sleep 1000"), start("exit 3"), start("exec sleep 1001")];
-        assert_eq!(any_ended(&mut nodes).await, (1, "has failed with exit code 3".to_owned()));
+        assert_eq!(any_ended(&mut nodes).await, (1, "exited with code 3".to_owned()));
         assert!(!nodes[1].is_running());
         nodes[0].kill().await;
         nodes[2].terminate();
-        assert_eq!(any_ended(&mut nodes).await, (2, "was ended by signal 15".to_owned()));
-        assert_eq!(nodes[0].ended().await, "had ended");
+        assert_eq!(any_ended(&mut nodes).await, (2, "was terminated by signal 15".to_owned()));
+        assert_eq!(nodes[0].ended().await, "had exited");
     }
 }

@@ -30,11 +30,11 @@ pub(super) async fn wait_for_all(
             if Instant::now() >= deadline {
                 let why = match state {
                     State::NotReady(why) => why,
-                    _ => "it does not answer".to_owned(),
+                    _ => "it is not responding".to_owned(),
                 };
                 let message = format!("node {id} did not become ready in time: {why}");
                 return Err(CliError::new(Exit::Timeout, message)
-                    .with_hint("its log lines above may say more; --timeout allows more time"));
+                    .with_hint("see its log lines above; raise --timeout to wait longer"));
             }
             // Polls, because no event tells when a node is ready.
             sleep(CHECK_INTERVAL).await;

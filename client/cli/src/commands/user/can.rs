@@ -11,9 +11,9 @@ use crate::{
     session::Session,
 };
 
-/// Say whether a user may do something to a topic or a group
+/// Check whether the ACLs allow a user an operation on a topic or group
 ///
-/// Ends with the exit code 4 if it may not.
+/// Exits with 4 if the operation is denied.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -31,7 +31,7 @@ pub(crate) struct CanArgs {
     #[arg(required_unless_present = "group", conflicts_with = "group")]
     topic: Option<String>,
 
-    /// A group in place of a topic
+    /// Check a group instead of a topic
     #[arg(long)]
     group: Option<String>,
 }
@@ -54,7 +54,7 @@ impl Report for Answer {
             page.line(&format!("yes: {user} may {operation} {resource} {name}"), Tone::Good);
             return;
         }
-        page.line("no: no rule allows it, or one denies it", Tone::Bad);
+        page.line("no: no ACL allows it, or one denies it", Tone::Bad);
         let command = format!("tidemark user grant {user} --allow '{operation} {resource} {name}'");
         page.line(&format!("to allow it: {command}"), Tone::Plain);
     }

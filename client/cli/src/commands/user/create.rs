@@ -13,10 +13,10 @@ use crate::{
     session::Session,
 };
 
-/// Create a user, and print what its program needs to log in
+/// Create a SASL/SCRAM user and print its client configuration
 ///
-/// The password is made here and shown once, unless you give one. Brokers get only what they need to check it. Without
-/// rights a user can log in and do nothing in a cluster that enforces its rules.
+/// Unless you supply a password, one is generated and shown only once. Brokers store only the SCRAM
+/// verifier. When ACLs are enforced, a user without ACLs can authenticate but do nothing else.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -42,8 +42,8 @@ pub(super) async fn run(session: &Session, args: CreateArgs) -> Result<Exit, Cli
     let CreateArgs { name, rights, source, print } = args;
     let admin = session.admin().await?;
     if !admin.describe_access(Some(&name)).await?.users.is_empty() {
-        let message = format!("there is a user `{name}` already");
-        let hint = format!("`tidemark user password {name}` gives it a new password");
+        let message = format!("user `{name}` already exists");
+        let hint = format!("`tidemark user password {name}` sets a new password");
         return Err(CliError::new(Exit::Conflict, message).with_hint(hint));
     }
     let secret = Secret::obtain(source)?;

@@ -12,7 +12,7 @@ use crate::{
     session::Session,
 };
 
-/// Delete a user and its rights
+/// Delete a user and its ACLs
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "rm",
@@ -56,7 +56,9 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
         return Err(no_user(&name));
     }
     if !consent.dry_run {
-        consent.obtain(&format!("Delete user {name}? Its programs can log in no more."))?;
+        consent.obtain(&format!(
+            "Delete user {name}? Its clients will no longer be able to authenticate."
+        ))?;
         let remove_users = vec![name.clone()];
         let changes = AccessChanges { remove_users, ..AccessChanges::default() };
         for outcome in admin.change_access(changes).await? {

@@ -17,7 +17,7 @@ use crate::{
     session::Session,
 };
 
-/// Let a user do more
+/// Add ACLs for a user
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -29,9 +29,10 @@ pub(crate) struct GrantArgs {
     change: Change,
 }
 
-/// Take rights away from a user
+/// Remove ACLs from a user
 ///
-/// Takes away what `grant` with the same options gave. It counts at once, also for programs that are connected.
+/// Removes the ACLs that `grant` adds with the same options. Takes effect immediately, including
+/// for connected clients.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -51,7 +52,7 @@ struct Change {
     #[command(flatten)]
     rights: Rights,
 
-    /// This operation, as in the message of a refusal; may be repeated
+    /// A single ACL, in the form shown in authorization errors; may be repeated
     #[arg(long, value_name = "OPERATION RESOURCE NAME", value_parser = parse_allowed)]
     allow: Vec<Allowed>,
 }
@@ -73,15 +74,15 @@ pub(super) fn parse_allowed(text: &str) -> Result<Allowed, String> {
     let resource = ResourceKind::ALL.into_iter().find(|known| known.name() == kind);
     let resource = resource.ok_or_else(|| {
         let known = ResourceKind::ALL.map(ResourceKind::name).join(", ");
-        format!(
-            "`{kind}` is not a kind of resource; write one of {known}, as in 'read topic orders'"
-        )
+        format!("`{kind}` is not a resource type; use one of {known}, as in 'read topic orders'")
     })?;
     let name = match (resource, words.next()) {
         (ResourceKind::Cluster, None) => "kafka-cluster",
-        (ResourceKind::Cluster, Some(_)) => return Err("the cluster has no name here".to_owned()),
+        (ResourceKind::Cluster, Some(_)) => {
+            return Err("the cluster resource takes no name".to_owned());
+        }
         (_, Some(name)) if !name.is_empty() => name,
-        _ => return Err(format!("which {kind}? Write its name behind it, or '*' for each")),
+        _ => return Err(format!("missing {kind} name; add a name, or '*' for all")),
     };
     Ok(Allowed { operation, resource, name: name.to_owned() })
 }
@@ -90,7 +91,7 @@ pub(super) fn parse_operation(text: &str) -> Result<Operation, String> {
     let operation = Operation::ALL.into_iter().find(|known| known.name() == text);
     operation.ok_or_else(|| {
         let known = Operation::ALL.map(Operation::name).join(", ");
-        format!("`{text}` is not an operation; write one of {known}")
+        format!("`{text}` is not an operation; use one of {known}")
     })
 }
 
@@ -141,7 +142,7 @@ impl Report for Granted {
 
     fn page(&self, page: &mut Page) {
         if self.rules.is_empty() {
-            page.line(&format!("user {} has no rights", self.user), Tone::Plain);
+            page.line(&format!("user {} has no ACLs", self.user), Tone::Plain);
             return;
         }
         let mut rows = Rows::new(&["PERMISSION", "OPERATION", "RESOURCE", "NAME", "FROM"]);
@@ -214,7 +215,7 @@ impl Change {
     fn require_rights(&self) -> Result<(), CliError> {
         if named(&self.holder.name, &self.rights, &self.allow).is_empty() {
             return Err(CliError::usage(
-                "name a right: --produce, --consume, --group, --admin or --allow",
+                "specify an ACL: --produce, --consume, --group, --admin or --allow",
             ));
         }
         Ok(())

@@ -9,7 +9,7 @@ use crate::{
     session::Session,
 };
 
-/// List users
+/// List users, with their SASL mechanisms and number of ACLs
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "ls",

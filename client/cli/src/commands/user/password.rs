@@ -13,9 +13,9 @@ use crate::{
     session::Session,
 };
 
-/// Give a user a new password
+/// Change a user's password
 ///
-/// Programs that have the old one are disconnected, and cannot log in again.
+/// Clients that use the old password are disconnected and cannot authenticate again.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

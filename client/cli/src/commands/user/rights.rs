@@ -5,19 +5,20 @@ use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, 
 /// Flags that give rights. `*` at the end of a name stands for anything.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct Rights {
-    /// Let it write to this topic, `orders*` for each that begins so; may be repeated
+    /// Permission to produce to this topic; `orders*` matches a prefix; may be repeated
     #[arg(long, value_name = "TOPIC")]
     pub(crate) produce: Vec<String>,
 
-    /// Let it read this topic, in the group USER and in groups whose names begin with `USER-`; may be repeated
+    /// Permission to consume this topic, in the group USER and in groups prefixed `USER-`; may be
+    /// repeated
     #[arg(long, value_name = "TOPIC")]
     pub(crate) consume: Vec<String>,
 
-    /// Let it read in this group, too; may be repeated
+    /// Permission to consume in this group as well; may be repeated
     #[arg(long, value_name = "GROUP")]
     pub(crate) group: Vec<String>,
 
-    /// Let it do everything
+    /// Permission for every operation
     #[arg(long)]
     pub(crate) admin: bool,
 }

@@ -22,7 +22,7 @@ const CHOSEN_CHARS_MIN: usize = 12;
 /// Where the password comes from.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct PasswordSource {
-    /// Ask for the password, or read it from standard input, instead of making one
+    /// Prompt for the password, or read it from standard input, instead of generating one
     #[arg(long = "password")]
     is_given: bool,
 }
@@ -43,18 +43,20 @@ impl Secret {
         let is_terminal = io::stdin().is_terminal();
         let password = read("Password: ")?;
         if is_terminal && read("Again: ")? != password {
-            return Err(CliError::usage("these are two passwords; nothing was changed"));
+            return Err(CliError::usage("the passwords do not match; nothing was changed"));
         }
         Self::chosen(password)
     }
 
     fn chosen(password: String) -> Result<Self, CliError> {
         if password.chars().count() < CHOSEN_CHARS_MIN {
-            let message = format!("a password has at least {CHOSEN_CHARS_MIN} characters");
-            return Err(CliError::usage(message).with_hint("without --password a good one is made"));
+            let message = format!("the password must have at least {CHOSEN_CHARS_MIN} characters");
+            return Err(
+                CliError::usage(message).with_hint("omit --password to generate a strong one")
+            );
         }
         if password.chars().any(char::is_control) {
-            return Err(CliError::usage("a password has no control characters"));
+            return Err(CliError::usage("the password must not contain control characters"));
         }
         Ok(Self { password, is_chosen: true })
     }

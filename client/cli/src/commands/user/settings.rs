@@ -27,8 +27,8 @@ const BROKERS: usize = 3;
 /// How to print a new login.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Print {
-    /// Print all settings that a program needs: for Java's clients, librdkafka and kcat, kafka-python and aiokafka, or
-    /// this program
+    /// Print the client configuration for Java clients, librdkafka and kcat, kafka-python and
+    /// aiokafka, or this program
     #[arg(
         long = "print",
         value_name = "java|librdkafka|python|tidemark",
@@ -36,7 +36,7 @@ pub(super) struct Print {
     )]
     program: Option<Program>,
 
-    /// Write the settings for all these programs into this directory, each into a file of its own
+    /// Write the configuration for all these clients to this directory, one file each
     #[arg(long = "save", value_name = "DIR", conflicts_with = "program")]
     dir: Option<PathBuf>,
 }
@@ -86,8 +86,8 @@ impl Report for Shown<'_> {
             return page.line(&line, Tone::Plain);
         };
         page.fields(&[("user", self.user.to_owned()), ("password", password.to_owned())]);
-        let hint =
-            "the password is shown this once; `--print java` and others write settings with it";
+        let hint = "the password is shown only once; use `--print java` or another client name to get a \
+             complete configuration";
         page.line(hint, Tone::Plain);
     }
 
@@ -150,7 +150,7 @@ impl NewLogin {
 
     pub(super) fn for_tidemark(&self) -> Result<String, CliError> {
         toml::to_string(self)
-            .map_err(|error| CliError::error(format!("cannot print the login: {error}")))
+            .map_err(|error| CliError::error(format!("cannot print the credentials: {error}")))
     }
 
     pub(super) fn for_java(&self) -> String {

@@ -79,7 +79,7 @@ pub(super) fn parse(object: &[u8]) -> Result<InputRecord, String> {
     let record: JsonRecord<'_> = serde_json::from_str(text).map_err(|error| {
         let mut problem = format!("not a JSON record: {}", explain(&error));
         if error.is_data() && problem.contains("unknown field") {
-            problem += "; --key-field in place of --json sends whole objects as values";
+            problem += "; use --key-field instead of --json to send whole objects as values";
         }
         problem
     })?;
@@ -128,7 +128,7 @@ pub(super) fn keyed_value(object: &[u8], field: &str) -> Result<InputRecord, Str
         let inner = path.split_once('.').and_then(|(first, rest)| Some((fields.get(first)?, rest)));
         let Some((outer, rest)) = inner else {
             let known: Vec<_> = fields.keys().map(String::as_str).collect();
-            return Err(format!("no field `{path}`; there is {}", known.join(", ")));
+            return Err(format!("no field `{path}`; the object has {}", known.join(", ")));
         };
         (raw, path) = (outer.get(), rest);
     };
@@ -167,7 +167,8 @@ fn headers(json: &RawValue) -> Result<Vec<RecordHeader>, String> {
         return map.into_iter().map(header).collect();
     }
     let headers = serde_json::from_str(json.get()).map_err(|_neither| {
-        "`headers` is an object, a list of objects with `key` and `value`, or a list of names and values"
+        "`headers` must be an object, a list of objects with `key` and `value`, or a list of \
+         names and values"
     })?;
     match headers {
         JsonHeaders::List(list) => list
@@ -186,7 +187,7 @@ fn headers(json: &RawValue) -> Result<Vec<RecordHeader>, String> {
                 [Some(key), value] => {
                     Ok(RecordHeader { key: key.clone(), value: value.clone().map(Bytes::from) })
                 }
-                _ => Err("`headers` lists names and values in turn, and a name is missing".into()),
+                _ => Err("`headers` must alternate names and values, but a name is missing".into()),
             })
             .collect(),
     }
@@ -306,7 +307,7 @@ mod tests {
         assert_eq!(record.value.as_deref(), Some(&br#"{"id": 7, "user":{"name":"Ann"}}"#[..]));
         let inner = keyed(r#"{"user":{"name":"Ann"}}"#, "user.name").unwrap();
         assert_eq!(inner.key.as_deref(), Some(&b"Ann"[..]));
-        assert!(keyed(r#"{"a":1,"b":2}"#, "id").unwrap_err().contains("there is a, b"));
+        assert!(keyed(r#"{"a":1,"b":2}"#, "id").unwrap_err().contains("the object has a, b"));
         assert!(keyed("[1]", "id").is_err());
     }
 

@@ -40,7 +40,7 @@ pub(super) fn find(
     let remark = (at > 0).then_some(Remark::Comments { lines: at });
     let Some(header) = header else {
         if let Some(line) = options.header_line {
-            let detail = "--header-line names this line, but the input ends before".to_owned();
+            let detail = "the input ends before the line given by --header-line".to_owned();
             return Err(InputError::Text { line, detail });
         }
         return Ok(Some(Start { separator: SEPARATORS[0], offset: text.len(), remark }));

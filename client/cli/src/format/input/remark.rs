@@ -29,11 +29,12 @@ impl fmt::Display for Remark {
                 "the input is UTF-16; its lines are sent as UTF-8 (-D '\\n' sends the bytes as they are)",
             ),
             Self::ByteOrderMark => out.write_str(
-                "the first value begins with a byte-order mark (U+FEFF), which editors on Windows \
-                 write; `tail -c +4 FILE` leaves it out",
+                "the first value begins with a byte-order mark (U+FEFF), which editors on \
+                 Windows write; `tail -c +4 FILE` removes it",
             ),
             Self::CarriageReturns => out.write_str(
-                "the lines end with \\r\\n, and the \\r is part of each value; -D '\\r\\n' leaves it out",
+                "the lines end with \\r\\n, and the \\r is part of each value; -D '\\r\\n' \
+                 removes it",
             ),
             Self::Binary(format) => {
                 write!(out, "the input is split into lines, but it is {format}, or send it with --whole")
@@ -44,7 +45,7 @@ impl fmt::Display for Remark {
                 counted(*lines as u64, "comment line")
             ),
             Self::GeneratedNames(names) => {
-                write!(out, "unnamed and repeated columns are called {names:?}")
+                write!(out, "unnamed and repeated columns were renamed to {names:?}")
             }
             Self::NumericHeader => out.write_str(
                 "the first row begins with a number, and was taken as the header; add a row of \

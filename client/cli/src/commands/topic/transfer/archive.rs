@@ -45,9 +45,9 @@ pub(in crate::commands::topic) struct Title {
 /// Why a file cannot be read further.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::commands::topic) enum ArchiveError {
-    #[error("this is not the file of a `tidemark topic export`")]
+    #[error("this file was not written by `tidemark topic export`")]
     Foreign,
-    #[error("the file is damaged at byte {at}: {what}")]
+    #[error("the file is corrupt at byte {at}: {what}")]
     Damaged { at: u64, what: String },
     #[error("the file ends at byte {at}, before the export was complete")]
     Incomplete { at: u64 },
@@ -156,11 +156,11 @@ impl<R: BufRead> Reader<R> {
         }
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         if !(BatchHeader::BYTES..=BATCH_BYTES_MAX).contains(&length) {
-            return Err(damaged("a batch cannot have this length"));
+            return Err(damaged("invalid batch length"));
         }
         let mut bytes = Bytes::from(self.read(length)?);
         if crc != u64::from(checksum(&head_bytes, &bytes)) {
-            return Err(damaged("the checksum of a batch's head is wrong"));
+            return Err(damaged("batch header checksum mismatch"));
         }
         let partition = u32::try_from(number(4, 8)).expect("four bytes");
         if partition as usize >= self.title.partitions.len() {

@@ -150,7 +150,7 @@ impl Filler {
         let taken = || {
             CliError::new(
                 Exit::Conflict,
-                format!("topic `{topic}` exists, and not from this origin"),
+                format!("topic `{topic}` already exists and is not a copy of this source"),
             )
             .with_hint("choose another name, or delete that topic first")
         };
@@ -254,11 +254,11 @@ impl Filler {
                 let Record { timestamp_ms, key, value, headers, .. } = &record;
                 if written != checksum(*timestamp_ms, key.as_ref(), value.as_ref(), headers) {
                     let message = format!(
-                        "{}/{index} has records that are not from this origin",
+                        "{}/{index} has records that are not from this source",
                         self.plan.topic
                     );
                     return Err(CliError::new(Exit::Conflict, message)
-                        .with_hint("delete the topic, and begin anew"));
+                        .with_hint("delete the topic and start over"));
                 }
                 continue;
             }
@@ -371,9 +371,9 @@ impl Filler {
             set.remove("retention_ms");
             unset.retain(|name| name != "retention_ms");
             output::note(format_args!(
-                "note: some records are older than the {} that the origin keeps, so {topic} keeps \
-                 records without a limit\n  hint: `tidemark topic alter {topic} --set retention_ms=…` \
-                 deletes them",
+                "note: some records are older than the source's retention of {}, so {topic} has \
+                 unlimited retention\n  hint: `tidemark topic alter {topic} --set \
+                 retention_ms=…` deletes them",
                 quantity::period(retention)
             ));
         }

@@ -94,11 +94,12 @@ impl Origin {
                     let Some(start) = start.filter(|start| *start > offset) else {
                         // From its start this log has records that were read already, or those of another topic.
                         let message = format!(
-                            "{}/{partition} no longer has offset {offset}: the topic was created again, or has lost its end",
+                            "{}/{partition} no longer has offset {offset}: the topic was \
+                             recreated or truncated",
                             self.topic
                         );
                         return Err(CliError::new(Exit::Conflict, message)
-                            .with_hint("delete what was written so far, and begin anew"));
+                            .with_hint("delete the partial output and start over"));
                     };
                     self.lost += start - offset;
                 }
