@@ -171,7 +171,8 @@ impl Written {
             if controllers > 0 && controllers % 2 == 0 {
                 let less = controllers - 1;
                 self.warnings.push(format!(
-                    "{controllers} controllers bear the loss of no more of them than {less} do; name an odd number"
+                    "{controllers} controllers tolerate no more failures than {less}; use an odd \
+                     number"
                 ));
             }
         }
@@ -198,8 +199,8 @@ fn check_together(values: &Values, problems: &mut Vec<String>) {
     }
     if values.group_heartbeat_interval * 2 > values.group_session_timeout {
         problems.push(format!(
-            "`group_heartbeat_interval` ({:?}) must be at most half of `group_session_timeout` ({:?}), or one heartbeat that is \
-             late puts a member out",
+            "`group_heartbeat_interval` ({:?}) must be at most half of `group_session_timeout` \
+             ({:?}), or a single late heartbeat removes a member",
             values.group_heartbeat_interval, values.group_session_timeout,
         ));
     }

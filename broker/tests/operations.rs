@@ -18,7 +18,7 @@ use tidemark_protocol::kafka::apis::APIS;
 fn the_settings_table_is_the_list_of_settings() {
     let rows = settings::SETTINGS.iter().map(|setting| {
         let default = match setting.default {
-            "" => "derived".to_owned(),
+            "" => "unset".to_owned(),
             default => format!("`{default}`"),
         };
         let bounds =

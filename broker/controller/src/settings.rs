@@ -205,8 +205,8 @@ pub(crate) fn check_together(given: &TopicSettings) -> Result<(), Failure> {
     let (min, max) = (lag(MIN_COMPACTION_LAG_MS), lag(MAX_COMPACTION_LAG_MS));
     if min > max {
         return Err(refusal(format!(
-            "records would have to be compacted after {max} ms (max.compaction.lag.ms) and must \
-             not be before {min} ms (min.compaction.lag.ms); lower the one or raise the other"
+            "max.compaction.lag.ms ({max} ms) must not be less than min.compaction.lag.ms ({min} \
+             ms); raise the former or lower the latter"
         )));
     }
     Ok(())
@@ -261,7 +261,7 @@ pub fn find(name: &str) -> Result<&'static Setting, Failure> {
 fn unknown(name: &str) -> Failure {
     let names = SETTINGS.iter().flat_map(|setting| [setting.name, setting.kafka]);
     let suggestion = did_you_mean(name, names);
-    refusal(format!("there is no topic setting {}.{suggestion}", quote(name)))
+    refusal(format!("unknown topic setting {}.{suggestion}", quote(name)))
 }
 
 fn default_of(name: &str) -> &'static str {
@@ -313,7 +313,7 @@ impl Setting {
     /// The same with `name` in an error: the one that the writer of the value knows.
     fn canonical_as(&self, name: &str, value: &str) -> Result<String, Failure> {
         self.kind.canonical(value.trim()).ok_or_else(|| {
-            refusal(format!("{name} cannot be {}; it takes {}", quote(value), self.kind))
+            refusal(format!("{name} cannot be {}; expected {}", quote(value), self.kind))
         })
     }
 }

@@ -9,10 +9,20 @@ use super::{
     settings::{SETTINGS, Setting},
 };
 
+const AFTER_HELP: &str = "\
+Every setting can also be given in a TOML file (`listen = \"0.0.0.0:9092\"`) or in the environment
+(TIDEMARK_LISTEN). Flags override the environment, which overrides the file.
+
+SIGTERM starts a graceful shutdown, which transfers leadership to other brokers. For a rolling
+upgrade, restart one node at a time and run `tidemark cluster health --wait 10m` in between.
+
+Use `tidemark` to manage topics, SASL users and ACLs, to reassign partitions, and to decommission
+brokers: see `tidemark --help`.";
+
 /// What the command line asks for.
 #[derive(Debug)]
 pub struct Invocation {
-    /// Print the configuration in force and exit.
+    /// Print the effective configuration and exit.
     pub check_config: bool,
     /// Stop when standard input ends.
     pub stop_with_stdin: bool,
@@ -79,11 +89,11 @@ fn read_flags(written: &mut Written, matches: &ArgMatches) {
 pub fn command() -> Command {
     Command::new("tidemarkd")
         .version(env!("CARGO_PKG_VERSION"))
-        .about("The Tidemark broker. Needs no arguments: it listens on 127.0.0.1:9092 and stores in ./tidemark-data.")
-        .after_help(
-            "Every setting can also be given in a TOML file (`listen = \"0.0.0.0:9092\"`) and in the environment \
-             (TIDEMARK_LISTEN). A flag is stronger than the environment, which is stronger than the file.",
+        .about(
+            "The Tidemark broker. Without arguments it listens on 127.0.0.1:9092 and stores data \
+             in ./tidemark-data.",
         )
+        .after_help(AFTER_HELP)
         .arg(
             Arg::new("config")
                 .long("config")
@@ -91,18 +101,14 @@ pub fn command() -> Command {
                 .value_parser(clap::value_parser!(PathBuf))
                 .help("Read settings from this TOML file [env: TIDEMARK_CONFIG]"),
         )
-        .arg(
-            Arg::new("check-config")
-                .long("check-config")
-                .action(ArgAction::SetTrue)
-                .help("Print every setting in force with its source, and exit: 0 when all is well, 2 when not"),
-        )
-        .arg(
-            Arg::new("stop-with-stdin")
-                .long("stop-with-stdin")
-                .action(ArgAction::SetTrue)
-                .help("Stop in order when standard input ends: for programs that start brokers and may be killed"),
-        )
+        .arg(Arg::new("check-config").long("check-config").action(ArgAction::SetTrue).help(
+            "Validate the configuration, print each effective setting with its source, \
+                     and exit with 0 if valid or 2 if not",
+        ))
+        .arg(Arg::new("stop-with-stdin").long("stop-with-stdin").action(ArgAction::SetTrue).help(
+            "Shut down gracefully when standard input closes, so that the broker does \
+                     not outlive its parent process",
+        ))
         .args(SETTINGS.iter().map(flag))
         .next_line_help(true)
 }

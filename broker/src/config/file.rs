@@ -32,7 +32,8 @@ pub(super) fn read(written: &mut Written, path: &Path, content: &str) {
                 written.set(setting, text, source);
             }
             None => written.problems.push(format!(
-                "{shown}, line {line}: `{name}` takes text, a number or a list of texts; this is of type {}",
+                "{shown}, line {line}: `{name}` must be a string, a number or a list of strings, \
+                 not {}",
                 value.get_ref().type_str()
             )),
         }
@@ -68,7 +69,7 @@ fn unquoted(content: &str, line: usize) -> Option<String> {
         && !value.starts_with(['"', '\'', '[', '{'])
         && !value.contains(char::is_control);
     let name = name.trim();
-    is_bare.then(|| format!("; text needs quotes: {name} = \"{value}\""))
+    is_bare.then(|| format!("; strings need quotes: {name} = \"{value}\""))
 }
 
 fn line_at(content: &str, position: usize) -> usize {

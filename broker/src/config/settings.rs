@@ -16,7 +16,7 @@ pub struct Setting {
     /// Name in the file. The flag is `--` and the name with hyphens; the environment variable is `TIDEMARK_`
     /// and the name in capitals.
     pub name: &'static str,
-    /// The default, as one would write it. Empty: the default is derived, as `doc` explains.
+    /// The default, as one would write it. Empty: unset, with the effect that `doc` describes.
     pub default: &'static str,
     /// Smallest and largest value, as one would write them.
     pub bounds: Option<(&'static str, &'static str)>,
@@ -105,152 +105,158 @@ settings! {
     /// The values of the settings, as the program uses them. The struct is exhaustive and released, so new settings go
     /// into [`AddedValues`].
     pub struct Values {
-        /// Number of this node in its cluster. It is written into the data directory at the first start
-        /// and cannot change afterwards.
+        /// Unique ID of this node in the cluster. It is written to the data directory on first
+        /// start and cannot be changed.
         node_id: Count = "1", "1" ..= "2147483647";
-        /// Address on which clients and tools connect, for data and administration.
+        /// Address to listen on for clients, admin tools and other nodes.
         listen: Address = "127.0.0.1:9092";
-        /// Address that clients are told to connect to, when it differs from `listen` (containers,
-        /// NAT). When it is not set, each client is told the address at which it reached this broker.
+        /// Address advertised to clients, if it differs from `listen` (containers, NAT). If unset,
+        /// each client is given the address that it connected to.
         advertised_address: OptionalAddress = "";
         /// Address that serves metrics, health checks and the console over HTTP. Without `security_dir` it
         /// has no authentication: keep it off public networks.
         http_listen: Address = "127.0.0.1:9644";
-        /// What the console at `http_listen` lets people do who open it in a browser: `off`, `overview`
-        /// (topics, groups and brokers, but no records), `read` (records, too) or `write` (also write
-        /// records and set offsets of groups). `auto`: `read` where `http_listen` is a loopback address and
-        /// `security_dir` is not set, `overview` elsewhere.
+        /// Access level of the web console at `http_listen`: `off`, `overview` (topics, groups and
+        /// brokers, but no records), `read` (also records) or `write` (also produce records and
+        /// reset group offsets). `auto` means `read` if `http_listen` is a loopback address and
+        /// `security_dir` is unset, otherwise `overview`.
         console: ConsoleAccess = "auto";
-        /// Directory for all data, used by one process at a time. It is created when missing, but its
-        /// parent directory is not, so that a disk that is not mounted is noticed.
+        /// Directory for all data, locked by one process at a time. It is created if missing, but
+        /// its parent is not, so that an unmounted disk causes an error.
         data_dir: DirPath = "./tidemark-data";
-        /// Directory with `cluster.pem`, the secret of a cluster: with it connections are encrypted, and nodes know each other.
-        /// `tidemark cluster secure DIR` makes it; each node needs the same file. A node that is a cluster of its own makes it
-        /// at its first start. Empty: connections are plain, and each client may do everything.
+        /// Directory that contains `cluster.pem`, the cluster's CA key and certificate. Enables TLS
+        /// for clients and mTLS between nodes, which SASL authentication and ACLs rely on. Create
+        /// the file with `tidemark cluster secure DIR` and copy it to every node; a single-node
+        /// cluster creates it on first start. If unset, connections are not encrypted and any
+        /// client can act as a node.
         security_dir: OptionalDirPath = "";
-        /// The nodes that decide on the cluster's metadata, with the addresses at which other nodes
-        /// reach them: `1@host-1:9092,2@host-2:9092,3@host-3:9092`. Use one, three or five, and the
-        /// same list on every node. Empty: this node is a cluster of its own. The list counts when a
-        /// cluster starts for the first time; afterwards `tidemark cluster` adds and removes
-        /// controllers, and the addresses here are tried beside the registered ones.
+        /// The controller quorum, with the addresses that other nodes use to reach it:
+        /// `1@host-1:9092,2@host-2:9092,3@host-3:9092`. Use one, three or five controllers, and the
+        /// same list on every node. If unset, this node is a single-node cluster. The list defines
+        /// the quorum only when the cluster first starts. After that, `tidemark cluster` adds and
+        /// removes controllers, and these addresses are tried in addition to the registered ones.
         controllers: Controllers = "";
-        /// Roles of this node: `broker` stores partitions, `controller` decides on metadata, `both`
+        /// Roles of this node: `broker` stores partitions, `controller` manages metadata, `both`
         /// does both.
         roles: Roles = "both";
-        /// Location of this node, such as a rack or a zone that can fail as a whole. Replicas are
-        /// spread over racks.
+        /// Failure domain of this node, such as a rack or availability zone. Replicas are spread
+        /// across racks.
         rack: OptionalText = "";
-        /// A broker that is silent for this long loses its leaderships. When its process ends it loses
-        /// them at once, because its connection closes.
+        /// A broker that sends no heartbeat for this long is fenced and loses its partition
+        /// leadership. If its process exits, that happens immediately, because its connection
+        /// closes.
         broker_session_timeout: Time = "900ms", "100ms" ..= "10m";
-        /// Controllers elect a new active one after this long without a message from it, and at most
-        /// after twice as long. A controller that is blocked on its disk stays active for five times as
-        /// long.
+        /// Controllers start an election after one to two times this long without a message from
+        /// the active controller. An active controller that is blocked on disk I/O keeps its role
+        /// for five times this long.
         election_timeout: Time = "300ms", "50ms" ..= "1m";
-        /// A replica that has not caught up with its leader for this long leaves the in-sync set, and
-        /// writes no longer wait for it.
+        /// A replica that has not caught up with its leader for this long is removed from the ISR,
+        /// and writes no longer wait for it.
         replica_lag_timeout: Time = "10s", "100ms" ..= "1h";
-        /// How often leadership returns to the preferred replicas, the first in each partition's list.
+        /// Interval between automatic preferred leader elections, which rebalance leadership to the
+        /// first replica of each partition.
         leader_balance_interval: Time = "1m", "1s" ..= "7d";
-        /// Number of partitions for topics that are created without one.
+        /// Default partition count of new topics.
         default_partitions: Count = "1", "1" ..= "100000";
-        /// Number of replicas for topics that are created without one. Fewer when the cluster has fewer
-        /// brokers.
+        /// Default replication factor of new topics, capped at the number of brokers.
         default_replication_factor: Count = "3", "1" ..= "32";
-        /// Whether the broker creates a missing topic when a Kafka client wants to write to it.
-        /// Tidemark's own clients create topics explicitly.
+        /// Whether a missing topic is created when a Kafka client tries to produce to it. Native
+        /// clients always create topics explicitly.
         auto_create_topics: Switch = "true";
-        /// A group member that sends no heartbeat for this long is removed, and its partitions go to
-        /// other members. A member that cannot reach the broker stops consuming after the same time.
+        /// A group member that sends no heartbeat for this long is removed, which triggers a
+        /// rebalance. A member that cannot reach the broker stops consuming after the same time.
         group_session_timeout: Time = "10s", "1s" ..= "30m";
-        /// Longest interval between two heartbeats of a group member. Keep it well under
+        /// Maximum interval between a group member's heartbeats. Keep it well below
         /// `group_session_timeout`.
         group_heartbeat_interval: Time = "2s", "100ms" ..= "1m";
-        /// Most members in one consumer group. Further ones are refused.
+        /// Maximum number of members in a consumer group. Additional members are rejected.
         group_members_max: Count = "5000", "1" ..= "100000";
-        /// How long the offsets of a group without members are kept, from its last member's departure
-        /// or its last commit, whichever is later. `0`: as long as their topic exists, or for a week
-        /// once a coordinator has 90,000 groups.
+        /// How long an empty group's offsets are retained after its last member leaves or its last
+        /// commit, whichever is later. `0` retains them as long as their topic exists, or for a
+        /// week once a coordinator has 90,000 groups.
         group_offset_retention: Time = "0";
-        /// How long the first members of a group that assigns partitions by itself, as Kafka's clients do
-        /// by default, wait for others to join. A group that starts all at once then needs fewer rounds.
-        /// Kafka calls it `group.initial.rebalance.delay.ms`.
+        /// How long the first rebalance of a classic-protocol group (the default for Kafka clients)
+        /// waits for more members to join. This saves rebalances when many consumers start
+        /// together. Kafka calls it `group.initial.rebalance.delay.ms`.
         group_initial_rebalance_delay: Time = "1s", "0" ..= "5m";
-        /// Longest time that a transaction may stay open, whatever its producer asks for. Consumers of
-        /// committed records wait for open transactions.
+        /// Maximum time that a transaction can stay open, regardless of the timeout that its
+        /// producer requests. Open transactions block `read_committed` consumers.
         transaction_timeout_max: Time = "15m", "1s" ..= "7d";
-        /// Threads that receive, decode and send.
+        /// Number of threads that receive, decode and send.
         network_threads: Threads = "auto", "1" ..= "256";
-        /// Threads of the shards, which own the partitions. Four shards share a thread. A shard appends to
-        /// its logs, one batch after the other.
+        /// Number of threads for the shards, which own the partitions and append to their logs.
+        /// Each thread serves four shards.
         shard_threads: Threads = "auto", "1" ..= "256";
-        /// Threads for reads that may have to wait for the disk.
+        /// Number of threads for reads that may miss the page cache.
         cold_read_threads: Count = "4", "1" ..= "256";
-        /// Most open connections. Further ones are closed at once, except for a small reserve for the
-        /// cluster's other nodes.
+        /// Maximum number of open connections. Additional connections are closed immediately,
+        /// except for a small reserve for other nodes.
         max_connections: Count = "10000", "1" ..= "1000000";
-        /// Largest request accepted, in one frame. Must exceed the largest `max_batch_bytes` of any
-        /// topic.
+        /// Largest request frame accepted. Must exceed the largest `max_batch_bytes` of any topic.
         max_frame_bytes: Bytes = "40MiB", "64KiB" ..= "64MiB";
-        /// Largest request accepted from a Kafka client, which may hold batches for many partitions.
-        /// The default is that of Kafka's brokers (`socket.request.max.bytes`).
+        /// Largest request accepted from a Kafka client; one request can hold batches for many
+        /// partitions. The default matches Kafka's `socket.request.max.bytes`.
         max_kafka_request_bytes: Bytes = "100MiB", "64KiB" ..= "256MiB";
-        /// Most bytes that requests in progress and unsent responses may hold on one connection. Beyond
-        /// it the broker stops reading from that connection until its client catches up.
+        /// Maximum bytes of in-flight requests and unsent responses per connection. At the limit
+        /// the broker applies backpressure: it stops reading from the connection until the client
+        /// catches up.
         connection_memory_bytes: Bytes = "64MiB", "64KiB" ..= "4GiB";
-        /// Most requests in progress on one connection. Further ones wait in the socket.
+        /// Maximum number of in-flight requests per connection. Additional requests wait in the
+        /// socket buffer.
         max_connection_requests: Count = "1024", "1" ..= "65536";
-        /// A client that accepts none of the data sent to it for this long is disconnected.
+        /// A client that reads none of its pending data for this long is disconnected.
         send_timeout: Time = "30s", "100ms" ..= "1h";
         /// A connection without any traffic for this long is closed.
         idle_timeout: Time = "10m", "1s" ..= "7d";
-        /// Most requests that may wait for one shard. Beyond it the broker stops reading from
-        /// connections that send more for it.
+        /// Maximum number of requests queued for one shard. At the limit the broker applies
+        /// backpressure: it stops reading from connections that send more to that shard.
         shard_queue_requests: Count = "4096", "16" ..= "1048576";
-        /// How often logs of topics with `durability=memory` are flushed in the background.
+        /// Interval between background fsyncs for topics with `durability=memory`. Other topics
+        /// fsync before they acknowledge a write.
         flush_interval: Time = "1s", "10ms" ..= "1h";
-        /// How often the broker records how much of each log is durable. Recovery after a crash reads
-        /// only what is newer.
+        /// Interval between checkpoints, which record how much of each log is durable. Crash
+        /// recovery scans only data after the last checkpoint.
         checkpoint_interval: Time = "5s", "100ms" ..= "1h";
         /// How often the broker applies retention, compacts logs and rolls segments by age.
         retention_interval: Time = "10s", "100ms" ..= "1h";
-        /// How often the broker reads all that it stores back from the disk, slowly, to find damage while
-        /// other copies exist. `0`: never.
+        /// How often the broker rereads all stored data at a low rate, to detect corruption while
+        /// other replicas are still intact. `0` disables scrubbing.
         scrub_interval: Time = "7d", "0" ..= "365d";
-        /// Free space below which the broker refuses records with the retriable error `DiskFull`.
-        /// Reads, administration and deletions continue, and writes resume by themselves when space
-        /// returns.
+        /// Free space below which the broker rejects writes with the retriable error `DiskFull`.
+        /// Reads, admin requests and deletions continue, and writes resume automatically when space
+        /// is freed.
         disk_reserve_bytes: Bytes = "256MiB", "0" ..= "1024TiB";
-        /// Log level; `warn` on a terminal unless it is set. `TIDEMARK_LOG` overrides it with filters
-        /// per module: `info,tidemark_storage=debug`.
+        /// Log level; defaults to `warn` on a terminal. `TIDEMARK_LOG` overrides it with per-module
+        /// filters: `info,tidemark_storage=debug`.
         log_level: LogLevel = "info";
-        /// Format of log lines on standard error: `text` for people, `json` for collectors.
+        /// Format of the log on standard error: `text` or `json`.
         log_format: LogFormat = "text";
-        /// How long connections and tasks may take to end once the broker is told to stop.
+        /// How long a graceful shutdown waits for connections and tasks to finish.
         shutdown_timeout: Time = "5s", "100ms" ..= "10m";
     }
 
     /// The values of the settings that [`Values`] does not have.
     #[non_exhaustive]
     pub struct AddedValues {
-        /// Most memory that the broker uses for requests, responses, decompression, format conversion and caches. At the limit
-        /// it stops reading large requests until memory is free. `auto`: a quarter of the cgroup's memory limit, or of the
-        /// machine's memory; the rest is for the page cache, socket buffers and the state of partitions and groups.
+        /// Memory budget for requests, responses, decompression, format conversion and caches. At
+        /// the limit the broker applies backpressure: it stops reading large requests until memory
+        /// is free. `auto`: a quarter of the cgroup's memory limit, or of the machine's memory; the
+        /// rest is for the page cache, socket buffers and the state of partitions and groups.
         memory_bytes: Memory = "auto", "32MiB" ..= "1024TiB";
-        /// Shortest session timeout that a Kafka consumer may ask for with `session.timeout.ms`. Kafka calls it
-        /// `group.min.session.timeout.ms`.
+        /// Minimum session timeout that a Kafka consumer can request with `session.timeout.ms`.
+        /// Kafka calls it `group.min.session.timeout.ms`.
         group_session_timeout_min: Time = "6s", "1ms" ..= "30m";
-        /// Further DNS names and IP addresses for the certificate that the broker issues for itself, such as the address of a
-        /// load balancer, separated by commas.
+        /// Additional DNS names and IP addresses (SANs) for the certificate that the broker issues
+        /// for itself, such as the address of a load balancer, separated by commas.
         tls_names: Hosts = "";
         /// Whether SASL/PLAIN and SASL/OAUTHBEARER are accepted without TLS from other machines. Passwords and tokens then cross
         /// the network in clear text, so enable it only behind a proxy that terminates TLS.
         sasl_plain_without_tls: Switch = "false";
-        /// Further host names under which browsers may open the console without a login, separated by commas. Unknown names are
-        /// refused to prevent DNS rebinding.
+        /// Additional host names at which the console can be opened without authentication,
+        /// separated by commas. Other names are rejected to prevent DNS rebinding.
         console_hosts: Hosts = "";
-        /// Whether `/metrics` is served without a login to direct requests from `127.0.0.1` and `::1` while ACLs are
-        /// enforced.
+        /// Whether `/metrics` is served without authentication to direct requests from `127.0.0.1`
+        /// and `::1` while ACLs are enforced.
         anonymous_local_metrics: Switch = "true";
     }
 }

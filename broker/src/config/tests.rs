@@ -78,10 +78,10 @@ fn a_file_that_is_not_toml_is_refused_with_its_line() {
     assert!(problems("node_id = 1\nlisten = \n")[0].starts_with("t.toml, line 2: "));
     assert_eq!(
         problems("listen = [1]"),
-        ["t.toml, line 1: `listen` takes text, a number or a list of texts; this is of type array"]
+        ["t.toml, line 1: `listen` must be a string, a number or a list of strings, not array"]
     );
     let bare = problems("node_id = 1\nlisten = 127.0.0.1:9092 # all\n").remove(0);
-    assert!(bare.ends_with("; text needs quotes: listen = \"127.0.0.1:9092\""), "{bare}");
+    assert!(bare.ends_with("; strings need quotes: listen = \"127.0.0.1:9092\""), "{bare}");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn an_empty_variable_is_not_set() {
 #[test]
 fn an_even_number_of_controllers_is_a_warning() {
     let warnings = |list| Config::with(&[("controllers", list)]).unwrap().warnings;
-    assert!(warnings("1@a:1,2@b:1")[0].contains("no more of them than 1 do"));
+    assert!(warnings("1@a:1,2@b:1")[0].contains("no more failures than 1"));
     assert!(warnings("1@a:1,2@b:1,3@c:1").is_empty() && warnings("").is_empty());
 }
 
@@ -179,4 +179,28 @@ fn an_even_number_of_controllers_is_a_warning() {
 fn a_missing_file_is_an_error_with_its_path() {
     let error = parse(&["--config", "/nowhere/t.toml"], &[]).unwrap_err().to_string();
     assert!(error.starts_with("cannot read the configuration file /nowhere/t.toml: "), "{error}");
+}
+
+#[test]
+fn standard_terms_lead_to_settings_in_the_help() {
+    let mut command = super::command::command();
+    for (term, setting) in [
+        ("ACL", "security_dir"),
+        ("SASL", "security_dir"),
+        ("mTLS", "security_dir"),
+        ("ISR", "replica_lag_timeout"),
+        ("fsync", "flush_interval"),
+        ("preferred leader", "leader_balance_interval"),
+        ("rebalance", "group_initial_rebalance_delay"),
+        ("backpressure", "connection_memory_bytes"),
+    ] {
+        let flag = command.get_arguments().find(|it| it.get_id() == setting).expect(setting);
+        let help = flag.get_help().expect(setting).to_string();
+        assert!(help.contains(term), "{setting} does not say {term:?}: {help}");
+    }
+    let help = command.render_long_help().to_string();
+    let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
+    for term in ["rolling upgrade", "reassign", "decommission"] {
+        assert!(help.contains(term), "--help does not say {term:?}");
+    }
 }

@@ -68,62 +68,63 @@ metrics! {
     UPTIME = Kind::Gauge, "tidemark_uptime_seconds" []
         "Time since the process started.";
     READY = Kind::Gauge, "tidemark_ready" []
-        "1 when /health/ready answers 200, else 0.";
+        "1 if /health/ready returns 200, otherwise 0.";
     HEALTH_REASON = Kind::Gauge, "tidemark_health_reason" ["reason"]
-        "1 while there is this reason, else 0: starting, stopping, disk_failed, disk_full, controller, metadata, joining, fenced, catching_up, security_files.";
+        "1 while this health condition applies, otherwise 0: starting, stopping, disk_failed, disk_full, controller, metadata, joining, fenced, catching_up, security_files.";
 
     CLUSTER_BROKERS = Kind::Gauge, "tidemark_cluster_brokers" ["state"]
-        "Brokers of the cluster, as this node knows them: active, read_only (the disk has failed), fenced.";
+        "Brokers in the cluster as seen by this node, by state: active, read_only (failed disk), fenced.";
     CONTROLLER_IS_LEADER = Kind::Gauge, "tidemark_controller_is_leader" []
         "1 on the active controller, 0 on the others.";
     QUORUM_TERM = Kind::Gauge, "tidemark_quorum_term" []
-        "Raft term of the quorum of controllers.";
+        "Raft term of the controller quorum.";
     QUORUM_LEADER_ID = Kind::Gauge, "tidemark_quorum_leader_id" []
         "Node id of the active controller, 0 when there is none.";
     QUORUM_COMMITTED_INDEX = Kind::Gauge, "tidemark_quorum_committed_index" []
-        "End of the committed part of the metadata log, as this controller knows it.";
+        "End of the committed metadata log, as seen by this controller.";
     QUORUM_LOG_END_INDEX = Kind::Gauge, "tidemark_quorum_log_end_index" []
         "End of this controller's metadata log.";
     QUORUM_ELECTIONS = Kind::Counter, "tidemark_quorum_elections_total" []
-        "Changes of the active controller that this node has seen.";
+        "Controller elections seen by this node.";
     QUORUM_COMMIT_SECONDS = Kind::Histogram(SECONDS), "tidemark_quorum_commit_seconds" []
-        "Time from a request to change the metadata until the quorum has committed the change, on the active controller.";
+        "Time from a metadata change request until the quorum commits it, measured on the active controller.";
     QUORUM_SNAPSHOT_AGE = Kind::Gauge, "tidemark_quorum_snapshot_age_seconds" []
-        "Age of this controller's newest snapshot of the metadata, counted from the controller's start at most. Absent without a snapshot.";
+        "Age of this controller's latest metadata snapshot, capped at the controller's uptime. Absent if there is no snapshot.";
     METADATA_APPLIED_INDEX = Kind::Gauge, "tidemark_metadata_applied_index" []
         "End (exclusive) of the metadata that this broker has applied to its partitions.";
     METADATA_LAG = Kind::Gauge, "tidemark_metadata_lag_seconds" []
-        "How long this broker has had metadata that it has not applied yet; 0 when there is none.";
+        "Age of the oldest metadata that this broker has received but not applied; 0 if there is \
+         none.";
     UNDER_REPLICATED = Kind::Gauge, "tidemark_under_replicated_partitions" []
-        "Partitions led by this broker that have replicas out of sync.";
+        "Partitions led by this broker that have replicas outside the ISR.";
     UNDER_MIN_ISR = Kind::Gauge, "tidemark_under_min_isr_partitions" []
-        "Partitions led by this broker with fewer replicas in sync than min_insync_replicas: records with acks=all are refused.";
+        "Partitions led by this broker whose ISR is smaller than min_insync_replicas. They reject writes with acks=all.";
     AT_MIN_ISR = Kind::Gauge, "tidemark_at_min_isr_partitions" []
-        "Partitions led by this broker, with several replicas, that have just min_insync_replicas in sync: one less, and records are refused.";
+        "Replicated partitions led by this broker whose ISR size equals min_insync_replicas. One more failure blocks writes with acks=all.";
     OFFLINE_PARTITIONS = Kind::Gauge, "tidemark_offline_partitions" []
-        "Partitions of the cluster that accept no records, as this node knows it: without a leader, or led by a broker whose disk has failed.";
+        "Partitions in the cluster that cannot accept writes, as seen by this node: they have no leader, or the leader's disk has failed.";
     PREFERRED_LEADER_IMBALANCE = Kind::Gauge, "tidemark_preferred_leader_imbalance" []
-        "Partitions of the cluster that are not led by their preferred replica.";
+        "Partitions in the cluster that are not led by their preferred leader.";
     REASSIGNING_PARTITIONS = Kind::Gauge, "tidemark_reassigning_partitions" []
-        "Partitions of the cluster whose replicas are being moved.";
+        "Partitions in the cluster that are being reassigned.";
     REASSIGNING_BYTES = Kind::Gauge, "tidemark_reassigning_bytes" []
-        "Approximate size of the replicas that moves in progress add to partitions led by this broker, copied or not.";
+        "Approximate total size of the replicas that ongoing reassignments add to partitions led by this broker.";
     REASSIGNING_REMAINING_BYTES = Kind::Gauge, "tidemark_reassigning_remaining_bytes" []
-        "Approximate part of these bytes that is still to be copied.";
+        "Approximate bytes that those reassignments have yet to copy.";
     LEADER_CHANGES = Kind::Counter, "tidemark_leader_changes_total" []
-        "How often this broker has become the leader of a partition.";
+        "Number of times this broker became the leader of a partition.";
     UNCLEAN_ELECTIONS = Kind::Counter, "tidemark_unclean_elections_total" []
-        "How often this controller has elected a replica that was not in sync.";
+        "Unclean leader elections (of a replica outside the ISR) by this controller.";
     ISR_SHRINKS = Kind::Counter, "tidemark_isr_shrinks_total" []
-        "How often the in-sync set of a partition led by this broker has shrunk.";
+        "ISR shrinks of partitions led by this broker.";
     ISR_EXPANDS = Kind::Counter, "tidemark_isr_expands_total" []
-        "How often the in-sync set of a partition led by this broker has grown.";
+        "ISR expansions of partitions led by this broker.";
     REPLICA_LAG_RECORDS = Kind::Gauge, "tidemark_replica_lag_max_records" []
-        "Largest number of records that a follower of this broker is behind in a partition.";
+        "Maximum follower lag, in records, over the partitions led by this broker.";
     REPLICA_LAG_BYTES = Kind::Gauge, "tidemark_replica_lag_max_bytes" []
-        "Largest number of bytes, about, that a follower of this broker is behind in a partition.";
+        "Approximate maximum follower lag, in bytes, over the partitions led by this broker.";
     REPLICA_LAG_SECONDS = Kind::Gauge, "tidemark_replica_lag_max_seconds" []
-        "Longest time that a follower of this broker has been behind in a partition.";
+        "Maximum follower lag, in seconds, over the partitions led by this broker.";
     REPLICATION_BYTES = Kind::Counter, "tidemark_replication_bytes_total" ["direction"]
         "Bytes of record batches replicated between brokers: in (from leaders), out (to followers).";
 
@@ -140,30 +141,30 @@ metrics! {
     BATCHES_OUT = Kind::Counter, "tidemark_batches_out_total" ["topic", "protocol"]
         "Record batches sent to consumers.";
     RECORDS_REJECTED = Kind::Counter, "tidemark_records_rejected_total" ["reason"]
-        "Records that the broker has refused, by error code.";
+        "Records rejected, by error code.";
 
     REQUESTS = Kind::Counter, "tidemark_requests_total" ["api"]
         "Requests received.";
     REQUEST_ERRORS = Kind::Counter, "tidemark_request_errors_total" ["api", "error"]
-        "Requests, or partitions of one, answered with an error, by error code.";
+        "Error responses, per request or per partition, by error code.";
     REQUEST_SECONDS = Kind::Histogram(SECONDS), "tidemark_request_seconds" ["api", "stage"]
-        "Time of a request by stage: queue, append, flush, send, and total (including any wait that the client asked for).";
+        "Request latency by stage: queue, append, flush, send, and total (including any wait that the client requested).";
     KAFKA_REQUESTS = Kind::Counter, "tidemark_kafka_requests_total" ["api", "version"]
-        "Requests received in Kafka's protocol, by API and version.";
+        "Kafka protocol requests received, by API and version.";
     ACCESS_ENFORCED = Kind::Gauge, "tidemark_access_enforced" []
-        "1 when brokers refuse what no rule allows, else 0.";
+        "1 if ACLs are enforced, otherwise 0.";
     ACCESS_REFUSALS = Kind::Counter, "tidemark_access_refusals_total" ["enforced"]
-        "What no rule allows and a client wanted to do, by whether it was refused: `false` counts what enforcement will refuse.";
+        "Requests that no ACL allows, by whether they were denied. `false` counts requests that enforcement would deny.";
     API_UNSUPPORTED = Kind::Counter, "tidemark_api_unsupported_total" ["api"]
-        "Requests for an API that this broker does not have, by its number, with `kafka` in front for Kafka's APIs. Beyond 32 different ones, api is `other`.";
+        "Requests for an unsupported API, by API number (prefixed with `kafka` for Kafka APIs). After 32 distinct values, api is `other`.";
     CERTIFICATES_VALID = Kind::Gauge, "tidemark_certificates_valid_seconds" []
-        "Time until the first of this node's certificates expires, `tls.crt` included. The node renews its own each day. Absent without security_dir.";
+        "Time until the earliest expiry among this node's certificates, including `tls.crt`. Self-issued certificates are renewed daily. Absent without security_dir.";
     TOKEN_KEYS = Kind::Gauge, "tidemark_token_keys" ["issuer"]
-        "Public keys with which this node verifies the tokens of an issuer. At 0 all its tokens are refused.";
+        "Public keys available to verify an issuer's OAUTHBEARER tokens. At 0, all its tokens are rejected.";
     TOKEN_KEYS_AGE = Kind::Gauge, "tidemark_token_keys_age_seconds" ["issuer"]
         "Time since the issuer's keys were last fetched from `keys_url`, or since their file was modified. Before the first successful fetch, time since the first attempt.";
     LOGINS = Kind::Counter, "tidemark_logins_total" ["mechanism", "outcome"]
-        "Logins by mechanism and outcome: accepted, refused.";
+        "SASL authentication attempts, by mechanism and outcome: accepted, refused.";
 
     CONNECTIONS = Kind::Gauge, "tidemark_connections" []
         "Open connections on the data port.";
@@ -172,17 +173,17 @@ metrics! {
     MEMORY_LIMIT = Kind::Gauge, "tidemark_memory_limit_bytes" ["purpose"]
         "The share of memory_bytes for each purpose.";
     MEMORY_WAITING = Kind::Gauge, "tidemark_memory_waiting_requests" ["purpose"]
-        "Requests that wait for memory.";
+        "Requests waiting for memory (backpressure).";
     MEMORY_EVICTIONS = Kind::Counter, "tidemark_memory_evictions_total" []
         "Connections closed because they held memory without progress while others waited for it, or waited for it too long.";
     CONNECTIONS_OPENED = Kind::Counter, "tidemark_connections_opened_total" []
         "Connections accepted on the data port.";
     CONNECTIONS_REJECTED = Kind::Counter, "tidemark_connections_rejected_total" ["reason"]
-        "Connections refused at their start: limit (max_connections), preface (unknown protocol), version, quota (connection_creation_rate).";
+        "Connections rejected on arrival, by reason: limit (max_connections), preface (unknown protocol), version, quota (connection_creation_rate).";
     CONNECTIONS_ENDED = Kind::Counter, "tidemark_connections_ended_total" ["reason"]
-        "Connections closed later, by reason: client, idle, stalled (the client did not read, or was evicted to free memory), protocol_error (also for a failed produce request with acks=0), io_error, shutdown, stranger (the client did not log in, or came before the node knew its users), lapsed (its user has another password).";
+        "Established connections closed, by reason: client, idle, stalled (the client did not read, or was evicted to free memory), protocol_error (also for a failed produce request with acks=0), io_error, shutdown, stranger (the client did not authenticate, or connected before the node had loaded its users), lapsed (the user's password changed).";
     THROTTLE_SECONDS = Kind::Histogram(SECONDS), "tidemark_throttle_seconds" ["traffic"]
-        "Pauses of clients over their quota: produced, consumed (bytes), connections.";
+        "Time for which clients were throttled by a quota, by traffic: produced, consumed (bytes), connections.";
     SUBSCRIPTIONS = Kind::Gauge, "tidemark_subscriptions" []
         "Open push subscriptions.";
 
@@ -193,93 +194,94 @@ metrics! {
     LOG_SIZE = Kind::Gauge, "tidemark_log_size_bytes" ["topic"]
         "Bytes of records stored.";
     LOG_START_OFFSET = Kind::Gauge, "tidemark_log_start_offset" ["topic", "partition"]
-        "First offset that can be read. Only with ?collect[]=partition.";
+        "Log start offset. Only with ?collect[]=partition.";
     LOG_END_OFFSET = Kind::Gauge, "tidemark_log_end_offset" ["topic", "partition"]
-        "Offset of the next record. Only with ?collect[]=partition.";
+        "Log end offset (the offset of the next record). Only with ?collect[]=partition.";
     HIGH_WATERMARK = Kind::Gauge, "tidemark_high_watermark" ["topic", "partition"]
-        "End of what consumers can read. Only with ?collect[]=partition.";
+        "High watermark, up to which consumers can read. Only with ?collect[]=partition.";
 
     COORDINATORS = Kind::Gauge, "tidemark_coordinators" ["kind", "state"]
-        "Coordinators on this broker, one for each partition of an internal topic that it leads, by kind (groups, transactions) and state: serving, loading (or waiting for enough replicas in sync), broken (the log cannot be read).";
+        "Coordinators on this broker, one for each partition of an internal topic that it leads, by kind (groups, transactions) and state: serving, loading (or waiting for the ISR to reach its minimum size), broken (the log cannot be read).";
     GROUP_COMMITS = Kind::Counter, "tidemark_group_commits_total" []
-        "Offsets of consumer groups committed on this broker, one for each partition of a commit.";
+        "Consumer group offsets committed on this broker, counted per partition.";
     GROUP_LAG_RECORDS = Kind::Gauge, "tidemark_group_lag_records" ["group", "topic"]
-        "Records that a group has not read, from its committed offsets to the high watermarks. The group's coordinator reports it; beyond 1000 pairs of group and topic the rest is `other`.";
+        "Consumer lag in records: high watermarks minus committed offsets. Reported by the group's coordinator; group and topic pairs beyond 1000 are reported as `other`.";
     GROUP_LAG_BYTES = Kind::Gauge, "tidemark_group_lag_bytes" ["group", "topic"]
-        "Approximate bytes of batches that a group has not read.";
+        "Approximate consumer lag in bytes.";
     GROUP_LAG_SECONDS = Kind::Gauge, "tidemark_group_lag_seconds" ["group", "topic"]
-        "Age of the oldest record that a group has not read; 0 when there is none.";
+        "Consumer lag in time: the age of the oldest unconsumed record; 0 if there is none.";
     GROUP_DRAINED_IN = Kind::Gauge, "tidemark_group_lag_drained_in_seconds" ["group", "topic"]
-        "Time until a group has read everything, at the rates of the last seconds. Absent while its lag does not shrink.";
+        "Estimated time until a group's lag reaches zero, at recent rates. Absent unless the lag is shrinking.";
     GROUP_DELETED_IN = Kind::Gauge, "tidemark_group_unread_deleted_in_seconds" ["group", "topic"]
-        "Time until retention may delete records that a group has not read; an estimate if the size is the limit. Absent when nothing is unread, or everything is kept.";
+        "Time until retention may delete records that a group has not consumed; an estimate for size-based retention. Absent if there is no lag or retention is unlimited.";
     GROUP_LOST_RECORDS = Kind::Gauge, "tidemark_group_lost_records" ["group", "topic"]
-        "Records that were deleted before a group read them, from its committed offsets to the log starts.";
+        "Records deleted before a group consumed them: log start offsets minus committed offsets.";
     GROUP_PARTITION_LAG_RECORDS = Kind::Gauge, "tidemark_group_partition_lag_records" ["group", "topic", "partition"]
-        "Records of one partition that a group has not read. This metric and the next five need ?collect[]=partition.";
+        "Consumer lag of one partition, in records. This metric and the next five need ?collect[]=partition.";
     GROUP_PARTITION_LAG_BYTES = Kind::Gauge, "tidemark_group_partition_lag_bytes" ["group", "topic", "partition"]
-        "Approximate bytes of batches of one partition that a group has not read.";
+        "Approximate consumer lag of one partition, in bytes.";
     GROUP_PARTITION_LAG_SECONDS = Kind::Gauge, "tidemark_group_partition_lag_seconds" ["group", "topic", "partition"]
-        "Age of the oldest record of one partition that a group has not read; 0 when there is none.";
+        "Age of the oldest unconsumed record of one partition; 0 if there is none.";
     GROUP_PARTITION_DRAINED_IN = Kind::Gauge, "tidemark_group_partition_lag_drained_in_seconds" ["group", "topic", "partition"]
-        "Time until a group has read everything in one partition. Absent while its lag does not shrink.";
+        "Estimated time until the lag of one partition reaches zero. Absent unless the lag is shrinking.";
     GROUP_PARTITION_DELETED_IN = Kind::Gauge, "tidemark_group_partition_unread_deleted_in_seconds" ["group", "topic", "partition"]
-        "Time until retention may delete records of one partition that a group has not read; an estimate if the size is the limit. Absent when nothing is unread, or everything is kept.";
+        "Time until retention may delete unconsumed records of one partition; an estimate for size-based retention. Absent if there is no lag or retention is unlimited.";
     GROUP_PARTITION_LOST_RECORDS = Kind::Gauge, "tidemark_group_partition_lost_records" ["group", "topic", "partition"]
-        "Records of one partition that were deleted before a group read them.";
+        "Records of one partition that were deleted before a group consumed them.";
     GROUP_REMOVALS = Kind::Counter, "tidemark_group_removals_total" ["reason"]
-        "Members that have left a group or were removed, by reason: left, missed_processing_deadline, session_timed_out, missed_rebalance_deadline, kicked, replaced.";
+        "Members that left or were removed from a group, by reason: left, missed_processing_deadline, session_timed_out, missed_rebalance_deadline, kicked, replaced.";
 
     GROUPS = Kind::Gauge, "tidemark_groups" ["state"]
-        "Groups with their coordinator on this broker, by state: stable, rebalancing, empty (no members).";
+        "Groups coordinated by this broker, by state: stable, rebalancing, empty (no members).";
     GROUP_MEMBERS = Kind::Gauge, "tidemark_group_members" ["group"]
-        "Members of a group. The group's coordinator reports it; beyond 1000 groups the rest is `other`.";
+        "Members of a group. Reported by the group's coordinator; groups beyond 1000 are reported as `other`.";
     TRANSACTIONS = Kind::Gauge, "tidemark_transactions" ["state"]
-        "Transactions with their coordinator on this broker: open, ending (decided, but not all partitions have the result).";
+        "Transactions coordinated by this broker: open, ending (committed or aborted, but some markers are not written yet).";
     TRANSACTION_OLDEST = Kind::Gauge, "tidemark_transaction_oldest_open_seconds" []
-        "Age of the oldest open transaction with its coordinator on this broker; 0 without one. `read_committed` consumers wait for it.";
+        "Age of the oldest open transaction coordinated by this broker; 0 if there is none. It blocks `read_committed` consumers.";
     TRANSACTIONS_ENDED = Kind::Counter, "tidemark_transactions_ended_total" ["outcome"]
-        "Transactions that coordinators on this broker have ended: committed, aborted (by their producer), timed_out, operator (`txn abort`), fenced (another process has taken the transactional id).";
+        "Transactions that coordinators on this broker have ended: committed, aborted (by their producer), timed_out, operator (`txn abort`), fenced (another producer took over the transactional id).";
     UNDECIDED_RECORDS = Kind::Gauge, "tidemark_undecided_records" ["topic"]
-        "Committed records of partitions led by this broker that `read_committed` consumers cannot see yet, because a transaction before them is open.";
+        "Last stable offset lag: committed records in partitions led by this broker that `read_committed` consumers cannot see yet, because an earlier transaction is open.";
     BATCHES_REPEATED = Kind::Counter, "tidemark_batches_repeated_total" []
-        "Batches of idempotent producers that arrived again. The broker answers with their offsets and does not append them.";
+        "Duplicate batches from idempotent producers. The broker returns their original offsets and does not append them again.";
 
     FSYNC_SECONDS = Kind::Histogram(SECONDS), "tidemark_fsync_seconds" []
-        "Time of one group commit.";
+        "Duration of one group commit (fsync).";
     FSYNC_BATCH_BYTES = Kind::Histogram(BYTES), "tidemark_fsync_batch_bytes" []
         "Bytes made durable by one group commit.";
     FSYNC_BATCH_PARTITIONS = Kind::Histogram(COUNTS), "tidemark_fsync_batch_partitions" []
         "Partitions made durable by one group commit.";
     READ_BYTES = Kind::Counter, "tidemark_read_bytes_total" ["tier"]
-        "Bytes read from logs: hot (in memory), cold (perhaps from the disk).";
+        "Bytes read from logs: hot (from the page cache), cold (possibly from disk).";
     SCRUBBED_BYTES = Kind::Counter, "tidemark_scrubbed_bytes_total" []
-        "Stored bytes that the broker has read back from the disk to verify them.";
+        "Bytes that the scrubber has read from disk and verified.";
     CHECKSUM_FAILURES = Kind::Counter, "tidemark_checksum_failures_total" []
-        "How often stored data was found damaged.";
+        "Number of times that corrupt data was detected on disk.";
     RETENTION_DELETED = Kind::Counter, "tidemark_retention_deleted_bytes_total" ["reason"]
         "Bytes deleted from logs, by reason: size, time, trim (a client's request).";
     COMPACTION_BYTES = Kind::Counter, "tidemark_compaction_bytes_total" ["kind"]
         "Bytes that compaction has read and written.";
     RECOVERY_SECONDS = Kind::Gauge, "tidemark_recovery_seconds" []
-        "Time that this process took at its start to open all logs.";
+        "Time taken to open and recover all logs at startup.";
     DISK_FREE = Kind::Gauge, "tidemark_disk_free_bytes" ["dir"]
-        "Space left for an unprivileged process in the file system of the data directory.";
+        "Space available to unprivileged processes in the data directory's file system.";
     DISK_TOTAL = Kind::Gauge, "tidemark_disk_total_bytes" ["dir"]
         "Size of the file system of the data directory.";
     DISK_STATE = Kind::Gauge, "tidemark_disk_state" ["dir"]
-        "0 ok, 2 full (records are refused), 3 failed (no writes until a restart).";
+        "0 ok, 2 full (writes are rejected), 3 failed (no writes until a restart).";
     MMAP_REGIONS = Kind::Gauge, "tidemark_mmap_regions" []
-        "Mapped regions of the process; the kernel's limit is vm.max_map_count.";
+        "Memory mappings of the process; the kernel's limit is vm.max_map_count.";
 
     PROCESS_CPU = Kind::Counter, "process_cpu_seconds_total" []
         "User and system CPU time, in whole seconds.";
     PROCESS_RESIDENT = Kind::Gauge, "process_resident_memory_bytes" []
-        "Resident memory, including mapped log data, which the kernel frees when memory is short.";
+        "Resident set size (RSS), including mapped log data, which the kernel reclaims under \
+         memory pressure.";
     PROCESS_ANONYMOUS = Kind::Gauge, "process_anonymous_memory_bytes" []
-        "Resident memory that is not backed by files: what the broker itself uses.";
+        "Anonymous RSS: resident memory excluding mapped files.";
     PROCESS_VIRTUAL = Kind::Gauge, "process_virtual_memory_bytes" []
-        "Address space.";
+        "Virtual memory size.";
     PROCESS_OPEN_FDS = Kind::Gauge, "process_open_fds" []
         "Open file descriptors.";
     PROCESS_MAX_FDS = Kind::Gauge, "process_max_fds" []

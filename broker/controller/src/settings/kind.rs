@@ -169,13 +169,13 @@ impl fmt::Display for Kind {
                 write!(out, "a size from {low} to {high} bytes, as in 1048576 or 1MiB")
             }
             Self::Number { unit: Unit::Milliseconds, low, .. } => {
-                write!(out, "a span of time from {low} ms on, as in 90s or 7d")
+                write!(out, "a duration of at least {low} ms, as in 90s or 7d")
             }
             Self::Number { unit: Unit::Count, low, high, .. } => {
                 write!(out, "a number from {low} to {high}")
             }
             Self::Limit { unit: Unit::Milliseconds, .. } => {
-                out.write_str("a span of time, as in 90s or 7d, or unlimited")
+                out.write_str("a duration, as in 90s or 7d, or unlimited")
             }
             Self::Limit { .. } => out.write_str("a size, as in 10GiB, or unlimited"),
             Self::Plain { low, high } => write!(out, "a whole number from {low} to {high}"),
@@ -187,7 +187,7 @@ impl fmt::Display for Kind {
             }
             Self::Policies => out.write_str("delete, compact or compact,delete"),
             Self::Replicas => out.write_str("* or replicas as in 0:1,0:2 (partition:broker)"),
-            Self::Text => write!(out, "a text of up to {TEXT_BYTES_MAX} bytes"),
+            Self::Text => write!(out, "a string of up to {TEXT_BYTES_MAX} bytes"),
         }
     }
 }

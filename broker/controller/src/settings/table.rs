@@ -62,8 +62,8 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "retention.ms",
         server: "log.retention.ms",
         default: "604800000",
-        doc: "Records older than this are deleted, a whole segment at a time. \
-              A span of time (`7d`) or `unlimited`.",
+        doc: "Records older than this are deleted, a whole segment at a time. A duration (`7d`) \
+             or `unlimited`.",
         kind: Kind::Limit { unit: Unit::Milliseconds, lowest: -1, min: 1, max: SPAN_MS_MAX },
     },
     Setting {
@@ -71,8 +71,8 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "retention.bytes",
         server: "log.retention.bytes",
         default: "unlimited",
-        doc: "The oldest segments of a partition are deleted while it holds more than this. \
-              A size (`10GiB`) or `unlimited`.",
+        doc: "The oldest segments are deleted while a partition is larger than this. A size \
+             (`10GiB`) or `unlimited`.",
         kind: Kind::Limit { unit: Unit::Bytes, lowest: i64::MIN, min: 0, max: LONG_MAX },
     },
     Setting {
@@ -89,9 +89,8 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "",
         server: "",
         default: "disk",
-        doc: "When a record counts as stored: `disk` once it is flushed to stable storage, \
-              `memory` \
-              once it is in the page cache (survives the process, not the machine).",
+        doc: "When a write counts as stored: `disk` after fsync, `memory` once it is in the page \
+             cache (survives a process crash, but not a machine crash).",
         kind: Kind::OneOf(&["disk", "memory"]),
     },
     Setting {
@@ -99,8 +98,9 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "min.insync.replicas",
         server: "min.insync.replicas",
         default: "1",
-        doc: "Fewest in-sync replicas with which records are accepted with acks=all and committed. \
-              A topic of three replicas or more that is created without it gets a majority of them.",
+        doc: "Minimum ISR size for accepting writes with acks=all and for committing records. If \
+             it is not given, a topic created with three or more replicas gets a majority of \
+             them.",
         kind: Kind::Number {
             unit: Unit::Count,
             low: 1,
@@ -114,8 +114,8 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "max.message.bytes",
         server: "message.max.bytes",
         default: "1048576",
-        doc: "Largest record batch accepted, header included. A size; at least 1 KiB and at most \
-              32 MiB are in force.",
+        doc: "Largest record batch accepted, including its header. Clamped to between 1 KiB and \
+             32 MiB.",
         kind: Kind::Number {
             unit: Unit::Bytes,
             low: 0,
@@ -129,8 +129,9 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "segment.bytes",
         server: "log.segment.bytes",
         default: "268435456",
-        doc: "A segment is closed when it would grow beyond this. Retention and compaction work on \
-              closed segments. A size; at least 64 KiB and max_batch_bytes are in force.",
+        doc: "A segment is rolled when it would exceed this size. Retention and compaction apply \
+             to closed segments. The effective value is at least 64 KiB and at least \
+             max_batch_bytes.",
         kind: Kind::Number {
             unit: Unit::Bytes,
             low: 1,
@@ -144,8 +145,8 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "segment.ms",
         server: "log.roll.ms",
         default: "604800000",
-        doc: "A segment is closed when its first record is older than this. A span of time; at \
-              least 1 s is in force.",
+        doc: "A segment is rolled when its first record is older than this duration. The \
+             effective value is at least 1 s.",
         kind: milliseconds(1, 1_000),
     },
     Setting {
@@ -153,9 +154,7 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "delete.retention.ms",
         server: "log.cleaner.delete.retention.ms",
         default: "86400000",
-        doc: "How long compaction keeps the tombstone of a deleted key at least, so that \
-              consumers see the deletion. \
-              A span of time.",
+        doc: "Minimum time that compaction retains a tombstone, so that consumers see the deletion.",
         kind: milliseconds(0, 0),
     },
     Setting {
@@ -163,7 +162,7 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "min.compaction.lag.ms",
         server: "log.cleaner.min.compaction.lag.ms",
         default: "0",
-        doc: "Compaction leaves records younger than this alone. A span of time.",
+        doc: "Minimum age of a record before it can be compacted.",
         kind: milliseconds(0, 0),
     },
     Setting {
@@ -171,9 +170,8 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "unclean.leader.election.enable",
         server: "unclean.leader.election.enable",
         default: "false",
-        doc: "Whether a replica that is not in sync may lead when no other is left. Committed \
-              records \
-              are lost when it does.",
+        doc: "Whether a replica outside the ISR can become leader when no other is available. \
+             Such an election loses committed records.",
         kind: Kind::SWITCH,
     },
     Setting {
@@ -181,7 +179,8 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "message.timestamp.type",
         server: "log.message.timestamp.type",
         default: "CreateTime",
-        doc: "Who dates records: `CreateTime` the producer, `LogAppendTime` the broker.",
+        doc: "Source of record timestamps: `CreateTime` (the producer) or `LogAppendTime` (the \
+             broker).",
         kind: Kind::OneOf(&["CreateTime", LOG_APPEND_TIME]),
     },
     Setting {
@@ -189,7 +188,7 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "message.timestamp.before.max.ms",
         server: "log.message.timestamp.before.max.ms",
         default: LONGEST,
-        doc: "Records dated further back than this are refused. A span of time.",
+        doc: "Records with a timestamp more than this duration in the past are rejected.",
         kind: any_milliseconds(0),
     },
     Setting {
@@ -197,8 +196,8 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "message.timestamp.after.max.ms",
         server: "log.message.timestamp.after.max.ms",
         default: "3600000",
-        doc: "Records dated further ahead than this are refused. A span of time. Where it is not \
-              set, it holds for Kafka's clients only.",
+        doc: "Records with a timestamp more than this duration in the future are rejected. The \
+             default applies only to Kafka clients.",
         kind: any_milliseconds(0),
     },
     Setting {
@@ -206,8 +205,7 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "max.compaction.lag.ms",
         server: "log.cleaner.max.compaction.lag.ms",
         default: LONGEST,
-        doc: "Records that are older than this are compacted, however little there is to gain. \
-              A span of time.",
+        doc: "Records older than this duration are compacted regardless of the dirty ratio.",
         kind: any_milliseconds(1),
     },
     Setting {
@@ -215,7 +213,7 @@ pub const SETTINGS: &[Setting] = &[
         kafka: "min.cleanable.dirty.ratio",
         server: "log.cleaner.min.cleanable.ratio",
         default: "0.5",
-        doc: "A log is compacted when this part of it was never compacted before. From 0 to 1.",
+        doc: "A log is compacted when this fraction of it has not been compacted yet. From 0 to 1.",
         kind: Kind::Ratio,
     },
 ];
@@ -229,7 +227,14 @@ const fn ignored(
     default: &'static str,
     kind: Kind,
 ) -> Setting {
-    Setting { name, kafka: name, server, default, doc: "No effect here.", kind }
+    Setting {
+        name,
+        kafka: name,
+        server,
+        default,
+        doc: "Accepted for compatibility with Kafka; has no effect.",
+        kind,
+    }
 }
 
 const fn int(low: i64) -> Kind {
@@ -298,9 +303,9 @@ pub const FORMER: &[Setting] = &[
     ignored("message.downconversion.enable", "", "true", Kind::SWITCH),
     ignored("message.format.version", "", "3.0-IV1", Kind::Text),
     Setting {
-        doc: "Records dated further back or ahead than this are refused, where \
-              message_timestamp_before_max_ms or message_timestamp_after_max_ms set no bound. \
-              Milliseconds.",
+        doc: "Records with a timestamp more than this many milliseconds from the broker's time \
+             are rejected, unless message_timestamp_before_max_ms or \
+             message_timestamp_after_max_ms sets that bound.",
         ..ignored(TIMESTAMP_DIFFERENCE_MAX_MS, "", LONGEST, long(0))
     },
 ];

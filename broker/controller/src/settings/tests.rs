@@ -112,8 +112,8 @@ fn values_are_kept_in_canonical_form() {
 fn an_invalid_value_is_refused_by_the_name_that_was_written() {
     for (name, value, hint) in [
         ("retention_msec", "1", "Did you mean \"retention_ms\"?"),
-        ("zzz", "1", "no topic setting \"zzz\"."),
-        ("", "1", "no topic setting \"\"."),
+        ("zzz", "1", "unknown topic setting \"zzz\"."),
+        ("", "1", "unknown topic setting \"\"."),
         ("segment_bytes", "-1", "a size from"),
         ("segment.ms", "0", "segment.ms cannot be \"0\""),
         ("retention_ms", "soon", "retention_ms cannot be \"soon\""),

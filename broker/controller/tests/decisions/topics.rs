@@ -77,7 +77,7 @@ fn invalid_topics_are_refused_with_the_reason() {
     check(create("a", 1, 2), ErrorCode::InvalidPartitions, "there is 1");
     let mut command = create("a", 1, 1);
     command.settings = settings(&[("retention", "7d")]);
-    check(command, ErrorCode::InvalidConfig, "no topic setting \"retention\"");
+    check(command, ErrorCode::InvalidConfig, "unknown topic setting \"retention\"");
     let same_id = CreateTopic { name: "b".to_owned(), ..create("orders", 1, 1) };
     check(same_id, ErrorCode::InvalidRequest, "reserved or in use");
     check(CreateTopic { id: TopicId::ZERO, ..create("a", 1, 1) }, ErrorCode::InvalidRequest, "id");
