@@ -1,0 +1,176 @@
+"""Three-node clusters of Apache Kafka or Tidemark on loopback."""
+
+import contextlib
+import glob
+import shutil
+import socket
+import subprocess
+import zlib
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from confluent_kafka import KafkaException
+from confluent_kafka.admin import AdminClient, NewTopic
+from disk import IoCgroup
+from host import KEEP_JIT_THREADS, BenchmarkError, child, run_tool, tail, wait_until
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+NODES = (1, 2, 3)
+ADMIN_TIMEOUT = 120
+KAFKA_CLUSTER_ID = "dGlkZW1hcmstc3RvY2stMQ"
+# The JVM options of kafka-server-start.sh.
+KAFKA_JVM = (
+    "-Xms1G -Xmx1G -server -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 "
+    "-XX:+ExplicitGCInvokesConcurrent -XX:MaxInlineLevel=15 -Djava.awt.headless=true"
+).split()
+
+
+def kafka_classpath() -> str:
+    """The jars of the Kafka release that the tests use, from Maven Central."""
+    pom = REPOSITORY / "tests/java/kafka/pom.xml"
+    cache = REPOSITORY / f"target/stock/classpath-{zlib.crc32(pom.read_bytes()):08x}"
+    if not cache.exists() or not all(Path(jar).exists() for jar in cache.read_text().split(":")):
+        cache.parent.mkdir(parents=True, exist_ok=True)
+        maven = ["mvn", "--quiet", "--batch-mode", "dependency:build-classpath", "--file", str(pom)]
+        run_tool([*maven, f"-Doutput={cache.parent}", f"-Dmdep.outputFile={cache}"])
+    return cache.read_text()
+
+
+def java(classpath: str, *options: str) -> list[str]:
+    # Without perf data, a killed JVM leaves no file in /tmp.
+    quiet = ["-XX:-UsePerfData", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
+    return ["java", KEEP_JIT_THREADS, *quiet, *options, "-cp", classpath]
+
+
+def address(base_port: int, node: int, second: bool = False) -> str:
+    """A node's second port is Kafka's controller listener, or Tidemark's HTTP listener."""
+    return f"127.0.0.1:{base_port + node - 1 + (len(NODES) if second else 0)}"
+
+
+def check_ports(base_port: int) -> None:
+    for port in range(base_port, base_port + 2 * len(NODES)):
+        try:
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError as error:
+            raise BenchmarkError(f"cannot listen on port {port}; choose another --port") from error
+
+
+@dataclass(frozen=True)
+class Kafka:
+    classpath: str
+    topic_config: dict[str, str] = field(default_factory=dict)
+
+    def prepare(self, node: int, data: Path, port: int) -> list[str]:
+        """Formats the node's storage and returns its command line."""
+        settings = {
+            "process.roles": "broker,controller",
+            "node.id": node,
+            "controller.quorum.voters": ",".join(f"{voter}@{address(port, voter, second=True)}" for voter in NODES),
+            "controller.listener.names": "CONTROLLER",
+            "listeners": f"PLAINTEXT://{address(port, node)},CONTROLLER://{address(port, node, second=True)}",
+            "advertised.listeners": f"PLAINTEXT://{address(port, node)}",
+            "log.dirs": data,
+            # These three only shorten waits between measurements.
+            "group.initial.rebalance.delay.ms": 0,
+            "log.initial.task.delay.ms": 1000,
+            "log.segment.delete.delay.ms": 500,
+        }
+        properties = data.with_suffix(".properties")
+        properties.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+        storage_tool = [*java(self.classpath, "-XX:TieredStopAtLevel=1"), "kafka.tools.StorageTool"]
+        run_tool([*storage_tool, "format", "--cluster-id", KAFKA_CLUSTER_ID, "--config", properties])
+        return [*java(self.classpath, *KAFKA_JVM), "kafka.Kafka", str(properties)]
+
+    def partition_glob(self, topic: str) -> str:
+        return f"{topic}-*"
+
+
+@dataclass(frozen=True)
+class Tidemark:
+    program: Path
+    topic_config: dict[str, str] = field(default_factory=dict)
+
+    def prepare(self, node: int, data: Path, port: int) -> list[str]:
+        """Returns the node's command line."""
+        settings = {
+            "node-id": node,
+            "data-dir": data,
+            "listen": address(port, node),
+            "http-listen": address(port, node, second=True),
+            "controllers": ",".join(f"{voter}@{address(port, voter)}" for voter in NODES),
+        }
+        return [str(self.program), *(f"--{name}={value}" for name, value in settings.items())]
+
+    def partition_glob(self, topic: str) -> str:
+        return f"topics/{topic}/*"
+
+
+System = Kafka | Tidemark
+
+
+class Cluster:
+    def __init__(self, system: System, directory: Path, port: int, brokers: list[subprocess.Popen[bytes]]) -> None:
+        self.system, self.directory, self.brokers = system, directory, brokers
+        self.bootstrap = ",".join(address(port, node) for node in NODES)
+        self.admin = AdminClient({"bootstrap.servers": self.bootstrap, "reconnect.backoff.max.ms": 200, "log_level": 0})
+
+    def check_alive(self) -> None:
+        for node, broker in zip(NODES, self.brokers, strict=True):
+            if broker.poll() is not None:
+                log = tail(self.directory / f"{node}.log")
+                raise BenchmarkError(f"broker {node} exited with code {broker.returncode}:\n{log}")
+
+    def is_ready(self) -> bool:
+        self.check_alive()
+        try:
+            return len(self.admin.list_topics(timeout=1).brokers) == len(NODES)
+        except KafkaException:
+            return False
+
+    def create_topic(self, name: str, partitions: int, replicated: bool) -> None:
+        """An unreplicated topic has all its partitions on the first broker."""
+        placement = {"replication_factor": len(NODES)} if replicated else {"replica_assignment": [[NODES[0]]] * partitions}
+        topic = NewTopic(name, partitions, config=self.system.topic_config, **placement)
+        self.admin.create_topics([topic], operation_timeout=ADMIN_TIMEOUT, request_timeout=ADMIN_TIMEOUT)[name].result()
+        replicas = partitions * (len(NODES) if replicated else 1)
+        wait_until(lambda: self.is_in_sync(name), f"the replicas of {name}")
+        if isinstance(self.system, Kafka):
+            # Kafka publishes a topic before its brokers have created the logs.
+            wait_until(lambda: self.stored_replicas(name) == replicas, f"the logs of {name}")
+
+    def delete_topic(self, name: str) -> None:
+        """Returns once the files are gone, so that their removal does not disturb the next measurement."""
+        self.admin.delete_topics([name], operation_timeout=ADMIN_TIMEOUT, request_timeout=ADMIN_TIMEOUT)[name].result()
+        wait_until(lambda: self.stored_replicas(name) == 0, f"the deletion of {name}")
+
+    def is_in_sync(self, topic: str) -> bool:
+        self.check_alive()
+        # Asking for the topic by name could create it automatically.
+        metadata = self.admin.list_topics(timeout=ADMIN_TIMEOUT).topics.get(topic)
+        partitions = list(metadata.partitions.values()) if metadata else []
+        return bool(partitions) and all(each.leader > 0 and len(each.isrs) == len(each.replicas) for each in partitions)
+
+    def stored_replicas(self, topic: str) -> int:
+        self.check_alive()
+        return sum(len(glob.glob(self.system.partition_glob(topic), root_dir=self.directory / str(node))) for node in NODES)
+
+
+@contextlib.contextmanager
+def running_cluster(system: System, directory: Path, port: int, cgroups: Sequence[IoCgroup]) -> Iterator[Cluster]:
+    check_ports(port)
+    with contextlib.ExitStack() as cleanup:
+        directory.mkdir()
+        cleanup.callback(shutil.rmtree, directory)
+        with ThreadPoolExecutor() as pool:
+            commands = list(pool.map(lambda node: system.prepare(node, directory / str(node), port), NODES))
+        brokers = [
+            cleanup.enter_context(child(command, directory / f"{node}.log"))
+            for node, command in zip(NODES, commands, strict=True)
+        ]
+        for cgroup, broker in zip(cgroups, brokers, strict=False):
+            cgroup.add(broker.pid)
+        cluster = Cluster(system, directory, port, brokers)
+        wait_until(cluster.is_ready, "the brokers to start")
+        yield cluster

@@ -1,0 +1,128 @@
+"""The block device under the brokers: its write counter, and cgroups that count and cap each broker's writes."""
+
+import contextlib
+import os
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from host import LIBC, BenchmarkError, run_tool
+
+CGROUPS = Path("/sys/fs/cgroup")
+PROBE_WRITES = 60
+PROBE_IOPS = 100
+
+
+def sync_filesystem(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        if LIBC.syncfs(descriptor):
+            raise BenchmarkError(f"syncfs failed on {directory}")
+    finally:
+        os.close(descriptor)
+
+
+@dataclass(frozen=True)
+class Device:
+    """A whole block device. cgroups cannot throttle a partition."""
+
+    sysfs: Path
+
+    @staticmethod
+    def holding(directory: Path) -> "Device | None":
+        """None for filesystems that name no block device, such as tmpfs, overlayfs and Btrfs."""
+        number = directory.stat().st_dev
+        sysfs = Path(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}").resolve()
+        if not sysfs.exists():
+            return None
+        return Device(sysfs.parent if (sysfs / "partition").exists() else sysfs)
+
+    def number(self) -> str:
+        return (self.sysfs / "dev").read_text().strip()
+
+    def writes(self) -> tuple[int, int]:
+        """Completed write requests and their bytes, from all processes and the kernel."""
+        fields = (self.sysfs / "stat").read_text().split()
+        return int(fields[4]), int(fields[6]) * 512
+
+
+@dataclass(frozen=True)
+class IoCgroup:
+    path: Path
+    version: int
+    device: str
+
+    def add(self, pid: int) -> None:
+        (self.path / "cgroup.procs").write_text(str(pid))
+
+    def cap(self, iops: int | None) -> None:
+        if self.version == 1:
+            (self.path / "blkio.throttle.write_iops_device").write_text(f"{self.device} {iops or 0}")
+        else:
+            (self.path / "io.max").write_text(f"{self.device} wiops={iops or 'max'}")
+
+    def writes(self) -> int:
+        """Write operations charged to this cgroup, which are the ones that its cap throttles."""
+        name, label = ("blkio.throttle.io_serviced", "Write ") if self.version == 1 else ("io.stat", "wios=")
+        for line in (self.path / name).read_text().splitlines():
+            if line.startswith(f"{self.device} ") and label in line:
+                return int(line.partition(label)[2].split()[0])
+        return 0
+
+
+@contextlib.contextmanager
+def io_cgroup(name: str, device: Device | None) -> Iterator[IoCgroup]:
+    """Creates a cgroup, or takes over the one that a killed run left, and removes it afterwards."""
+    if device is None:
+        raise BenchmarkError("--dir is not on a block device; choose a directory on ext4 or XFS")
+    controllers = CGROUPS / "cgroup.subtree_control"
+    if (CGROUPS / "blkio/cgroup.procs").exists():
+        cgroup = IoCgroup(CGROUPS / "blkio" / name, 1, device.number())
+    elif controllers.exists() and "io" in controllers.read_text().split():
+        cgroup = IoCgroup(CGROUPS / name, 2, device.number())
+    else:
+        raise BenchmarkError(f"cgroup v1's blkio is not mounted, and {controllers} does not enable the io controller")
+    try:
+        cgroup.path.mkdir(exist_ok=True)
+    except OSError as error:
+        raise BenchmarkError(f"cannot create {cgroup.path}: {error.strerror}; run as root") from error
+    try:
+        try:
+            # Recent kernels count a device's I/O for cgroup v1 only after a limit was first written.
+            cgroup.cap(None)
+        except OSError as error:
+            raise BenchmarkError(f"cannot throttle device {cgroup.device} in {cgroup.path}: {error.strerror}") from error
+        yield cgroup
+    finally:
+        cgroup.path.rmdir()
+
+
+def probe(cgroup: IoCgroup, directory: Path) -> str:
+    """Verifies that the cgroup counts and throttles synchronous writes, and says whether it sees background writeback."""
+    file = directory / "probe"
+
+    def write(*flags: str) -> None:
+        enter = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(cgroup.path / "cgroup.procs")]
+        run_tool([*enter, "dd", "if=/dev/zero", f"of={file}", "bs=4096", f"count={PROBE_WRITES}", *flags])
+
+    before = cgroup.writes()
+    write()
+    sync_filesystem(directory)  # Hands the dirty pages to the kernel's flusher threads.
+    sees_writeback = cgroup.writes() > before
+
+    cgroup.cap(PROBE_IOPS)
+    before, started = cgroup.writes(), time.monotonic()
+    write("oflag=dsync", "conv=notrunc")
+    counted, seconds = cgroup.writes() - before, time.monotonic() - started
+    cgroup.cap(None)
+    file.unlink()
+    if counted < PROBE_WRITES:
+        raise BenchmarkError(f"{cgroup.path} counted {counted} of {PROBE_WRITES} synchronous writes; choose another --dir")
+    if counted / seconds > PROBE_IOPS * 1.5:
+        raise BenchmarkError(f"{cgroup.path} allowed {counted / seconds:.0f} writes/s under a cap of {PROBE_IOPS}")
+    return (
+        f"v{cgroup.version}; {counted / seconds:.0f} writes/s under a test cap of {PROBE_IOPS}; "
+        f"{counted / PROBE_WRITES:.1f} writes per synchronous 4 KiB overwrite; "
+        f"background writeback is {'counted and capped' if sees_writeback else 'neither counted nor capped'}"
+    )
