@@ -6,6 +6,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
+use smallvec::SmallVec;
 use tidemark_protocol::{
     LeaderEpoch, Offset, TimestampMs,
     batch::{Batch, BatchHeader, stamp},
@@ -24,6 +25,9 @@ use crate::{
 /// Most offsets of one segment, as in Kafka, whose tools store offsets relative to the segment in
 /// 31 bits.
 const SEGMENT_OFFSETS_MAX: u64 = i32::MAX as u64;
+
+/// One value per batch of an append. Most appends have one batch, and do not allocate.
+type PerBatch<T> = SmallVec<[T; 2]>;
 
 impl<D: Disk> Log<D> {
     /// Appends batches as the leader, which gives them the next offsets and `leader_epoch`. Appends
@@ -52,7 +56,7 @@ impl<D: Disk> Log<D> {
             next += u64::from(batch.header.last_offset_delta) + 1;
             PlacedBatch { batch, base, epoch: leader_epoch }
         });
-        self.write(&placed.collect::<Vec<_>>(), now_ms)
+        self.write(&placed.collect::<PerBatch<_>>(), now_ms)
     }
 
     /// Appends batches as a follower: they already have offsets and epochs. Appends all of them or
@@ -85,7 +89,7 @@ impl<D: Disk> Log<D> {
             base: batch.header.base_offset,
             epoch: batch.header.leader_epoch,
         });
-        self.write(&placed.collect::<Vec<_>>(), now_ms)
+        self.write(&placed.collect::<PerBatch<_>>(), now_ms)
     }
 
     fn write(
@@ -280,8 +284,8 @@ fn copy<D: Disk>(
     placed: &[PlacedBatch<'_>],
     now_ms: u64,
 ) -> Result<(), DiskError> {
-    let headers: Vec<_> = placed.iter().map(PlacedBatch::header).collect();
+    let headers: PerBatch<_> = placed.iter().map(PlacedBatch::header).collect();
     let payloads = placed.iter().map(|placed| &placed.batch.bytes()[BatchHeader::BYTES..]);
     let parts = headers.iter().zip(payloads).flat_map(|(header, payload)| [header, payload]);
-    file.append(start, &parts.collect::<Vec<_>>(), now_ms)
+    file.append(start, &parts.collect::<SmallVec<[_; 4]>>(), now_ms)
 }

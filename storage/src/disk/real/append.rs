@@ -10,6 +10,8 @@ use std::{
     ops::Range,
 };
 
+use smallvec::SmallVec;
+
 use super::ZEROS;
 
 /// Shorter writes span too few pages to gain anything.
@@ -24,7 +26,7 @@ pub(super) fn write(
     parts: &[&[u8]],
     allocated_bytes: u64,
 ) -> io::Result<()> {
-    let mut slices: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
+    let mut slices: SmallVec<[_; 4]> = parts.iter().map(|part| IoSlice::new(part)).collect();
     let zeros = padded_end(&range).min(allocated_bytes) - range.end;
     let zeros = usize::try_from(zeros).expect("less than the alignment");
     let pieces = (0..zeros).step_by(ZEROS.len());
