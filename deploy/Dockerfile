@@ -5,7 +5,7 @@
 #
 # Without access to a container registry, build the binaries on the host (Debian 12 or older) and copy them in:
 #
-#   cargo build --release
+#   cargo build --release --no-default-features
 #   sudo deploy/base-images.sh
 #   docker build --file deploy/Dockerfile --build-arg BUILDER=debian:bookworm-slim --tag tidemark:0.1.0 .
 
@@ -17,7 +17,7 @@ COPY . .
 # If this stage has no cargo, target/image holds the programs that were built outside. Line tables are left out: they are three
 # quarters of a program, and backtraces have function names without them.
 RUN if command -v cargo; then \
-      cargo build --release --locked --bin tidemarkd --bin tidemark && mkdir -p target/image && \
+      cargo build --release --locked --no-default-features --bin tidemarkd --bin tidemark && mkdir -p target/image && \
       for program in tidemarkd tidemark; do strip --strip-debug -o target/image/$program target/release/$program; done; \
     fi && install --mode 0755 -D --target-directory /programs target/image/tidemarkd target/image/tidemark
 # Public CAs, for the `keys_url` of token issuers. The slim image has none.

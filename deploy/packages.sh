@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 packages=$target/packages
 
-cargo build --release --locked -p tidemark-broker -p tidemark-cli -p tidemark-contents
+cargo build --release --locked --no-default-features -p tidemark-broker -p tidemark-cli -p tidemark-contents
 # Not before: with another date, cargo compiles all C code again, and whatever uses it.
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH

@@ -5,6 +5,7 @@
 
 pub mod server;
 // For the simulator of clusters.
+#[cfg(feature = "simulation")]
 pub mod simulation;
 
 mod access;

@@ -1,6 +1,6 @@
 //! The file operations that a log needs, and when their effects are durable.
 //!
-//! There are two implementations: [`RealDisk`] with mapped files, and [`SimDisk`] in memory, which
+//! There are two implementations: [`RealDisk`] with mapped files, and `SimDisk` in memory, which
 //! loses power, tears pages, flips bits, runs full and fails to sync on command. The suite in
 //! `crate::testing` checks that both behave the same.
 //!
@@ -14,6 +14,7 @@
 //! This module knows nothing of batches, segments or offsets, and retries nothing.
 
 mod real;
+#[cfg(feature = "simulation")]
 mod sim;
 mod slice;
 
@@ -26,11 +27,13 @@ use std::{
 use bytes::Bytes;
 
 pub use real::{Capabilities, MappedFile, RealDisk, RealLock};
+#[cfg(feature = "simulation")]
 pub use sim::{FaultCounts, Faults, SimDisk, SimFile, SimLock};
 pub(crate) use slice::{BatchStart, Verifier};
 pub use slice::{FileSlice, Tally};
 
 // Its name in the first release.
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub use FaultCounts as Mishaps;
 

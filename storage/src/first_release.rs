@@ -1,9 +1,8 @@
 //! Functions under the names that the first release gave them. Programs of that time call them.
 
-use crate::{
-    Disk, FlushOutcome, Log,
-    disk::{FaultCounts, SimDisk},
-};
+#[cfg(feature = "simulation")]
+use crate::disk::{FaultCounts, SimDisk};
+use crate::{Disk, FlushOutcome, Log};
 
 impl<D: Disk> Log<D> {
     /// [`Self::finish_flush`].
@@ -13,6 +12,7 @@ impl<D: Disk> Log<D> {
     }
 }
 
+#[cfg(feature = "simulation")]
 impl SimDisk {
     /// [`Self::fault_counts`].
     #[doc(hidden)]

@@ -3,6 +3,7 @@
 //!
 //! They are part of the library because integration tests and the cluster simulator use them. The
 //! broker does not.
+#![cfg(feature = "simulation")]
 
 mod suite;
 

@@ -4,9 +4,11 @@
 use std::{fs, ops::Range, path::Path};
 
 use bytes::Bytes;
+#[cfg(feature = "simulation")]
+use tidemark_storage::disk::{SimDisk, SimFile, SimLock};
 use tidemark_storage::{
     DiskFile, RealDisk,
-    disk::{DirEntry, FileSlice, MappedFile, RealLock, Result, SimDisk, SimFile, SimLock, Space},
+    disk::{DirEntry, FileSlice, MappedFile, RealLock, Result, Space},
 };
 
 #[cfg(test)]
@@ -16,6 +18,7 @@ use super::faulty::{FaultyDisk, FaultyFile};
 #[derive(Clone, Debug)]
 pub(crate) enum Disk {
     Real(RealDisk),
+    #[cfg(feature = "simulation")]
     Simulated(SimDisk),
     /// The real disk, with syncs that a test can delay or fail.
     #[cfg(test)]
@@ -26,6 +29,7 @@ pub(crate) enum Disk {
 #[derive(Debug)]
 pub(crate) enum File {
     Real(MappedFile),
+    #[cfg(feature = "simulation")]
     Simulated(SimFile),
     #[cfg(test)]
     Faulty(FaultyFile),
@@ -36,6 +40,7 @@ pub(crate) enum File {
 #[expect(dead_code, reason = "it is held until it is dropped")]
 pub(crate) enum Lock {
     Real(RealLock),
+    #[cfg(feature = "simulation")]
     Simulated(SimLock),
 }
 
@@ -49,6 +54,7 @@ impl Disk {
     pub(crate) fn take_deleted(&self) -> Vec<fs::File> {
         match self {
             Self::Real(disk) => disk.take_deleted(),
+            #[cfg(feature = "simulation")]
             Self::Simulated(_) => Vec::new(),
             #[cfg(test)]
             Self::Faulty(_) => Vec::new(),
@@ -62,8 +68,10 @@ impl Default for Disk {
     }
 }
 
+#[cfg(feature = "simulation")]
 impl From<SimDisk> for Disk {
     fn from(disk: SimDisk) -> Self {
+        #[cfg(feature = "simulation")]
         Self::Simulated(disk)
     }
 }
@@ -80,6 +88,7 @@ macro_rules! each {
     ($of:ident: $it:expr, $inner:ident => $call:expr) => {
         match $it {
             $of::Real($inner) => $call,
+            #[cfg(feature = "simulation")]
             $of::Simulated($inner) => $call,
             #[cfg(test)]
             $of::Faulty($inner) => $call,
@@ -94,6 +103,7 @@ impl tidemark_storage::Disk for Disk {
     fn create(&self, path: &Path, reserve_bytes: u64, capacity_bytes: u64) -> Result<File> {
         Ok(match self {
             Self::Real(disk) => File::Real(disk.create(path, reserve_bytes, capacity_bytes)?),
+            #[cfg(feature = "simulation")]
             Self::Simulated(disk) => {
                 File::Simulated(disk.create(path, reserve_bytes, capacity_bytes)?)
             }
@@ -105,6 +115,7 @@ impl tidemark_storage::Disk for Disk {
     fn open(&self, path: &Path, capacity_bytes: u64) -> Result<File> {
         Ok(match self {
             Self::Real(disk) => File::Real(disk.open(path, capacity_bytes)?),
+            #[cfg(feature = "simulation")]
             Self::Simulated(disk) => File::Simulated(disk.open(path, capacity_bytes)?),
             #[cfg(test)]
             Self::Faulty(disk) => File::Faulty(disk.open(path, capacity_bytes)?),
@@ -166,6 +177,7 @@ impl tidemark_storage::Disk for Disk {
     fn lock(&self, path: &Path) -> Result<Lock> {
         Ok(match self {
             Self::Real(disk) => Lock::Real(disk.lock(path)?),
+            #[cfg(feature = "simulation")]
             Self::Simulated(disk) => Lock::Simulated(disk.lock(path)?),
             #[cfg(test)]
             Self::Faulty(disk) => Lock::Real(disk.lock(path)?),
