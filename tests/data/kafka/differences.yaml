@@ -1,6 +1,6 @@
 # Where answers show what differs on purpose. Each subject is a row of the table in docs/kafka.md, which has the reason.
 
-"Defaults of topics":
+"Topic defaults":
 - {at: "CreateTopics.topics.configs.configSource", kafka: 3, tidemark: 5}
 - {at: "CreateTopics.topics.configs.value", kafka: "1048588", tidemark: "1048576"}
 - {at: "CreateTopics.topics.configs.value", kafka: "1073741824", tidemark: "268435456"}
@@ -12,20 +12,20 @@
 - {at: "CreateTopics.topics.configs", kafka: missing, tidemark: there}
 - {at: 'DescribeConfigs.results[resourceName="$a"].configs[name="durability"]'}
 
-"Settings of brokers":
+"Broker settings":
 - {at: "DescribeConfigs.results.configs.readOnly", kafka: false, tidemark: true, case: "DescribeConfigs: the broker"}
 - {at: 'DescribeConfigs.results[resourceName="1"].configs[name="default.replication.factor"].value', kafka: "1", tidemark: "3"}
 - {at: 'DescribeConfigs.results[resourceName="1"].configs[name="log.retention.ms"].value', kafka: null, tidemark: "604800000"}
 - {at: 'DescribeConfigs.results[resourceName="1"].configs[name="offsets.retention.minutes"].value', kafka: "10080"}
 - {at: 'DescribeConfigs.results[resourceName="$a"].configs[name="retention.ms"].synonyms*'}
 
-"Descriptions of settings":
+"Setting documentation":
 - {at: "DescribeConfigs.results.configs.documentation"}
 
-"Settings of groups, log levels, client metrics":
+"Group, logger and client metrics settings":
 - {at: "DescribeConfigs.results.configs*", case: "DescribeConfigs: groups and clients"}
 
-"The cluster's own topics":
+"Internal topics":
 - {at: "CreateTopics.topics.errorCode", case: "CreateTopics: wrong names"}
 - {at: "Metadata.topics", case: "Metadata: all topics"}
 - {at: "Produce.responses.partitionResponses.errorCode", case: "Produce: a topic of the broker's own"}
@@ -34,10 +34,10 @@
 "Unknown operations on settings":
 - {at: "IncrementalAlterConfigs.responses.errorCode", kafka: -1, tidemark: 42}
 
-"Older versions of APIs":
+"Old API versions":
 - {at: "ApiVersions.apiKeys.minVersion"}
 
-"Names like `x_y` beside `x.y`":
+"Topic names like `x_y` and `x.y`":
 - {at: "CreateTopics.topics*", case: "CreateTopics: a name that differs by a dot from another"}
 
 "`DeleteRecords` for a compacted topic":
@@ -46,32 +46,32 @@
 "Fetch sessions":
 - {at: "Fetch.sessionId"}
 
-"Metadata 10 and 11 by topic id":
+"Metadata 10 and 11 by topic ID":
 - {at: "Metadata.*", case: "Metadata: a topic by its id"}
 - {at: "Metadata.*", case: "Metadata: a topic with a name and an id"}
 - {at: "Metadata.*", case: "Metadata: an id that no topic has"}
 - {at: "Metadata.*", case: "Metadata: neither name nor id"}
 
-"Metadata of a topic that the request creates":
+"Metadata of an auto-created topic":
 - {at: "Metadata.topics.*", case: "Metadata: a topic that is made by asking"}
 - {at: "Metadata.topics.*", case: "Metadata: two topics, one of which is missing"}
 
-"What is announced":
+"Advertised APIs and features":
 - {at: "ApiVersions.apiKeys", case: "ApiVersions: what there is", kafka: there, tidemark: missing}
 - {at: "ApiVersions.finalizedFeatures*", case: "ApiVersions: what there is"}
 - {at: "ApiVersions.supportedFeatures*", case: "ApiVersions: what there is"}
 
-"Questions for controllers":
+"Requests for controllers":
 - {at: "DescribeCluster.*", case: "DescribeCluster: controllers, and nobody"}
 
-"Names of clients' software":
+"Client software names":
 - {at: "ApiVersions.*", case: "ApiVersions: a client with a strange name"}
 - {at: "ApiVersions.*", case: "ApiVersions: a client without a name"}
 
-"Ids of topics that are only validated":
+"Topic ID with `validate_only`":
 - {at: "CreateTopics.topics.topicId", tidemark: "uuid:00000000000000000000000000000000"}
 
-"`ListOffsets` with a partition twice":
+"`ListOffsets` with a duplicate partition":
 - {at: "ListOffsets.topics.partitions", case: "ListOffsets: a partition twice"}
 
 "`Produce` with several batches for a partition":
@@ -81,13 +81,13 @@
 "Batches of an unknown format":
 - {at: "Produce.responses.partitionResponses.errorCode", kafka: 2, tidemark: 87, case: "Produce: damaged records"}
 
-"Time in the answer to a repeated batch":
+"Timestamp in the response to a duplicate batch":
 - {at: "Produce.responses.partitionResponses.logAppendTimeMs", kafka: now, tidemark: -1}
 
-"Groups without a name":
+"Empty group ID":
 - {at: "OffsetCommit.topics.partitions.errorCode", case: "OffsetCommit: no group"}
 
-"Members of a group that is gone":
+"Members of a deleted group":
 - {at: "OffsetCommit.topics.partitions.errorCode", case: "OffsetCommit: a member that nobody knows"}
 - {at: "OffsetFetch.groups.*", case: "OffsetFetch: a member that nobody knows"}
 - {at: "TxnOffsetCommit.topics.partitions.errorCode", case: "TxnOffsetCommit: a member that nobody knows"}
