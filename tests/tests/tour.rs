@@ -1,4 +1,4 @@
-//! Real text goes in and out of a broker, over a `kill -9`; and the README's own commands run as they are printed.
+//! Real text survives a `kill -9` of the broker, and the commands of the README and `docs/tour.md` print what those pages show.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,7 @@ use tidemark_tests::{
 
 /// Lines of real text that the tour runs on; there are a million where `apt-cache` has its lists.
 const LINES_MAX: usize = 100_000;
-/// Stands for lines that the README leaves out.
+/// Stands for output that a page omits.
 const ELISION: &str = "[…]";
 /// Fewer than this and it is not the lists, but what a bare container says of itself.
 const LINES_MIN: usize = 20_000;
@@ -92,7 +92,7 @@ fn check_order_by_key(sent: &[&[u8]], back: &[u8]) -> Result<()> {
 }
 
 #[test]
-fn the_readmes_commands_for_one_broker_do_what_it_shows() -> Result<()> {
+fn the_readme_and_the_tour_print_what_they_show() -> Result<()> {
     let data_dir = tempfile::tempdir()?;
     let config = BrokerConfig::new(data_dir.path())?;
     let (steps, _) = tour()?;
@@ -103,7 +103,7 @@ fn the_readmes_commands_for_one_broker_do_what_it_shows() -> Result<()> {
     for step in &steps {
         // These are about processes and times of the reader's.
         if step.command == "cargo run --release" {
-            ensure!(broker.is_none(), "the README starts a second broker");
+            ensure!(broker.is_none(), "the tour starts a second broker");
             broker = Some(config.start()?);
         } else if let Some(job) = step.command.strip_prefix("kill -9 %") {
             drop(jobs.remove(job.parse::<usize>()? - 1));
@@ -124,7 +124,7 @@ fn the_readmes_commands_for_one_broker_do_what_it_shows() -> Result<()> {
 }
 
 #[test]
-fn the_readmes_three_nodes_lose_their_leader_and_nothing_else() -> Result<()> {
+fn the_tours_three_nodes_lose_their_leader_and_nothing_else() -> Result<()> {
     let (_, steps) = tour()?;
     assert!(steps.len() > 7, "the tour has shrunk to {} commands", steps.len());
     // On a disk with room: how full the machine's is decides nothing.
@@ -199,7 +199,7 @@ impl Drop for Background {
     }
 }
 
-/// Where the README's commands are run, and what they have said.
+/// Runs the documented commands and keeps a transcript.
 struct Terminal {
     work_dir: TempDir,
     path: OsString,
@@ -242,7 +242,7 @@ impl Terminal {
     }
 }
 
-/// A command of the README and what it shows below.
+/// A documented command and the output shown below it.
 struct Step {
     command: String,
     shown: Vec<String>,
@@ -263,16 +263,18 @@ impl Step {
             *line != ELISION && (!has_digits || line.parse::<u64>().is_ok())
         };
         for line in self.shown.iter().filter(is_exact) {
-            ensure!(said.contains(&words(line)), "the README shows `{line}`");
+            ensure!(said.contains(&words(line)), "the page shows `{line}`");
         }
         Ok(())
     }
 }
 
-/// The README's commands for one broker, and those for three nodes.
+/// The commands for one broker, from the README and then the tour, and the tour's commands for three nodes.
 fn tour() -> Result<(Vec<Step>, Vec<Step>)> {
-    let readme = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md"))?;
-    let (one, three) = readme.split_once("\n**Three nodes.**").context("a cluster, too")?;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let readme = fs::read_to_string(root.join("README.md"))?;
+    let pages = readme + &fs::read_to_string(root.join("docs/tour.md"))?;
+    let (one, three) = pages.split_once("\n## Failover\n").context("the section on failover")?;
     Ok((steps(one)?, steps(three)?))
 }
 
@@ -349,7 +351,7 @@ fn sources() -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// What `grep -E '^[A-Za-z0-9-]+: '` of the README lets through.
+/// Whether the line matches `^[A-Za-z0-9-]+: `.
 fn is_field(line: &&[u8]) -> bool {
     let name =
         line.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'-').count();
