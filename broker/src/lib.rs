@@ -16,6 +16,7 @@ pub mod config;
 mod connection;
 mod coordinators;
 pub mod disk;
+mod first_release;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod kafka;

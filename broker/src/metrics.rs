@@ -183,11 +183,6 @@ impl Metrics {
         families.join("\n\n") + "\n"
     }
 
-    // Programs of the first release call it. Histograms need no maintenance.
-    #[doc(hidden)]
-    #[expect(clippy::unused_self, reason = "the signature stays")]
-    pub fn upkeep(&self) {}
-
     fn scrape_self(&self, scrape: &Scrape) {
         let Inner { clock, health, connections, disk, cluster, topics, .. } = &*self.inner;
         scrape.gauge(&table::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1);

@@ -120,6 +120,7 @@ const BROKER_LAYERS: &[&str] = &[
     "program",
     "simulation",
     "fuzz",
+    "first_release",
 ];
 
 #[test]

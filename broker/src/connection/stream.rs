@@ -31,6 +31,10 @@ pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsSession>),
     /// A connection of the simulator, which takes all bytes at once.
+    #[cfg_attr(
+        not(feature = "simulation"),
+        expect(dead_code, reason = "only the simulator creates it")
+    )]
     Simulated(Halves),
 }
 

@@ -121,6 +121,7 @@ impl<C: CarryOut> HostTask<C> {
         true
     }
 
+    #[cfg(feature = "simulation")]
     pub(crate) fn host(&mut self) -> &mut Host<C> {
         &mut self.host
     }

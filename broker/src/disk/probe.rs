@@ -14,6 +14,10 @@ use super::Disk;
 /// # Errors
 /// If files cannot be mapped there. Everything else has a fallback.
 pub(crate) fn run(disk: &Disk, dir: &Path) -> Result<(), DiskError> {
+    #[cfg_attr(
+        not(feature = "simulation"),
+        expect(irrefutable_let_patterns, reason = "there is only the real disk")
+    )]
     let Disk::Real(disk) = disk else { return Ok(()) };
     match disk.probe(dir) {
         Ok(found) => report(&found),

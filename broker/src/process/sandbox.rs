@@ -1,6 +1,14 @@
 //! The port through which the simulator runs the broker's tasks: all that they do differently there.
 //!
 //! A real broker has no sandbox. Its tasks run on tokio's threads and connect over TCP.
+#![cfg_attr(
+    not(feature = "simulation"),
+    expect(
+        dead_code,
+        unreachable_pub,
+        reason = "only the simulator reads reports and sets limits"
+    )
+)]
 
 use std::{fmt::Debug, io, sync::Arc, time::Duration};
 
