@@ -27,9 +27,10 @@ use crate::{
     connection::{Begun, Pending, Reply},
     memory::{CONNECTION_RESERVE_BYTES, Lease},
     metrics::Protocol,
+    partitions::reads::FetchSet,
     service::{
         Guarded,
-        fetch::{ReadFrom, fetch_from},
+        fetch::{Fetch, ReadFrom},
         throttle::FetchThrottle,
     },
 };
@@ -66,7 +67,9 @@ pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Begun {
         let diverging = divergence::find(broker, &mut wanted, last_epochs).await;
         let (mut fetched, lease) = match magic {
             None => {
-                (fetch_from(source, broker, &wanted, Protocol::Kafka, &mut throttle).await, None)
+                let fetch =
+                    Fetch { broker, request: &wanted, from: source, protocol: Protocol::Kafka };
+                (fetch.run(&mut FetchSet::of(&wanted.partitions), &mut throttle).await, None)
             }
             Some(magic) => {
                 Box::pin(message_sets::fetch(broker, &wanted, magic, &mut throttle)).await

@@ -1,6 +1,8 @@
-//! Reads for consumers and followers. They do not visit the shard: data in memory is sliced on the
-//! caller's task, and other data goes through a bounded pool of blocking threads, so that a reader
-//! of old data delays no other request.
+//! Reads for consumers and followers. They bypass the shard. Data in memory is sliced on the
+//! caller's task, and cold data is read by a bounded pool of blocking threads, so that a lagging
+//! reader delays no other request.
+
+mod fetch_set;
 
 use std::{ops::Range, sync::Arc};
 
@@ -16,6 +18,7 @@ use tidemark_storage::{
 };
 use tokio::sync::Semaphore;
 
+pub(crate) use self::fetch_set::{FetchSet, Slot};
 use crate::{
     disk::Reader,
     metrics::{Flow, Metrics, Protocol, disk::Tier},
@@ -23,16 +26,17 @@ use crate::{
 };
 
 /// The result of a read in one partition.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Read {
     /// Whole batches. Empty when there is nothing to read yet.
     pub(crate) bytes: FileSlice,
     pub(crate) next_offset: Offset,
-    /// As it was before the read.
+    /// Loaded before the records were read, like the next two.
     pub(crate) high_watermark: Offset,
+    pub(crate) last_stable_offset: Offset,
     pub(crate) log_start_offset: Offset,
     pub(crate) leader_epoch: LeaderEpoch,
-    /// For consumers of committed transactions only.
+    /// Only for `ReadCommitted`.
     pub(crate) stable: Option<StablePart>,
 }
 
@@ -59,13 +63,13 @@ impl ColdReads {
         Self { threads: Some(Arc::new(Semaphore::new(threads as usize))) }
     }
 
-    /// Runs reads on the caller's thread, for the simulator, whose disk answers at once.
+    /// Runs reads on the caller's thread, for the simulator, whose disk never blocks.
     pub(crate) fn inline() -> Self {
         Self { threads: None }
     }
 
-    /// Runs `read` where it may block. Once begun, it runs to its end and counts until then, even
-    /// if its caller gives up.
+    /// Runs `read` where it may block. Once started, it occupies its thread until it returns, even
+    /// if the caller is cancelled.
     pub(crate) async fn run<T, F>(&self, read: F) -> Result<T, Failure>
     where
         T: Send + 'static,
@@ -91,65 +95,108 @@ pub(crate) async fn read(
     wanted: Wanted,
     metrics: &Metrics,
 ) -> Result<Read, Failure> {
-    read_replica(pool, view, view.leader_epoch(wanted.leader_epoch)?, wanted, metrics).await
-}
-
-/// Like [`read`], also on a follower: as far as it knows that records are committed.
-pub(crate) async fn read_replica(
-    pool: &ColdReads,
-    view: &Arc<PartitionView>,
-    leader_epoch: LeaderEpoch,
-    wanted: Wanted,
-    metrics: &Metrics,
-) -> Result<Read, Failure> {
-    let Wanted { offset, max_bytes, isolation, .. } = wanted;
-    // Read before the high watermark, so that it is never above it.
-    let last_stable_offset = view.last_stable_offset();
-    let high_watermark = view.high_watermark();
-    let log_start_offset = view.reader.log_start_offset();
-    let (end, mut stable) = match isolation {
-        Isolation::ReadUncommitted => (high_watermark, None),
-        Isolation::ReadCommitted => {
-            (last_stable_offset, Some(StablePart { last_stable_offset, aborted: Vec::new() }))
-        }
-    };
-    let ends = (high_watermark, log_start_offset);
-    if offset > end {
-        if offset > view.reader.log_end_offset() {
-            return Err(out_of_range(view, offset, high_watermark));
-        }
-        // The record exists or will exist, but is not committed yet. A consumer that read this far
-        // under an earlier leader must wait, and not be told that its offset is out of range.
-        return Ok(Read::new((FileSlice::default(), offset), ends, leader_epoch, stable));
-    }
-    loop {
-        let version = view.aborted_version();
-        let (bytes, next_offset) =
-            read_batches(pool, view, Reader::slice_records, offset..end, max_bytes, metrics)
-                .await?;
-        if let Some(stable) = &mut stable {
-            stable.aborted = aborted(view, &bytes, offset, next_offset);
-            if view.aborted_version() != version {
-                // Compaction or retention has replaced what was read, and the list may lack
-                // transactions that have records in it.
-                continue;
-            }
-        }
-        return Ok(Read::new((bytes, next_offset), ends, leader_epoch, stable));
-    }
+    let read = Read::offsets(view, view.leader_epoch(wanted.leader_epoch)?, wanted)?;
+    read.load(pool, view, wanted.max_bytes, metrics).await
 }
 
 impl Read {
-    fn new(
-        (bytes, next_offset): (FileSlice, Offset),
-        (high_watermark, log_start_offset): (Offset, Offset),
+    /// The offsets of a partition, without records, after checking that the wanted offset is in
+    /// range. It does not check leadership, so it also works on a follower.
+    pub(crate) fn offsets(
+        view: &PartitionView,
         leader_epoch: LeaderEpoch,
-        stable: Option<StablePart>,
-    ) -> Self {
-        Self { bytes, next_offset, high_watermark, log_start_offset, leader_epoch, stable }
+        Wanted { offset, isolation, .. }: Wanted,
+    ) -> Result<Self, Failure> {
+        let mut read = Self::empty(view, leader_epoch, offset);
+        // An offset between the high watermark and the log end is valid: a consumer may have read
+        // that far under an earlier leader, and has to wait.
+        if offset < read.log_start_offset || offset > view.reader.log_end_offset() {
+            return Err(out_of_range(view, offset, read.high_watermark));
+        }
+        if isolation == Isolation::ReadCommitted {
+            let last_stable_offset = read.last_stable_offset;
+            read.stable = Some(StablePart { last_stable_offset, aborted: Vec::new() });
+        }
+        Ok(read)
     }
 
-    /// With a copy of the bytes, unless they are committed.
+    fn empty(view: &PartitionView, leader_epoch: LeaderEpoch, offset: Offset) -> Self {
+        // Loaded before the high watermark, so that it is never above it.
+        let last_stable_offset = view.last_stable_offset();
+        Self {
+            bytes: FileSlice::default(),
+            next_offset: offset,
+            high_watermark: view.high_watermark(),
+            last_stable_offset,
+            log_start_offset: view.reader.log_start_offset(),
+            leader_epoch,
+            stable: None,
+        }
+    }
+
+    /// The offsets that the consumer may read and has not read.
+    pub(crate) fn unread(&self) -> Range<Offset> {
+        let is_committed = self.stable.is_some();
+        self.next_offset..if is_committed { self.last_stable_offset } else { self.high_watermark }
+    }
+
+    /// Adds the records to the result of [`Self::offsets`] if that cannot block. Returns `false` if
+    /// it takes [`Self::load`].
+    pub(crate) fn load_hot(
+        &mut self,
+        view: &PartitionView,
+        max_bytes: usize,
+        metrics: &Metrics,
+    ) -> Result<bool, Failure> {
+        let Range { start, end } = self.unread();
+        if start >= end {
+            return Ok(true);
+        }
+        let version = view.aborted_version();
+        match view.reader.slice_records(start, end, max_bytes, Residency::Hot) {
+            Ok(ReadOutcome::Batches { bytes, next_offset }) => {
+                metrics.disk().read(Tier::Hot, bytes.len() as u64);
+                Ok(self.fill(view, Batches { bytes, next_offset }, version))
+            }
+            Ok(ReadOutcome::Cold) => Ok(false),
+            Err(error) => Err(read_failure(view, start, error, metrics)),
+        }
+    }
+
+    /// Adds the records to the result of [`Self::offsets`], from the disk if necessary.
+    pub(crate) async fn load(
+        mut self,
+        pool: &ColdReads,
+        view: &Arc<PartitionView>,
+        max_bytes: usize,
+        metrics: &Metrics,
+    ) -> Result<Self, Failure> {
+        while !self.unread().is_empty() {
+            let (version, range) = (view.aborted_version(), self.unread());
+            let batches =
+                read_batches(pool, view, Reader::slice_records, range, max_bytes, metrics).await?;
+            if self.fill(view, batches, version) {
+                break;
+            }
+        }
+        Ok(self)
+    }
+
+    /// Adds batches and their aborted transactions. Returns `false` if compaction or retention has
+    /// pruned that list since `aborted_version`: it may then be incomplete for these batches.
+    fn fill(&mut self, view: &PartitionView, batches: Batches, aborted_version: u64) -> bool {
+        if let Some(stable) = &mut self.stable {
+            let aborted = aborted(view, &batches, self.next_offset);
+            if view.aborted_version() != aborted_version {
+                return false;
+            }
+            stable.aborted = aborted;
+        }
+        (self.bytes, self.next_offset) = (batches.bytes, batches.next_offset);
+        true
+    }
+
+    /// Copies the bytes unless they are committed, so that a truncation cannot change them.
     pub(crate) fn lasting(mut self) -> Result<Self, Failure> {
         if self.next_offset > self.high_watermark {
             let mut copy = vec![0; self.bytes.len()];
@@ -162,15 +209,16 @@ impl Read {
     }
 }
 
-/// Aborted transactions with records in the read, from the start of its first batch on.
-fn aborted(
-    view: &PartitionView,
-    bytes: &[u8],
-    offset: Offset,
+/// Whole batches from a log.
+struct Batches {
+    bytes: FileSlice,
     next_offset: Offset,
-) -> Vec<AbortedRecords> {
-    let Ok(first) = BatchHeader::parse(bytes) else { return Vec::new() };
-    let aborted = view.aborted(first.base_offset.min(offset)..next_offset);
+}
+
+/// The aborted transactions with records in the batches, which were read from `offset`.
+fn aborted(view: &PartitionView, batches: &Batches, offset: Offset) -> Vec<AbortedRecords> {
+    let Ok(first) = BatchHeader::parse(&batches.bytes) else { return Vec::new() };
+    let aborted = view.aborted(first.base_offset.min(offset)..batches.next_offset);
     let shown = aborted.into_iter().map(|one| AbortedRecords {
         producer_id: one.producer_id,
         first_offset: one.first_offset,
@@ -194,11 +242,11 @@ pub(crate) async fn read_to_log_end<T>(
     secure: impl FnOnce(Read) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     view.leader_epoch(Some(leader_epoch))?;
-    let ends = (view.high_watermark(), view.reader.log_start_offset());
-    let log_end = view.reader.log_end_offset();
-    let found =
-        read_batches(pool, view, Reader::slice, offset..log_end, max_bytes, metrics).await?;
-    let secured = secure(Read::new(found, ends, leader_epoch, None));
+    let empty = Read::empty(view, leader_epoch, offset);
+    let range = offset..view.reader.log_end_offset();
+    let Batches { bytes, next_offset } =
+        read_batches(pool, view, Reader::slice, range, max_bytes, metrics).await?;
+    let secured = secure(Read { bytes, next_offset, ..empty });
     view.leader_epoch(Some(leader_epoch))?;
     secured
 }
@@ -227,7 +275,7 @@ async fn read_batches(
     range: Range<Offset>,
     max_bytes: usize,
     metrics: &Metrics,
-) -> Result<(FileSlice, Offset), Failure> {
+) -> Result<Batches, Failure> {
     let Range { start: offset, end } = range;
     let mut tier = Tier::Hot;
     let mut outcome = read(&view.reader, offset, end, max_bytes, Residency::Hot);
@@ -240,16 +288,16 @@ async fn read_batches(
     match outcome {
         Ok(ReadOutcome::Batches { bytes, next_offset }) => {
             metrics.disk().read(tier, bytes.len() as u64);
-            Ok((bytes, next_offset))
+            Ok(Batches { bytes, next_offset })
         }
         Ok(ReadOutcome::Cold) => {
-            Err(Failure::new(ErrorCode::Internal, "storage answered cold to a read that may wait"))
+            Err(Failure::new(ErrorCode::Internal, "storage declined a blocking read as cold"))
         }
         Err(error) => Err(read_failure(view, offset, error, metrics)),
     }
 }
 
-/// The error for a failed read, with a message.
+/// Converts a storage error into the error for the client.
 pub(crate) fn read_failure(
     view: &PartitionView,
     offset: Offset,
@@ -301,7 +349,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_read_that_nobody_waits_for_any_more_still_counts() {
+    async fn a_cancelled_read_occupies_its_thread_until_it_returns() {
         let pool = ColdReads::new(1);
         let (release, released) = mpsc::channel::<()>();
         let given_up = pool.run(move || released.recv());

@@ -1,7 +1,7 @@
-//! A partition as readers see it.
+//! The read-only view of a partition.
 //!
-//! The shard publishes the view, and any task reads it without visiting the shard. Nothing here
-//! appends, flushes or decides.
+//! The shard publishes its offsets and leadership here, and any task reads them without going
+//! through the shard.
 
 use std::{
     collections::VecDeque,
@@ -26,14 +26,14 @@ const NOT_LEADING: u64 = 0;
 /// Longest wait of a request for the fsync of acknowledged records.
 const ACKNOWLEDGED_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// One partition of this broker, as readers see it.
+/// The published state of one partition of this broker.
 #[derive(Debug)]
 pub(crate) struct PartitionView {
     pub(crate) id: TopicPartition,
     pub(crate) topic: Arc<str>,
     pub(crate) metrics: Arc<TopicMetrics>,
     pub(crate) reader: Reader,
-    /// The owner of the log.
+    /// The shard that owns the log.
     pub(crate) shard: ShardHandle,
     high_watermark: AtomicU64,
     /// At most the high watermark.
@@ -51,7 +51,7 @@ pub(crate) struct PartitionView {
     watermark_known: AtomicBool,
     /// The state of the followers, as of their last reports.
     followers: Mutex<Vec<FollowerStatus>>,
-    /// Number of in-sync replicas, and the least number to commit with. `None`: not led here.
+    /// The ISR size and `min_insync_replicas`. `None` if this broker is not the leader.
     in_sync: Mutex<Option<(usize, usize)>>,
     deleted: AtomicBool,
     waiters: Waiters,
@@ -96,7 +96,7 @@ impl PartitionView {
         self.high_watermark.load(Ordering::Acquire)
     }
 
-    /// Exclusive end for consumers of committed transactions: no transaction below it is open.
+    /// Exclusive end for `ReadCommitted` consumers: no transaction below it is open.
     pub(crate) fn last_stable_offset(&self) -> Offset {
         self.last_stable.load(Ordering::Acquire)
     }
@@ -106,7 +106,7 @@ impl PartitionView {
         self.acknowledged.load(Ordering::Acquire) > offset
     }
 
-    /// Waits until the records that are acknowledged by now are committed.
+    /// Waits until the records acknowledged so far are committed.
     ///
     /// With one in-sync replica, Kafka commits a record before it acknowledges it, so clients read
     /// their own writes with `acks=1`. Here the high watermark waits for the fsync. Readers wait for it
@@ -143,7 +143,7 @@ impl PartitionView {
         rest.filter(|one| one.first_offset < offsets.end).copied().collect()
     }
 
-    /// Changes whenever aborted transactions are forgotten. That happens after their records have
+    /// Changes whenever aborted transactions are pruned. That happens after their records have
     /// left the log, but a read that began earlier may still hold them.
     pub(crate) fn aborted_version(&self) -> u64 {
         self.aborted_version.load(Ordering::Acquire)
@@ -153,17 +153,17 @@ impl PartitionView {
     /// one. Returns the epoch.
     pub(crate) fn leader_epoch(
         &self,
-        believed: Option<LeaderEpoch>,
+        expected: Option<LeaderEpoch>,
     ) -> Result<LeaderEpoch, Failure> {
         if self.is_deleted() {
             return Err(unknown_partition(self.id));
         }
         let led = self.leadership.load(Ordering::Acquire).checked_sub(1);
         let led = led.map(|epoch| LeaderEpoch::try_from(epoch).expect("stored from an epoch"));
-        check_epoch(&self.name(), led, believed)
+        check_epoch(&self.name(), led, expected)
     }
 
-    /// Bytes that the follower lacks, estimated.
+    /// The follower's lag in bytes, estimated.
     pub(crate) fn lag_bytes(&self, follower: &FollowerStatus) -> u64 {
         self.bytes_from(follower.log_end_offset)
     }
@@ -179,8 +179,8 @@ impl PartitionView {
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// Milliseconds since the follower had all records. 0: it has them now. If it never had, the
-    /// time since the process started.
+    /// Milliseconds since the follower was last caught up, or since the process started if it never
+    /// was. 0 while it is caught up.
     pub(crate) fn lag_ms(&self, follower: &FollowerStatus, now_ms: u64) -> u64 {
         if follower.is_known && follower.log_end_offset >= self.reader.log_end_offset() {
             return 0;
@@ -203,21 +203,21 @@ impl PartitionView {
         Ok(self.high_watermark())
     }
 
-    /// The state of the followers. Empty where the partition is not led.
+    /// The state of the followers. Empty if this broker is not the leader.
     pub(crate) fn followers(&self) -> Vec<FollowerStatus> {
         lock(&self.followers).clone()
     }
 
-    /// A message if too few replicas are in sync to commit, so that the leader refuses records.
+    /// An explanation if the ISR is below `min_insync_replicas`, so that the leader rejects writes.
     pub(crate) fn too_few_in_sync(&self) -> Option<String> {
         let (in_sync, min) = (*lock(&self.in_sync))?;
         (in_sync < min).then(|| in_sync_of(in_sync, min))
     }
 
-    /// Whether the log here is damaged, so that another in-sync replica is about to lead.
+    /// Whether the local log is corrupt and leadership is about to move to another ISR member.
     pub(crate) fn is_about_to_be_given_up(&self) -> bool {
-        let has_heir = lock(&self.in_sync).is_some_and(|(in_sync, _)| in_sync > 1);
-        has_heir && self.reader.damaged_from().is_some()
+        let has_successor = lock(&self.in_sync).is_some_and(|(in_sync, _)| in_sync > 1);
+        has_successor && self.reader.damaged_from().is_some()
     }
 
     /// Moves the high watermark and wakes waiting readers. Only for the shard.
@@ -232,7 +232,16 @@ impl PartitionView {
 
     /// Only for the shard, before it sends the acknowledgement.
     pub(crate) fn set_acknowledged(&self, end: Offset) {
-        self.acknowledged.fetch_max(end, Ordering::Release);
+        let before = self.acknowledged.fetch_max(end, Ordering::Release);
+        if before <= self.high_watermark() {
+            // The next fetch of a session has to visit the partition and wait for these records.
+            self.waiters.for_each(Waiter::mark);
+        }
+    }
+
+    /// Wakes waiting readers after the log start offset has moved. Only for the shard.
+    pub(crate) fn log_start_moved(&self) {
+        self.waiters.wake();
     }
 
     /// Replaces the list of aborted transactions. Only for the shard, before the last stable offset
@@ -284,11 +293,21 @@ impl PartitionView {
         self.waiters.wake();
     }
 
-    /// Notifies `waiter` under `slot` of every change until the result is dropped. Look at the
+    /// Notifies `waiter` under `slot` of every change until the result is dropped. Read the
     /// partition after this call, or a change in between is missed.
     pub(crate) fn watch(self: &Arc<Self>, waiter: &Arc<Waiter>, slot: u32) -> Watching {
-        self.waiters.add(Arc::clone(waiter), slot);
+        self.add_waiter(waiter, slot);
         Watching { view: Arc::clone(self), waiter: Arc::clone(waiter), slot }
+    }
+
+    /// Like [`Self::watch`], for a caller that holds the view and the waiter anyway, and calls
+    /// [`Self::remove_waiter`].
+    pub(super) fn add_waiter(&self, waiter: &Arc<Waiter>, slot: u32) {
+        self.waiters.add(Arc::clone(waiter), slot);
+    }
+
+    pub(super) fn remove_waiter(&self, waiter: &Arc<Waiter>, slot: u32) {
+        self.waiters.remove(waiter, slot);
     }
 }
 
@@ -296,19 +315,19 @@ impl PartitionView {
 pub(crate) fn check_epoch(
     name: &impl fmt::Display,
     led: Option<LeaderEpoch>,
-    believed: Option<LeaderEpoch>,
+    expected: Option<LeaderEpoch>,
 ) -> Result<LeaderEpoch, Failure> {
     let fail = |code, message| Err(Failure::new(code, message));
-    match (led, believed) {
+    match (led, expected) {
         (None, _) => fail(ErrorCode::NotLeader, format!("this broker does not lead {name}")),
-        (Some(led), Some(believed)) if believed < led => {
+        (Some(led), Some(expected)) if expected < led => {
             let message =
-                format!("{name} is in leader epoch {led}, the request is from epoch {believed}");
+                format!("{name} is in leader epoch {led}, the request is from epoch {expected}");
             fail(ErrorCode::FencedLeaderEpoch, message)
         }
-        (Some(led), Some(believed)) if believed > led => {
+        (Some(led), Some(expected)) if expected > led => {
             let message =
-                format!("{name} is in leader epoch {led} here, epoch {believed} is not known yet");
+                format!("{name} is in leader epoch {led} here, epoch {expected} is not known yet");
             fail(ErrorCode::UnknownLeaderEpoch, message)
         }
         (Some(led), _) => Ok(led),
@@ -331,7 +350,7 @@ pub(crate) struct Waiter {
     notify: Notify,
 }
 
-/// The changed slots, without repetitions.
+/// The changed slots, without duplicates.
 #[derive(Debug, Default)]
 struct Changed {
     slots: Vec<u32>,
@@ -359,7 +378,7 @@ impl Changed {
 
 impl Waiter {
     /// Waits until a watched partition changes. Returns all slots that changed since the last call,
-    /// without repetitions.
+    /// without duplicates.
     pub(crate) async fn changed(&self) -> Vec<u32> {
         loop {
             let changed = self.take();
@@ -370,13 +389,18 @@ impl Waiter {
         }
     }
 
-    /// The slots that changed since the last call, without repetitions.
+    /// The slots that changed since the last call, without duplicates.
     pub(crate) fn take(&self) -> Vec<u32> {
         lock(&self.changed).take()
     }
 
-    fn wake(&self, slot: u32) {
+    /// Records a change without waking the task.
+    fn mark(&self, slot: u32) {
         lock(&self.changed).add(slot);
+    }
+
+    fn wake(&self, slot: u32) {
+        self.mark(slot);
         self.notify.notify_one();
     }
 }
@@ -406,9 +430,9 @@ impl Waiters {
     fn add(&self, waiter: Arc<Waiter>, slot: u32) {
         let mut list = lock(&self.list);
         list.push((waiter, slot));
-        // Sequentially consistent with the load in `wake`: either the shard sees the waiter, or the
-        // waiter sees the change.
-        self.any.store(true, Ordering::SeqCst);
+        self.any.store(true, Ordering::Relaxed);
+        // Pairs with the fence in `for_each`: either the shard sees the waiter, or the waiter sees
+        // the change.
         std::sync::atomic::fence(Ordering::SeqCst);
     }
 
@@ -421,14 +445,18 @@ impl Waiters {
         if let Some(at) = list.iter().position(is_it) {
             list.swap_remove(at);
         }
-        self.any.store(!list.is_empty(), Ordering::SeqCst);
+        self.any.store(!list.is_empty(), Ordering::Relaxed);
     }
 
     fn wake(&self) {
+        self.for_each(Waiter::wake);
+    }
+
+    fn for_each(&self, visit: impl Fn(&Waiter, u32)) {
         std::sync::atomic::fence(Ordering::SeqCst);
-        if self.any.load(Ordering::SeqCst) {
+        if self.any.load(Ordering::Relaxed) {
             for (waiter, slot) in lock(&self.list).iter() {
-                waiter.wake(*slot);
+                visit(waiter, *slot);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Subscribe: pushes batches as they become readable, while the subscriber has credit.
 //!
-//! One task per subscription. It serves its partitions in turn, one push each, so that a busy
+//! One task per subscription. It serves its partitions round-robin, one push each, so that a busy
 //! partition does not starve the others. It waits for credit, for room on its connection and for
 //! data, and holds at most the read that it is about to push.
 
@@ -74,7 +74,7 @@ impl Credit {
     }
 }
 
-/// Where pushes go.
+/// The connection that pushes are sent to.
 pub(crate) trait Pushes: Send + Sync + 'static {
     /// Waits for room on the connection. An error means that the connection is gone.
     fn push(
@@ -88,11 +88,11 @@ pub(crate) trait Pushes: Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct Gone;
 
-/// An accepted subscription that has not begun.
+/// An accepted subscription that has not started.
 pub(crate) struct Subscription {
     broker: Guarded,
-    /// The metadata whose rules allow it.
     images: watch::Receiver<Arc<Image>>,
+    /// The ACLs that the members were last checked against.
     rules: Arc<Access>,
     credit: Arc<Credit>,
     max_push_bytes: u32,
@@ -122,7 +122,7 @@ pub(crate) fn subscribe(
     let mut outcomes = Vec::with_capacity(request.partitions.len());
     let mut members = Vec::with_capacity(request.partitions.len());
     for (wanted, slot) in request.partitions.iter().zip(0..) {
-        let admitted = admit((broker, &image), wanted, &waiter, slot);
+        let admitted = admit(broker, &image, wanted, &waiter, slot);
         let (outcome, member) = match admitted {
             Ok((subscribed, member)) => (Ok(subscribed), Some(member)),
             Err(failure) => (Err(failure), None),
@@ -140,7 +140,8 @@ pub(crate) fn subscribe(
 }
 
 fn admit(
-    (broker, image): (&Guarded, &Image),
+    broker: &Guarded,
+    image: &Image,
     wanted: &SubscribePartition,
     waiter: &Arc<Waiter>,
     slot: u32,
@@ -150,7 +151,7 @@ fn admit(
     let leader_epoch = view.leader_epoch(wanted.leader_epoch)?;
     let (high_watermark, offset) = (view.high_watermark(), wanted.offset);
     let log_start_offset = view.reader.log_start_offset();
-    // As for a fetch, an offset that is appended but not committed is waited for.
+    // As in a fetch, an offset between the high watermark and the log end is valid.
     if offset < log_start_offset || offset > view.reader.log_end_offset() {
         let name = view.name();
         let message =
@@ -163,7 +164,7 @@ fn admit(
 
 impl Subscription {
     /// Pushes until `cancelled`, until every partition has failed, or until the connection is gone.
-    /// `Ok`: the subscriber still gets a last push.
+    /// In the first two cases a final push tells the subscriber why.
     pub(crate) async fn run(mut self, pushes: &impl Pushes, cancelled: &Shutdown) {
         let pushing = cancelled.or_stop(self.push_all(pushes)).await;
         if let Some(Err(Gone)) = pushing {
@@ -174,7 +175,7 @@ impl Subscription {
         } else {
             Failure::new(ErrorCode::Cancelled, "no partition is left in the subscription")
         };
-        // If the connection is gone, the subscriber does not need the news.
+        // An error only means that the connection is gone.
         drop(
             pushes
                 .push(PushHeader { partition: None, outcome: Err(ended) }, FileSlice::default())
@@ -216,7 +217,7 @@ impl Subscription {
         }
     }
 
-    /// Ends the part of the subscription that newer rules no longer allow.
+    /// Removes the partitions that the subscriber is no longer authorized to read.
     async fn end_forbidden(&mut self, pushes: &impl Pushes) -> Result<(), Gone> {
         let newer = {
             let image = self.images.borrow();
@@ -255,7 +256,7 @@ impl Subscription {
             },
             &self.broker.metrics,
         );
-        let read = match read.await.and_then(named) {
+        let read = match read.await.and_then(check_aborted) {
             Ok(read) => read,
             Err(failure) => {
                 self.members[slot as usize] = None;
@@ -273,10 +274,9 @@ impl Subscription {
         }
         let pause = throttle.wait(&self.broker, read.bytes.len()).await;
         member.offset = read.next_offset;
+        let more = !read.unread().is_empty();
         self.credit.spend(read.bytes.len());
         reads::count(&member.view, &read.bytes, Protocol::Native);
-        let end = read.stable.as_ref().map_or(read.high_watermark, |it| it.last_stable_offset);
-        let more = member.offset < end;
         let pushed = FetchedPartition {
             high_watermark: read.high_watermark,
             log_start_offset: read.log_start_offset,
@@ -304,8 +304,8 @@ impl Member {
     }
 }
 
-/// The read, unless its aborted transactions do not fit a push.
-fn named(read: Read) -> Result<Read, Failure> {
+/// Rejects a read whose aborted transactions do not fit the header of a push.
+fn check_aborted(read: Read) -> Result<Read, Failure> {
     let aborted = read.stable.as_ref().map_or(0, |stable| stable.aborted.len());
     if aborted > ABORTED_MAX {
         let message = format!(
@@ -339,13 +339,14 @@ mod tests {
                 bytes: FileSlice::default(),
                 next_offset: 1,
                 high_watermark: 1,
+                last_stable_offset: 1,
                 log_start_offset: 0,
                 leader_epoch: 1,
                 stable: Some(stable),
             }
         };
-        let most = named(read(ABORTED_MAX)).unwrap();
+        let most = check_aborted(read(ABORTED_MAX)).unwrap();
         encode_head(FrameKind::Push, 0, 1, &most.stable, 0).expect("it fits");
-        assert_eq!(named(read(ABORTED_MAX + 1)).unwrap_err().code, ErrorCode::TooLarge);
+        assert_eq!(check_aborted(read(ABORTED_MAX + 1)).unwrap_err().code, ErrorCode::TooLarge);
     }
 }

@@ -13,7 +13,7 @@ pub use super::writer::Endpoint;
 use super::{end_response, writer::Writer};
 use crate::TopicId;
 
-/// Versions from which on fields are there, or look different.
+/// The first versions that have each field or encoding.
 const WITH_THROTTLE_TIME: i16 = 1;
 const WITH_TRANSACTIONS: i16 = 4;
 const WITH_SESSIONS: i16 = 7;
@@ -30,7 +30,7 @@ const LEADER_TAG: u8 = 1;
 /// No such offset or replica.
 const NONE: i8 = -1;
 
-/// A topic as the request named it, in the order of the request.
+/// Consecutive partitions of one topic. The version decides whether its name or its id is sent.
 #[derive(Clone, Debug)]
 pub struct FetchedTopic {
     pub name: StrBytes,
@@ -50,7 +50,7 @@ pub struct FetchedPartition {
     /// readers.
     pub aborted: Option<Vec<(i64, i64)>>,
     pub records: Bytes,
-    /// The current leader and its epoch, where they explain the error.
+    /// The current leader and its epoch, if the error is that leadership has moved.
     pub leader: Option<(i32, i32)>,
 }
 
@@ -70,8 +70,25 @@ impl FetchedPartition {
     }
 }
 
-/// The slices of a whole response, in order. There are no fetch sessions: every request names all
-/// its partitions.
+/// The fields of a response that precede its topics.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct FetchHeader {
+    pub version: i16,
+    pub correlation: i32,
+    pub throttle_time_ms: i32,
+    /// 0 if there is no fetch session.
+    pub session_id: i32,
+}
+
+impl FetchHeader {
+    /// A header without throttling and without a session.
+    pub fn new(version: i16, correlation: i32) -> Self {
+        Self { version, correlation, throttle_time_ms: 0, session_id: 0 }
+    }
+}
+
+/// [`encode_fetch_response`] with only the topics.
 pub fn encode_fetch(
     version: i16,
     correlation: i32,
@@ -80,7 +97,7 @@ pub fn encode_fetch(
     encode_throttled_fetch((version, correlation), 0, topics, &[])
 }
 
-/// As [`encode_fetch`], with the time that a client over its quota has to wait, and where new leaders are.
+/// [`encode_fetch_response`] without a session and without diverging epochs.
 pub fn encode_throttled_fetch(
     request: (i16, i32),
     throttle_time_ms: i32,
@@ -90,8 +107,7 @@ pub fn encode_throttled_fetch(
     encode_diverging_fetch(request, throttle_time_ms, topics, endpoints, &BTreeMap::new())
 }
 
-/// As [`encode_throttled_fetch`], with the diverging epochs of partitions that have no error. The
-/// keys count the partitions of all topics.
+/// [`encode_fetch_response`] without a session.
 pub fn encode_diverging_fetch(
     (version, correlation): (i16, i32),
     throttle_time_ms: i32,
@@ -99,16 +115,31 @@ pub fn encode_diverging_fetch(
     endpoints: &[Endpoint],
     diverging: &BTreeMap<usize, EpochEndOffset>,
 ) -> Result<Vec<Bytes>, String> {
+    let header = FetchHeader { throttle_time_ms, ..FetchHeader::new(version, correlation) };
+    encode_fetch_response(header, topics, endpoints, diverging)
+}
+
+/// Encodes a response as slices, in the order in which they are sent.
+///
+/// `endpoints` are the addresses of the leaders that partitions name. The keys of `diverging` are
+/// indexes among the partitions of all topics; a partition with an error gets no diverging epoch.
+pub fn encode_fetch_response(
+    header: FetchHeader,
+    topics: &[FetchedTopic],
+    endpoints: &[Endpoint],
+    diverging: &BTreeMap<usize, EpochEndOffset>,
+) -> Result<Vec<Bytes>, String> {
+    let FetchHeader { version, correlation, throttle_time_ms, session_id } = header;
     let mut writer = Writer::new(correlation, version >= FLEXIBLE);
-    // The slices in front of the one that is being written.
+    // The finished slices.
     let mut done = Vec::new();
     if version >= WITH_THROTTLE_TIME {
         writer.out.put_i32(throttle_time_ms);
     }
     if version >= WITH_SESSIONS {
-        // No error, no session.
+        // No top-level error.
         writer.out.put_i16(0);
-        writer.out.put_i32(0);
+        writer.out.put_i32(session_id);
     }
     writer.count(topics.len());
     let mut place = 0;
@@ -143,7 +174,7 @@ pub fn encode_diverging_fetch(
     Ok(done)
 }
 
-/// Ends a partition with one tagged field of 13 bytes, which has none itself.
+/// Writes the tagged fields of a partition: one field of 13 bytes, the diverging epoch.
 fn write_diverging_epoch(writer: &mut Writer, end: &EpochEndOffset) {
     writer.out.put_slice(&[1, DIVERGING_EPOCH_TAG, 13]);
     writer.out.put_i32(end.epoch);

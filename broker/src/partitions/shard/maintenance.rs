@@ -92,6 +92,7 @@ impl Partition {
                 let metrics = context.metrics.disk();
                 metrics.deleted(Deletion::Size, deleted.oversize_bytes);
                 metrics.deleted(Deletion::Time, deleted.bytes - deleted.oversize_bytes);
+                self.view.log_start_moved();
                 self.step(Event::LogStartMoved { offset: deleted.log_start }, context);
             }
             Ok(_nothing) => {}

@@ -1,5 +1,6 @@
 //! The Kafka protocol handler, driven by the client side of the codec: every API in every advertised version.
 
+mod cold_reads;
 mod denials;
 mod heartbeats;
 mod read_your_writes;
