@@ -145,7 +145,8 @@ impl Caller {
     pub(crate) fn refusal_of_hidden(&self) -> Failure {
         let mut failure = self.refusal(Operation::Describe, (ResourceKind::Topic, ""));
         if failure.code == ErrorCode::TopicNotAuthorized {
-            "no rule allows the user to see this topic".clone_into(&mut failure.message);
+            "not authorized: no ACL allows the user to describe this topic"
+                .clone_into(&mut failure.message);
         }
         failure
     }
@@ -157,12 +158,13 @@ impl Caller {
         (resource, name): (ResourceKind, &str),
     ) -> Failure {
         let Some(user) = self.identity.name() else {
-            let message = "log in first: this cluster serves only users that it knows";
+            let message = "authentication required: this cluster does not accept anonymous clients";
             return Failure::new(ErrorCode::NotAuthenticated, message);
         };
         let asked = in_words(operation, (resource, name));
         let message = format!(
-            "no rule allows user {user} to {asked:?}; an administrator can, with `tidemark user grant`"
+            "no ACL allows user {user} to {asked:?}; an administrator can add one with `tidemark \
+             user grant`"
         );
         Failure::new(not_authorized(resource), message)
     }
@@ -178,8 +180,8 @@ impl Caller {
         }
         let asked = in_words(operation, resource);
         format!(
-            "the client has not logged in, and no rule allows {ANONYMOUS} to {asked:?}; `tidemark user create NAME --save \
-             DIR` makes a user and the settings for its program"
+            "the client is not authenticated, and no ACL allows {ANONYMOUS} to {asked:?}; \
+             `tidemark user create NAME --save DIR` creates a user and its client configuration"
         )
     }
 }

@@ -126,7 +126,7 @@ pub(crate) enum Closed {
     Stopping,
     #[error("{0}")]
     BadFrame(String),
-    #[error("the peer does not read its replies")]
+    #[error("the peer is not reading its responses")]
     NeverReads,
     #[error("idle")]
     Idle,
@@ -136,9 +136,9 @@ pub(crate) enum Closed {
     Unauthenticated,
     #[error("the node is starting, and does not have the cluster's metadata yet")]
     Starting,
-    #[error("the client's login was refused")]
+    #[error("authentication failed")]
     LoginRefused,
-    #[error("the client has not logged in, and its place is needed")]
+    #[error("evicted an unauthenticated client at the connection limit")]
     Evicted,
     #[error("the password of the client's user has changed")]
     Lapsed,
@@ -329,7 +329,8 @@ impl<D: ProtocolHandler> Connection<D> {
             return Ok(());
         }
         let reason = format!(
-            "a request of {claimed} bytes from a client that has not logged in; until then the most is {most}"
+            "an unauthenticated client sent a request of {claimed} bytes; the limit before \
+             authentication is {most}"
         );
         Err(Closed::BadFrame(reason))
     }

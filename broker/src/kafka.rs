@@ -172,7 +172,7 @@ impl KafkaHandler {
             ApiKey::DescribeDelegationToken => self.answer(request, delegation_tokens::describe),
             ApiKey::DescribeUserScramCredentials => self.answer(request, credentials::describe),
             ApiKey::AlterUserScramCredentials => self.answer(request, credentials::alter),
-            other => self.closing(format!("{other:?} is announced and has no handler")),
+            other => self.closing(format!("{other:?} is advertised but has no handler")),
         }
     }
 
@@ -185,7 +185,7 @@ impl KafkaHandler {
     /// The client cannot be told, so the log is.
     fn log_closing(&self, reason: &str) {
         let client = self.broker.caller().peer_ip;
-        tracing::info!(%client, reason, "closed the connection of a Kafka client for its request");
+        tracing::info!(%client, reason, "closed a Kafka client's connection because of its request");
     }
 
     fn context(&self, request: &Request) -> Context {

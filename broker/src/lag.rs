@@ -126,7 +126,8 @@ async fn measure_at(
     };
     match asking.await {
         Ok(mut measured) => {
-            let missing = || Err(Failure::new(ErrorCode::Internal, "a leader's answer is short"));
+            let missing =
+                || Err(Failure::new(ErrorCode::Internal, "a leader's response is incomplete"));
             measured.resize_with(offsets.len(), missing);
             measured
         }

@@ -155,18 +155,22 @@ impl Refused {
             Reason::UnknownUser | Reason::WrongPassword => {
                 "the user does not exist, or the password is wrong".to_owned()
             }
-            Reason::ForAnother => "a client can act only as the user it logs in as".to_owned(),
-            Reason::Malformed(why) => format!("this is no message of a login: {why}"),
-            Reason::Token { why, .. } => format!("the token does not count: {why}"),
+            Reason::ForAnother => {
+                "the authorization id must match the authenticated user".to_owned()
+            }
+            Reason::Malformed(why) => format!("malformed SASL message: {why}"),
+            Reason::Token { why, .. } => format!("invalid token: {why}"),
         }
     }
 
     /// What the operator of the cluster is told.
     pub(crate) fn for_log(&self) -> &'static str {
         match self.reason {
-            Reason::UnknownUser => "there is no such user with a password for this mechanism",
+            Reason::UnknownUser => {
+                "the user does not exist or has no credentials for this mechanism"
+            }
             Reason::WrongPassword => "the password is wrong",
-            Reason::ForAnother => "it wants to act as another user",
+            Reason::ForAnother => "its authorization id names another user",
             Reason::Malformed(why) | Reason::Token { why, .. } => why,
         }
     }

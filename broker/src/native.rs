@@ -435,7 +435,7 @@ fn closing(reason: String) -> Begun {
 }
 
 fn refuse_unknown(frame: &Frame) -> Begun {
-    let message = format!("this broker knows no API number {}", frame.api);
+    let message = format!("unknown API number {}", frame.api);
     let failure = Failure::new(ErrorCode::UnsupportedApi, message);
     let reply = reply::encode_failure(frame.api, frame.correlation, &failure);
     Begun::Reply { held_bytes: 0, pending: Pending::Ready(reply) }

@@ -112,7 +112,8 @@ impl Node {
             return Ok(());
         }
         let message = format!(
-            "node {} is starting and waits for the metadata of the active controller; try again, or ask another broker",
+            "node {} is starting and waiting for metadata from the active controller; retry, or \
+             use another broker",
             self.id
         );
         Err(Failure::new(ErrorCode::NotReady, message))
@@ -183,9 +184,10 @@ impl Node {
             Some(partition) if partition.replicas.contains(&self.id) => {
                 Err(Failure::new(ErrorCode::NotReady, format!("the log of {id} is not open yet")))
             }
-            Some(_) => {
-                Err(Failure::new(ErrorCode::NotLeader, format!("this broker does not hold {id}")))
-            }
+            Some(_) => Err(Failure::new(
+                ErrorCode::NotLeader,
+                format!("this broker has no replica of {id}"),
+            )),
         }
     }
 
@@ -206,7 +208,8 @@ impl Node {
             Ok(committed.answer)
         };
         tokio::time::timeout(wait, change).await.unwrap_or_else(|_elapsed| {
-            let message = format!("not done within {timeout_ms} ms; it may still happen");
+            let message =
+                format!("timed out after {timeout_ms} ms; the request may still take effect");
             Err(Failure::new(ErrorCode::Timeout, message))
         })
     }

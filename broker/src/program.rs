@@ -153,8 +153,10 @@ async fn serve(config: &Config, stop_with_stdin: bool) -> anyhow::Result<()> {
 /// The first SIGTERM or SIGINT stops the broker cleanly. The second ends the process at once, which
 /// loses nothing that was acknowledged.
 fn watch_signals(shutdown: &Shutdown, health: &Health) -> anyhow::Result<()> {
-    let mut terminate = signal(SignalKind::terminate()).context("cannot watch for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot watch for SIGINT")?;
+    let mut terminate =
+        signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
+    let mut interrupt =
+        signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
     let (shutdown, health) = (shutdown.clone(), health.clone());
     // Not awaited: the task lives until the process ends.
     Tasks::new(shutdown.clone()).spawn("signals", async move {
@@ -164,10 +166,10 @@ fn watch_signals(shutdown: &Shutdown, health: &Health) -> anyhow::Result<()> {
                 _ = interrupt.recv() => "SIGINT",
             };
             if shutdown.has_started() {
-                complain(&format!("{name} again: stopping at once"));
+                complain(&format!("{name} again: stopping immediately"));
                 process::exit(EXIT_FAILED.into());
             }
-            tracing::info!(signal = name, "stopping; once more stops at once");
+            tracing::info!(signal = name, "stopping gracefully; a second signal stops immediately");
             health.raise(Reason::Stopping, format!("received {name}"));
             shutdown.start();
         }
@@ -182,8 +184,8 @@ fn watch_stdin(shutdown: &Shutdown, health: &Health) -> anyhow::Result<()> {
     let watch = move || {
         // An unreadable input has ended, too.
         io::copy(&mut io::stdin().lock(), &mut io::sink()).ok();
-        tracing::info!("standard input has ended; stopping");
-        health.raise(Reason::Stopping, "standard input has ended");
+        tracing::info!("standard input closed; stopping");
+        health.raise(Reason::Stopping, "standard input closed");
         shutdown.start();
     };
     // Not awaited: the thread reads until the process ends.
@@ -201,7 +203,7 @@ fn report_to_supervisor(config: &Config, health: &Health, tasks: &Tasks) {
             tasks.spawn("supervisor", supervisor.follow(health.clone(), stop_time));
         }
         Err(error) => {
-            tracing::warn!(%error, ?name, "cannot tell the supervisor when this broker is ready");
+            tracing::warn!(%error, ?name, "cannot send readiness notifications to the supervisor");
         }
     }
 }
@@ -239,7 +241,8 @@ fn data_dir_advice(error: &OpenError) -> &'static str {
             "stop that process, or choose another directory with --data-dir DIR"
         }
         OpenError::Foreign { .. } => {
-            "start it as the node it belongs to with --node-id N, or choose another directory with --data-dir DIR"
+            "pass the directory's own node id with --node-id N, or choose another directory with \
+             --data-dir DIR"
         }
         OpenError::NotEmpty { .. } => {
             "give it an empty directory, or one that does not exist yet, with --data-dir DIR"
@@ -248,11 +251,12 @@ fn data_dir_advice(error: &OpenError) -> &'static str {
             "run the version that wrote it, or choose another directory with --data-dir DIR"
         }
         OpenError::Damaged { .. } => {
-            "nothing was changed; look at the disk, restore a copy, or choose another directory with --data-dir DIR"
+            "nothing was changed; check the disk, restore a backup, or choose another directory \
+             with --data-dir DIR"
         }
         OpenError::Disk(_) => {
-            "the directory, or the one above it if it is to be created, must exist and be writable for this user; \
-             choose another with --data-dir DIR"
+            "the directory, or its parent if it is to be created, must exist and be writable for \
+             this user; choose another with --data-dir DIR"
         }
     }
 }

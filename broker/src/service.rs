@@ -45,7 +45,7 @@ pub(crate) fn refuse_internal(name: &str, verb: &str) -> Result<(), Failure> {
     if !is_internal_topic(name) {
         return Ok(());
     }
-    let message = format!("{name:?} belongs to the cluster and cannot be {verb}");
+    let message = format!("{name:?} is an internal topic and cannot be {verb}");
     Err(Failure::new(ErrorCode::InvalidTopicName, message))
 }
 
@@ -54,12 +54,12 @@ fn require_disk(node: &Node) -> Result<(), Failure> {
     match node.disk_watch.state() {
         DiskState::Ok => Ok(()),
         DiskState::Full => {
-            let message = "the disk is full; nothing is created until space returns";
+            let message = "the disk is full; nothing can be created until space is freed";
             Err(Failure::new(ErrorCode::DiskFull, message))
         }
         DiskState::Failed => {
             let cause = node.disk_watch.failure().unwrap_or("the disk failed");
-            let message = format!("nothing is created until tidemarkd is restarted: {cause}");
+            let message = format!("nothing can be created until tidemarkd is restarted: {cause}");
             Err(Failure::new(ErrorCode::StorageFailed, message))
         }
     }
@@ -67,6 +67,6 @@ fn require_disk(node: &Node) -> Result<(), Failure> {
 
 /// The controller answered with the answer to another command, which is a bug.
 fn wrong_answer(answer: &Answer) -> Failure {
-    tracing::error!(?answer, "the controller answered something else");
-    Failure::new(ErrorCode::Internal, "the controller answered something else")
+    tracing::error!(?answer, "unexpected response from the controller");
+    Failure::new(ErrorCode::Internal, "unexpected response from the controller")
 }

@@ -103,7 +103,7 @@ impl Tls {
             let files = match Files::read_certificates(&dir) {
                 Err(DirectoryError::Missing { .. }) if is_alone => {
                     let path = create_authority(&dir, wall(&clock))?;
-                    tracing::info!(path = %path.display(), "made the key of this cluster");
+                    tracing::info!(path = %path.display(), "created the cluster CA");
                     Files::read_certificates(&dir)?
                 }
                 read => read?,
@@ -208,7 +208,7 @@ impl Tls {
             .and_then(|files| (files != known.files).then(|| make(files)).transpose());
         if let Ok(Some(keys)) = replaced {
             *self.lock() = keys;
-            tracing::info!(dir = %self.dir.display(), "new connections use the replaced files");
+            tracing::info!(dir = %self.dir.display(), "reloaded the security files; new connections use them");
             return Ok(());
         }
         // The clock may have been set back, to when they were not valid yet.
@@ -224,7 +224,8 @@ impl Tls {
         let until = DateTime::from_unix_duration(self.keys().valid_until);
         let until = until.map_or_else(|_| "then".to_owned(), |until| until.to_string());
         format!(
-            "{error}; the broker goes on with the files that it read before, and its certificates are valid until {until}"
+            "{error}; the broker keeps using the previous files, and its certificates are valid \
+             until {until}"
         )
     }
 
@@ -256,7 +257,11 @@ impl Tls {
         let identity = match certificate.and_then(Member::of) {
             Some(Member::Node(node)) => Identity::Node(node),
             Some(Member::Administrator) => Identity::Administrator,
-            None => return Err(io::Error::other("its certificate names no member of the cluster")),
+            None => {
+                return Err(io::Error::other(
+                    "its certificate does not identify a member of the cluster",
+                ));
+            }
         };
         Ok((stream, identity))
     }
@@ -306,8 +311,8 @@ impl Keys {
         for subject in x509::unsupported_keys(files.clients.as_deref().unwrap_or_default()) {
             tracing::warn!(
                 path = %dir.join(CLIENT_AUTHORITY_FILE).display(),
-                "clients of the CA {subject:?} cannot connect, because its key type is not supported; supported are \
-                 {KEY_TYPES}"
+                "clients of the CA {subject:?} cannot connect, because its key type is not \
+                 supported; supported types: {KEY_TYPES}"
             );
         }
         let own = files.own_server(dir, &clients)?;
@@ -333,7 +338,9 @@ impl Keys {
             Ok(name) => Identity::External(name),
             Err(error) => {
                 self.nameless_client.call_once(|| {
-                    tracing::warn!("a client counts as anonymous despite its certificate: {error}");
+                    tracing::warn!(
+                        "treating a client as anonymous despite its certificate: {error}"
+                    );
                 });
                 Identity::Anonymous
             }

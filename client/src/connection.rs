@@ -233,7 +233,7 @@ impl Connection {
         frame: Frame,
     ) -> Result<(T, Bytes), RequestError> {
         if frame.api != api.number {
-            let detail = format!("answered {} with api {}", api.name, frame.api);
+            let detail = format!("responded to {} with api {}", api.name, frame.api);
             return Err(self.protocol_error(&detail));
         }
         let outcome: Result<T, Failure> =

@@ -17,7 +17,7 @@ pub enum ConnectError {
     #[error("{address:?} is not host:port")]
     BadAddress { address: String },
     /// The name service does not know the host, or is not available.
-    #[error("cannot resolve {address}: {source}; check the name, or the network's name service")]
+    #[error("cannot resolve {address}: {source}; check the host name and DNS")]
     Resolve { address: Arc<str>, source: Arc<io::Error> },
     /// The operating system could not connect, or the other side closed the connection at once.
     #[error("cannot connect to {address}: {source}; is tidemarkd running there?")]
@@ -29,15 +29,15 @@ pub enum ConnectError {
     #[error("{address} does not speak the Tidemark protocol; check the port")]
     NotTidemark { address: Arc<str> },
     /// TLS failed. Nothing was sent without it.
-    #[error("no secure connection to {address}: {reason}")]
+    #[error("TLS handshake with {address} failed: {reason}")]
     Insecure { address: Arc<str>, reason: Arc<str> },
     /// The broker does not take the client for the user that it logs in as.
-    #[error("{address} refuses the login of {user:?}: {reason}")]
+    #[error("{address} rejected the credentials of {user:?}: {reason}")]
     LoginRefused { address: Arc<str>, user: Arc<str>, reason: Arc<str> },
     /// Client and broker have no protocol version in common.
     #[error(
-        "{address} speaks versions {min} to {max} of the protocol, none of which this client \
-         knows; update the older of the two"
+        "{address} supports protocol versions {min} to {max}, and this client supports none of \
+         them; upgrade the older of the two"
     )]
     Version { address: Arc<str>, min: u16, max: u16 },
     /// A broker answered, but could not describe its cluster.
@@ -45,7 +45,8 @@ pub enum ConnectError {
     Metadata { address: Arc<str>, reason: Arc<str> },
     /// One address answers, but the brokers advertise only others, which do not.
     #[error(
-        "{bootstrap} answers, and says that the brokers are at {advertised}, where nothing answers"
+        "{bootstrap} is reachable, but advertises the brokers at {advertised}, which cannot be \
+         reached"
     )]
     Unadvertised { bootstrap: Arc<str>, advertised: Arc<str> },
     /// The cluster has no broker with this id.
@@ -85,13 +86,13 @@ pub enum RequestError {
     ConnectionLost { address: Arc<str>, reason: Arc<str>, sent: bool },
     /// The broker did not answer in time. `sent`: the broker may have received the request. It is
     /// false if the time ran out while the request waited for its turn.
-    #[error("{address} did not answer {api} within {} ms", after.as_millis())]
+    #[error("{address} did not respond to {api} within {} ms", after.as_millis())]
     TimedOut { address: Arc<str>, api: &'static str, after: Duration, sent: bool },
     /// The broker refused the request, with an error code and a message.
     #[error("{0}")]
     Refused(Failure),
     /// The answer violates the protocol.
-    #[error("{address} broke the protocol: {detail}")]
+    #[error("{address} violated the protocol: {detail}")]
     Protocol { address: Arc<str>, detail: Arc<str> },
     /// The request exceeds a limit of the protocol.
     #[error("the request cannot be sent: {detail}")]
@@ -146,21 +147,21 @@ fn is_indeterminate_code(code: ErrorCode) -> bool {
 pub enum ProduceError {
     /// The topic does not exist, or the user has no right to it. Either may have become so meanwhile, after an attempt
     /// that wrote the record and got no answer.
-    #[error("no topic named {topic:?}; create it, or give this user a right to it")]
+    #[error("no topic named {topic:?}; create it, or grant this user an ACL for it")]
     UnknownTopic { topic: Arc<str> },
     /// The record names a partition that the topic does not have.
     #[error("topic {topic:?} has no partition {partition}: it has {partitions}")]
     UnknownPartition { topic: Arc<str>, partition: PartitionIndex, partitions: u32 },
     /// The record does not fit into a batch (32 MiB) or into
     /// [`ProducerConfig::buffer_bytes`](crate::ProducerConfig::buffer_bytes).
-    #[error("the record takes {bytes} bytes, the most is {max}; split it or raise the limit")]
+    #[error("the record has {bytes} bytes, but the limit is {max}; split it or raise the limit")]
     RecordTooLarge { bytes: usize, max: usize },
     /// The batch exceeds a limit of the format, such as the number of headers.
     #[error("the batch cannot be built: {detail}")]
     InvalidBatch { detail: Arc<str> },
     /// Only from [`Producer::try_send`](crate::Producer::try_send): the buffer is full, or the
     /// topic's partitions are not known yet.
-    #[error("the producer cannot take a record without waiting; use send().await")]
+    #[error("the producer cannot accept a record without waiting; use send().await")]
     WouldBlock,
     /// The producer was closed or dropped.
     #[error("the producer is closed")]
@@ -230,7 +231,7 @@ impl ProduceError {
 #[non_exhaustive]
 pub enum ConsumeError {
     /// The topic does not exist, or the user has no right to it. Either may have become so meanwhile.
-    #[error("no topic named {topic:?}; create it, or give this user a right to it")]
+    #[error("no topic named {topic:?}; create it, or grant this user an ACL for it")]
     UnknownTopic { topic: Arc<str> },
     /// The topic does not have this partition.
     #[error("topic {topic:?} has no partition {partition}: it has {partitions}")]
@@ -253,7 +254,7 @@ pub enum ConsumeError {
     OffsetOutOfRange { topic: Arc<str>, partition: PartitionIndex, offset: Offset, message: String },
     /// The received bytes are damaged. Another poll reads them again; a seek past them skips them.
     #[error(
-        "{topic}/{partition}: damaged batch at offset {offset}: {detail}; seek past it to continue"
+        "{topic}/{partition}: corrupt batch at offset {offset}: {detail}; seek past it to continue"
     )]
     Corrupt { topic: Arc<str>, partition: PartitionIndex, offset: Offset, detail: Arc<str> },
     /// The broker refused to read this partition, for good.

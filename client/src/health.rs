@@ -82,7 +82,7 @@ async fn broker_state(admin: &Admin, id: BrokerId) -> Vec<String> {
     let state = admin.describe_broker(Some(id), false);
     match tokio::try_join!(state, admin.describe_log_dirs(Some(id))) {
         Ok((state, described)) => broker_problems(&state, &described.dirs),
-        Err(error) => vec![format!("broker {id} does not answer: {error}")],
+        Err(error) => vec![format!("broker {id} is not responding: {error}")],
     }
 }
 
@@ -107,7 +107,7 @@ fn cluster_problems(metadata: &MetadataResponse) -> Vec<String> {
         ),
         (
             &Partition::is_below_min_isr,
-            "with fewer replicas in sync than min_insync_replicas, refusing records with acks=all",
+            "with fewer in-sync replicas than min_insync_replicas, rejecting writes with acks=all",
         ),
         (&Partition::is_under_replicated, "under-replicated"),
     ];
@@ -147,7 +147,7 @@ fn notes(metadata: &MetadataResponse) -> Vec<String> {
     if not_preferred > 0 {
         let counted = quantity::counted(not_preferred, "partition");
         notes.push(format!(
-            "{counted} not led by the preferred replica; `tidemark partition elect` changes that"
+            "{counted} not led by the preferred leader; `tidemark partition elect` restores it"
         ));
     }
     notes.extend(metadata.topics.iter().filter_map(|topic| too_few_replicas(metadata, topic)));
@@ -172,8 +172,8 @@ fn too_few_replicas(metadata: &MetadataResponse, topic: &TopicMetadata) -> Optio
         ))
     } else if replicas >= INTERNAL_REPLICAS && partitions.iter().any(|it| it.min_isr() < 2) {
         Some(format!(
-            "commits to {name} are acknowledged with one replica in sync; \
-             `tidemark topic alter {name} --set min_insync_replicas=2` makes it two"
+            "commits to {name} are acknowledged with one replica in sync; `tidemark topic alter \
+             {name} --set min_insync_replicas=2` requires two"
         ))
     } else {
         None
@@ -187,7 +187,7 @@ async fn quorum_state(admin: &Admin, metadata: &MetadataResponse) -> Vec<String>
         Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => Vec::new(),
         // The missing controller is reported already.
         Err(_) if metadata.controller_id.is_none() => Vec::new(),
-        Err(error) => vec![format!("the controllers do not answer: {error}")],
+        Err(error) => vec![format!("the controllers are not responding: {error}")],
     }
 }
 
@@ -202,7 +202,7 @@ fn quorum_problems(quorum: &DescribeQuorumResponse) -> Vec<String> {
     }
     for member in voters().filter(|it| !it.is_alive) {
         problems
-            .push(format!("controller {} ({}) does not answer", member.id.node, member.address));
+            .push(format!("controller {} ({}) is not responding", member.id.node, member.address));
     }
     problems
 }
@@ -379,7 +379,7 @@ mod tests {
         };
         assert!(quorum_problems(&quorum([true, true, true])).is_empty());
         let one = quorum_problems(&quorum([true, true, false]));
-        assert_eq!(one, ["controller 3 (h3:1) does not answer"]);
+        assert_eq!(one, ["controller 3 (h3:1) is not responding"]);
         let two = quorum_problems(&quorum([true, false, false]));
         assert!(two[0].starts_with("no majority of controllers: 1 of 3 alive"), "{two:?}");
         assert_eq!(two.len(), 3);

@@ -91,9 +91,7 @@ impl Login {
             prove(MECHANISM, &salted, &format!("{first},{challenge},{before}"));
         let last = ask(format!("{before},p={}", to_text(&proof))).await?;
         if attribute(&last, 'v').and_then(from_text) != Some(signature) {
-            return Err(refused(
-                "the broker cannot prove that it knows the user: it may be a false one",
-            ));
+            return Err(refused("the broker's SCRAM signature is invalid: it may be an impostor"));
         }
         Ok(())
     }
@@ -118,7 +116,7 @@ impl Login {
     }
 }
 
-const NO_SCRAM: &str = "the broker's answer is no message of SCRAM";
+const NO_SCRAM: &str = "the broker's response is not a valid SCRAM message";
 
 /// Both nonces, and how to salt the password. `None`: the message is wrong, or answers another one.
 fn read<'m>(challenge: &'m str, nonce: &str) -> Option<(&'m str, Challenge)> {

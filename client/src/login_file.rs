@@ -38,7 +38,7 @@ struct Content {
 
 /// Why a file is none with a login.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("cannot log in with {path}: {reason}")]
+#[error("cannot use the credentials in {path}: {reason}")]
 pub struct LoginFileError {
     path: Arc<str>,
     reason: Arc<str>,

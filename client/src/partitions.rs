@@ -230,7 +230,7 @@ fn split_outcomes<A, T>(
             let missing = || {
                 Err(RequestError::Refused(Failure::new(
                     ErrorCode::Internal,
-                    "the broker's answer leaves this partition out",
+                    "the broker's response omits this partition",
                 )))
             };
             all.resize_with(count, missing);

@@ -150,7 +150,7 @@ impl Batch {
     /// Refuses a header whose largest timestamp is not that of the records: the time index is built from it.
     pub fn require_max_timestamp(&self, checked: Checked) -> Result<(), BatchError> {
         if checked.max_timestamp != self.header.max_timestamp {
-            return Err(BatchError::Header("the largest timestamp is not that of any record"));
+            return Err(BatchError::Header("the maximum timestamp does not match any record"));
         }
         Ok(())
     }

@@ -52,7 +52,7 @@ pub enum FrameError {
         "a frame of {claimed_bytes} bytes cannot hold its prefix and a header of {header_bytes} bytes"
     )]
     TooShort { claimed_bytes: usize, header_bytes: usize },
-    #[error("no frame kind has number {0}")]
+    #[error("unknown frame kind {0}")]
     UnknownKind(u8),
     #[error("frame flags {0:#04x} are not defined in this version")]
     UnknownFlags(u8),

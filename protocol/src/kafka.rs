@@ -40,9 +40,9 @@ const VERSIONS_WITH_NODE: i16 = 5;
 pub enum RequestError {
     #[error("a request of {claimed} bytes; the limit is {max}")]
     Length { claimed: i32, max: usize },
-    #[error("there is no API {0} here")]
+    #[error("unsupported API key {0}")]
     UnknownApi(i16),
-    #[error("{api:?} version {version} is not served; {range} are")]
+    #[error("{api:?} version {version} is not supported; supported versions: {range}")]
     Version { api: ApiKey, version: i16, range: VersionRange },
     #[error("{api:?} version {version}: {reason}")]
     Malformed { api: ApiKey, version: i16, reason: String },
@@ -135,7 +135,7 @@ pub fn decode_next_request(
 
 fn open(mut frame: Bytes, wire_bytes: usize) -> Result<Request, RequestError> {
     let Some(head) = frame.first_chunk::<HEAD_BYTES>() else {
-        return Err(RequestError::Header(format!("{} bytes are none", frame.len())));
+        return Err(RequestError::Header(format!("truncated at {} bytes", frame.len())));
     };
     let key = i16::from_be_bytes([head[0], head[1]]);
     let asked = i16::from_be_bytes([head[2], head[3]]);

@@ -12,7 +12,7 @@ pub enum OpenError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// A state file is damaged. Nothing was changed.
-    #[error("{} is damaged: {reason}", path.display())]
+    #[error("{} is corrupt: {reason}", path.display())]
     Damaged { path: PathBuf, reason: String },
     /// Written by a newer version of this program.
     #[error("{} has format version {found}; this program reads up to {supported}", path.display())]
@@ -21,7 +21,7 @@ pub enum OpenError {
     #[error("{} belongs to {found}, not to {expected}", path.display())]
     Foreign { path: PathBuf, found: String, expected: String },
     /// The directory holds files of other programs and no Tidemark data.
-    #[error("{} contains {found:?}, which is not Tidemark's, and no Tidemark data", path.display())]
+    #[error("{} is not a Tidemark data directory: it contains {found:?} and no Tidemark data", path.display())]
     NotEmpty { path: PathBuf, found: String },
     #[error("{} is in use by another process ({holder})", path.display())]
     Locked { path: PathBuf, holder: String },

@@ -343,7 +343,7 @@ impl<D: Disk> Segment<D> {
             let contradicts = file.seal.position == until.position && file.seal != until;
             let fits = file.is_consistent(self.base, self.salt) && !reaches_too_far && !contradicts;
             if !fits {
-                tracing::warn!(path = %path.display(), "an index does not fit its segment");
+                tracing::warn!(path = %path.display(), "an index does not match its segment");
             }
             fits
         });

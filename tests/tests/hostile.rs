@@ -481,7 +481,7 @@ fn the_log_names_a_kafka_client_whose_request_makes_no_sense_and_says_so_once() 
     let log = fixture.broker.log();
     let lines: Vec<_> = log.lines().filter(|line| line.contains("till")).collect();
     assert_eq!(lines.len(), 1, "{log}");
-    for word in ["127.0.0.1", "Produce", "acks is -1, 0 or 1"] {
+    for word in ["127.0.0.1", "Produce", "acks must be -1, 0 or 1"] {
         assert!(lines[0].contains(word), "no `{word}` in: {}", lines[0]);
     }
     fixture.check()

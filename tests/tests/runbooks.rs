@@ -129,7 +129,7 @@ fn health_names_a_partition_whose_replicas_are_all_damaged() -> Result<()> {
         })?;
         let health = cli.run(&["cluster", "health", "-o", "json"]);
         let problems = health.exits(6).json()["problems"].to_string();
-        ensure!(problems.contains("all replicas in sync are damaged"), "{problems}");
+        ensure!(problems.contains("all in-sync replicas are corrupt"), "{problems}");
         ensure!(problems.contains("ledger/0"), "{problems}");
 
         cli.done(&["partition", "move", "ledger/0", "--to", "1", "--yes"]);

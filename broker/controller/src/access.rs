@@ -158,8 +158,8 @@ pub fn check_user_name(name: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "{} cannot be a user's name: use 1 to {USER_NAME_BYTES_MAX} letters, digits, '.', '_', '-' and '@', and not \
-         {ANONYMOUS}",
+        "{} is not a valid user name: use 1 to {USER_NAME_BYTES_MAX} letters, digits, '.', '_', \
+         '-' and '@', and not {ANONYMOUS}",
         quote(name)
     );
     Err(Failure::new(ErrorCode::InvalidRequest, message))
@@ -174,9 +174,9 @@ pub(crate) fn check_verifier(verifier: &Verifier) -> Result<(), Failure> {
             "a password needs {ITERATIONS_MIN} to {ITERATIONS_MAX} iterations, not {iterations}"
         )
     } else if let Some(key) = [stored_key, server_key].iter().find(|key| key.len() != needed) {
-        format!("a key of {name} has {needed} bytes, not {}", key.len())
+        format!("a key of {name} must have {needed} bytes, not {}", key.len())
     } else if salt.len() > SALT_BYTES_MAX {
-        format!("a password's salt has at most {SALT_BYTES_MAX} bytes, not {}", salt.len())
+        format!("a password's salt can have at most {SALT_BYTES_MAX} bytes, not {}", salt.len())
     } else {
         return Ok(());
     };
@@ -184,6 +184,6 @@ pub(crate) fn check_verifier(verifier: &Verifier) -> Result<(), Failure> {
 }
 
 fn full(what: &str, max: usize) -> Failure {
-    let message = format!("the cluster has {max} {what}, and can hold no more; remove some first");
+    let message = format!("the cluster has reached its limit of {max} {what}; remove some first");
     Failure::new(ErrorCode::InvalidRequest, message)
 }

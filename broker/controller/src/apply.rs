@@ -23,7 +23,7 @@ pub enum ApplyError {
     Gap { expected: u64, found: u64 },
     #[error("entry {index} {problem}")]
     Contradiction { index: u64, problem: String },
-    #[error("entry {index} has settings that this build refuses: {failure}")]
+    #[error("entry {index} has settings that this build rejects: {failure}")]
     Settings { index: u64, failure: Failure },
 }
 
@@ -165,7 +165,7 @@ impl Image {
         let broker = Arc::make_mut(&mut self.brokers).get_mut(broker_id);
         let broker = broker.ok_or_else(|| unknown_broker(index, *broker_id))?;
         if broker.epoch != *broker_epoch {
-            let problem = format!("changes an earlier run of broker {broker_id}");
+            let problem = format!("changes an earlier registration of broker {broker_id}");
             return Err(contradiction(index, problem));
         }
         broker.fenced = *fenced;
@@ -227,9 +227,10 @@ impl Image {
             topic.partitions.push(Arc::new(partition));
         }
         let added = u32::try_from(replicas.len()).expect("bounded by `room`");
-        self.partition_count = self.partition_count.checked_add(added).ok_or_else(|| {
-            contradiction(index, "adds more partitions than can be counted".to_owned())
-        })?;
+        self.partition_count = self
+            .partition_count
+            .checked_add(added)
+            .ok_or_else(|| contradiction(index, "overflows the partition count".to_owned()))?;
         Ok(())
     }
 
@@ -251,7 +252,7 @@ fn apply_change(index: u64, topic: &mut Topic, change: &PartitionChange) -> Resu
         return refuse(" out of order");
     }
     if !matches!(state.leader_epoch.checked_sub(before.leader_epoch), Some(0 | 1)) {
-        return refuse(" to a leader epoch that does not follow the present one");
+        return refuse(" to a leader epoch that does not follow the current one");
     }
     if state.leader != before.leader && state.leader_epoch == before.leader_epoch {
         return refuse(" to another leader within the same leader epoch");

@@ -36,8 +36,8 @@ pub(crate) fn candidates_for(image: &Image, replicas: usize) -> Result<Vec<Candi
     let refuse = |message| Err(Failure::new(ErrorCode::InvalidPartitions, message));
     let mut candidates = assignable_candidates(image);
     if candidates.is_empty() {
-        let message = "no broker can take new replicas: every broker is stopped, read-only or \
-                       draining; start one, or end its draining";
+        let message = "no broker can take new replicas: every broker is stopped, read-only or draining; \
+             start one, or undrain one";
         // Clients wait for a broker that is only now starting, as after the start of a cluster.
         let may_start = |broker: &Broker| !broker.is_readable() && !broker.draining;
         let is_passing = image.brokers().next().is_none() || image.brokers().any(may_start);
@@ -54,7 +54,7 @@ pub(crate) fn candidates_for(image: &Image, replicas: usize) -> Result<Vec<Candi
         };
         return refuse(format!(
             "{replicas} replicas need {replicas} brokers that are not draining, and {brokers}; \
-             ask for fewer replicas, or add brokers"
+             lower the replication factor, or add brokers"
         ));
     }
     Ok(candidates)

@@ -78,7 +78,7 @@ impl Image {
         let refuse = |message| Err(Failure::new(ErrorCode::InvalidPartitions, message));
         if total == 0 || total > TOPIC_PARTITIONS_MAX {
             return refuse(format!(
-                "a topic has 1 to {TOPIC_PARTITIONS_MAX} partitions, not {total}"
+                "a topic must have 1 to {TOPIC_PARTITIONS_MAX} partitions, not {total}"
             ));
         }
         let room = CLUSTER_PARTITIONS_MAX.saturating_sub(self.partition_count());
@@ -205,8 +205,9 @@ fn check_request_partitions(count: usize) -> Result<(), Failure> {
     if count <= REQUEST_PARTITIONS_MAX {
         return Ok(());
     }
-    let message =
-        format!("a request may name {REQUEST_PARTITIONS_MAX} partitions, not {count}; split it");
+    let message = format!(
+        "a request can name at most {REQUEST_PARTITIONS_MAX} partitions, not {count}; split it"
+    );
     Err(Failure::new(ErrorCode::InvalidRequest, message))
 }
 

@@ -72,8 +72,8 @@ impl Feature {
     /// The error for a request that needs this feature while `node` runs an earlier version.
     pub fn unsupported_by(&self, node: &str) -> Failure {
         let message = format!(
-            "{self}, but {node} runs an earlier version; upgrade all nodes first, and remove those \
-             that are gone for good"
+            "{self}, but {node} runs an earlier version; upgrade all nodes first, and remove \
+             those that are permanently gone"
         );
         Failure::new(ErrorCode::InvalidRequest, message)
     }

@@ -31,7 +31,7 @@ const LIST_ELEMENTS_MAX: usize = CLUSTER_PARTITIONS_MAX as usize;
 /// Why this build cannot read a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    #[error("it is damaged: {0}")]
+    #[error("it is corrupt: {0}")]
     Damaged(&'static str),
     #[error(
         "it needs feature level {found}, but this build supports up to {}; start a newer build",
@@ -40,9 +40,9 @@ pub enum SnapshotError {
     Newer { found: u16 },
     #[error("it cannot be decoded: {0}")]
     Decode(#[from] MessageError),
-    #[error("it contradicts itself: topic {topic} {problem}")]
+    #[error("it is inconsistent: topic {topic} {problem}")]
     Contradiction { topic: TopicId, problem: &'static str },
-    #[error("topic {topic} has settings that this build refuses: {failure}")]
+    #[error("topic {topic} has settings that this build rejects: {failure}")]
     Settings { topic: TopicId, failure: Failure },
 }
 
@@ -102,12 +102,12 @@ impl Image {
             let refuse = |problem| SnapshotError::Contradiction { topic: id, problem };
             partition_count = partition_count
                 .checked_add(topic.partition_count())
-                .ok_or_else(|| refuse("has more partitions than can be counted"))?;
+                .ok_or_else(|| refuse("has a partition count that overflows"))?;
             if names.insert(topic.name.clone(), id).is_some() {
                 return Err(refuse("has the same name as another topic"));
             }
             if topics.insert(id, Arc::new(topic)).is_some() {
-                return Err(refuse("is contained twice"));
+                return Err(refuse("appears twice"));
             }
         }
         let brokers = snapshot.brokers.into_iter().map(|b| (b.id, b.into_owned())).collect();

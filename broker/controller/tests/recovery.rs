@@ -292,7 +292,7 @@ fn a_missing_vote_file_is_not_created_again() {
     let disk = finished();
     disk.unlink(&files(&disk, DIR, "vote")[0]).unwrap();
     let error = refusal(&disk);
-    assert!(error.contains("not the file `vote`"), "{error}");
+    assert!(error.contains("the file `vote`"), "{error}");
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn a_directory_cannot_be_opened_by_another_node() {
     let error = opened.expect_err("it belongs to another node").to_string();
     assert!(error.contains("belongs to node 1"), "{error}");
     let begun = RaftQuorum::bootstrap(disk.clone(), Path::new(DIR), ME, &[ME]);
-    assert!(begun.err().unwrap().to_string().contains("belongs to a cluster already"));
+    assert!(begun.err().unwrap().to_string().contains("already belongs to a cluster"));
 }
 
 #[test]

@@ -19,7 +19,7 @@ pub struct Now {
 /// The result of a call. The caller appends the records, sends the replies and runs the effects
 /// once everything below `end_offset` is committed, and calls again at `wake_at_ms`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use = "records that are not appended make the coordinator's state a lie"]
+#[must_use = "the records must be appended, or the coordinator's state diverges from its log"]
 pub struct Decision<Response, Effect> {
     /// Where the first record must be appended: the log end offset at the time of the call.
     pub base_offset: Offset,

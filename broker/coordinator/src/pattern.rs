@@ -14,7 +14,7 @@ impl Pattern {
     pub fn new(pattern: &str) -> Result<Self, Failure> {
         let refuse = |message: String| Failure::new(ErrorCode::InvalidRegex, message);
         if pattern.is_empty() || pattern.len() > REGEX_BYTES_MAX {
-            let message = format!("a pattern has 1 to {REGEX_BYTES_MAX} bytes");
+            let message = format!("a pattern must have 1 to {REGEX_BYTES_MAX} bytes");
             return Err(refuse(message));
         }
         let build = |pattern: &str| {

@@ -55,7 +55,7 @@ pub enum RecordError {
     Empty { part: &'static str },
     #[error("its {part} has version {found}; this build reads {VERSION}")]
     Version { part: &'static str, found: u8 },
-    #[error("its {part} has {bytes} bytes; at most {limit_bytes} are possible")]
+    #[error("its {part} has {bytes} bytes; the limit is {limit_bytes}")]
     TooLarge { part: &'static str, bytes: usize, limit_bytes: usize },
     #[error("its {part} cannot be decoded: {error}")]
     Decode { part: &'static str, error: MessageError },
@@ -68,7 +68,7 @@ pub enum LoadError {
     Record { offset: Offset, error: RecordError },
     #[error("record {offset} is out of order: the next offset is {expected} or higher")]
     Order { offset: Offset, expected: Offset },
-    #[error("the log contradicts itself: {0}")]
+    #[error("the log is inconsistent: {0}")]
     Contradiction(String),
 }
 

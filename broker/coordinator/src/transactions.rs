@@ -187,7 +187,7 @@ fn check(transactions: &Transactions) -> Result<(), LoadError> {
         } else if !producers.insert(transaction.producer_id) {
             "shares its producer with another"
         } else if has_partitions != needs_partitions {
-            "has partitions that do not go with its state"
+            "has partitions that are inconsistent with its state"
         } else {
             continue;
         };
@@ -256,7 +256,7 @@ impl TransactionCoordinator {
         request: TransactionRequest,
     ) -> TransactionDecision {
         let outcome = if self.is_fenced {
-            let message = "a later coordinator has replaced this one".to_owned();
+            let message = "a newer coordinator has replaced this one".to_owned();
             Err(Failure::new(ErrorCode::NotCoordinator, message))
         } else {
             self.dispatch(now, request)

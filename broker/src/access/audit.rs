@@ -26,7 +26,7 @@ pub(crate) fn log_changes(
         }
         Err(failure) if failure.code == ErrorCode::Timeout => {
             for change in changes {
-                tracing::info!(%user, %client, "access may change yet: {}", InWords(change));
+                tracing::info!(%user, %client, "access change may still take effect: {}", InWords(change));
             }
         }
         Ok(_) | Err(_) => {}
@@ -58,19 +58,19 @@ impl Display for InWords<'_> {
                 write!(out, "user {user:?} has no password for {}", mechanism.name())
             }
             AccessChange::RemoveUser { user } => {
-                write!(out, "user {user:?} is removed, and its rules are")
+                write!(out, "user {user:?} and its ACLs are removed")
             }
             AccessChange::AddRule(rule) => {
-                out.write_str("new rule: ")?;
+                out.write_str("added ACL: ")?;
                 write_rule(out, rule)
             }
             AccessChange::RemoveRule(rule) => {
-                out.write_str("removed rule: ")?;
+                out.write_str("removed ACL: ")?;
                 write_rule(out, rule)
             }
             AccessChange::SetQuota { entity, quota } => write_quota(out, entity, quota),
-            AccessChange::Enforce(true) => out.write_str("rules are enforced"),
-            AccessChange::Enforce(false) => out.write_str("rules are not enforced"),
+            AccessChange::Enforce(true) => out.write_str("ACLs are enforced"),
+            AccessChange::Enforce(false) => out.write_str("ACLs are not enforced"),
         }
     }
 }
@@ -109,7 +109,7 @@ fn write_rule(out: &mut Formatter<'_>, rule: &Rule) -> fmt::Result {
     match rule.pattern {
         _ if rule.resource == CLUSTER.0 => Ok(()),
         Pattern::Literal => write!(out, " {:?}", rule.name),
-        Pattern::Prefixed => write!(out, " {:?} and each that begins so", rule.name),
+        Pattern::Prefixed => write!(out, " {:?} (prefix)", rule.name),
     }
 }
 
@@ -135,8 +135,7 @@ mod tests {
             permission: Permission::Deny,
         };
         let told = InWords(&AccessChange::AddRule(rule)).to_string();
-        let expected =
-            r#"new rule: deny "shop" from "*" to write topic "orders\n" and each that begins so"#;
+        let expected = r#"new rule: deny "shop" from "*" to write topic "orders\n" (prefix)"#;
         assert_eq!(told, expected);
     }
 }

@@ -101,8 +101,8 @@ impl Places {
             tracing::warn!(
                 %address,
                 count,
-                "all `max_connections` are taken; closing those of clients that have not logged in, first of the address that \
-                 has the most"
+                "`max_connections` reached; closing unauthenticated connections, starting with \
+                 the address that has the most"
             );
         }
         true

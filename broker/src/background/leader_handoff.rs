@@ -47,7 +47,7 @@ async fn give_up_leadership(node: &Node) {
     for command in commands(&node.image(), *id, disk_watch, partitions) {
         match node.control.command(command, COMMAND_TIMEOUT).await {
             Ok(_) => tracing::warn!(
-                "handed leadership to other brokers: the disk is full, or a log is damaged"
+                "transferred leadership to other brokers: the disk is full, or a log is corrupt"
             ),
             Err(failure) => tracing::debug!(%failure, "cannot hand over leadership yet"),
         }

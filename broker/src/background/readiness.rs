@@ -70,7 +70,7 @@ async fn watch(node: &Node) {
                 let lag = target.lag(answered, committed, applied_index(node));
                 if lag > config.replica_lag_timeout {
                     let message = format!(
-                        "metadata is committed up to entry {}, and not in force here",
+                        "metadata is committed up to entry {}, but not yet applied on this node",
                         target.index - 1
                     );
                     health.raise(Reason::Metadata, message);
@@ -96,7 +96,7 @@ pub(crate) fn look_at_replicas(node: &Node) -> bool {
     if behind == 0 {
         node.health.clear(Reason::CatchingUp);
     } else {
-        let message = format!("replicas that are not in sync yet: {behind}");
+        let message = format!("replicas not yet in the ISR: {behind}");
         node.health.raise(Reason::CatchingUp, message);
     }
     behind == 0

@@ -62,7 +62,7 @@ async fn scrub_all(node: &Node, interval: Duration) {
             let step = node.cold_reads.run(move || scrub(&step_view, offset, &metrics)).await;
             let Ok((following, read_bytes)) = step else { return };
             if was_whole && view.reader.damaged_from().is_some() {
-                node.tasks.report(Report::Happened("damage found by scrubs"));
+                node.tasks.report(Report::Happened("corruption found by the scrubber"));
             }
             next = following;
             if read_bytes > 0 {
@@ -82,8 +82,8 @@ fn scrub(view: &PartitionView, offset: Offset, metrics: &Metrics) -> (Option<Off
                 metrics.disk().checksum_failed();
                 tracing::error!(
                     partition = %view.name(), ?range,
-                    "the disk has these offsets damaged, and only memory still has them whole; without another replica, \
-                     copy the topic before this broker stops"
+                    "these offsets are corrupt on disk and intact only in the page cache; if \
+                     there is no other replica, copy the topic before this broker stops"
                 );
             }
             (next_offset, read_bytes)

@@ -215,7 +215,7 @@ impl ControllerHandle {
         match self.inbox.try_send(Box::new(message(reply))) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => {
-                let text = format!("{INBOX_MAX} messages wait for the controller already");
+                let text = format!("the controller's queue is full ({INBOX_MAX} messages)");
                 return Err(Failure::new(ErrorCode::Overloaded, text));
             }
             Err(TrySendError::Disconnected(_)) => return Err(closed()),
@@ -225,7 +225,7 @@ impl ControllerHandle {
 
     fn tell(&self, message: Message) {
         if let Err(TrySendError::Full(_)) = self.inbox.try_send(Box::new(message)) {
-            tracing::warn!("a message to the controller was dropped: its inbox is full");
+            tracing::warn!("dropped a message to the controller: its queue is full");
         }
     }
 }

@@ -171,7 +171,7 @@ impl ControllerClient {
         let response = self.submit(leader, &Submission::Command(command.clone()), wait).await?;
         let ControllerCommandResponse { answer, metadata_index } = response;
         let answer = Answer::decode(&answer).map_err(|error| {
-            let message = format!("the controller's answer cannot be decoded: {error}");
+            let message = format!("cannot decode the controller's response: {error}");
             Failure::new(ErrorCode::Internal, message)
         })?;
         Ok(Committed { answer, metadata_index })
@@ -203,7 +203,7 @@ fn stopping() -> Failure {
 }
 
 fn undecided() -> Failure {
-    Failure::new(ErrorCode::Timeout, "the controller has not decided in time")
+    Failure::new(ErrorCode::Timeout, "timed out waiting for the controller")
 }
 
 #[cfg(test)]

@@ -115,7 +115,7 @@ impl FetchedMetadata {
             return Err(format!("it belongs to cluster {}", response.cluster_id));
         }
         if !response.is_of(&payload) {
-            return Err("its payload was damaged on the way".to_owned());
+            return Err("its payload was corrupted in transit".to_owned());
         }
         if response.leader.is_none() {
             return Err("it knows no active controller".to_owned());
@@ -125,7 +125,7 @@ impl FetchedMetadata {
             Err(problem) => {
                 tracing::error!(
                     problem,
-                    "metadata does not apply; it is fetched from the beginning"
+                    "cannot apply a metadata update; fetching all metadata again"
                 );
                 (self.image, self.term) = (Image::default(), 0);
                 Err(problem)
@@ -149,7 +149,7 @@ impl FetchedMetadata {
         for entry in &response.entries {
             let record_bytes = entry.record_bytes as usize;
             if record_bytes > payload.len() || entry.term < self.term {
-                return Err(format!("entry {} contradicts the one before", entry.index));
+                return Err(format!("entry {} conflicts with the previous entry", entry.index));
             }
             let records =
                 decode_entry(&payload.split_to(record_bytes)).map_err(|error| error.to_string())?;

@@ -147,7 +147,7 @@ impl MetadataFeed {
             self.is_removed = self.leaderless >= LEADERLESS_LOOKS && self.was_removed().await;
             if self.is_removed {
                 tracing::warn!(
-                    "the controllers do not count this node among them any more; it goes on without a vote"
+                    "this node was removed from the controller quorum; it continues as a non-voter"
                 );
             }
         }

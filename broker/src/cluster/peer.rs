@@ -225,7 +225,7 @@ impl Peer {
     ) -> Result<(R::Response, Bytes), Failure> {
         let frame = timeout(wait, answer)
             .await
-            .map_err(|_elapsed| lost(ErrorCode::Timeout, "a node did not answer in time"))?
+            .map_err(|_elapsed| lost(ErrorCode::Timeout, "a node did not respond in time"))?
             .map_err(|_dropped| lost(ErrorCode::NotReady, "the connection to a node was lost"))?;
         let outcome: Result<R::Response, Failure> =
             frame.message().map_err(|error| undecodable(&error))?;
@@ -271,7 +271,7 @@ fn lost(code: ErrorCode, message: &str) -> Failure {
 }
 
 fn undecodable(error: &FrameError) -> Failure {
-    Failure::new(ErrorCode::Internal, format!("a node's answer cannot be decoded: {error}"))
+    Failure::new(ErrorCode::Internal, format!("cannot decode a node's response: {error}"))
 }
 
 async fn within<T>(connecting: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -289,7 +289,7 @@ async fn reach(address: &str) -> io::Result<TcpStream> {
 /// Connects to the first of a name's addresses that answers. One that is silent leaves the others their share of the time.
 async fn dial(candidates: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let shares = u32::try_from(candidates.len()).unwrap_or(u32::MAX).max(1);
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
     for candidate in candidates {
         match timeout(CONNECT_TIMEOUT / shares, TcpStream::connect(candidate)).await {
             Ok(Ok(stream)) => return Ok(stream),
@@ -308,7 +308,7 @@ async fn greet(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result
     let theirs = Preface::decode(&theirs).map_err(io::Error::other)?;
     match Preface::OURS.negotiate(theirs) {
         Some(_version) => Ok(()),
-        None => Err(io::Error::other("the node speaks no protocol version of ours")),
+        None => Err(io::Error::other("the node supports no common protocol version")),
     }
 }
 
@@ -360,7 +360,7 @@ async fn read(
                 }
                 FrameKind::Request | FrameKind::Credit | FrameKind::Cancel => {
                     return Err(io::Error::other(format!(
-                        "a node answered with a {:?}",
+                        "a node sent an unexpected {:?} frame",
                         frame.kind
                     )));
                 }

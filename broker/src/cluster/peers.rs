@@ -119,7 +119,7 @@ impl Addresses {
         };
         let address = self.of(node);
         let address =
-            address.ok_or_else(|| unreachable("the metadata has no address of it".to_owned()))?;
+            address.ok_or_else(|| unreachable("its address is not in the metadata".to_owned()))?;
         self.connect_at(tasks, node, &address).await.map_err(|error| {
             let failure = unreachable(format!("{address}: {error}"));
             self.dead().insert(node, address);

@@ -90,7 +90,7 @@ impl Kind for Time {
 
     fn parse(text: &str) -> Result<Duration, String> {
         let wanted =
-            || format!("must be a time with its unit such as 250ms, 5s or 12h, not `{text}`");
+            || format!("must be a duration with a unit, such as 250ms, 5s or 12h, not `{text}`");
         parse_duration_ms(text).map(Duration::from_millis).ok_or_else(wanted)
     }
 

@@ -279,13 +279,14 @@ fn batch(records: &[Record], wall_ms: i64) -> Result<Batch, Failure> {
     }
     let built = builder.build().and_then(|mut bytes| Batch::parse(&mut bytes));
     built.map_err(|error| {
-        let message = format!("a decision of {} records is no batch: {error}", records.len());
+        let message =
+            format!("cannot build a batch from {} coordinator records: {error}", records.len());
         Failure::new(ErrorCode::TooLarge, message)
     })
 }
 
 fn refuse_overloaded<C: Coordinator>(reply: Reply<C>) {
-    let message = format!("too many requests wait for a coordinator of {}", C::TOPIC);
+    let message = format!("too many requests are queued for a coordinator of {}", C::TOPIC);
     drop(reply.send(Err(Failure::new(ErrorCode::Overloaded, message))));
 }
 

@@ -113,10 +113,10 @@ impl CarryOut for GroupCoordinator {
                 tracing::info!(group, member, ?reason, client = removal.client_id, "member left");
             }
             GroupEffect::OffsetsDropped { group, topic_id } => {
-                tracing::info!(group, %topic_id, "topic deleted, and the group's offsets in it");
+                tracing::info!(group, %topic_id, "topic deleted; removed the group's offsets for it");
             }
             GroupEffect::Expired { group } => {
-                tracing::info!(group, "no members for too long: its offsets are forgotten");
+                tracing::info!(group, "the group was empty for too long; its offsets expired");
             }
         }
     }

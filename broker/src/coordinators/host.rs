@@ -196,10 +196,10 @@ impl<C: Coordinator> Host<C> {
         };
         match &mut slot.state {
             State::Serving(active) => Ok(active),
-            State::Loading { .. } => loading("is being read"),
-            State::Pausing { why, .. } => loading(&format!("is not served for the moment: {why}")),
+            State::Loading { .. } => loading("is loading"),
+            State::Pausing { why, .. } => loading(&format!("is temporarily unavailable: {why}")),
             State::TooFewInSync { why } => {
-                loading(&format!("is not served for the moment: it has {why}"))
+                loading(&format!("is temporarily unavailable: it has {why}"))
             }
             State::Broken { why, .. } if is_given_up => {
                 loading(&format!("is about to be led by another broker: {why}"))
@@ -208,7 +208,7 @@ impl<C: Coordinator> Host<C> {
                 let message = format!("{}/{partition} cannot be read: {why}", C::TOPIC);
                 Err(Failure::new(ErrorCode::CorruptData, message))
             }
-            State::Away if is_led => loading("is about to be read"),
+            State::Away if is_led => loading("is waiting to load"),
             State::Away => Err(not_here::<C>(partition)),
         }
     }
@@ -345,7 +345,12 @@ impl<C: Coordinator> Host<C> {
         };
         if !matches!(slot.state, State::TooFewInSync { .. }) {
             let partition = index(at);
-            tracing::warn!(topic = C::TOPIC, partition, why, "coordinator waits for replicas");
+            tracing::warn!(
+                topic = C::TOPIC,
+                partition,
+                why,
+                "coordinator is waiting for in-sync replicas"
+            );
         }
         slot.state = State::TooFewInSync { why };
     }
@@ -392,7 +397,7 @@ impl<C: Coordinator> Host<C> {
                     topic,
                     partition,
                     why,
-                    "the log of a coordinator cannot be used: nothing is served from it"
+                    "cannot load a coordinator's log; the coordinator is unavailable"
                 );
                 slot.state = State::Broken { leader_epoch, why };
             }
@@ -415,7 +420,7 @@ impl<C: Coordinator> Host<C> {
             Ok(_) => {
                 active.appended(now);
                 if std::mem::take(&mut slot.failures) > 0 {
-                    tracing::info!(topic = C::TOPIC, partition, "coordinator serves again");
+                    tracing::info!(topic = C::TOPIC, partition, "coordinator is available again");
                 }
             }
             Err(failure) => self.failed(now, partition as usize, &failure),
@@ -427,7 +432,7 @@ impl<C: Coordinator> Host<C> {
     fn failed(&mut self, now: Now, at: usize, failure: &Failure) {
         let partition = index(at);
         if self.slots[at].failures == 0 {
-            tracing::warn!(topic = C::TOPIC, partition, %failure, "coordinator ends: its records were not committed");
+            tracing::warn!(topic = C::TOPIC, partition, %failure, "coordinator unloaded: its records were not committed");
         }
         let message = format!("{}/{partition}: {}", C::TOPIC, failure.message);
         let next = self.pausing(now, at, failure.message.clone());

@@ -138,7 +138,7 @@ fn replay<C: Coordinator>(
     batch.verify_crc().map_err(damaged)?;
     if batch.header.is_control() {
         let offset = batch.header.base_offset;
-        return Err(Unloadable::Invalid(format!("there is a control batch at offset {offset}")));
+        return Err(Unloadable::Invalid(format!("unexpected control batch at offset {offset}")));
     }
     let mut count = 0;
     for record in batch.iter_records().map_err(invalid)? {

@@ -28,7 +28,7 @@ pub(crate) async fn write_markers(
     request: WriteMarkersRequest,
 ) -> Result<WriteMarkersResponse, Failure> {
     if request.partitions.len() > REQUEST_PARTITIONS_MAX {
-        let message = format!("one request may name {REQUEST_PARTITIONS_MAX} partitions");
+        let message = format!("a request can name at most {REQUEST_PARTITIONS_MAX} partitions");
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     let deadline = tokio::time::Instant::now() + timeout(request.timeout_ms);
@@ -90,7 +90,7 @@ pub(crate) async fn end_by_hand(
         return Err(Failure::new(ErrorCode::InvalidProducerEpoch, message));
     }
     if request.coordinator_epoch < known.coordinator_epoch {
-        let message = format!("coordinator epoch {} has followed", known.coordinator_epoch);
+        let message = format!("fenced by coordinator epoch {}", known.coordinator_epoch);
         return Err(Failure::new(ErrorCode::TransactionCoordinatorFenced, message));
     }
     if !known.is_open {

@@ -26,7 +26,10 @@ impl ProducerIdBlocks {
             left.add(block(node, wait).await?);
         }
         left.take().ok_or_else(|| {
-            Failure::new(ErrorCode::Internal, "the controller has handed out a block without ids")
+            Failure::new(
+                ErrorCode::Internal,
+                "the controller allocated an empty block of producer ids",
+            )
         })
     }
 }
@@ -37,12 +40,12 @@ pub(crate) async fn block(node: &Node, wait: Duration) -> Result<Range<ProducerI
     let run = BrokerRun { broker_id: node.id, broker_epoch };
     let committed = node.control.command(Command::AllocateProducerIds(run), wait).await?;
     let Answer::ProducerIdsAllocated { first, end } = committed.answer else {
-        tracing::error!(answer = ?committed.answer, "the controller answered something else");
-        return Err(Failure::new(ErrorCode::Internal, "the controller answered something else"));
+        tracing::error!(answer = ?committed.answer, "unexpected response from the controller");
+        return Err(Failure::new(ErrorCode::Internal, "unexpected response from the controller"));
     };
     let id = |id: u64| {
         ProducerId::try_from(id).map_err(|_| {
-            Failure::new(ErrorCode::Internal, "the controller has handed out what is no id")
+            Failure::new(ErrorCode::Internal, "the controller allocated an invalid producer id")
         })
     };
     let (first, end) = (id(first)?, id(end)?);

@@ -64,11 +64,11 @@ pub(crate) async fn ensure(node: &Node, name: &str, timeout_ms: u32) -> Result<T
         replicas: Vec::new(),
     };
     match node.change_metadata(Command::CreateTopic(command), timeout_ms).await {
-        Ok(_) => tracing::info!(topic = name, replicas, "made an internal topic"),
+        Ok(_) => tracing::info!(topic = name, replicas, "created an internal topic"),
         // Another broker was quicker.
         Err(failure) if failure.code == ErrorCode::TopicExists => {}
         Err(failure) => {
-            let message = format!("{name} cannot be made yet: {}", failure.message);
+            let message = format!("cannot create {name} yet: {}", failure.message);
             return Err(Failure::new(ErrorCode::NotReady, message));
         }
     }
@@ -76,7 +76,9 @@ pub(crate) async fn ensure(node: &Node, name: &str, timeout_ms: u32) -> Result<T
     let known = images.wait_for(|image| image.topic(name).is_some());
     let image = tokio::time::timeout(node::timeout(timeout_ms), known).await;
     let known = image.ok().and_then(Result::ok).and_then(|image| Some(image.topic(name)?.id));
-    known.ok_or_else(|| Failure::new(ErrorCode::NotReady, format!("{name} is not known here yet")))
+    known.ok_or_else(|| {
+        Failure::new(ErrorCode::NotReady, format!("{name} is not in this broker's metadata yet"))
+    })
 }
 
 /// How many brokers there are at least, as far as is configured: where this controller is one, the

@@ -106,12 +106,10 @@ impl CarryOut for TransactionCoordinator {
             }
             TransactionEffect::Aborted { id, producer, cause } => {
                 let (end, why) = match cause {
-                    AbortCause::TimedOut => (TransactionEnd::TimedOut, "it was open for too long"),
-                    AbortCause::Operator => {
-                        (TransactionEnd::Operator, "an operator has asked for it")
-                    }
+                    AbortCause::TimedOut => (TransactionEnd::TimedOut, "it timed out"),
+                    AbortCause::Operator => (TransactionEnd::Operator, "an operator requested it"),
                     AbortCause::Fenced => {
-                        (TransactionEnd::Fenced, "another process began under its id")
+                        (TransactionEnd::Fenced, "another producer took over its transactional id")
                     }
                 };
                 coordinators.node.metrics.transactions().ended(end);

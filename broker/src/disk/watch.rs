@@ -175,9 +175,9 @@ impl DiskWatch {
                 format!("{dir} has {free} free, less than disk_reserve_bytes ({reserve})")
             } else {
                 // The last look was before it filled.
-                format!("a write to {dir} found no space left")
+                format!("a write to {dir} failed: no space left")
             };
-            let sentence = format!("{why}; produce is refused until space returns");
+            let sentence = format!("{why}; produce requests are rejected until space is freed");
             tracing::error!("{sentence}");
             self.inner.health.raise(Reason::DiskFull, sentence);
         }
@@ -188,8 +188,8 @@ impl DiskWatch {
         if self.inner.failure.set(cause.to_owned()).is_ok() {
             self.inner.state.store(DiskState::Failed as u8, Ordering::SeqCst);
             let sentence = format!(
-                "{}: {cause}; the directory takes no more writes until the disk is in order and tidemarkd \
-                 is restarted",
+                "{}: {cause}; the directory rejects writes until the disk is repaired and \
+                 tidemarkd is restarted",
                 self.inner.dir.display()
             );
             tracing::error!("{sentence}");
@@ -221,7 +221,7 @@ impl DiskWatch {
                 Some(Ok(space)) => self.observe(space),
                 Some(Err(error)) => {
                     let dir = self.inner.dir.display();
-                    tracing::warn!(%dir, %error, "cannot see how much space is left");
+                    tracing::warn!(%dir, %error, "cannot determine the free disk space");
                 }
                 None => return,
             }

@@ -67,7 +67,7 @@ async fn locate(
         0 => CoordinatorKind::Group,
         1 => CoordinatorKind::Transaction,
         _ => {
-            let message = format!("there are no coordinators of the kind {kind}");
+            let message = format!("unsupported coordinator type {kind}");
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
     };
@@ -76,7 +76,8 @@ async fn locate(
     let leader = find_coordinator(context.broker.clone(), request).await?.broker;
     let mut known = context.cluster().brokers.into_iter();
     known.find(|broker| broker.id == leader).ok_or_else(|| {
-        let message = format!("broker {leader} coordinates {key:?} and is not known here yet");
+        let message =
+            format!("broker {leader} coordinates {key:?} but is not in this broker's metadata yet");
         Failure::new(ErrorCode::NotReady, message)
     })
 }

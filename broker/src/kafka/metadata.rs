@@ -141,7 +141,7 @@ async fn create(context: &Context, name: &StrBytes) -> Result<(), Failure> {
     match create_topic(context.broker.clone(), request).await {
         Ok(_) => {
             let client_id = context.client_id.as_deref();
-            tracing::info!(topic = %name, client_id, "made a topic that a client of Kafka asked for");
+            tracing::info!(topic = %name, client_id, "auto-created a topic for a Kafka client");
             Ok(())
         }
         // Another request created it first.

@@ -37,6 +37,6 @@ pub(super) fn log(context: &Context, api: ApiKey, code: i16, reason: &dyn Displa
     if broker.refusals.add_mistake((api as i16, code), broker.clock.now()) {
         let client = broker.caller().peer_ip;
         let client_id = shown(context.client_id.as_deref().unwrap_or_default());
-        tracing::info!(%client, client_id, ?api, %reason, "refused a request of a Kafka client");
+        tracing::info!(%client, client_id, ?api, %reason, "rejected a request from a Kafka client");
     }
 }

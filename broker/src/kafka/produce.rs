@@ -45,7 +45,7 @@ pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Begun
     let (terms, topics, mut partition_data) = read(&handler.broker, &image, &request);
     let Some(acks) = acks(terms.acks) else {
         let code = ResponseError::InvalidRequiredAcks.code();
-        mistakes::log(&context, ApiKey::Produce, code, &"acks is -1, 0 or 1");
+        mistakes::log(&context, ApiKey::Produce, code, &"acks must be -1, 0 or 1");
         let refusals =
             partition_data.iter().map(|it| ProducedPartition::failed(index(it.partition), code));
         let answer = ProduceAnswer::new(header, &topics, refusals).finish(0, &[]);

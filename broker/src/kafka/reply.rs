@@ -62,11 +62,7 @@ impl Replier {
         let reply = match encoded {
             Ok(reply) => reply,
             Err(error) => {
-                tracing::error!(
-                    error,
-                    version = self.version,
-                    "a response of Kafka's cannot be encoded"
-                );
+                tracing::error!(error, version = self.version, "cannot encode a Kafka response");
                 return Reply::closing(error);
             }
         };

@@ -39,9 +39,9 @@ const LEEWAY_SECONDS: u32 = 60;
 /// Longest value from a token or a key set in a log line.
 const EXCERPT_CHARS_MAX: usize = 160;
 
-const NOT_A_TOKEN: &str = "it is no signed JSON Web Token";
-const UNKNOWN_KEY: &str = "the issuer's keys do not have the one that has signed it";
-const MISSING_CLAIM: &str = "it does not say its issuer, its audience and its end";
+const NOT_A_TOKEN: &str = "it is not a signed JSON Web Token";
+const UNKNOWN_KEY: &str = "its signing key is not among the issuer's keys";
+const MISSING_CLAIM: &str = "it lacks an issuer, audience or expiry claim";
 
 /// All trusted issuers.
 #[derive(Debug, Default)]
@@ -173,7 +173,7 @@ impl Issuers {
             Some(_) if token.claims["iss"].is_null() => return Err(MISSING_CLAIM),
             Some(_) => {}
         }
-        let issuer = self.issuer_of(token).ok_or("it is of another issuer")?;
+        let issuer = self.issuer_of(token).ok_or("it is from another issuer")?;
         let mut why = UNKNOWN_KEY;
         for key in issuer.keys.current().candidates(token.key_id()) {
             match decode::<Map<_, _>>(&token.text, &key.decoding, &issuer.validation(key)) {
@@ -244,10 +244,10 @@ impl Issuer {
             return Err("it is for another audience");
         }
         let name = claims[user_claim].as_str();
-        let name = name.ok_or("it does not have the claim with the user's name")?;
+        let name = name.ok_or("it lacks the claim that holds the user name")?;
         let user = format!("{user_prefix}{name}");
         if name.is_empty() || user.len() > PRINCIPAL_BYTES_MAX || user.contains(char::is_control) {
-            return Err("no rule can name its user");
+            return Err("its user name is not a valid ACL principal");
         }
         // The library has read the same claim, as a number of seconds.
         let seconds = claims["exp"].as_f64().unwrap_or_default();
@@ -313,12 +313,12 @@ fn is_about_key(error: &Error) -> bool {
 
 fn reason(error: &Error) -> &'static str {
     match error.kind() {
-        ErrorKind::InvalidSignature => "its signature is not one of the issuer",
+        ErrorKind::InvalidSignature => "its signature does not match the issuer's key",
         ErrorKind::ExpiredSignature => "it has expired",
-        ErrorKind::ImmatureSignature => "it is not valid yet; a clock is wrong",
+        ErrorKind::ImmatureSignature => "it is not valid yet; check for clock skew",
         ErrorKind::MissingRequiredClaim(_) | ErrorKind::InvalidClaimFormat(_) => MISSING_CLAIM,
         ErrorKind::InvalidAlgorithm | ErrorKind::UnsupportedAlgorithm => {
-            "its algorithm is not that of the issuer's key"
+            "its algorithm does not match the issuer's key"
         }
         _ => NOT_A_TOKEN,
     }

@@ -32,7 +32,9 @@ impl fmt::Debug for PasswordCheck {
 pub(super) fn read(message: &[u8], access: &Access) -> Step {
     let parts: Vec<_> = message.split(|byte| *byte == 0).collect();
     let [acts_as, user, password] = parts[..] else {
-        return malformed("PLAIN has a user and a password, each after a zero byte");
+        return malformed(
+            "a PLAIN message must contain a user name and a password, each after a NUL byte",
+        );
     };
     let Ok(user) = std::str::from_utf8(user) else {
         return malformed("the user's name is not UTF-8");

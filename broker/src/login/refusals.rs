@@ -61,7 +61,7 @@ impl Refusals {
     pub(super) fn report(&mut self) -> Option<String> {
         let kinds = std::mem::take(&mut self.unreported);
         self.is_reporting = !kinds.is_empty();
-        let mut report = "refused logins of ".to_owned();
+        let mut report = "authentication failed for ".to_owned();
         for (at, (kind, count)) in kinds.iter().enumerate() {
             let separator = if at == 0 { "" } else { "; " };
             write!(report, "{separator}{kind}").expect("a String takes all");
@@ -96,10 +96,10 @@ impl Refusals {
 /// What the operator can do about it.
 fn advice(reason: &Reason) -> Cow<'static, str> {
     match reason {
-        Reason::UnknownUser => " (`tidemark user list` shows those that there are)".into(),
-        Reason::WrongPassword => " (`tidemark user password` makes a new one)".into(),
+        Reason::UnknownUser => " (`tidemark user list` shows all users)".into(),
+        Reason::WrongPassword => " (`tidemark user password` sets a new one)".into(),
         Reason::ForAnother => " (leave the client's authorization id empty)".into(),
-        Reason::Malformed(_) => " (check which mechanism the client is set to)".into(),
+        Reason::Malformed(_) => " (check the client's `sasl.mechanism`)".into(),
         Reason::Token { claims: None, .. } => " (check where the client gets its token)".into(),
         Reason::Token { claims: Some(claims), .. } => format!(
             " (it has {claims}; compare that with `token-issuer.toml` and the issuer's keys)"
@@ -152,8 +152,8 @@ mod tests {
     fn the_log_has_each_kind_once_and_a_bounded_number_of_them() {
         let mut refusals = Refusals::default();
         assert!(refusals.add(&refused("shop"), SASL, ip("::ffff:10.0.0.1")));
-        let first = "refused logins of 10.0.0.1 as \"shop\" with SCRAM-SHA-256: the password is wrong \
-                     (`tidemark user password` makes a new one)";
+        let first = "authentication failed for 10.0.0.1 as \"shop\" with SCRAM-SHA-256: the password is wrong \
+                     (`tidemark user password` sets a new one)";
         assert_eq!(refusals.report().unwrap(), first);
         for _ in 0..1000 {
             assert!(!refusals.add(&refused("shop"), SASL, ip("10.0.0.1")));

@@ -42,7 +42,7 @@ impl Scram {
 
     pub(super) fn next(&mut self, message: &[u8], access: &Access, nonce: &str) -> Step {
         let Ok(message) = std::str::from_utf8(message) else {
-            return malformed("SCRAM's messages are UTF-8");
+            return malformed("SCRAM messages must be UTF-8");
         };
         match self.challenged.take() {
             None => self.challenge(message, access, nonce),
@@ -56,17 +56,17 @@ impl Scram {
         let (Some(binding), Some(acts_as), Some(bare)) =
             (header.next(), header.next(), header.next())
         else {
-            return malformed("SCRAM begins with `n,,`");
+            return malformed("the first SCRAM message must begin with `n,,`");
         };
         // `y`: the client knows how to bind a login to its TLS connection, and sees that the broker does not.
         if !matches!(binding, "n" | "y") {
-            return malformed("the broker binds no login to its TLS connection");
+            return malformed("SCRAM channel binding is not supported");
         }
         let mut parts = bare.split(',');
         let user = parts.next().and_then(|part| part.strip_prefix("n="));
         let theirs = parts.next().and_then(|part| part.strip_prefix("r="));
         let (Some(user), Some(theirs)) = (user, theirs.filter(|nonce| !nonce.is_empty())) else {
-            return malformed("the first message of SCRAM has a user and a nonce");
+            return malformed("the first SCRAM message must contain a user name and a nonce");
         };
         let user = unescaped(user);
         let acts_as = acts_as.strip_prefix("a=").unwrap_or(acts_as);
@@ -93,19 +93,17 @@ impl Challenged {
     fn check(self, message: &str) -> Step {
         let Self { user, found, header, nonce, exchange } = self;
         let Some((before, proof)) = message.rsplit_once(",p=") else {
-            return malformed("the second message of SCRAM ends with a proof");
+            return malformed("the final SCRAM message must end with a proof");
         };
         let Some(proof) = from_text(proof) else {
             return malformed("the proof is not Base64");
         };
         if attribute(before, 'c').and_then(from_text).as_deref() != Some(header.as_bytes()) {
-            return malformed(
-                "the second message of SCRAM does not repeat the header of the first",
-            );
+            return malformed("the final SCRAM message does not repeat the header of the first");
         }
         // librdkafka up to 2.6.0 puts its own nonce in front once more.
         if !attribute(before, 'r').is_some_and(|told| told.ends_with(&nonce)) {
-            return malformed("the nonce is not the one that the broker has sent");
+            return malformed("the nonce does not match the one that the broker sent");
         }
         let exchange = format!("{exchange},{before}");
         let is_right = found.verifier.accepts(&exchange, &proof);

@@ -109,7 +109,9 @@ impl Session {
             let is_other = |known: &Known| known.identity.name() != identity.name();
             if earlier.is_some_and(|(by, known)| by != sasl || is_other(&known)) {
                 return Err(
-                    "a connection keeps its user and its mechanism; open another one".into()
+                    "re-authentication cannot change the user or the mechanism; open a new \
+                     connection"
+                        .into(),
                 );
             }
             // The receiver is gone only with the connection.

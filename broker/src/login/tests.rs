@@ -146,7 +146,7 @@ fn a_nonce_of_another_login_is_refused() {
     let older = challenge(begun).replace("newer", NONCE);
     let (proof, _) = Client::USUAL.proof(first, &older, "secret");
     let refused = reason(login.next(proof.as_bytes(), &access, "newer"));
-    assert_eq!(refused, Reason::Malformed("the nonce is not the one that the broker has sent"));
+    assert_eq!(refused, Reason::Malformed("the nonce does not match the one that the broker sent"));
 }
 
 #[test]

@@ -30,21 +30,21 @@ impl fmt::Debug for PendingToken {
 /// Reads the only message: `n,a=USER,`, then `auth=Bearer TOKEN` and perhaps others, each between separators.
 pub(super) fn read(message: &[u8], issuers: Option<Arc<Issuers>>) -> Step {
     let Ok(message) = std::str::from_utf8(message) else {
-        return malformed("OAUTHBEARER's message is text");
+        return malformed("the OAUTHBEARER message must be UTF-8");
     };
     let mut parts = message.split(SEPARATOR);
     let acts_as = parts.next().and_then(|header| header.split(',').nth(1));
     let scheme_and_token = parts.find_map(|part| part.strip_prefix("auth="));
     let token = scheme_and_token.and_then(|value| value.split_once(' '));
     let (Some(acts_as), Some((scheme, token))) = (acts_as, token) else {
-        return malformed("OAUTHBEARER's message has a header and `auth=Bearer TOKEN`");
+        return malformed("the OAUTHBEARER message must contain a header and `auth=Bearer TOKEN`");
     };
     if !scheme.eq_ignore_ascii_case("bearer") {
-        return malformed("the token is not one for its bearer");
+        return malformed("the token is not a bearer token");
     }
     // The files may have gone since the client has chosen this mechanism.
     let Some(issuers) = issuers else {
-        return refuse(None, Reason::Token { why: "no issuer is trusted", claims: None });
+        return refuse(None, Reason::Token { why: "no token issuer is configured", claims: None });
     };
     let (text, acts_as) = (token.trim(), acts_as.strip_prefix("a=").unwrap_or(acts_as));
     let token = Token::parse(text);

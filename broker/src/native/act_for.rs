@@ -44,7 +44,8 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame) -> Begun {
 fn user(broker: &Guarded, frame: &Frame) -> Result<(Identity, IpAddr), Failure> {
     // No ACL grants this, and it does not depend on whether ACLs are enforced.
     if !matches!(broker.caller().identity, Identity::Administrator | Identity::Node(_)) {
-        let message = "only a connection with the cluster's certificate may act for a user, once";
+        let message =
+            "only a connection with the cluster's certificate may act for a user, and only once";
         return Err(Failure::new(ErrorCode::NotAuthorized, message));
     }
     let request: ActForRequest = frame.message().map_err(|error| invalid_header(&error))?;
@@ -53,7 +54,7 @@ fn user(broker: &Guarded, frame: &Frame) -> Result<(Identity, IpAddr), Failure> 
         request.address.parse().map_err(|_| invalid("`address` is not an IP address"))?;
     let name = request.user.as_str();
     if ["", ANY, ANONYMOUS].contains(&name) || name.len() > NAME_BYTES_MAX {
-        return Err(invalid("`user` is not the name of a user"));
+        return Err(invalid("`user` is not a valid user name"));
     }
     // A user that this node has not heard of yet would be refused for good.
     broker.require_current()?;

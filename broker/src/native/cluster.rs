@@ -27,7 +27,7 @@ pub(super) fn quorum_message(handler: &NativeHandler, frame: &Frame) -> Begun {
                 frame.payload.clone(),
             );
         }
-        Err(error) => tracing::warn!(%error, "a message of the quorum cannot be decoded"),
+        Err(error) => tracing::warn!(%error, "cannot decode a quorum message"),
     }
     Begun::Silent
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GreetError {
     /// The first bytes belong to neither protocol.
-    #[error("neither a client of Tidemark nor of Kafka: the connection began with {first_bytes:?}")]
+    #[error("neither a Tidemark nor a Kafka client: the connection began with {first_bytes:?}")]
     OtherProtocol { first_bytes: String },
     #[error("the connection ended after {received} of the {PREFACE_BYTES} bytes of its preface")]
     CutShort { received: usize },
@@ -19,11 +19,11 @@ pub(crate) enum GreetError {
     #[error("{0}")]
     Preface(String),
     #[error(
-        "the client speaks TLS, and this broker has no certificates; set `security_dir`, or have the client connect without \
-         TLS"
+        "the client uses TLS, but this broker has no certificate; set `security_dir`, or disable \
+         TLS in the client"
     )]
     TlsIsOff,
-    #[error("no secure connection: {}", tidemark_tls::explain(.0))]
+    #[error("TLS handshake failed: {}", tidemark_tls::explain(.0))]
     Handshake(io::Error),
     #[error(transparent)]
     Io(#[from] io::Error),

@@ -30,7 +30,7 @@ pub(super) fn authenticate(
     let image = handler.broker.image();
     if image.access().users.is_empty() {
         let message =
-            "this cluster has no users: connect without a login, or create the user first";
+            "this cluster has no users: connect without credentials, or create the user first";
         return replier.refuse(&refused(message.to_owned()));
     }
     let held_bytes = frame.wire_bytes();

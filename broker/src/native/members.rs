@@ -38,10 +38,11 @@ pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Begun {
             let (node, client) = (request.node, handler.broker.caller().peer_ip);
             tracing::info!(
                 node, %client, cluster = request.cluster_id,
-                "a node of another cluster connects to this one; look for this broker's address in its `controllers`"
+                "a node of another cluster is connecting to this one; check its `controllers` \
+                 setting for this broker's address"
             );
         }
-        Err(error) => tracing::warn!(%error, "the introduction of a node cannot be decoded"),
+        Err(error) => tracing::warn!(%error, "cannot decode a node's handshake"),
     }
     Begun::Silent
 }
@@ -65,8 +66,8 @@ pub(super) fn refuse_others(
         let named = sender(api, frame).filter(|named| *named != certified)?;
         let client = handler.broker.caller().peer_ip;
         let message = format!(
-            "the certificate at {client} is that of node {certified}, and {} came from node {named}: give each node a \
-             `node_id` and a `data_dir` of its own",
+            "the certificate at {client} belongs to node {certified}, but {} came from node \
+             {named}: give each node its own `node_id` and `data_dir`",
             api.name()
         );
         tracing::warn!("{message}");
@@ -80,11 +81,11 @@ pub(super) fn refuse_others(
         return Some(Begun::Reply { held_bytes: 0, pending });
     }
     let cure = if handler.broker.demands_certificates() {
-        "they need its `cluster.pem`: set `security_dir` on the node that asked"
+        "they need its `cluster.pem`: set `security_dir` on the requesting node"
     } else if handler.is_introduced || may_be_of_first_release(&handler.broker, api, frame) {
         return None;
     } else {
-        "the client has not introduced itself as one; what clients may ask for is in the protocol's document"
+        "the client did not identify itself as a node; docs/protocol.md lists the client APIs"
     };
     // Administrators end transactions that no coordinator knows any more.
     if api == Api::WriteMarkers
@@ -93,7 +94,7 @@ pub(super) fn refuse_others(
     {
         return None;
     }
-    refuse(format!("only nodes of this cluster may ask for {}, and {cure}", api.name()))
+    refuse(format!("only nodes of this cluster may send {}, and {cure}", api.name()))
 }
 
 /// The node that a request says it is from. One that cannot be decoded is refused where it is carried out.

@@ -45,7 +45,7 @@ impl Replier {
             Ok(head) => Reply::new(head, payload),
             Err(error) => {
                 let message =
-                    format!("the answer does not fit into a frame: {error}; ask for less");
+                    format!("the response does not fit in a frame: {error}; request less data");
                 let failure = Failure::new(ErrorCode::TooLarge, message);
                 self.count_failure(&failure);
                 encode_failure(api, correlation, &failure)

@@ -126,11 +126,11 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Ins
 
 fn may_begin(subscriptions: &Subscriptions, correlation: u32) -> Result<(), Failure> {
     if subscriptions.active.contains_key(&correlation) {
-        let message = format!("correlation {correlation} names a subscription that has not ended");
+        let message = format!("correlation id {correlation} is in use by an active subscription");
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     if subscriptions.active.len() >= SUBSCRIPTIONS_MAX {
-        let message = format!("a connection has at most {SUBSCRIPTIONS_MAX} subscriptions");
+        let message = format!("a connection can have at most {SUBSCRIPTIONS_MAX} subscriptions");
         return Err(Failure::new(ErrorCode::Overloaded, message));
     }
     Ok(())

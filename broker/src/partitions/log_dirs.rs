@@ -60,7 +60,7 @@ impl LogDirs {
             Err(OpenError::Foreign { found, .. }) if stray == Stray::MoveAside => {
                 // The metadata has no such partition any more, or it would have been opened here.
                 // Its deletion was interrupted.
-                tracing::warn!(dir = %dir.display(), %found, "another partition's directory is in the way");
+                tracing::warn!(dir = %dir.display(), %found, "another partition's directory occupies this path");
                 self.orphans.move_aside(&dir, now_ms)?;
                 open()?
             }
@@ -81,7 +81,7 @@ impl LogDirs {
         }
         let quarantined = log.reader().quarantined();
         if !quarantined.is_empty() {
-            tracing::warn!(dir = %dir.display(), ?quarantined, "offsets with damaged data are not served");
+            tracing::warn!(dir = %dir.display(), ?quarantined, "offsets with corrupt data are not served");
         }
         flush_recovered(&mut log);
         let producers = Producers::load(&log)?;
@@ -99,7 +99,7 @@ impl LogDirs {
         let forgotten = data_dir.forget_checkpoints(logs);
         if let Err(error) = &forgotten {
             // Nothing is lost: at worst a new log in that place counts as damaged after a crash.
-            tracing::warn!(%error, "the checkpoint file speaks of logs that are deleted");
+            tracing::warn!(%error, "the checkpoint file lists deleted logs");
         }
         forgotten.is_ok()
     }
@@ -127,7 +127,7 @@ impl LogDirs {
             }
             Ok(_another) => {}
             Err(error) => {
-                tracing::warn!(dir = %dir.display(), %error, "kept a directory that does not say which partition it belongs to");
+                tracing::warn!(dir = %dir.display(), %error, "kept a directory that does not identify its partition");
             }
         }
         Ok(())
@@ -146,7 +146,7 @@ impl LogDirs {
         if was_flushed || self.is_free(dir)? || !is_unowned_log_dir(self.disk(), dir)? {
             return Ok(());
         }
-        tracing::warn!(dir = %dir.display(), "a directory does not say whose it is, and was never flushed");
+        tracing::warn!(dir = %dir.display(), "a directory does not identify its partition, and was never flushed");
         Ok(self.orphans.move_aside(dir, now_ms)?)
     }
 
@@ -185,7 +185,7 @@ fn flush_recovered(log: &mut Log) {
             Ok(done) => log.finish_flush(done),
             Err(error) => {
                 // The log opens anyway. Its shard flushes again, and handles the failure.
-                tracing::warn!(dir = %log.dir().display(), %error, "a recovered log is not flushed");
+                tracing::warn!(dir = %log.dir().display(), %error, "cannot flush a recovered log");
                 return;
             }
         }

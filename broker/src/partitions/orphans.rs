@@ -68,7 +68,7 @@ impl OrphanedLogs {
         self.disk.rename(path, &aside)?;
         tracing::warn!(
             dir = %path.display(), aside = %aside.display(),
-            "a directory without a partition was moved aside; it is deleted in a day"
+            "moved an orphaned partition directory aside; it will be deleted in a day"
         );
         // If a power loss undoes the move, the next start repeats it.
         self.disk.sync_dir(&self.dir)
@@ -84,7 +84,7 @@ impl OrphanedLogs {
             let since_ms = entry.name.rsplit_once('-').and_then(|(_, ms)| ms.parse::<u64>().ok());
             if since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= KEPT_MS) {
                 delete_log_dir(&self.disk, &self.dir.join(&entry.name))?;
-                tracing::info!(name = entry.name, "deleted what was left behind");
+                tracing::info!(name = entry.name, "deleted an orphaned directory");
             }
         }
         Ok(())

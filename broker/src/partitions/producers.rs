@@ -126,8 +126,10 @@ impl Producers {
                     (offset, self.stored_end) = (end_offset, end_offset);
                     self.summary_bytes = content.len() as u64;
                 }
-                Ok(_) => tracing::warn!(?log, "a summary goes further than it says"),
-                Err(error) => tracing::warn!(?log, %error, "a summary cannot be used"),
+                Ok(_) => {
+                    tracing::warn!(?log, "a producer state snapshot extends past its stated offset")
+                }
+                Err(error) => tracing::warn!(?log, %error, "cannot use a producer state snapshot"),
             }
         }
         self.bytes_since = 0;
@@ -364,7 +366,10 @@ impl Producers {
         }
         let ready = self.prepared.take_if(|prepared| prepared.end_offset <= committed)?;
         if ready.content.len() > SUMMARY_BYTES_MAX {
-            tracing::warn!(?log, "too many producers for a summary: a restart reads more");
+            tracing::warn!(
+                ?log,
+                "too many producers for a state snapshot; recovery will read more of the log"
+            );
             return None;
         }
         self.stored_end = ready.end_offset;
@@ -405,20 +410,23 @@ fn content(batch: &Batch) -> Content {
 fn refusal(code: ErrorCode, id: TopicPartition) -> Failure {
     let why = match code {
         ErrorCode::OutOfOrderSequence => {
-            "the batch does not follow the last one of its producer: one in between is missing, or has failed"
+            "out-of-order sequence number: an earlier batch from this producer is missing or \
+             failed"
         }
-        ErrorCode::InvalidProducerEpoch => "its producer has gone on in a later epoch",
+        ErrorCode::InvalidProducerEpoch => "the producer was fenced by a newer epoch",
         ErrorCode::InvalidRequest => {
-            "some of the batches are there already and some are not, or not one behind the other; send them one by one"
+            "only some of the batches are duplicates, or the duplicates are not contiguous; send \
+             them one at a time"
         }
         ErrorCode::InvalidTransactionState => {
-            "its producer has a transaction open here, which the batch is not part of"
+            "the producer has an open transaction in this partition, and the batch is not part \
+             of it"
         }
-        ErrorCode::TransactionCoordinatorFenced => "a later coordinator has spoken",
+        ErrorCode::TransactionCoordinatorFenced => "fenced by a newer coordinator epoch",
         ErrorCode::TransactionUnverified => {
-            "the partition is not known to belong to the transaction of the batch"
+            "the partition has not been verified as part of the batch's transaction"
         }
-        _ => "its producer's numbers cannot be right",
+        _ => "invalid producer id, epoch or sequence number",
     };
     Failure::new(code, format!("{id}: {why}; nothing was appended"))
 }

@@ -25,16 +25,15 @@ fn advice(setting: &str, error: &io::Error) -> String {
     let flag = flag_name(setting);
     match error.kind() {
         io::ErrorKind::AddrInUse => format!(
-            "another process listens there, perhaps another tidemarkd; stop it, or choose another port with \
-             --{flag} HOST:PORT"
+            "the address is in use, perhaps by another tidemarkd; stop that process, or choose \
+             another port with --{flag} HOST:PORT"
         ),
         io::ErrorKind::AddrNotAvailable => {
-            format!(
-                "this machine has no such address; choose one that it has with --{flag} HOST:PORT"
-            )
+            format!("this machine has no such address; choose a local one with --{flag} HOST:PORT")
         }
         io::ErrorKind::PermissionDenied => format!(
-            "permission denied; ports below 1024 need a privilege, choose another with --{flag} HOST:PORT"
+            "permission denied; ports below 1024 need CAP_NET_BIND_SERVICE, so choose another \
+             with --{flag} HOST:PORT"
         ),
         _ => format!("{error}; check --{flag} HOST:PORT"),
     }

@@ -11,7 +11,7 @@ use crate::config::value::{Kind, LogFormat, LogLevel};
 pub enum LoggingError {
     #[error("TIDEMARK_LOG is not a list of filters such as `info,tidemark_storage=debug`: {0}")]
     Filter(#[from] tracing_subscriber::filter::ParseError),
-    #[error("logging was set up already")]
+    #[error("logging is already initialized")]
     Twice(#[from] tracing_subscriber::util::TryInitError),
 }
 

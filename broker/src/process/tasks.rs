@@ -94,7 +94,8 @@ impl BlockingWork {
             return Some(work());
         }
         let done = tokio::task::spawn_blocking(work).await;
-        done.inspect_err(|error| tracing::error!(%error, work = name, "work did not end")).ok()
+        done.inspect_err(|error| tracing::error!(%error, work = name, "a blocking task failed"))
+            .ok()
     }
 }
 

@@ -44,7 +44,7 @@ async fn send(node: &Node, changes: Vec<(TopicPartition, IsrChange)>) {
         Ok(committed) => match committed.answer {
             Answer::PartitionsAltered(outcomes) => outcomes,
             other => {
-                tracing::error!(answer = ?other, "changes of in-sync sets were answered otherwise");
+                tracing::error!(answer = ?other, "unexpected response to an ISR change");
                 return;
             }
         },

@@ -122,7 +122,7 @@ pub(crate) async fn join(
     let membership = shutdown.or_stop(joining).await;
     tasks.shutdown().start();
     if let Err(error) = tasks.finished(config.shutdown_timeout).await {
-        tracing::warn!(%error, "some connections did not end in time; continuing");
+        tracing::warn!(%error, "some connections did not close in time; continuing");
     }
     membership
 }
@@ -145,7 +145,7 @@ async fn ask_around(
             Err(why) => {
                 // Logged once, not ten times a second for as long as it lasts.
                 if why != said {
-                    tracing::info!("this node belongs to no cluster yet: {why}");
+                    tracing::info!("this node has not joined a cluster yet: {why}");
                     said.clone_from(&why);
                 }
                 health.raise(Reason::Joining, why);
@@ -198,7 +198,7 @@ fn conclude(
         ));
     }
     if !newcomer.controllers.contains_key(&newcomer.me.node) {
-        return Err("waiting for the controllers to begin".to_owned());
+        return Err("waiting for the controllers to form a quorum".to_owned());
     }
     let mut members: BTreeMap<NodeId, (DirectoryId, &str)> =
         begun.map(|answer| (answer.node, (answer.directory, answer.cluster_id.as_str()))).collect();

@@ -173,7 +173,7 @@ fn respond(status: StatusCode, body: &Value) -> Response {
 }
 
 async fn not_found(uri: Uri) -> Response {
-    let message = format!("nothing at {}; `GET /` lists what there is\n", uri.path());
+    let message = format!("not found: {}; `GET /` lists the endpoints\n", uri.path());
     (StatusCode::NOT_FOUND, message).into_response()
 }
 

@@ -92,7 +92,7 @@ pub(super) async fn join(
             }
             prepare_controller(&dir, me, &identity)?;
         }
-        tracing::info!(cluster_id, "this node belongs to a cluster now");
+        tracing::info!(cluster_id, "this node joined a cluster");
         Ok(dir.open(DataDirIdentity { cluster_id, ..identity })?)
     };
     let opened = tokio::task::spawn_blocking(open).await.map_err(io::Error::other)??;

@@ -52,7 +52,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Listens on `address` (`host:port`), on the first usable address of that name.
 pub(crate) async fn bind(address: &str) -> io::Result<TcpListener> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
     for address in lookup_host(address).await? {
         match bind_one(address) {
             Ok(listener) => return Ok(listener),
@@ -194,7 +194,7 @@ async fn serve(
         Some(Ok(Ok(greeted))) => greeted,
         Some(Ok(Err(error))) => return refuse(&broker, peer, &error),
         Some(Err(_elapsed)) => {
-            tracing::info!(%peer, "connection closed: it did not say what protocol it speaks");
+            tracing::info!(%peer, "connection closed: the client sent no protocol preface");
             return connections.rejected(Rejection::Preface);
         }
     };

@@ -21,8 +21,8 @@ pub(crate) async fn change_access(
     if request.enforced == Some(true)
         && !broker.caller().may(image.access(), Operation::Alter, CLUSTER)
     {
-        let message = "this would lock you out: log in as a user that may alter the cluster, or with the cluster's \
-                       `security_dir` as its administrator";
+        let message = "this would lock you out: authenticate as a user that may alter the cluster, or as \
+             the administrator with the cluster's `security_dir`";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     let timeout_ms = request.timeout_ms;

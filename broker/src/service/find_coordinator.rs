@@ -51,7 +51,8 @@ pub(crate) async fn known_coordinator(
     let image = broker.image();
     let not_ready = |message: String| Failure::new(ErrorCode::NotReady, message);
     let topic = image.topic_by_id(topic_id);
-    let topic = topic.ok_or_else(|| not_ready(format!("{name} is not known here yet")))?;
+    let topic =
+        topic.ok_or_else(|| not_ready(format!("{name} is not in this broker's metadata yet")))?;
     let partition = partition_of(topic, &request.key);
     let state = topic.partition(partition).expect("it was taken modulo their number");
     let leader = state.leader;

@@ -34,7 +34,7 @@ pub(super) fn partition_of_group(
 
 fn partition_in(image: &Image, group: &str) -> Result<PartitionIndex, Failure> {
     let topic = image.topic(GROUPS).ok_or_else(|| {
-        let message = "there are no groups in this cluster yet: look the coordinator up first";
+        let message = "there are no groups in this cluster yet: find the coordinator first";
         Failure::new(ErrorCode::NotCoordinator, message)
     })?;
     Ok(partition_of(topic, group))
@@ -69,15 +69,16 @@ async fn within<T>(
     answer: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     tokio::time::timeout(timeout(timeout_ms), answer).await.unwrap_or_else(|_elapsed| {
-        let message = format!("not committed within {timeout_ms} ms; it may still happen");
+        let message =
+            format!("not committed within {timeout_ms} ms; the request may still take effect");
         Err(Failure::new(ErrorCode::Timeout, message))
     })
 }
 
 /// The coordinator answered with the answer to another request, which is a bug.
 pub(super) fn wrong_answer(answer: &GroupResponse) -> Failure {
-    tracing::error!(?answer, "a group coordinator answered something else");
-    Failure::new(ErrorCode::Internal, "the coordinator answered something else")
+    tracing::error!(?answer, "unexpected response from a group coordinator");
+    Failure::new(ErrorCode::Internal, "unexpected response from the coordinator")
 }
 
 pub(super) fn committer(member: Option<GroupMember>) -> Committer {
@@ -111,16 +112,16 @@ pub(super) fn in_words(
 fn explain(code: ErrorCode, id: TopicPartition) -> Failure {
     let why = match code {
         ErrorCode::UnknownTopicOrPartition => "there is no such partition",
-        ErrorCode::NotAssigned => "the member does not hold it: another may be reading it now",
+        ErrorCode::NotAssigned => {
+            "it is not assigned to this member; another member may be consuming it"
+        }
         ErrorCode::StaleMemberEpoch => {
-            "the member's epoch is an older one; a heartbeat tells the present one"
+            "the member epoch is stale; a heartbeat returns the current one"
         }
-        ErrorCode::OffsetMetadataTooLarge => {
-            "the metadata beside the offset is longer than 4096 bytes"
-        }
-        ErrorCode::GroupFull => "the group has as many committed offsets as it takes",
-        ErrorCode::GroupNotEmpty => "members of the group read it: stop them first",
-        ErrorCode::UnstableOffset => "a transaction with an offset for it has not ended yet",
+        ErrorCode::OffsetMetadataTooLarge => "the offset metadata is longer than 4096 bytes",
+        ErrorCode::GroupFull => "the group has reached its limit of committed offsets",
+        ErrorCode::GroupNotEmpty => "members of the group are subscribed to it: stop them first",
+        ErrorCode::UnstableOffset => "an open transaction has a pending offset for it",
         _ => "refused",
     };
     Failure::new(code, format!("{id}: {why}"))

@@ -134,9 +134,9 @@ impl Guarded {
             let why = self.caller().refusal_for_log(operation, resource);
             let client = self.caller().peer_ip;
             if enforced {
-                tracing::info!(%client, "refused: {why}");
+                tracing::info!(%client, "authorization denied: {why}");
             } else {
-                tracing::info!(%client, "would be refused if rules were enforced: {why}");
+                tracing::info!(%client, "would be denied if ACLs were enforced: {why}");
             }
         }
     }

@@ -27,7 +27,7 @@ pub(crate) async fn init_producer_id(
     let taken =
         tokio::time::timeout(wait, broker.coordinators.producer_ids.take(&broker, wait)).await;
     let producer_id = taken.unwrap_or_else(|_elapsed| {
-        let message = "the controller has not handed out producer ids in time";
+        let message = "timed out waiting for the controller to allocate producer ids";
         Err(Failure::new(ErrorCode::Timeout, message))
     })?;
     Ok(InitProducerIdResponse { producer: ProducerIdentity { producer_id, epoch: 0 } })

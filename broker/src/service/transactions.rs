@@ -68,8 +68,7 @@ pub(crate) async fn end(
 fn partition_of_id(broker: &Broker, id: &str) -> Result<PartitionIndex, Failure> {
     let image = broker.image();
     let topic = image.topic(TRANSACTIONS).ok_or_else(|| {
-        let message =
-            "there are no transactions in this cluster yet: look the coordinator up first";
+        let message = "there are no transactions in this cluster yet: find the coordinator first";
         Failure::new(ErrorCode::NotCoordinator, message)
     })?;
     Ok(partition_of(topic, id))
@@ -97,13 +96,14 @@ async fn ask_for_nodes(
     let partition = partition_of_id(broker, id)?;
     let asked = broker.coordinators.transactions.ask(partition, request);
     tokio::time::timeout(timeout(timeout_ms), asked).await.unwrap_or_else(|_elapsed| {
-        let message = format!("not committed within {timeout_ms} ms; it may still happen");
+        let message =
+            format!("not committed within {timeout_ms} ms; the request may still take effect");
         Err(Failure::new(ErrorCode::Timeout, message))
     })
 }
 
 /// The coordinator answered with the answer to another request, which is a bug.
 fn wrong_answer(answer: &TransactionResponse) -> Failure {
-    tracing::error!(?answer, "a transaction coordinator answered something else");
-    Failure::new(ErrorCode::Internal, "the coordinator answered something else")
+    tracing::error!(?answer, "unexpected response from a transaction coordinator");
+    Failure::new(ErrorCode::Internal, "unexpected response from the coordinator")
 }

@@ -82,7 +82,7 @@ impl Enforcement {
         let written = spawn_blocking(write).await.expect("writing a file does not panic");
         if let Err(error) = written {
             // For example because the disk is full. It counts for this process all the same.
-            tracing::warn!(%error, "cannot remember whether all nodes need certificates");
+            tracing::warn!(%error, "cannot store whether all nodes require certificates");
         }
     }
 }

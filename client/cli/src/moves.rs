@@ -433,7 +433,7 @@ mod tests {
         assert_eq!((status, exit), (Status::Moved, Exit::Success));
         let (status, exit, text) = ended(&[1, 2], 1);
         assert_eq!((status, exit), (Status::Cancelled, Exit::Error));
-        assert!(text.contains("cancelled or replaced") && text.ends_with("on 1,2\n"), "{text}");
+        assert!(text.contains("cancelled or replaced") && text.ends_with("to 1,2\n"), "{text}");
         let (status, exit, text) = ended(&[], 0);
         assert_eq!((status, exit), (Status::Cancelled, Exit::Error));
         assert!(text.ends_with("orders/0: the topic has been deleted\n"), "{text}");

@@ -63,7 +63,10 @@ impl IntoResponse for Failure {
 /// Turns a value into a JSON answer.
 pub(crate) fn answer(value: &impl Serialize) -> Answer {
     let body = serde_json::to_vec(value).map_err(|error| {
-        Failure::new(StatusCode::INTERNAL_SERVER_ERROR, format!("no JSON for this: {error}"))
+        Failure::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("cannot encode the response as JSON: {error}"),
+        )
     })?;
     Ok((HEADERS, body).into_response())
 }

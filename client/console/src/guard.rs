@@ -28,8 +28,8 @@ pub(crate) async fn check(
     let headers = request.headers();
     let is_change = request.method() != Method::GET && request.method() != Method::HEAD;
     if request.extensions().get::<User>().is_none() && !is_own_host(headers, &console.hosts) {
-        let message = "unknown host name, refused to prevent DNS rebinding: add it to the broker's \
-                       setting `console_hosts`, or open the console by its IP address";
+        let message = "unknown host name, rejected to prevent DNS rebinding: add it to the broker's \
+             setting `console_hosts`, or open the console by its IP address";
         return Failure::new(StatusCode::FORBIDDEN, message).into_response();
     }
     if is_change && !headers.contains_key(OWN_HEADER) {

@@ -46,7 +46,7 @@ fn parse_cursor(text: &str) -> Result<Cursor, Failure> {
     };
     let all = text.split(',').filter(|one| !one.is_empty()).map(parse);
     all.collect::<Option<_>>()
-        .ok_or_else(|| Failure::bad_request(format!("`{text}` is no cursor of this page")))
+        .ok_or_else(|| Failure::bad_request(format!("`{text}` is not a valid cursor")))
 }
 
 fn write_cursor(cursor: &Cursor) -> String {

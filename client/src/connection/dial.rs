@@ -52,7 +52,7 @@ async fn race(
     address: &Arc<str>,
     security: &Security,
 ) -> Result<Stream, ConnectError> {
-    let nowhere = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let nowhere = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
     let mut last = ConnectError::Refused { address: address.clone(), source: nowhere.into() };
     let mut candidates = candidates.into_iter();
     let mut dialing = FuturesUnordered::new();

@@ -138,8 +138,10 @@ impl Pending {
         if expected != Some(frame.correlation) {
             let answered = frame.correlation;
             return Err(match expected {
-                Some(expected) => format!("it answered request {answered} instead of {expected}"),
-                None => format!("it answered request {answered} while none was pending"),
+                Some(expected) => {
+                    format!("it responded to request {answered} instead of {expected}")
+                }
+                None => format!("it responded to request {answered} while none was pending"),
             });
         }
         let request = state.requests.pop_front();

@@ -205,8 +205,7 @@ fn result_of(commit: &Commit, outcomes: &Outcomes) -> Result<(), GroupError> {
                 return Err(GroupError::CommitRefused { failure: failure.clone() });
             }
             None => {
-                let failure =
-                    Failure::new(ErrorCode::Internal, "the answer leaves a partition out");
+                let failure = Failure::new(ErrorCode::Internal, "the response omits a partition");
                 return Err(GroupError::CommitRefused { failure });
             }
         }

@@ -81,9 +81,7 @@ impl fmt::Display for Loss {
             Self::MissedProcessingDeadline => {
                 out.write_str("the program did not poll within max_poll_interval")
             }
-            Self::SessionEnded => {
-                out.write_str("no heartbeat was answered within the session timeout")
-            }
+            Self::SessionEnded => out.write_str("no heartbeat response within the session timeout"),
             Self::Removed(why) => out.write_str(why),
         }
     }
@@ -159,7 +157,7 @@ impl Member {
             match self.run_session(&mut session).await {
                 End::Closed => return self.leave(&session, false).await,
                 End::Failed(error) => {
-                    tracing::warn!(group = self.config.group, %error, "cannot be a member of the group");
+                    tracing::warn!(group = self.config.group, %error, "cannot join the group");
                     self.publish(|membership| membership.state = MemberState::Failed(error));
                     return;
                 }
@@ -262,7 +260,7 @@ impl Member {
         if failure.code == ErrorCode::UnreleasedInstance
             && self.membership.borrow().place_taken.is_none()
         {
-            tracing::warn!(group = self.config.group, %failure, "waiting for another member with this instance name to leave");
+            tracing::warn!(group = self.config.group, %failure, "waiting for another member with this instance id to leave");
             self.publish(|membership| {
                 membership.place_taken = Some(failure.message.as_str().into());
             });

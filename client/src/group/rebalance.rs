@@ -96,10 +96,12 @@ impl GroupConsumer {
         let committing = self.send_commit(offsets);
         match tokio::time::timeout(LAST_COMMIT_TIMEOUT, committing).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "revoked partitions were not committed"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "the offsets of revoked partitions were not committed")
+            }
             Err(_elapsed) => {
                 tracing::warn!(
-                    "revoked partitions were given up before their commit was confirmed"
+                    "revoked partitions were released before their commit was confirmed"
                 );
                 self.generation.end();
             }

@@ -33,8 +33,9 @@ pub(super) async fn problem(admin: &Admin, metadata: &MetadataResponse) -> Optio
     let stuck: Vec<_> = suspects.iter().filter(is_stuck).collect();
     let first = stuck.first()?;
     Some(format!(
-        "{} refusing records with acks=all, because all replicas in sync are damaged: {}; \
-         copy the files on each broker, then keep one replica, as with `tidemark partition move {first} --to {}`",
+        "{} rejecting writes with acks=all, because all in-sync replicas are corrupt: {}; back \
+         up the files on each broker, then keep one replica, as with `tidemark partition move \
+         {first} --to {}`",
         quantity::counted(stuck.len() as u64, "partition"),
         placement::named(&stuck),
         first.metadata.isr[0],

@@ -138,7 +138,7 @@ fn not_written(error: RequestError) -> RequestError {
     if !error.is_indeterminate() {
         return error;
     }
-    let message = format!("the producer has no identity yet: {error}");
+    let message = format!("the producer has no producer id yet: {error}");
     RequestError::Refused(Failure::new(ErrorCode::NotReady, message))
 }
 

@@ -379,7 +379,7 @@ impl Drop for Sender {
             let unanswered = |sent| {
                 let source = RequestError::ConnectionLost {
                     address: "the broker".into(),
-                    reason: "the producer was dropped before the answer".into(),
+                    reason: "the producer was dropped before the response arrived".into(),
                     sent,
                 };
                 let topic = topic.clone();

@@ -488,8 +488,8 @@ impl TransactionalProducer {
     }
 }
 
-const UNSETTLED: &str = "an earlier request with offsets of these partitions got no answer and could \
-                         still overwrite later offsets: abort the transaction";
+const UNSETTLED: &str = "an earlier request with offsets of these partitions got no response and could still \
+     overwrite later offsets: abort the transaction";
 const MUST_ABORT: &str = "part of the transaction has failed: abort it";
 
 /// Requests an identity from the coordinator. `expected`: the one that the producer had before.

@@ -34,7 +34,7 @@ async fn health_names_all_silent_brokers_within_one_timeout() {
     let problems = admin.health().await.unwrap().problems.join("\n");
     assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     for id in 2..=4 {
-        assert!(problems.contains(&format!("broker {id} does not answer")), "{problems}");
+        assert!(problems.contains(&format!("broker {id} is not responding")), "{problems}");
     }
 }
 

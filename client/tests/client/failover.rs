@@ -217,7 +217,7 @@ async fn the_obstacle_and_the_error_name_what_delays_a_record() {
     }
     let (_, obstacle) = producer.obstacle().unwrap();
     assert!(
-        obstacle.is_indeterminate() && obstacle.to_string().contains("not answer"),
+        obstacle.is_indeterminate() && obstacle.to_string().contains("not respond"),
         "{obstacle}"
     );
     let error = delivery.await.unwrap_err();

@@ -35,12 +35,13 @@ pub enum AuthorityError {
     NoCertificate,
     #[error("it contains more than {PARTS_MAX} keys or certificates")]
     TooLong,
-    #[error("it is no valid PEM text: {0}")]
+    #[error("it is not valid PEM: {0}")]
     Pem(String),
-    #[error("its first key and its first certificate do not belong together")]
+    #[error("its first key does not match its first certificate")]
     Mismatch,
     #[error(
-        "its certificate was not made by Tidemark; put your own certificate for clients into `tls.crt`"
+        "its certificate was not issued by Tidemark; put your own certificate for clients into \
+         `tls.crt`"
     )]
     Foreign,
     #[error("its key or certificate cannot be used: {0}")]
@@ -62,8 +63,9 @@ impl Authority {
         let certificate = params(&key, now).self_signed(&key).map_err(|error| unusable(&error))?;
         let (key, certificate) = (key.serialize_pem(), certificate.pem());
         Ok(format!(
-            "The key of a Tidemark cluster: with it one is a node or the administrator. Keep it secret.\n\n{key}\n\
-             The certificate, which clients trust. It is no secret.\n\n{certificate}"
+            "CA private key of a Tidemark cluster. Anyone with this key can act as a node or the \
+             administrator. Keep it secret.\n\n{key}\nCA certificate, which clients trust. It is \
+             not secret.\n\n{certificate}"
         ))
     }
 

@@ -101,7 +101,7 @@ pub fn own_server(
     let shown = CertifiedKey::new(chain, signing_key(key)?);
     shown.keys_match().map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {
-            TrustError::Unusable("its first certificate is not for this private key".to_owned())
+            TrustError::Unusable("its first certificate does not match this private key".to_owned())
         }
         error => TrustError::Unusable(error.to_string()),
     })?;
@@ -114,7 +114,8 @@ pub(crate) fn signing_key(text: &[u8]) -> Result<Arc<dyn SigningKey>, TrustError
     let key = key.map_err(|error| TrustError::Unusable(error.to_string()))?;
     provider().key_provider.load_private_key(key).map_err(|_| {
         TrustError::Unusable(format!(
-            "the private key is corrupt or of an unsupported type; supported are {KEY_TYPES} (RSA up to 4096 bits)"
+            "the private key is corrupt or of an unsupported type; supported types: {KEY_TYPES} \
+             (RSA up to 4096 bits)"
         ))
     })
 }

@@ -36,15 +36,16 @@ const OTHERS: u32 = 0o007;
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     #[error(
-        "{} is missing; `tidemark cluster secure {}` makes it: do so once, and copy the file to each node of the cluster",
+        "{} is missing; create it once with `tidemark cluster secure {}`, and copy it to every \
+         node of the cluster",
         dir.join(AUTHORITY_FILE).display(), dir.display()
     )]
     Missing { dir: PathBuf },
-    #[error("{} is there already; a new one would cut off each node and client that uses it", path.display())]
+    #[error("{} already exists; replacing it would disconnect every node and client that uses it", path.display())]
     Exists { path: PathBuf },
     #[error(
-        "each user of this machine can read {}, and who has this file is the administrator of the cluster; \
-         `chmod 600` it",
+        "{} is world-readable, and anyone with this file has administrator access to the \
+         cluster; `chmod 600` it",
         path.display()
     )]
     Open { path: PathBuf },
@@ -56,7 +57,8 @@ pub enum DirectoryError {
     Authority { path: PathBuf, source: AuthorityError },
     #[error("cannot use {}: {source}", path.display())]
     Own { path: PathBuf, source: TrustError },
-    #[error("{} is there, and {TOKEN_KEYS_FILE} beside it is missing: it has the issuer's public keys", path.display())]
+    #[error("{} exists, but {TOKEN_KEYS_FILE}, which holds the issuer's public keys, is missing from \
+         the same directory", path.display())]
     NoTokenKeys { path: PathBuf },
     #[error("cannot use {}: {why}", path.display())]
     Tokens { path: PathBuf, why: String },

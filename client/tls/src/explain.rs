@@ -13,7 +13,9 @@ pub fn explain(error: &io::Error) -> String {
     let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
         return match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
-                "the other side ended the connection at the first message of TLS; it may not speak TLS".to_owned()
+                "the peer closed the connection at the start of the TLS handshake; it may not \
+                 use TLS"
+                    .to_owned()
             }
             _ => error.to_string(),
         };
@@ -21,14 +23,13 @@ pub fn explain(error: &io::Error) -> String {
     match tls {
         Error::InvalidCertificate(problem) => certificate(problem),
         Error::NoCertificatesPresented => {
-            "the other side has shown no certificate of this cluster".to_owned()
+            "the peer presented no certificate of this cluster".to_owned()
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "the other side does not speak TLS".to_owned()
+            "the peer does not use TLS".to_owned()
         }
         Error::PeerIncompatible(PeerIncompatible::NoSignatureSchemesInCommon) => {
-            "the other side does not support the type of the key in the certificate shown here"
-                .to_owned()
+            "the peer does not support the key type of the local certificate".to_owned()
         }
         Error::AlertReceived(alert) => refused(*alert),
         _ => tls.to_string(),
@@ -38,42 +39,46 @@ pub fn explain(error: &io::Error) -> String {
 fn certificate(problem: &CertificateError) -> String {
     match problem {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the other side's certificate is of another authority than the one that is trusted here; use the same \
-             `cluster.pem`, or the certificate in it, on both sides"
+            "the peer's certificate was issued by an untrusted CA; use the same `cluster.pem`, \
+             or the certificate in it, on both sides"
                 .to_owned()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "the other side's certificate has expired; renew it, or set the clocks of both machines".to_owned()
+            "the peer's certificate has expired; renew it, or check the clocks of both machines"
+                .to_owned()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "the other side's certificate is not valid yet; set the clocks of both machines".to_owned()
+            "the peer's certificate is not valid yet; check the clocks of both machines".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => format!(
-            "the other side's certificate is not for {}, but for {}; connect by a name that it has",
+            "the peer's certificate is not valid for {}, only for {}; connect using one of its \
+             names",
             expected.to_str(),
             presented.join(", ")
         ),
         CertificateError::NotValidForName => {
-            "the other side's certificate is for another name; connect by a name that it has".to_owned()
+            "the peer's certificate is for another host name; connect using one of its names"
+                .to_owned()
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
-            "the other side's certificate or its CA uses an unsupported algorithm; supported are {KEY_TYPES}; \
-             signatures need SHA-256 or SHA-384, or SHA-512 with RSA"
+            "the peer's certificate or its CA uses an unsupported algorithm; supported key \
+             types: {KEY_TYPES}; signatures need SHA-256 or SHA-384, or SHA-512 with RSA"
         ),
         CertificateError::Other(OtherError(source)) => match source.downcast_ref() {
             Some(webpki::Error::UnsupportedCertVersion) => {
-                "the other side's certificate is of X.509 version 1; sign it anew with an extension, as `openssl x509 \
-                 -extfile` does"
+                "the peer's certificate is X.509 version 1; reissue it with an extension, for \
+                 example with `openssl x509 -extfile`"
                     .to_owned()
             }
             Some(webpki::Error::CaUsedAsEndEntity) => {
-                "the other side's certificate is that of an authority; let it sign one with `basicConstraints = CA:FALSE`"
+                "the peer presented a CA certificate; use the CA to issue one with \
+                 `basicConstraints = CA:FALSE`"
                     .to_owned()
             }
-            _ => format!("the other side's certificate is refused: {source}"),
+            _ => format!("the peer's certificate was rejected: {source}"),
         },
-        _ => format!("the other side's certificate is refused: {problem:?}"),
+        _ => format!("the peer's certificate was rejected: {problem:?}"),
     }
 }
 
@@ -82,17 +87,19 @@ fn refused(alert: AlertDescription) -> String {
         AlertDescription::UnknownCA
         | AlertDescription::BadCertificate
         | AlertDescription::CertificateUnknown => {
-            "the other side does not trust the certificate shown here; it needs the certificate in `cluster.pem` as its \
-             CA, and a name that the certificate has"
+            "the peer does not trust the local certificate; it must use the certificate in \
+             `cluster.pem` as its CA, and connect using a name in the certificate"
                 .to_owned()
         }
         AlertDescription::CertificateExpired => {
-            "the other side takes the certificate shown here for expired; renew it, or set the clocks of both machines"
+            "the peer considers the local certificate expired; renew it, or check the clocks of \
+             both machines"
                 .to_owned()
         }
         AlertDescription::CertificateRequired => {
-            "the other side asks for a certificate of its cluster; use its `cluster.pem`".to_owned()
+            "the peer requires a client certificate of its cluster (mTLS); use its `cluster.pem`"
+                .to_owned()
         }
-        _ => format!("the other side ended the handshake: {alert:?}"),
+        _ => format!("the peer aborted the handshake: {alert:?}"),
     }
 }

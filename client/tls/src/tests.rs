@@ -84,7 +84,7 @@ fn who_has_another_authority_is_no_member() {
     let client = theirs.member_client(Member::Node(1), now()).unwrap();
     let [client_says, _] =
         shake(client, node_name(3), ours.member_server(3, now()).unwrap()).unwrap_err();
-    assert!(client_says.unwrap().contains("another authority"));
+    assert!(client_says.unwrap().contains("untrusted CA"));
     // One that trusts both, as if an operator had added ours to its own file.
     let (text, _) = authority();
     let both = format!("{text}{}", ours.trusted_pem());
@@ -92,7 +92,7 @@ fn who_has_another_authority_is_no_member() {
     let client = other_ca.member_client(Member::Administrator, now()).unwrap();
     let [_, server_says] =
         shake(client, node_name(3), ours.member_server(3, now()).unwrap()).unwrap_err();
-    assert!(server_says.unwrap().contains("another authority"));
+    assert!(server_says.unwrap().contains("untrusted CA"));
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn clients_reach_a_broker_by_the_names_in_its_certificate() {
         let [client_says, server_says] = shake(client(), named(name), server()).unwrap_err();
         let client_says = client_says.unwrap();
         assert!(client_says.contains(&format!("not for {name}, but for ")), "{client_says}");
-        assert!(server_says.unwrap().contains("does not trust the certificate"));
+        assert!(server_says.unwrap().contains("does not trust the local certificate"));
     }
 }
 

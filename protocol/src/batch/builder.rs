@@ -137,13 +137,13 @@ impl BatchBuilder {
     /// [`crate::limits`].
     pub fn build(mut self) -> Result<Bytes, BatchError> {
         let Some(last_offset_delta) = self.record_count.checked_sub(1) else {
-            return Err(BatchError::Header("a batch has at least one record"));
+            return Err(BatchError::Header("a batch must have at least one record"));
         };
         if self.record_count > limits::BATCH_RECORDS_MAX {
-            return Err(BatchError::Header("more records than a batch may have"));
+            return Err(BatchError::Header("too many records for one batch"));
         }
         if self.headers_max > limits::RECORD_HEADERS_MAX {
-            return Err(BatchError::Header("a record has more headers than it may have"));
+            return Err(BatchError::Header("a record has too many headers"));
         }
         let record_bytes = self.buffer.len() - BatchHeader::BYTES;
         check_bytes(record_bytes, limits::BATCH_DECOMPRESSED_BYTES_MAX)?;

@@ -189,7 +189,7 @@ impl<'a> Fields<'a> {
             .and_then(|count| usize::try_from(count).ok())
             .ok_or("its header count is malformed")?;
         if header_count > limits::RECORD_HEADERS_MAX {
-            return Err("it has more headers than a record may have");
+            return Err("it has too many headers");
         }
         let headers = *rest;
         for _ in 0..header_count {

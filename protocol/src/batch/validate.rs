@@ -28,16 +28,16 @@ pub(super) fn for_append(
 fn check_header(batch: &Batch) -> Result<(), BatchError> {
     let header = &batch.header;
     if header.record_count == 0 {
-        return Err(BatchError::Header("a batch has at least one record"));
+        return Err(BatchError::Header("a batch must have at least one record"));
     }
     if header.record_count != header.last_offset_delta + 1 {
         return Err(BatchError::Header("the record count does not match the last offset delta"));
     }
     if header.is_control() {
-        return Err(BatchError::Header("control batches are the broker's to write"));
+        return Err(BatchError::Header("only the broker may write control batches"));
     }
     if header.timestamp_type() == TimestampType::LogAppend {
-        return Err(BatchError::Header("append timestamps are the broker's to set"));
+        return Err(BatchError::Header("only the broker may set append timestamps"));
     }
     if header.has_reserved_bits() {
         return Err(BatchError::Header("reserved attribute bits are set"));
@@ -67,7 +67,7 @@ fn check_records(batch: &Batch, limit_bytes: usize) -> Result<Checked, BatchErro
         let refused = |reason| BatchError::Record { index, reason };
         let fields = Fields::read(&mut rest).map_err(refused)?;
         if fields.offset_delta != index {
-            return Err(refused("its offset delta is not the next one"));
+            return Err(refused("its offset delta is not consecutive"));
         }
         let timestamp = header
             .base_timestamp

@@ -29,15 +29,15 @@ const ELEMENTS_MAX: usize = 1 << 20;
 /// Why a request's lengths are wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
-    #[error("the request ends before its fields do")]
+    #[error("the request is truncated")]
     Truncated,
-    #[error("a length or count of {0} where there are {1} bytes")]
+    #[error("invalid length or count {0} with {1} bytes remaining")]
     Length(i64, usize),
     #[error("more than {ELEMENTS_MAX} elements")]
     Elements,
-    #[error("a text of {0} bytes is too long once it is UTF-8")]
+    #[error("a string of {0} bytes is too long after conversion to UTF-8")]
     Text(usize),
-    #[error("a topic's id is expected")]
+    #[error("expected a topic id")]
     TopicId,
     #[error("the response of version {0} has no layout")]
     Response(i16),

@@ -146,7 +146,7 @@ impl Messages {
         let index = self.index;
         let refused = |reason| BatchError::Record { index, reason };
         if self.left.len() < ENTRY_BYTES {
-            return Err(refused("its length is cut off"));
+            return Err(refused("its length is truncated"));
         }
         let _offset = self.left.get_u64();
         let length = usize::try_from(self.left.get_i32()).ok();

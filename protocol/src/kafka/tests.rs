@@ -125,11 +125,14 @@ fn a_client_may_have_any_bytes_for_a_name() {
 #[test]
 fn what_cannot_be_answered_is_refused_with_a_reason() {
     let refused = |mut bytes: BytesMut| decode_request(&mut bytes, 1000).unwrap_err().to_string();
-    assert_eq!(refused(frame(9999, 0, 1, &[])), "there is no API 9999 here");
-    assert!(refused(frame(0, 99, 2, &[])).contains("version 99 is not served; 0..13 are"));
+    assert_eq!(refused(frame(9999, 0, 1, &[])), "unsupported API key 9999");
+    assert!(
+        refused(frame(0, 99, 2, &[]))
+            .contains("version 99 is not supported; supported versions: 0..13")
+    );
     assert!(refused(BytesMut::from(&b"GET / HTTP/1.1"[..])).contains("the limit is 1000"));
     assert!(refused(BytesMut::from(&[0xff; 8][..])).contains("a request of -1 bytes"));
-    assert!(refused(BytesMut::from(&[0, 0, 0, 2, 0, 0][..])).contains("2 bytes are none"));
+    assert!(refused(BytesMut::from(&[0, 0, 0, 2, 0, 0][..])).contains("truncated at 2 bytes"));
     assert!(refused(frame(3, 1, 1, &[0x7f, 0, 0, 0])).contains("count of 2130706432"));
 }
 

@@ -24,7 +24,7 @@ impl Error {
     /// The input is shorter than its lengths and markers claim.
     #[cold]
     pub(super) fn end() -> Self {
-        Self::new("the header ends where more is expected")
+        Self::new("the header is truncated")
     }
 
     pub(super) fn text(&self) -> &str {

@@ -142,7 +142,7 @@ fn of_what_is_skipped_only_the_nesting_is_bounded() {
 #[test]
 fn an_error_says_where_and_what_in_words_of_the_document() {
     let old = |bytes: &[u8]| decode::<Old>(bytes, 100).unwrap_err().to_string();
-    let ends = "the header ends where more is expected";
+    let ends = "the header is truncated";
     for (bytes, message) in [
         (&[][..], ends.to_owned()),
         (&[0x92, 0xa4, b'n'], format!("`name` of Old: {ends}")),

@@ -29,7 +29,7 @@ pub(super) fn add<D: Disk>(shared: &Shared<D>, range: Range<Offset>) -> Range<Of
     if !state_files.deleted
         && let Err(error) = write(shared, &ranges)
     {
-        tracing::warn!(%error, "cannot save the list of damaged offsets");
+        tracing::warn!(%error, "cannot save the list of corrupt offsets");
     }
     shared.quarantine.store(Arc::new(ranges));
     merged
@@ -74,7 +74,7 @@ pub(super) fn clip<D: Disk>(shared: &Shared<D>, kept: &Range<Offset>) -> Result<
     if !state_files.deleted
         && let Err(error) = write(shared, &clipped)
     {
-        tracing::warn!(%error, "deleting the list of damaged offsets: it cannot be saved");
+        tracing::warn!(%error, "deleting the list of corrupt offsets: it cannot be saved");
         remove(shared)?;
     }
     shared.quarantine.store(Arc::new(clipped));

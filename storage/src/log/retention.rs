@@ -98,7 +98,9 @@ impl<D: Disk> Log<D> {
             // Save the epoch history first: the batches from which it could be rebuilt are about to
             // be deleted.
             match self.save_own_epochs() {
-                Err(error) if error.is_full() => tracing::warn!(%error, "cannot save the epochs"),
+                Err(error) if error.is_full() => {
+                    tracing::warn!(%error, "cannot save the leader epochs")
+                }
                 other => other?,
             }
             let front = self.deletable_segments(true);

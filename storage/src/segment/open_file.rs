@@ -133,7 +133,7 @@ impl<D: Disk> Verifier for OpenFile<D> {
         let corrupt = |at: BatchStart| {
             let message =
                 format!("the batch at offset {} has changed since it was read", at.offset);
-            tracing::error!("a waiting response is not sent: {message}");
+            tracing::error!("dropped a queued response: {message}");
             io::Error::new(io::ErrorKind::InvalidData, message)
         };
         let (mut at, mut first) = (from, from);

@@ -294,7 +294,7 @@ fn an_address_where_nothing_answers_is_named() -> Result<()> {
     cli.done(&["topic", "list"]);
     let wrong = cli.run(&["topic", "create", "t"]);
     wrong.exits(1).says(&[
-        "answers, and says that the brokers are at",
+        "is reachable, but advertises the brokers at",
         &free,
         "advertised_address",
     ]);

@@ -68,7 +68,7 @@ impl Ended {
     /// What it had done when its password did not count any more.
     fn locked_out(self) -> Result<u64> {
         let told = self.error.as_ref().map_or("", |(_, told)| told);
-        ensure!(told.contains("refuses the login"), "{self:?}");
+        ensure!(told.contains("rejected the credentials"), "{self:?}");
         Ok(self.done)
     }
 }

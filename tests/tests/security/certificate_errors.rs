@@ -66,11 +66,11 @@ fn clients_and_the_log_name_each_mistake() -> Result<()> {
     script.args([&secured, &expired, &misnamed, &open].map(Broker::address));
     check_script(&script.output()?)?;
     for (broker, cause, cure) in [
-        (&secured, "has not logged in", "tidemark user create"),
-        (&secured, "does not trust the certificate shown here", "as its CA"),
-        (&expired, "for expired", "renew it"),
-        (&misnamed, "does not trust the certificate shown here", "a name that the certificate has"),
-        (&open, "has no certificates", "set `security_dir`"),
+        (&secured, "is not authenticated", "tidemark user create"),
+        (&secured, "does not trust the local certificate", "as its CA"),
+        (&expired, "certificate expired", "renew it"),
+        (&misnamed, "does not trust the local certificate", "a name in the certificate"),
+        (&open, "has no certificate", "set `security_dir`"),
     ] {
         let log = broker.log();
         let line = log.lines().find(|line| line.contains(cause));

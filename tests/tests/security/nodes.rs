@@ -78,7 +78,7 @@ fn a_user_logs_in_with_the_file_that_was_printed_for_it() -> Result<()> {
     let export = dir.path().join("prices.export").display().to_string();
     let hidden = "user grant USER --allow 'describe-configs topic prices'";
     user.run(&["topic", "export", "prices", &export]).exits(0).says(&[hidden]);
-    user.run(&["topic", "create", "mine"]).exits(1).says(&["no rule allows user shop"]);
+    user.run(&["topic", "create", "mine"]).exits(1).says(&["no ACL allows user shop"]);
 
     fs::write(&file, printed.replace("password = \"", "password = \"x"))?;
     user.run(&["topic", "list"]).exits(1).says(&["the password is wrong"]);
@@ -99,7 +99,7 @@ fn one_setting_secures_a_node_of_its_own() -> Result<()> {
     // From the first moment on no client may do what no rule allows, and there are no rules yet.
     let ca = secret.display().to_string();
     let anonymous = Cli::new(&broker).run(&["--ca", &ca, "topic", "list"]);
-    anonymous.exits(1).says(&["log in first"]);
+    anonymous.exits(1).says(&["authentication required"]);
     // The file stays the same over a restart.
     let content = fs::read(&secret)?;
     let broker = broker.kill()?.start()?;
@@ -154,7 +154,7 @@ fn rights_are_given_and_taken_away() -> Result<()> {
     for what in [
         "user \"shop\" has a new password for SCRAM-SHA-256",
         "new rule: allow \"shop\" from \"*\" to write topic \"invoices\"",
-        "rules are not enforced",
+        "ACLs are not enforced",
     ] {
         let line = log.lines().find(|line| line.contains(&format!("access changed: {what}")));
         let line = line.with_context(|| format!("no `{what}` in\n{log}"))?;
@@ -169,13 +169,13 @@ fn a_client_that_trusts_another_authority_says_so() -> Result<()> {
     let broker = config(&ours)?.start()?;
     let other = theirs.path().join("secure").display().to_string();
     Cli::new(&broker).done(&["cluster", "secure", &other]);
-    Cli::new(&broker).run(&["cluster", "secure", &other]).exits(1).says(&["is there already"]);
-    let words = ["no secure connection", "of another authority"];
+    Cli::new(&broker).run(&["cluster", "secure", &other]).exits(1).says(&["already exists"]);
+    let words = ["TLS handshake", "untrusted CA"];
     let other_cluster = Cli::new(&broker).variable("TIDEMARK_SECURITY_DIR", &other);
     other_cluster.run(&["topic", "list"]).exits(1).says(&words);
     let ca = format!("{other}/cluster.pem");
     Cli::new(&broker).run(&["--ca", &ca, "topic", "list"]).exits(1).says(&words);
-    await_log(&broker, "does not trust the certificate shown here")
+    await_log(&broker, "does not trust the local certificate")
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn tls_to_a_broker_without_certificates_is_explained_on_both_sides() -> Result<(
     let secure = dir.path().join("secure").display().to_string();
     Cli::new(&broker).done(&["cluster", "secure", &secure]);
     let ran = Cli::new(&broker).variable("TIDEMARK_SECURITY_DIR", &secure).run(&["topic", "list"]);
-    ran.exits(1).says(&["may not speak TLS"]);
+    ran.exits(1).says(&["may not use TLS"]);
     await_log(&broker, "set `security_dir`")
 }
 
@@ -448,7 +448,7 @@ fn replace(cluster: &Cluster, file: &Path, secret: &str, times: usize) -> Result
     for id in cluster.ids() {
         let notices = || {
             let log = cluster.broker(id).map(Broker::log).unwrap_or_default();
-            log.matches("new connections use the replaced files").count()
+            log.matches("reloaded the security files; new connections use them").count()
         };
         await_that(|| notices() >= times, "the node reads its secret again")?;
     }

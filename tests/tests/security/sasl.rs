@@ -105,7 +105,7 @@ async fn log_in(packages: &[&str], client: &str) -> Result<()> {
         let mut script = python("kafka/login.py", packages)?;
         let output = script.args([&broker.address(), &authority(&dir), client]).output()?;
         check_script(&output).with_context(|| format!("broker log:\n{}", broker.log()))?;
-        await_log(&broker, "(`tidemark user password` makes a new one)")?;
+        await_log(&broker, "(`tidemark user password` sets a new one)")?;
         keeps_secrets(&broker, &administrator(&broker, &dir))
     })
 }
@@ -267,7 +267,7 @@ async fn our_client_says_what_it_may_not_do_and_goes_on() -> Result<()> {
     let config = ClientConfig::new(broker.address());
     let unknown = Client::connect_as(config.clone(), Security::default(), "nobody", PASSWORD).await;
     ensure!(matches!(unknown, Err(ConnectError::LoginRefused { .. })), "an unknown user logs in");
-    await_log(&broker, "(`tidemark user list` shows those that there are)")?;
+    await_log(&broker, "(`tidemark user list` shows all users)")?;
     let client = Client::connect_as(config, Security::default(), "shop", PASSWORD).await?;
     let producer = client.producer(ProducerConfig::default());
     let mut consumer = client.consumer(ConsumerConfig::default());

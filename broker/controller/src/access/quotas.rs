@@ -145,17 +145,17 @@ fn check(entity: &QuotaEntity, quota: Quota) -> Result<(), Failure> {
     let rates = [producer_byte_rate, consumer_byte_rate, connection_creation_rate];
     let is_address = |text: &str| text.parse().is_ok_and(|ip: IpAddr| ip == ip.to_canonical());
     let message = if ip.is_some() == (user.is_some() || client_id.is_some()) {
-        "a quota is for a user, a client id or both, or for an IP address".to_owned()
+        "a quota applies to a user, a client id or both, or to an IP address".to_owned()
     } else if let Some(ip) = ip.as_ref().filter(|ip| *ip != EACH && !is_address(ip)) {
-        format!("{} is no IP address", quote(ip))
+        format!("{} is not an IP address", quote(ip))
     } else if [user, client_id].into_iter().flatten().any(|name| name.len() > NAME_BYTES_MAX) {
-        format!("the name of a quota has at most {NAME_BYTES_MAX} bytes")
+        format!("a quota's entity name can have at most {NAME_BYTES_MAX} bytes")
     } else if ip.is_some() && bytes.iter().any(Option::is_some) {
-        "an IP address has a connection_creation_rate and no other quota".to_owned()
+        "an IP address supports only the connection_creation_rate quota".to_owned()
     } else if ip.is_none() && connection_creation_rate.is_some() {
-        "only an IP address has a connection_creation_rate".to_owned()
+        "connection_creation_rate applies only to IP addresses".to_owned()
     } else if rates.contains(&Some(0)) {
-        "a rate is at least 1; remove the quota to lift it".to_owned()
+        "a rate must be at least 1; remove the quota to lift the limit".to_owned()
     } else {
         return Ok(());
     };

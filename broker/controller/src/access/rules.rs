@@ -142,12 +142,13 @@ impl Grant {
 /// Checks what a user wrote into a rule.
 pub(super) fn check(rule: &Rule) -> Result<(), Failure> {
     let message = if !(1..=RESOURCE_NAME_BYTES_MAX).contains(&rule.name.len()) {
-        format!("a rule names a resource with 1 to {RESOURCE_NAME_BYTES_MAX} bytes")
+        format!("an ACL's resource name must have 1 to {RESOURCE_NAME_BYTES_MAX} bytes")
     } else if !(1..=PRINCIPAL_BYTES_MAX).contains(&rule.user.len()) {
-        format!("a rule names a user with 1 to {PRINCIPAL_BYTES_MAX} bytes")
+        format!("an ACL's principal must have 1 to {PRINCIPAL_BYTES_MAX} bytes")
     } else if Hosts::parse(&rule.host).is_none() {
         format!(
-            "{} is no IP address; the host of an ACL is an address, a CIDR block such as 10.0.0.0/8, or \"{ANY}\"",
+            "{} is not an IP address; the host of an ACL must be an address, a CIDR block such \
+             as 10.0.0.0/8, or \"{ANY}\"",
             quote(&rule.host)
         )
     } else {

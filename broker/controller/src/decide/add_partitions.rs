@@ -14,8 +14,8 @@ pub(super) fn decide(image: &Image, command: &AddPartitions) -> Result<Decision,
     let (present, wanted) = (topic.partition_count(), command.partitions);
     if wanted < present {
         let message = format!(
-            "topic {:?} has {present} partitions and cannot be reduced to {wanted}; \
-             create another topic and copy what is needed",
+            "topic {:?} has {present} partitions and cannot be reduced to {wanted}; create \
+             another topic and copy the records",
             topic.name
         );
         return Err(Failure::new(ErrorCode::InvalidPartitions, message));

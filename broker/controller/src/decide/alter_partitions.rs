@@ -97,12 +97,12 @@ fn check_members(
         |place: usize, id: BrokerId| isr[..place].iter().any(|member| member.id == id);
     for (place, member) in isr.iter().enumerate() {
         if !partition.replicas.contains(&member.id) || is_repeated(place, member.id) {
-            let message = format!("broker {} is not a replica, or is in the set twice", member.id);
+            let message = format!("broker {} is not a replica, or is in the ISR twice", member.id);
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
     }
     if !isr.iter().any(|member| member.id == sender) {
-        let message = "the leader must be in its own in-sync set";
+        let message = "the ISR must include the leader";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     for member in isr {

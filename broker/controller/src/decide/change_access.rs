@@ -16,7 +16,8 @@ pub(super) fn decide(image: &Image, changes: &[AccessChange]) -> Result<Decision
     if changes.len() > CHANGES_MAX {
         let count = changes.len();
         let message = format!(
-            "a request may change {CHANGES_MAX} users, rules and quotas, not {count}; split it"
+            "a request can change at most {CHANGES_MAX} users, ACLs and quotas, not {count}; \
+             split it"
         );
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }

@@ -21,7 +21,7 @@ pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, F
             return Ok((Vec::new(), created_before(topic)));
         }
         let message =
-            format!("topic {name:?} exists already; choose another name, or delete it first");
+            format!("topic {name:?} already exists; choose another name, or delete it first");
         return Err(Failure::new(ErrorCode::TopicExists, message));
     }
     if *id == TopicId::ZERO || image.topic_by_id(*id).is_some() {
@@ -31,7 +31,7 @@ pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, F
     image.check_partition_count(*partitions, *partitions)?;
     if !(1..=REPLICAS_MAX).contains(replication_factor) {
         let message =
-            format!("a partition has 1 to {REPLICAS_MAX} replicas, not {replication_factor}");
+            format!("a partition must have 1 to {REPLICAS_MAX} replicas, not {replication_factor}");
         return Err(Failure::new(ErrorCode::InvalidPartitions, message));
     }
     let replicas = if command.replicas.is_empty() {

@@ -19,7 +19,7 @@ pub(super) fn check_new(
     if replicas.len() != count as usize {
         let lists = replicas.len();
         return refuse(format!(
-            "{count} new partitions need as many lists of replicas, not {lists}"
+            "{count} new partitions need one replica list each, but the request has {lists}"
         ));
     }
     for (partition, replicas) in (first_partition..).zip(replicas) {
@@ -27,8 +27,8 @@ pub(super) fn check_new(
         if replicas.len() != replication_factor {
             let count = replicas.len();
             return refuse(format!(
-                "partition {partition} has {count} replicas, and others of the topic have \
-                 {replication_factor}; give each partition as many"
+                "partition {partition} has {count} replicas, but the topic's other partitions \
+                 have {replication_factor}; use the same replication factor for all"
             ));
         }
         for id in replicas {
@@ -49,7 +49,7 @@ pub(super) fn check_new(
 pub(super) fn check_brokers(image: &Image, replicas: &[BrokerId]) -> Result<(), Failure> {
     if !(1..=usize::from(REPLICAS_MAX)).contains(&replicas.len()) {
         let count = replicas.len();
-        let message = format!("a partition has 1 to {REPLICAS_MAX} replicas, not {count}");
+        let message = format!("a partition must have 1 to {REPLICAS_MAX} replicas, not {count}");
         return Err(Failure::new(ErrorCode::InvalidPartitions, message));
     }
     for (place, id) in replicas.iter().enumerate() {

@@ -21,8 +21,8 @@ pub(super) fn decide(image: &Image, command: &RegisterBroker) -> Result<Decision
     let is_name = |text: &str| (1..=NAME_BYTES_MAX).contains(&text.len());
     if !is_name(&command.host) || !command.rack.as_deref().is_none_or(is_name) {
         let message = format!(
-            "a broker registers with a host for clients and optionally a rack, each of 1 to \
-             {NAME_BYTES_MAX} bytes; check its advertised address"
+            "a broker's advertised host and optional rack must each have 1 to {NAME_BYTES_MAX} \
+             bytes; check its advertised address"
         );
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }

@@ -82,8 +82,8 @@ impl NodeSupport {
             return Err(Failure::new(ErrorCode::NotReady, message));
         }
         let message = format!(
-            "{feature}, but {node} is down, and the level rises only while all nodes are up; start \
-             it, or remove it if it is gone for good"
+            "{feature}, but {node} is down, and the level rises only while all nodes are up; \
+             start it, or remove it if it is permanently gone"
         );
         Err(Failure::new(ErrorCode::InvalidRequest, message))
     }

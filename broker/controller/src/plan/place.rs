@@ -101,12 +101,15 @@ pub fn evacuate(
 fn check(replicas: usize, brokers: usize) -> Result<(), Failure> {
     let refuse = |message| Err(Failure::new(ErrorCode::InvalidPartitions, message));
     if !(1..=usize::from(REPLICAS_MAX)).contains(&replicas) {
-        return refuse(format!("a partition has 1 to {REPLICAS_MAX} replicas, not {replicas}"));
+        return refuse(format!(
+            "a partition must have 1 to {REPLICAS_MAX} replicas, not {replicas}"
+        ));
     }
     if replicas > brokers {
         return refuse(format!(
-            "{replicas} replicas need {replicas} brokers that are alive and not draining, but only \
-             {brokers} of the given ones are; name more brokers, or ask for fewer replicas"
+            "{replicas} replicas need {replicas} brokers that are alive and not draining, but \
+             only {brokers} of the given ones are; name more brokers, or lower the replication \
+             factor"
         ));
     }
     Ok(())

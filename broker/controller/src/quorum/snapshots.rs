@@ -49,13 +49,13 @@ pub(super) struct Snapshot {
 /// Why this build cannot read a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SnapshotFileError {
-    #[error("it is damaged: {0}")]
+    #[error("it is corrupt: {0}")]
     Damaged(&'static str),
     #[error(
         "it has format version {found}, but this build reads version {VERSION}; start a newer build"
     )]
     Newer { found: u16 },
-    #[error("its head cannot be decoded: {0}")]
+    #[error("its header cannot be decoded: {0}")]
     Head(#[from] MessageError),
     #[error(transparent)]
     Image(#[from] SnapshotError),
@@ -149,7 +149,7 @@ fn split(bytes: &[u8]) -> Result<(Span, Span), SnapshotFileError> {
     let head_bytes = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
     let head_end = FIXED_BYTES.saturating_add(head_bytes);
     if head_end > checked.len() {
-        return Err(damaged("its head is too long"));
+        return Err(damaged("its header is too long"));
     }
     Ok((FIXED_BYTES..head_end, head_end..checked.len()))
 }

@@ -34,7 +34,7 @@ pub(super) struct Vote {
 pub(super) enum VoteFileError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("{} is damaged: no copy of this node's last vote can be read", path.display())]
+    #[error("{} is corrupt: no copy of this node's last vote can be read", path.display())]
     Damaged { path: PathBuf },
     #[error("{} has format version {found}, but this build reads version {VERSION}; start a newer \
              build", path.display())]

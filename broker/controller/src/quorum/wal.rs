@@ -210,7 +210,7 @@ impl<D: Disk> Wal<D> {
                 let (stamp, payload) = unpack(&batch)?;
                 if stamp.term != batch.header.leader_epoch {
                     return Err(format!(
-                        "entry {from} is damaged: its two copies of the term differ"
+                        "entry {from} is corrupt: its two copies of the term differ"
                     )
                     .into());
                 }
@@ -274,8 +274,7 @@ fn open_log<D: Disk>(disk: &D, dir: &Path, segment_bytes: u64) -> Result<Log<D>,
 fn check_recovery(recovery: &Recovery) -> Result<(), String> {
     if let Some(range) = recovery.corrupt.first() {
         return Err(format!(
-            "entries {} to {} are damaged; restore the data directory, or replace \
-                            this controller",
+            "entries {} to {} are corrupt; restore the data directory, or replace this controller",
             range.start, range.end
         ));
     }

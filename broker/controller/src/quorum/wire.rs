@@ -88,7 +88,7 @@ pub(super) enum WireError {
          all controllers"
     )]
     Version { found: u8 },
-    #[error("it was damaged in transit")]
+    #[error("it was corrupted in transit")]
     Damaged,
     #[error(
         "it has kind {found}, which this build does not know; run the same release on all \

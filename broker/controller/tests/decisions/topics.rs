@@ -273,7 +273,7 @@ fn records_that_contradict_the_image_are_refused() {
         (next, added(0, vec![vec![1]]), "out of order"),
         (next, added(1, vec![vec![]]), "no replicas"),
         (next, added(1, vec![vec![1, 1]]), "two replicas"),
-        (next, broker(1, 99), "earlier run"),
+        (next, broker(1, 99), "earlier registration"),
         (next, broker(9, 0), "not registered"),
         (next, MetadataRecord::BrokerUnregistered { broker_id: 9 }, "not registered"),
     ] {

@@ -177,7 +177,7 @@ impl<'a> ConsumerMembership<'a> {
         if let Some(member) = group.members.get(id)
             && member.instance != heartbeat.instance
         {
-            let message = format!("member {id:?} has joined with another instance name");
+            let message = format!("member {id:?} has joined with another instance id");
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
         let held_by =

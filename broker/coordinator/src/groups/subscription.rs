@@ -18,11 +18,11 @@ use crate::{
 pub(super) fn check(subscription: &Subscription) -> Result<(), Failure> {
     let refuse = |message: String| Err(Failure::new(ErrorCode::InvalidRequest, message));
     if subscription.topics.len() > SUBSCRIPTION_TOPICS_MAX {
-        return refuse(format!("a subscription names at most {SUBSCRIPTION_TOPICS_MAX} topics"));
+        return refuse(format!("a subscription can name at most {SUBSCRIPTION_TOPICS_MAX} topics"));
     }
     let is_name = |name: &String| (1..=TOPIC_NAME_BYTES_MAX).contains(&name.len());
     if !subscription.topics.iter().all(is_name) {
-        return refuse(format!("topic names have 1 to {TOPIC_NAME_BYTES_MAX} bytes"));
+        return refuse(format!("topic names must have 1 to {TOPIC_NAME_BYTES_MAX} bytes"));
     }
     match &subscription.regex {
         Some(regex) => Pattern::new(regex).map(drop),

@@ -17,7 +17,7 @@ use crate::{
 pub enum SnapshotError {
     #[error("the snapshot cannot be read: {0}")]
     Bytes(#[from] RecordError),
-    #[error("the snapshot contradicts itself: {0}")]
+    #[error("the snapshot is inconsistent: {0}")]
     Contradiction(&'static str),
 }
 

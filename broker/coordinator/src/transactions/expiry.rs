@@ -64,7 +64,8 @@ impl TransactionCoordinator {
         if expected.producer_id >= self.fenced_below {
             return Ok(());
         }
-        let message = "the transactional id was forgotten, for there were too many; another process may have had it since: start a new producer";
+        let message = "the transactional id was evicted because there were too many, and another process \
+             may have used it since: start a new producer";
         Err(Failure::new(ErrorCode::ProducerFenced, message))
     }
 }

@@ -89,7 +89,7 @@ impl Logs<'_> {
                     let (topic, partition) = (&topic.name, id.partition);
                     // Logged once, and tried again and again.
                     if self.partitions.add_unopened(*id) {
-                        tracing::error!(%topic, partition, %error, "a log cannot be opened");
+                        tracing::error!(%topic, partition, %error, "cannot open a log");
                     }
                 }
                 None => {}
@@ -197,6 +197,6 @@ impl Logs<'_> {
 
 fn report(deleted: Option<Result<(), StorageError>>) {
     if let Some(Err(error)) = deleted {
-        tracing::error!(%error, "files of a deleted partition are left behind");
+        tracing::error!(%error, "cannot remove the files of a deleted partition");
     }
 }

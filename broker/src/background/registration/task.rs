@@ -98,8 +98,11 @@ impl RegistrationTask {
         let outcome = outcome.and_then(|committed| match committed.answer {
             Answer::BrokerRegistered { broker_epoch } => Ok(broker_epoch),
             other => {
-                tracing::error!(answer = ?other, "the controller did not answer with an epoch");
-                Err(Failure::new(ErrorCode::Internal, "the controller's answer has no epoch"))
+                tracing::error!(answer = ?other, "the controller did not return a broker epoch");
+                Err(Failure::new(
+                    ErrorCode::Internal,
+                    "the controller's response has no broker epoch",
+                ))
             }
         });
         if let Ok(broker_epoch) = &outcome {
@@ -132,7 +135,7 @@ impl RegistrationTask {
     fn show_refusal(&mut self, refusal: Option<String>) {
         if let Some(reason) = &refusal {
             if self.refusal != refusal {
-                tracing::warn!("this broker cannot register, and keeps trying: {reason}");
+                tracing::warn!("cannot register this broker; retrying: {reason}");
             }
             self.node.health.raise(Reason::Controller, format!("cannot register: {reason}"));
         }
@@ -155,7 +158,7 @@ impl RegistrationTask {
         let health = &self.node.health;
         health.clear(Reason::Controller);
         if is_fenced {
-            health.raise(Reason::Fenced, "the controller has not let this broker in");
+            health.raise(Reason::Fenced, "the controller has not unfenced this broker");
         } else {
             health.clear(Reason::Fenced);
         }
@@ -173,11 +176,11 @@ impl RegistrationTask {
         if leader == node.id {
             self.link = None;
             let local = node.control.local().ok_or_else(|| {
-                Failure::new(ErrorCode::NotController, "the active controller is not here")
+                Failure::new(ErrorCode::NotController, "this node is not the active controller")
             })?;
             let answer = local.heartbeat(local.level, LOCAL_CONNECTION, request);
             return timeout(wait, answer).await.unwrap_or_else(|_elapsed| {
-                Err(Failure::new(ErrorCode::Timeout, "the controller here does not answer"))
+                Err(Failure::new(ErrorCode::Timeout, "the local controller is not responding"))
             });
         }
         let peer = match &self.link {

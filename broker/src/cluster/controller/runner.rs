@@ -359,14 +359,16 @@ impl Runner {
             // This is no failure to alert on: a process that was killed has lost nothing.
             tracing::warn!(
                 target: "audit", %topic, partition, leader, leader_epoch,
-                "the last replica in sync leads again after a crash: committed records that were only in memory may be lost"
+                "the last in-sync replica is leader again after a crash: committed records that \
+                 were not fsynced may be lost"
             );
             return;
         }
         self.metrics.cluster().unclean_election();
         tracing::warn!(
             target: "audit", %topic, partition, leader, leader_epoch, ?passed_over,
-            "a replica that was not in sync leads now: committed records may be lost"
+            "unclean leader election: the new leader was not in the ISR, so committed records \
+             may be lost"
         );
     }
 

@@ -69,7 +69,8 @@ impl<C: Coordinator> Host<C> {
         if queue.len() < PARKED_MAX {
             return queue.push_back(parked);
         }
-        let message = format!("{PARKED_MAX} requests already wait for {}/{partition}", C::TOPIC);
+        let message =
+            format!("{PARKED_MAX} requests are already queued for {}/{partition}", C::TOPIC);
         parked.refuse(&Failure::new(ErrorCode::CoordinatorLoading, message));
     }
 

@@ -28,7 +28,7 @@ fn a_request_before_the_log_is_read_says_which_partition_it_waits_for() {
     assert!(bench.is_loading());
     let refused = bench.refusal();
     assert_eq!(refused.code, ErrorCode::CoordinatorLoading);
-    assert_eq!(refused.message, "__counters/0 is being read");
+    assert_eq!(refused.message, "__counters/0 is loading");
     bench.settle();
     let mut answer = bench.ask();
     assert!(answer.try_recv().is_err(), "its record is not committed yet");
@@ -93,7 +93,7 @@ fn a_broker_that_does_not_lead_says_so() {
     bench.lead(2);
     let refused = bench.refusal();
     assert_eq!(refused.code, ErrorCode::CoordinatorLoading);
-    assert_eq!(refused.message, "__counters/0 is about to be read");
+    assert_eq!(refused.message, "__counters/0 is waiting to load");
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn a_coordinator_that_failed_says_why_until_the_next_one_has_read_the_log() {
     assert_eq!(refused.code, ErrorCode::CoordinatorLoading);
     let State::Pausing { why, .. } = &bench.host().slots[0].state else { panic!("it goes on") };
     assert!(!why.is_empty());
-    assert_eq!(refused.message, format!("__counters/0 is not served for the moment: {why}"));
+    assert_eq!(refused.message, format!("__counters/0 is temporarily unavailable: {why}"));
     bench.pass(RELOAD_PAUSE_MAX);
     bench.settle();
     let mut answer = bench.ask();
@@ -304,7 +304,7 @@ fn with_too_few_in_sync_nothing_is_read_or_written_before_there_are_enough() {
         let refused = bench.refusal();
         assert_eq!(refused.code, ErrorCode::CoordinatorLoading);
         let why =
-            "__counters/0 is not served for the moment: it has 1 in sync, min_insync_replicas is 2";
+            "__counters/0 is temporarily unavailable: it has 1 in sync, min_insync_replicas is 2";
         assert_eq!(refused.message, why);
         bench.pass(RELOAD_PAUSE_MAX);
     }

@@ -95,7 +95,7 @@ pub(in crate::kafka) fn entries(broker: &Broker) -> Vec<Entry> {
     for (name, ours, value) in NAMES {
         let decides = own.iter().find(|setting| setting.name == *ours);
         let source = decides.map_or(BY_DEFAULT, |setting| source(&setting.source));
-        let doc = decides.map_or_else(|| "Always so.".to_owned(), |setting| setting.doc.clone());
+        let doc = decides.map_or_else(|| "Fixed value.".to_owned(), |setting| setting.doc.clone());
         let mut entry = fixed_entry((*name).to_owned(), value(&broker.config), source, doc);
         if entry.value_type == ValueType::Long && !LONGS.contains(name) {
             entry.value_type = ValueType::Int;
@@ -109,7 +109,7 @@ pub(in crate::kafka) fn entries(broker: &Broker) -> Vec<Entry> {
             setting.server.to_owned(),
             to_kafka(setting.default).to_owned(),
             BY_DEFAULT,
-            format!("The default of topics. {}", setting.doc),
+            format!("Default for topics. {}", setting.doc),
         )
     }));
     entries.extend(own.into_iter().map(|setting| {
@@ -138,7 +138,7 @@ fn fixed_entry(name: String, value: String, source: i8, doc: String) -> Entry {
 /// What was changed while the brokers run.
 pub(in crate::kafka) fn changed(broker: &Broker) -> Vec<Entry> {
     let Some(bound) = broker.image().replication_throttle() else { return Vec::new() };
-    let doc = "The most that replicas which are being moved may copy, in bytes a second.";
+    let doc = "Replication throttle for reassignments, in bytes per second.";
     let throttle = |name: &&str| Entry {
         is_read_only: false,
         ..fixed_entry((*name).to_owned(), bound.to_string(), CHANGED_ON_BROKER, doc.to_owned())
@@ -149,7 +149,7 @@ pub(in crate::kafka) fn changed(broker: &Broker) -> Vec<Entry> {
 /// The level of everything that has no filter of its own.
 pub(in crate::kafka) fn root_logger() -> Entry {
     let level = LevelFilter::current().to_string().to_ascii_uppercase();
-    let doc = "The finest level that anything is logged at.".to_owned();
+    let doc = "The most verbose level that is logged.".to_owned();
     Entry { synonyms: Vec::new(), ..fixed_entry("root".to_owned(), level, OF_LOGGER, doc) }
 }
 
@@ -164,7 +164,7 @@ pub(in crate::kafka) fn of_groups(broker: &Broker) -> Vec<Entry> {
 
 /// The defaults of a subscription to client metrics. Tidemark has no such subscriptions.
 pub(in crate::kafka) fn of_client_metrics() -> Vec<Entry> {
-    let doc = "There are no subscriptions to client metrics.";
+    let doc = "Client metrics subscriptions are not supported.";
     let row = |(name, value, value_type): (&str, &str, ValueType)| Entry {
         value_type,
         ..fixed_entry(name.to_owned(), value.to_owned(), BY_DEFAULT, doc.to_owned())
@@ -196,7 +196,7 @@ pub(in crate::kafka) async fn alter(
             (SET, Some(value)) if is_throttle => {
                 let rate = value.trim().parse().ok().filter(|rate| *rate > 0_u64);
                 let rate = rate.ok_or_else(|| {
-                    let message = format!("{name} cannot be {value:?}; it takes bytes a second");
+                    let message = format!("{name} cannot be {value:?}; expected bytes per second");
                     Failure::new(ErrorCode::InvalidConfig, message)
                 })?;
                 bound = Some(rate);
@@ -216,7 +216,8 @@ pub(in crate::kafka) async fn alter(
 }
 
 pub(in crate::kafka) fn fixed(name: &str) -> Failure {
-    let message =
-        format!("{name:?} cannot be set: brokers read their configuration when they start");
+    let message = format!(
+        "{name:?} cannot be changed dynamically: brokers read their configuration at startup"
+    );
     Failure::new(ErrorCode::InvalidConfig, message)
 }

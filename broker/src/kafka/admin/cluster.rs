@@ -38,7 +38,7 @@ pub(in crate::kafka) async fn describe_cluster(
 ) -> DescribeClusterResponse {
     let has_endpoints = context.version >= CLUSTER_WITH_ENDPOINTS;
     if has_endpoints && !matches!(request.endpoint_type, BROKERS | CONTROLLERS) {
-        let message = format!("there are no endpoints of the type {}", request.endpoint_type);
+        let message = format!("unsupported endpoint type {}", request.endpoint_type);
         return DescribeClusterResponse::default()
             .with_error_code(ResponseError::UnsupportedEndpointType.code())
             .with_error_message(Some(StrBytes::from_string(message)));

@@ -106,7 +106,7 @@ fn entries(context: &Context, resource: &DescribeConfigsResource) -> Result<Vec<
     may_configure(context, Operation::DescribeConfigs, (resource.resource_type, name))?;
     match resource.resource_type {
         TOPIC if name.is_empty() => {
-            Err(Failure::new(ErrorCode::InvalidTopicName, "the name of a topic is not empty"))
+            Err(Failure::new(ErrorCode::InvalidTopicName, "the topic name must not be empty"))
         }
         TOPIC => {
             let image = context.broker.image();
@@ -123,7 +123,7 @@ fn entries(context: &Context, resource: &DescribeConfigsResource) -> Result<Vec<
             Ok(vec![broker_configs::root_logger()])
         }
         GROUP | CLIENT_METRICS if name.is_empty() => {
-            Err(invalid("groups and subscriptions of client metrics have a name"))
+            Err(invalid("the name of a group or client metrics subscription must not be empty"))
         }
         GROUP => Ok(broker_configs::of_groups(&context.broker)),
         CLIENT_METRICS => Ok(broker_configs::of_client_metrics()),
@@ -150,7 +150,7 @@ fn check_broker(context: &Context, name: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(invalid(format!(
-        "this is broker {}; broker {name:?} knows its own settings",
+        "this is broker {}; send the request to broker {name:?}",
         context.broker.id
     )))
 }
@@ -160,7 +160,7 @@ fn invalid(message: impl Into<String>) -> Failure {
 }
 
 fn unknown_type(resource_type: i8) -> Failure {
-    invalid(format!("there are no resources of type {resource_type}"))
+    invalid(format!("unsupported resource type {resource_type}"))
 }
 
 fn show(
@@ -318,7 +318,9 @@ fn check_once<'a>(
         return Err(invalid("the request names this resource more than once"));
     }
     match repeated(names).first() {
-        Some(name) => Err(invalid(format!("the request has {:?} more than once", name.as_str()))),
+        Some(name) => {
+            Err(invalid(format!("the request contains {:?} more than once", name.as_str())))
+        }
         None => Ok(()),
     }
 }

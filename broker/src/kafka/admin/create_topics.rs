@@ -134,14 +134,15 @@ async fn create(
 fn placed(topic: &CreatableTopic) -> Result<Vec<Vec<tidemark_protocol::BrokerId>>, Failure> {
     let has_counts = topic.num_partitions != DEFAULT || topic.replication_factor != -1;
     if !topic.assignments.is_empty() && has_counts {
-        let message = "a request that places the replicas gives no number of partitions or replicas: send -1 for both";
+        let message = "with a manual replica assignment, the partition count and replication factor must \
+             both be -1";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     let mut assignments: Vec<_> = topic.assignments.iter().collect();
     assignments.sort_by_key(|one| one.partition_index);
     let is_whole = assignments.iter().zip(0..).all(|(one, index)| one.partition_index == index);
     if !is_whole {
-        let message = "the partitions of a new topic are numbered from 0, each number once";
+        let message = "partitions must be numbered consecutively from 0";
         return Err(Failure::new(ErrorCode::InvalidPartitions, message));
     }
     Ok(assignments.into_iter().map(|one| brokers(&one.broker_ids)).collect())
@@ -157,7 +158,9 @@ fn count<T: TryFrom<i32>>(asked: i32) -> Result<Option<T>, Failure> {
         return Ok(None);
     }
     let count = T::try_from(asked).map_err(|_negative| {
-        let message = format!("{asked} partitions or replicas: -1 asks for the default");
+        let message = format!(
+            "invalid partition count or replication factor {asked}; use -1 for the default"
+        );
         Failure::new(ErrorCode::InvalidPartitions, message)
     });
     count.map(Some)

@@ -66,7 +66,7 @@ pub(in crate::kafka) async fn elect(
         let answers = topic.partitions.iter().map(|index| {
             let outcome = find(&image, topic, *index, election).and_then(|id| {
                 let unanswered = || {
-                    let message = format!("the controller has not answered for {id}");
+                    let message = format!("the controller returned no result for {id}");
                     (ResponseError::UnknownServerError, message)
                 };
                 let outcome = elected.get(&id).ok_or_else(unanswered)?;

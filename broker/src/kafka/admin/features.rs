@@ -76,10 +76,10 @@ fn refusal(update: &FeatureUpdateKey) -> Option<String> {
     match FEATURES.iter().find(|(known, _)| *known == name) {
         Some((_, level)) if *level == wanted => None,
         Some((_, level)) => {
-            Some(format!("{name} is at level {level} here and cannot be changed to {wanted}"))
+            Some(format!("{name} is at level {level} and cannot be changed to {wanted}"))
         }
         None if wanted == 0 => None,
-        None => Some(format!("there is no feature {name:?} here")),
+        None => Some(format!("unknown feature {name:?}")),
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
         };
         assert_eq!(refusal("metadata.version", 25), None);
         assert!(refusal("metadata.version", 24).unwrap().contains("level 25"));
-        assert!(refusal("share.version", 1).unwrap().contains("no feature"));
+        assert!(refusal("share.version", 1).unwrap().contains("unknown feature"));
         assert_eq!(refusal("share.version", 0), None);
     }
 }

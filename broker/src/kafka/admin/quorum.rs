@@ -70,7 +70,7 @@ fn partition(
 ) -> PartitionData {
     let answer = PartitionData::default().with_partition_index(asked.partition_index);
     if topic.topic_name.as_str() != METADATA || asked.partition_index != 0 {
-        let message = format!("the quorum's log is partition 0 of {METADATA}");
+        let message = format!("the metadata log is partition 0 of {METADATA}");
         let message = (context.version >= WITH_NODES).then(|| StrBytes::from_string(message));
         return answer
             .with_error_code(ResponseError::UnknownTopicOrPartition.code())

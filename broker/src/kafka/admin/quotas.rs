@@ -83,7 +83,7 @@ fn filters(
             };
             return Err((
                 error,
-                format!("quotas are for {USER}, {CLIENT_ID} or {IP}, not {kind:?}"),
+                format!("the quota entity type must be {USER}, {CLIENT_ID} or {IP}, not {kind:?}"),
             ));
         }
         let wanted = match (component.match_type, component._match.as_ref()) {
@@ -91,14 +91,12 @@ fn filters(
             (DEFAULT, None) => Some(""),
             (SPECIFIED, None) => None,
             (EXACT | DEFAULT | SPECIFIED, _) => {
-                let message = "only a filter for one name has a name, and it needs one";
+                let message =
+                    "an exact-match filter requires a name, and other filters must not have one";
                 return Err((ResponseError::InvalidRequest, message.to_owned()));
             }
             (other, _) => {
-                return Err((
-                    ResponseError::InvalidRequest,
-                    format!("there is no match type {other}"),
-                ));
+                return Err((ResponseError::InvalidRequest, format!("unknown match type {other}")));
             }
         };
         if filters.insert(kind, wanted).is_some() {
@@ -106,7 +104,7 @@ fn filters(
         }
     }
     if filters.contains_key(IP) && filters.len() > 1 {
-        let message = format!("a quota for {IP} has neither {USER} nor {CLIENT_ID}");
+        let message = format!("a quota for {IP} cannot be combined with {USER} or {CLIENT_ID}");
         return Err((ResponseError::InvalidRequest, message));
     }
     Ok(filters)
@@ -166,7 +164,7 @@ pub(in crate::kafka) async fn alter(
         Err(failure) => vec![Err(failure); wanted.len()].into_iter(),
     };
     let outcomes = wanted.into_iter().map(|wanted| {
-        let unanswered = || Failure::new(ErrorCode::Internal, "the controller gave no answer");
+        let unanswered = || Failure::new(ErrorCode::Internal, "the controller did not respond");
         wanted.and_then(|_change| answers.next().unwrap_or_else(|| Err(unanswered())))
     });
     let entries = request.entries.iter().zip(outcomes).map(|(entry, outcome)| {
@@ -199,7 +197,7 @@ fn change(
             IP => &mut entity.ip,
             other => {
                 return refuse(format!(
-                    "quotas are for {USER}, {CLIENT_ID} or {IP}, not {other:?}"
+                    "the quota entity type must be {USER}, {CLIENT_ID} or {IP}, not {other:?}"
                 ));
             }
         };
@@ -222,8 +220,8 @@ fn change(
             _ if op.remove => continue,
             _ => {
                 return refuse(format!(
-                    "{key:?} is not limited here; there are {PRODUCER_BYTE_RATE}, {CONSUMER_BYTE_RATE} and, for {IP}, \
-                     {CONNECTION_CREATION_RATE}"
+                    "unsupported quota {key:?}; use {PRODUCER_BYTE_RATE}, {CONSUMER_BYTE_RATE} \
+                     or, for {IP}, {CONNECTION_CREATION_RATE}"
                 ));
             }
         };
@@ -243,6 +241,6 @@ fn whole(key: &str, value: f64) -> Result<u64, Failure> {
         )]
         return Ok(value as u64);
     }
-    let message = format!("{key} is a whole number from 1 on, not {value}");
+    let message = format!("{key} must be a positive whole number, not {value}");
     Err(Failure::new(ErrorCode::InvalidRequest, message))
 }

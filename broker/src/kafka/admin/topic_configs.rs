@@ -100,7 +100,7 @@ pub(in crate::kafka) fn settings<'a>(
 }
 
 fn without_value(name: &str, code: ErrorCode) -> Failure {
-    Failure::new(code, format!("{name} has no value; leave it out or delete it for its default"))
+    Failure::new(code, format!("{name} has no value; omit or delete it to use the default"))
 }
 
 fn from_kafka<'a>(name: &str, value: &'a str) -> &'a str {
@@ -133,7 +133,7 @@ impl Changes {
                 (APPEND | SUBTRACT, Some(value)) => {
                     let setting = settings::find(name)?;
                     if setting.value_type() != ValueType::List {
-                        let message = format!("{name} is no list: set it as a whole");
+                        let message = format!("{name} is not a list: set the whole value");
                         return Err(Failure::new(ErrorCode::InvalidConfig, message));
                     }
                     let now = now.get(setting.name).map_or(setting.default, String::as_str);
@@ -144,7 +144,7 @@ impl Changes {
                     return Err(without_value(name, ErrorCode::InvalidRequest));
                 }
                 (operation, _) => {
-                    let message = format!("{name}: there is no operation {operation}");
+                    let message = format!("{name}: unknown operation {operation}");
                     return Err(Failure::new(ErrorCode::InvalidRequest, message));
                 }
             };

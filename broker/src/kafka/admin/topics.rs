@@ -87,9 +87,9 @@ pub(in crate::kafka) async fn delete_topics(
 /// Refuses what does not say clearly which topic is meant. `times`: how often the request has it.
 fn check_name(topic: &DeleteTopicState, times: u32) -> Result<(), Failure> {
     let message = match (topic.name.is_some(), !topic.topic_id.is_nil()) {
-        (true, true) => "a topic is named either by its name or by its id, not by both",
+        (true, true) => "specify a topic by name or by id, not both",
         (false, false) => "the request has neither the topic's name nor its id",
-        _ if times > 1 => "the request has this topic more than once",
+        _ if times > 1 => "the request contains this topic more than once",
         _ => return Ok(()),
     };
     Err(Failure::new(ErrorCode::InvalidRequest, message))
@@ -156,7 +156,7 @@ pub(in crate::kafka) async fn create_partitions(
             Err(failure)
         } else if now == Some(add.partitions) {
             // The service accepts this as done; Kafka refuses it.
-            let message = format!("{} has {} partitions already", add.name, add.partitions);
+            let message = format!("{} already has {} partitions", add.name, add.partitions);
             Err(Failure::new(ErrorCode::InvalidPartitions, message))
         } else {
             add_placed(context.broker.clone(), add, replicas).await

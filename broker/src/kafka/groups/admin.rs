@@ -118,7 +118,7 @@ pub(in crate::kafka) async fn describe_groups(
             if !has_other || is_classic(found.is_classic, &found.protocol_type) {
                 return Ok(found);
             }
-            let message = format!("group {:?} is not a classic one", found.group);
+            let message = format!("group {:?} is not a classic group", found.group);
             Err(Failure::new(ErrorCode::UnknownGroup, message))
         });
         let shown = DescribedGroup::default().with_group_id(group);
@@ -211,7 +211,7 @@ pub(in crate::kafka) async fn describe_consumer_groups(
         }
         let found = inspect::description(&context.broker, &group, TIMEOUT_MS).await;
         let found = found.and_then(|found| {
-            let message = format!("group {:?} is a classic one", found.group);
+            let message = format!("group {:?} is a classic group", found.group);
             let other = Failure::new(ErrorCode::UnknownGroup, message);
             if is_classic(found.is_classic, &found.protocol_type) { Err(other) } else { Ok(found) }
         });

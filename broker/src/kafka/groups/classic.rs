@@ -54,8 +54,7 @@ pub(in crate::kafka) fn check_instance(instance: Option<&str>) -> Result<(), Fai
     if bytes <= ID_BYTES_MAX {
         return Ok(());
     }
-    let message =
-        format!("`group.instance.id` has {bytes} bytes; at most {ID_BYTES_MAX} are possible");
+    let message = format!("`group.instance.id` has {bytes} bytes; the limit is {ID_BYTES_MAX}");
     Err(Failure::new(ErrorCode::InvalidRequest, message))
 }
 

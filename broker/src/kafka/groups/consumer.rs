@@ -89,7 +89,7 @@ fn check(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), Fa
     let why = if request.member_id.is_empty() && !(joins && version == 0) {
         "a member must have an id"
     } else if joins && !owns_nothing {
-        "a member that joins must say that it owns nothing"
+        "a joining member must send an empty list of owned partitions"
     } else {
         return Ok(());
     };

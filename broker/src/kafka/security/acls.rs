@@ -32,7 +32,7 @@ const EACH: i8 = 1;
 const MATCH: i8 = 2;
 /// The kind of principals that there is, with what separates it from the name.
 const USER: &str = "User:";
-const NO_AUTHORIZER: &str = "every client may do everything here";
+const NO_AUTHORIZER: &str = "this cluster has no authorizer: every client may do everything";
 
 fn text(text: impl Into<String>) -> StrBytes {
     StrBytes::from_string(text.into())
@@ -152,11 +152,13 @@ pub(in crate::kafka) async fn create(
 fn rule(asked: &AclCreation) -> Result<Rule, Failure> {
     fn known<T: TryFrom<u8>>(code: i8, what: &str) -> Result<T, Failure> {
         let known = u8::try_from(code).ok().and_then(|code| T::try_from(code).ok());
-        known.ok_or_else(|| invalid(format!("there are no rules with the {what} {code}")))
+        known.ok_or_else(|| invalid(format!("unsupported ACL {what} {code}")))
     }
     let Some(user) = asked.principal.strip_prefix(USER) else {
         let principal = asked.principal.as_str();
-        return Err(invalid(format!("{principal:?} is no user: write `{USER}` before its name")));
+        return Err(invalid(format!(
+            "invalid principal {principal:?}: prefix the name with `{USER}`"
+        )));
     };
     let rule = Rule {
         resource: known(asked.resource_type, "resource type")?,
@@ -168,7 +170,7 @@ fn rule(asked: &AclCreation) -> Result<Rule, Failure> {
         permission: known::<Permission>(asked.permission_type, "permission")?,
     };
     if rule.resource == ResourceKind::Cluster && (rule.resource, &*rule.name) != CLUSTER {
-        return Err(invalid(format!("the name of the cluster in rules is {:?}", CLUSTER.1)));
+        return Err(invalid(format!("the cluster resource must be named {:?}", CLUSTER.1)));
     }
     Ok(rule)
 }

@@ -168,7 +168,7 @@ fn wanted(
     });
     let mut wanted = BTreeMap::new();
     for (name, change) in deletions.chain(upsertions) {
-        let twice = "a request can change a user once".to_owned();
+        let twice = "a request can change each user only once".to_owned();
         wanted
             .entry(name)
             .and_modify(|change| {
@@ -215,7 +215,7 @@ fn upsertion_of(upsertion: &ScramCredentialUpsertion) -> Result<Change, Reason> 
     let (given, needed) = (upsertion.salted_password.len(), mechanism.key_bytes());
     if given != needed {
         let name = mechanism.name();
-        let reason = format!("a salted password of {name} has {needed} bytes, not {given}");
+        let reason = format!("a salted password of {name} must have {needed} bytes, not {given}");
         return Err(unacceptable(reason));
     }
     let salt = upsertion.salt.to_vec();

@@ -29,9 +29,9 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 const PREFIX_BYTES: usize = 4;
 /// From this version of `SaslHandshake` on, messages travel in `SaslAuthenticate`.
 const WITH_REQUESTS: i16 = 1;
-const NO_MECHANISM: &str = "`SaslHandshake` has to choose a mechanism first";
-pub(in crate::kafka) const NO_LOGIN: &str =
-    "there is no authentication here: remove `sasl.*` and `security.protocol` from the settings";
+const NO_MECHANISM: &str = "send `SaslHandshake` first to select a mechanism";
+pub(in crate::kafka) const NO_LOGIN: &str = "SASL is not enabled on this cluster: remove `sasl.*` and `security.protocol` from the \
+     client configuration";
 
 /// What a client sends.
 #[derive(Debug)]
@@ -66,7 +66,9 @@ pub(in crate::kafka) fn begin(
         Incoming::Request(request) => request,
     };
     if handler.logins.session.is_refused() {
-        return Ok(handler.closing("the client goes on after a refused login".to_owned()));
+        return Ok(
+            handler.closing("the client sent a request after failed authentication".to_owned())
+        );
     }
     let broker = &handler.broker;
     let known = match request.api.key {
@@ -86,7 +88,7 @@ pub(in crate::kafka) fn begin(
         ApiKey::SaslAuthenticate => Ok(authenticate(handler, request)),
         // Kafka does the same. Its clients then connect again, with another token.
         _ if handler.logins.session.has_expired(&broker.clock) => {
-            Ok(handler.closing("the token of its login has expired".to_owned()))
+            Ok(handler.closing("its OAUTHBEARER token has expired".to_owned()))
         }
         _ => Err(request),
     }
@@ -116,7 +118,11 @@ fn shake_hands(handler: &mut KafkaHandler, request: Request) -> Begun {
 /// Like a listener without authentication, which refuses clients that bring credentials.
 fn without_logins(context: &Context, request: &SaslHandshakeRequest) -> SaslHandshakeResponse {
     let (client_id, mechanism) = (context.client_id.as_deref(), request.mechanism.as_str());
-    tracing::info!(client_id, mechanism, "a client of Kafka wants to log in; {NO_LOGIN}");
+    tracing::info!(
+        client_id,
+        mechanism,
+        "a Kafka client attempted SASL authentication; {NO_LOGIN}"
+    );
     SaslHandshakeResponse::default().with_error_code(ResponseError::IllegalSaslState.code())
 }
 
@@ -190,8 +196,7 @@ fn cut_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, FramingError> {
     let Some(prefix) = buffer.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
     let length = u32::from_be_bytes(*prefix) as usize;
     if length > MESSAGE_BYTES_MAX {
-        let reason =
-            format!("a login's message of {length} bytes; the most is {MESSAGE_BYTES_MAX}");
+        let reason = format!("a SASL message has {length} bytes; the limit is {MESSAGE_BYTES_MAX}");
         return Err(FramingError(reason));
     }
     if buffer.len() < PREFIX_BYTES + length {

@@ -158,8 +158,10 @@ pub(in crate::kafka) async fn describe_producers(
         for index in topic.partition_indexes.iter().copied().collect::<BTreeSet<_>>() {
             let partition = context.partition(&topic.name, index);
             let found = if left == 0 {
-                let message =
-                    format!("a response has {PRODUCERS_MAX} producers: ask for fewer partitions");
+                let message = format!(
+                    "a response is limited to {PRODUCERS_MAX} producers: request fewer \
+                         partitions"
+                );
                 Err(Failure::new(ErrorCode::InvalidRequest, message))
             } else {
                 active_producers(&context.broker, partition).await

@@ -38,7 +38,7 @@ async fn identity(
     let expected = match (producer_id.0, producer_epoch) {
         (NO_ID, NO_EPOCH) => None,
         (NO_ID, _) | (_, NO_EPOCH) => {
-            let message = "a producer that says who it is sends its id and its epoch";
+            let message = "the producer id and epoch must be set together";
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
         (producer_id, epoch) => Some(ProducerIdentity { producer_id, epoch }),

@@ -50,24 +50,24 @@ fn a_token_counts_if_the_issuer_has_signed_it_for_this_cluster() {
         issuer.check(&signer.sign(&header, &claims)).unwrap_err()
     };
     assert_eq!(with("exp", json!(now() - 61)), "it has expired");
-    let no_end = "it does not say its issuer, its audience and its end";
+    let no_end = "it lacks an issuer, audience or expiry claim";
     assert_eq!(with("exp", json!("4102444800")), no_end);
     assert!(with("aud", Value::Null).starts_with("it has no audience"));
     assert_eq!(with("iss", Value::Null), no_end);
     assert_eq!(with("aud", json!("other")), "it is for another audience");
-    assert_eq!(with("iss", json!("https://login.example.org")), "it is of another issuer");
-    assert_eq!(with("nbf", json!(now() + 120)), "it is not valid yet; a clock is wrong");
-    assert_eq!(with("sub", json!(7)), "it does not have the claim with the user's name");
-    assert_eq!(with("sub", json!("a\nb")), "no rule can name its user");
+    assert_eq!(with("iss", json!("https://login.example.org")), "it is from another issuer");
+    assert_eq!(with("nbf", json!(now() + 120)), "it is not valid yet; check for clock skew");
+    assert_eq!(with("sub", json!(7)), "it lacks the claim that holds the user name");
+    assert_eq!(with("sub", json!("a\nb")), "its user name is not a valid ACL principal");
 
-    let forged = "its signature is not one of the issuer";
+    let forged = "its signature does not match the issuer's key";
     assert_eq!(issuer.check(&other.sign(&header, &claims())).unwrap_err(), forged);
     let unknown = other.sign(&json!({ "alg": "ES256", "kid": "3" }), &claims());
-    assert!(issuer.check(&unknown).unwrap_err().contains("do not have the one"));
+    assert!(issuer.check(&unknown).unwrap_err().contains("not among the issuer's keys"));
     let unsigned = signer.sign(&json!({ "alg": "none", "kid": "1" }), &claims());
-    assert_eq!(issuer.check(&unsigned).unwrap_err(), "it is no signed JSON Web Token");
+    assert_eq!(issuer.check(&unsigned).unwrap_err(), "it is not a signed JSON Web Token");
     for nothing in ["", "a.b.c", "....", "\u{0}"] {
-        assert_eq!(issuer.check(nothing).unwrap_err(), "it is no signed JSON Web Token");
+        assert_eq!(issuer.check(nothing).unwrap_err(), "it is not a signed JSON Web Token");
     }
 }
 
@@ -77,7 +77,7 @@ fn the_algorithm_is_that_of_the_key() {
     let signer = Signer::new();
     let header = json!({ "alg": "HS256", "kid": "1" });
     let refused = issuer(&[signer.public("1")]).check(&signer.sign(&header, &claims()));
-    assert_eq!(refused.unwrap_err(), "its algorithm is not that of the issuer's key");
+    assert_eq!(refused.unwrap_err(), "its algorithm does not match the issuer's key");
     let shared = [json!({ "kty": "oct", "kid": "1", "k": "c2VjcmV0" })];
     let error = Configured::new(TERMS, &[("token-keys.json", &shared)]).err().unwrap();
     assert!(error.contains("no key can verify a signature (kid \"1\": a shared secret"), "{error}");
@@ -106,7 +106,10 @@ fn signatures_of_rsa_are_checked() {
         let issuer = issuer.unwrap();
         assert_eq!(issuer.check(token).unwrap_err(), "it has expired", "the signature is valid");
         let changed = token.replacen("cC4h", "cC4i", 1);
-        assert_eq!(issuer.check(&changed).unwrap_err(), "its signature is not one of the issuer");
+        assert_eq!(
+            issuer.check(&changed).unwrap_err(),
+            "its signature does not match the issuer's key"
+        );
     }
 }
 
@@ -167,7 +170,10 @@ fn each_issuer_has_its_own_keys_and_claims() {
     };
     let of_keycloak = json!({ "iss": "keycloak", "aud": "account", "azp": "shop", "sub": "1" });
     assert_eq!(user(&keycloak, of_keycloak.clone()).unwrap(), "shop");
-    assert_eq!(user(&cognito, of_keycloak).unwrap_err(), "its signature is not one of the issuer");
+    assert_eq!(
+        user(&cognito, of_keycloak).unwrap_err(),
+        "its signature does not match the issuer's key"
+    );
     let of_cognito =
         |client| json!({ "iss": "cognito", "client_id": client, "aud": "app", "sub": "shop" });
     assert_eq!(user(&cognito, of_cognito("app")).unwrap(), "aws:shop");

@@ -66,7 +66,8 @@ impl Unverified {
             waiting.retain(|waiting| !waiting.reply.is_closed());
         }
         if waiting.len() >= WAITING_MAX {
-            let message = "too many produce requests of the transaction wait; nothing was appended";
+            let message = "too many produce requests are waiting for transaction verification; nothing was \
+                 appended";
             drop(produce.reply.send(Err(Failure::new(ErrorCode::Overloaded, message))));
             return None;
         }
@@ -138,7 +139,8 @@ impl Partition {
     /// here.
     pub(super) fn refuse_unverified(&mut self, code: ErrorCode, context: &ShardContext) {
         for (_, queue) in std::mem::take(&mut self.unverified.queues) {
-            let message = format!("{} was given up; nothing was appended", self.view.name());
+            let message =
+                format!("this broker stopped leading {}; nothing was appended", self.view.name());
             refuse(queue.waiting, &Failure::new(code, message), context);
         }
     }

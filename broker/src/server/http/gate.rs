@@ -36,11 +36,11 @@ const FORWARDING_HEADERS: [&str; 6] =
     ["forwarded", "via", "x-real-ip", "x-client-ip", "true-client-ip", "cf-connecting-ip"];
 const FORWARDING_PREFIXES: [&str; 3] = ["x-forwarded", "x-original-", "x-envoy-"];
 
-const LOG_IN: &str = "log in as a user of the cluster; `tidemark user create` makes one";
+const LOG_IN: &str = "log in as a user of the cluster; `tidemark user create` creates one";
 const USE_HTTPS: &str =
     "this cluster enforces ACLs: use https:// at the same address, and log in as one of its users";
-const NO_TLS: &str = "this cluster enforces ACLs, so this page needs a login, and a login needs HTTPS: \
-                      set `security_dir` on the broker";
+const NO_TLS: &str = "this cluster enforces ACLs, so this page requires authentication over HTTPS: set \
+     `security_dir` on the broker";
 
 /// Decides for the HTTP port, which serves before there is a broker. Clones are the same gate.
 #[derive(Clone, Debug, Default)]
@@ -97,7 +97,7 @@ impl Gate {
             return Ok(None);
         }
         let Some(broker) = self.broker() else {
-            let why = "the broker is starting or stopping; until it serves, only /health answers";
+            let why = "the broker is starting or stopping; only /health is available";
             let refusal = HttpRejection(StatusCode::SERVICE_UNAVAILABLE, why.to_owned());
             return if self.is_secured { Err(refusal) } else { Ok(None) };
         };

@@ -95,7 +95,8 @@ impl Visits {
             if open.said_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
                 open.said_at = Some(Instant::now());
                 tracing::warn!(
-                    "the HTTP port has {VISITS_MAX} connections; each new one closes the one that has been silent longest"
+                    "the HTTP port has {VISITS_MAX} connections; each new one closes the one \
+                     that has been idle longest"
                 );
             }
         }

@@ -283,7 +283,9 @@ async fn records_that_only_memory_has_whole_are_served_and_told_of() {
 
     let request = DescribeTopicRequest { name: "orders".to_owned() };
     let trouble = client.call(&request, Bytes::new()).await.0.unwrap().logs.remove(0).trouble;
-    assert!(trouble.is_some_and(|it| it.contains("offset 0") && it.contains("only memory")));
+    assert!(
+        trouble.is_some_and(|it| it.contains("offset 0") && it.contains("only in the page cache"))
+    );
     assert_eq!(client.read_all(orders, 0).await, ["kept"]);
     broker.stop().await;
 }

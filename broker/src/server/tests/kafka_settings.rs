@@ -250,7 +250,7 @@ async fn brokers_answer_to_kafkas_names_and_take_a_throttle() {
     assert!(!client.describe(BROKER, "1").await.contains_key(names[1]));
 
     let (code, why) = client.alter(BROKER, "1", &[("num.io.threads", Some("3"))]).await;
-    assert!(code == INVALID_CONFIG && why.contains("when they start"), "{code} {why}");
+    assert!(code == INVALID_CONFIG && why.contains("at startup"), "{code} {why}");
     broker.stop().await;
 }
 

@@ -61,7 +61,7 @@ async fn a_login_counts_for_as_long_as_its_token() {
     let mut refused = Kafka::connect(broker.address).await;
     let answer = log_in(&mut refused, &token(now() - 100)).await;
     let why = answer.error_message.unwrap();
-    assert_eq!((answer.error_code, &*why), (REFUSED, "the token does not count: it has expired"));
+    assert_eq!((answer.error_code, &*why), (REFUSED, "invalid token: it has expired"));
     refused.closed().await;
     broker.stop().await;
 }

@@ -107,7 +107,7 @@ async fn a_node_cannot_ask_as_another_than_that_of_its_certificate() {
     ask(3).await.unwrap();
     let refused = ask(4).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::NotAuthorized);
-    let words = "is that of node 3, and quorum_hello came from node 4";
+    let words = "belongs to node 3, but quorum_hello came from node 4";
     assert!(refused.message.contains(words), "{refused}");
     tasks.shutdown().start();
     broker.stop().await;

@@ -86,7 +86,7 @@ pub(super) fn allow(operation: Operation, topic: &str) -> Rule {
 pub(super) async fn until_enforced(broker: &TestBroker) {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while broker.metric("tidemark_access_enforced") == 0.0 {
-        assert!(tokio::time::Instant::now() < deadline, "rules are not enforced");
+        assert!(tokio::time::Instant::now() < deadline, "ACLs are not enforced");
         sleep(Duration::from_millis(10)).await;
     }
 }
@@ -385,7 +385,7 @@ async fn kafkas_apis_refuse_clients_without_rights_whether_there_is_what_they_na
     let mut root = broker.connect().await.logged_in(ROOT).await;
     let describe = DescribeBrokerRequest { include_settings: false };
     let described = root.call(&describe, Bytes::new()).await.0.unwrap();
-    assert_eq!(described.topics, 0, "a client without rights has made an internal topic");
+    assert_eq!(described.topics, 0, "a client without rights has created an internal topic");
     let topic = root.create_topic("abc", 1).await;
     root.leave_behind(("abc", "abc"), &[topic]).await;
 

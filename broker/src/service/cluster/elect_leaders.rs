@@ -23,8 +23,10 @@ pub(crate) async fn elect_leaders(
         (Election::Preferred, None) => command::Election::Preferred,
         (Election::Unclean, None) => command::Election::Unclean,
         (Election::Transfer, Some(to)) => command::Election::Transfer { to },
-        (Election::Transfer, None) => return Err(invalid("a transfer names the broker to lead")),
-        (_, Some(_)) => return Err(invalid("only a transfer names the broker to lead")),
+        (Election::Transfer, None) => {
+            return Err(invalid("a leadership transfer requires a target broker"));
+        }
+        (_, Some(_)) => return Err(invalid("only a leadership transfer takes a target broker")),
     };
     let partitions = (!request.partitions.is_empty()).then_some(request.partitions);
     let command = Command::ElectLeaders(ElectLeaders { election, partitions });

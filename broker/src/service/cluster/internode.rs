@@ -99,7 +99,7 @@ pub(crate) async fn controller_command(
     };
     let deadline = Instant::now() + timeout(request.timeout_ms);
     timeout_at(deadline, deciding).await.map_err(|_elapsed| {
-        Failure::new(ErrorCode::Timeout, "the controller has not decided in time")
+        Failure::new(ErrorCode::Timeout, "timed out waiting for the controller")
     })?
 }
 
@@ -109,7 +109,7 @@ async fn execute(
     command: Command,
 ) -> Result<ControllerCommandResponse, Failure> {
     if command.is_internal() {
-        let message = "only the controller itself decides that";
+        let message = "this command is internal to the controller";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     let is_registration = matches!(command, Command::RegisterBroker(_));

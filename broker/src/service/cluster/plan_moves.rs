@@ -22,7 +22,7 @@ pub(crate) fn plan_moves(
     let Moves { changes, stuck, .. } = match request.goal {
         PlanGoal::Balance => plan::balance(&image, &asked, REQUEST_PARTITIONS_MAX),
         PlanGoal::Evacuate if request.brokers.is_empty() => {
-            let message = "an evacuation names the brokers to leave";
+            let message = "an evacuation requires the brokers to evacuate";
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
         PlanGoal::Evacuate => {

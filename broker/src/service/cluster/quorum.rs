@@ -126,7 +126,7 @@ async fn check_learner(broker: &Broker, node: NodeId) -> Result<(), Failure> {
     let Some(level) = level.filter(|level| *level < required) else { return Ok(()) };
     let message = format!(
         "node {node} supports feature level {level}, but the cluster is at level {required}; \
-         upgrade the node, or take it back with `tidemark cluster remove-controller {node}`"
+         upgrade the node, or remove it with `tidemark cluster remove-controller {node}`"
     );
     Err(Failure::new(ErrorCode::InvalidRequest, message))
 }
@@ -153,8 +153,7 @@ pub(crate) async fn change_quorum(
             return Ok(voters(&status.voters));
         }
         if !status.is_leader {
-            let message =
-                "the controllers are led by another node now, which carries the change out";
+            let message = "another node is now the active controller and will complete the change";
             return Err(Failure::new(ErrorCode::NotController, message));
         }
         if let VoterChange::Add(learner) = change {
@@ -162,7 +161,8 @@ pub(crate) async fn change_quorum(
         }
         let next = Instant::now() + LOOK_INTERVAL;
         if next >= deadline {
-            let message = "the change has begun and is not through yet; `tidemark cluster quorum` shows how far it is";
+            let message = "the change has started but is not complete; `tidemark cluster quorum` shows its \
+                 progress";
             return Err(Failure::new(ErrorCode::Timeout, message));
         }
         sleep_until(next).await;
@@ -209,7 +209,8 @@ fn voters(voters: &[VoterStatus]) -> ChangeQuorumResponse {
 
 fn replaced(id: VoterId) -> Failure {
     let message = format!(
-        "node {} is a controller with another disk (directory {}); remove it first, then add it",
+        "node {} is already a controller with a different data directory ({}); remove it first, \
+         then add it",
         id.node, id.directory
     );
     Failure::new(ErrorCode::InvalidRequest, message)
@@ -218,15 +219,16 @@ fn replaced(id: VoterId) -> Failure {
 /// A controller without a known address would count as a voter that never answers.
 fn unfindable(node: NodeId) -> Failure {
     let message = format!(
-        "node {node} is no broker, and the setting `controllers` here does not name it: the others would not find it; \
-         give it the role of a broker, too, or name it in `controllers` of every node and restart them"
+        "node {node} is not a broker and is not listed in `controllers`, so other nodes could \
+         not find it; give it the broker role too, or add it to `controllers` on every node and \
+         restart them"
     );
     Failure::new(ErrorCode::InvalidRequest, message)
 }
 
 async fn who_is_at(broker: &Broker, node: NodeId, address: &str) -> Result<VoterId, Failure> {
     let unreachable = |why: String| {
-        let message = format!("node {node} cannot be asked who it is at {address}: {why}");
+        let message = format!("cannot verify the identity of node {node} at {address}: {why}");
         Failure::new(ErrorCode::NotReady, message)
     };
     let addresses = broker.control.peers().addresses();
@@ -240,7 +242,7 @@ async fn who_is_at(broker: &Broker, node: NodeId, address: &str) -> Result<Voter
     };
     let (hello, _payload) = peer.ask(&request, HELLO_TIMEOUT).await?;
     if hello.node != node {
-        return Err(unreachable(format!("node {} answers there", hello.node)));
+        return Err(unreachable(format!("that address belongs to node {}", hello.node)));
     }
     if hello.cluster_id != broker.cluster_id {
         let message = format!("node {node} at {address} belongs to cluster {}", hello.cluster_id);
@@ -248,7 +250,8 @@ async fn who_is_at(broker: &Broker, node: NodeId, address: &str) -> Result<Voter
     }
     if !hello.is_controller {
         let message = format!(
-            "node {node} has the role of a broker alone: set `roles` there to `controller`, or to both, and restart it first"
+            "node {node} has only the broker role: set its `roles` to `controller` or `both`, \
+             and restart it first"
         );
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }

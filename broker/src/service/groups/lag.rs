@@ -85,8 +85,10 @@ async fn positions(
     let image = broker.image();
     known.retain(|id, _| broker.may_see(&image, *id));
     if known.len() > tidemark_protocol::limits::REQUEST_PARTITIONS_MAX {
-        let message =
-            format!("group {group:?} reads {} partitions: too many for one answer", known.len());
+        let message = format!(
+            "group {group:?} consumes {} partitions: too many for one response",
+            known.len()
+        );
         return Err(Failure::new(ErrorCode::TooLarge, message));
     }
     Ok(known)

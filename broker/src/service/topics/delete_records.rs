@@ -20,7 +20,10 @@ pub(crate) async fn delete_records(
     match tokio::time::timeout(deadline, join_all(deletions)).await {
         Ok(partitions) => Ok(DeleteRecordsResponse { partitions }),
         Err(_elapsed) => {
-            let message = format!("not done within {} ms; it may still happen", request.timeout_ms);
+            let message = format!(
+                "timed out after {} ms; the request may still take effect",
+                request.timeout_ms
+            );
             Err(Failure::new(ErrorCode::Timeout, message))
         }
     }

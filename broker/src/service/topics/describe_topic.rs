@@ -54,10 +54,12 @@ fn trouble(broker: &Broker, view: &PartitionView) -> Option<String> {
         .map(|range| format!("{} to {}", range.start, range.end))
         .collect();
     let damaged = (!damaged.is_empty())
-        .then(|| format!("offsets {} are damaged and not served", damaged.join(", ")));
+        .then(|| format!("offsets {} are corrupt and not served", damaged.join(", ")));
     let only_in_memory = || {
         let offset = view.reader.damaged_from()?;
-        Some(format!("the disk has damage from offset {offset} on, and only memory has it whole"))
+        Some(format!(
+            "data from offset {offset} is corrupt on disk and intact only in the page cache"
+        ))
     };
     damaged.or_else(only_in_memory).or_else(|| broker.disk_watch.failure().map(str::to_owned))
 }

@@ -96,7 +96,7 @@ pub(crate) async fn active_producers(
     }
     let found = view.shard.ask(|reply| Command::ActiveProducers { partition, reply }).await?;
     found.ok_or_else(|| {
-        let message = format!("this broker does not hold {partition} any more");
+        let message = format!("this broker no longer has a replica of {partition}");
         Failure::new(ErrorCode::NotLeader, message)
     })
 }
@@ -121,7 +121,7 @@ async fn producers_of_groups(
 }
 
 fn not_committed() -> Failure {
-    Failure::new(ErrorCode::Timeout, "what would be told is not committed")
+    Failure::new(ErrorCode::Timeout, "the requested state is not committed yet")
 }
 
 pub(crate) async fn describe_transaction(

@@ -58,7 +58,7 @@ pub(crate) async fn join(
         let again = Instant::now() + pause(failures);
         if again >= deadline {
             let message = format!(
-                "{partition}: the coordinator of {transactional_id:?} has not answered: {}",
+                "{partition}: the coordinator of {transactional_id:?} did not respond: {}",
                 failure.message
             );
             return Err(Failure::new(ErrorCode::TransactionUnverified, message));
@@ -188,7 +188,7 @@ pub(crate) async fn join_transaction(
 ) -> Result<JoinTransactionResponse, Failure> {
     let deadline = Instant::now() + timeout(request.timeout_ms);
     if request.partitions.len() > REQUEST_PARTITIONS_MAX {
-        let message = format!("one request may name {REQUEST_PARTITIONS_MAX} partitions");
+        let message = format!("a request can name at most {REQUEST_PARTITIONS_MAX} partitions");
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     // A partition must be in this node's metadata before it joins: one that is missing there counts

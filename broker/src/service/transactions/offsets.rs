@@ -38,7 +38,10 @@ pub(crate) async fn commit_offsets_in_transaction(
     let deadline = Instant::now() + timeout(request.timeout_ms);
     let committing = commit(broker, request, committer, deadline);
     timeout_at(deadline, committing).await.unwrap_or_else(|_elapsed| {
-        Err(Failure::new(ErrorCode::Timeout, "not committed in time; it may still happen"))
+        Err(Failure::new(
+            ErrorCode::Timeout,
+            "not committed in time; the request may still take effect",
+        ))
     })
 }
 

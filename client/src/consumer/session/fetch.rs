@@ -38,13 +38,13 @@ impl Worker {
 
     async fn deliver_all(&mut self, answer: FetchResponse, mut payload: Bytes) -> Result<(), End> {
         if answer.partitions.len() != self.readings.len() {
-            return Err(self.protocol_error("a fetch answered with another number of partitions"));
+            return Err(self.protocol_error("a fetch response has the wrong number of partitions"));
         }
         let mut failed = Vec::new();
         for (at, outcome) in answer.partitions.into_iter().enumerate() {
             let bytes = outcome.as_ref().map_or(0, |fetched| fetched.batch_bytes as usize);
             if bytes > payload.len() {
-                return Err(self.protocol_error("an answer is shorter than it says"));
+                return Err(self.protocol_error("a response is shorter than its declared length"));
             }
             let share = payload.split_to(bytes);
             // The consumer reports batches that cannot be parsed, with its position.

@@ -53,7 +53,7 @@ impl LeaderWatch {
             }
             sleep(FINAL_ANSWER_TIMEOUT).await;
             if !self.had_activity.swap(false, Ordering::Relaxed) {
-                let message = "the broker does not answer, and another one leads the partition";
+                let message = "the broker is not responding, and another one leads the partition";
                 return RequestError::Refused(Failure::new(ErrorCode::NotLeader, message));
             }
         }

@@ -23,7 +23,7 @@ impl Worker {
         let (answer, mut subscription) = connection.subscribe(&request, deadline).await?;
         if answer.partitions.len() != self.readings.len() {
             return Err(
-                self.protocol_error("a subscription answered with another number of partitions")
+                self.protocol_error("a subscription response has the wrong number of partitions")
             );
         }
         for (reading, outcome) in self.readings.iter().zip(answer.partitions) {
@@ -50,7 +50,7 @@ impl Worker {
                     };
                     let slot = *slots
                         .get(&partition)
-                        .ok_or_else(|| self.protocol_error("a push for a partition not subscribed"))?;
+                        .ok_or_else(|| self.protocol_error("received a push for a partition that is not subscribed"))?;
                     self.deliver(slot, header.outcome, payload).await?;
                 }
                 bytes = self.window.worth_granting() => {
@@ -65,7 +65,7 @@ impl Worker {
             push.message().map_err(|error| self.protocol_error(&error.to_string()))?;
         let promised = header.outcome.as_ref().map_or(0, |fetched| fetched.batch_bytes as usize);
         if promised != push.payload.len() {
-            return Err(self.protocol_error("a push is not as long as it says"));
+            return Err(self.protocol_error("a push does not match its declared length"));
         }
         Ok((header, push.payload))
     }

@@ -50,7 +50,7 @@ pub(super) fn clear<D: Disk>(
     }
     tracing::warn!(
         segment = %segment.path().display(), position = from, bytes = end - from, batches,
-        "removing what an interrupted write left after the end of the log"
+        "removing a torn write after the end of the log"
     );
     file.file.zero(from..end)?;
     file.file.sync(from..end)?;

@@ -132,7 +132,7 @@ fn begin<D: Disk>(
     if VoteFile::exists(disk, dir)? {
         let votes = VoteFile::open(disk, dir, me)?;
         if votes.vote() != Vote::default() || is_bootstrapped(disk, dir)? {
-            return Err("this node belongs to a cluster already; use an empty directory".into());
+            return Err("this node already belongs to a cluster; use an empty directory".into());
         }
     }
     let payload = MembershipChange::Begin(voters).encode();
@@ -238,7 +238,8 @@ fn open_votes<D: Disk>(
     if !VoteFile::exists(disk, dir)? {
         if wal.last() > 1 || !snapshots.list()?.is_empty() {
             return Err(
-                "there is metadata, but not the file `vote` with this node's last vote".into()
+                "the metadata exists, but the file `vote` with this node's last vote is missing"
+                    .into(),
             );
         }
         if wal.last() == 1 {
@@ -325,7 +326,7 @@ fn newest_readable<D: Disk>(
 fn check_terms(entries: &[Entry], snapshot: Option<&Snapshot>) -> Result<(), Boxed> {
     if let Some(pair) = entries.windows(2).find(|pair| pair[0].term > pair[1].term) {
         return Err(format!(
-            "entry {} is damaged: its term is lower than that of the entry before",
+            "entry {} is corrupt: its term is lower than that of the previous entry",
             entry::metadata_index(pair[1].index)
         )
         .into());

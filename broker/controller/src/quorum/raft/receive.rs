@@ -43,7 +43,7 @@ impl<D: Disk> RaftQuorum<D> {
         let Received { inbound, supports_access } = match wire::decode(message, id, self.my_id) {
             Ok(received) => received,
             Err(error) => {
-                tracing::warn!(from = from.node, %error, "refused a message from a controller");
+                tracing::warn!(from = from.node, %error, "rejected a message from a controller");
                 return;
             }
         };
@@ -190,12 +190,13 @@ impl<D: Disk> RaftQuorum<D> {
             }
             Some(Ok(_)) => {
                 tracing::error!(
-                    "refused a leader's snapshot: its index or term differs from the announced one"
+                    "rejected a leader's snapshot: its index or term differs from the announced \
+                     one"
                 );
                 return;
             }
             Some(Err(error)) => {
-                tracing::error!(%error, index = part.end, "refused a leader's snapshot");
+                tracing::error!(%error, index = part.end, "rejected a leader's snapshot");
                 return;
             }
         }

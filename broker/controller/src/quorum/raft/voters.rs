@@ -30,7 +30,7 @@ impl<D: Disk> RaftQuorum<D> {
 
     fn addition(&self, voter: VoterId) -> Result<MembershipChange, String> {
         match self.membership.get(raft_id(&voter)) {
-            Some(known) if known == voter => Err("the controller is a member already".to_owned()),
+            Some(known) if known == voter => Err("the controller is already a member".to_owned()),
             Some(_) => Err("another controller has the same Raft id".to_owned()),
             None if self.membership.len() == CONTROLLERS_MAX => {
                 Err(format!("there are {CONTROLLERS_MAX} controllers, which is the limit"))
@@ -51,7 +51,8 @@ impl<D: Disk> RaftQuorum<D> {
             // The next leader can remove this one without an interruption.
             self.transfer_leadership(None);
             return Err(
-                "the leader hands over its leadership first; ask its successor to remove it"
+                "the leader is transferring its leadership first; send the removal to the new \
+                 leader"
                     .to_owned(),
             );
         }

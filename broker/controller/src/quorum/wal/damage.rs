@@ -25,7 +25,7 @@ const MAGIC: u8 = 2;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Damage {
     #[error(
-        "entry {expected} is damaged, at byte {position} of {}: the later entry {found} is intact",
+        "entry {expected} is corrupt, at byte {position} of {}: the later entry {found} is intact",
         path.display()
     )]
     Entry { expected: u64, position: usize, path: PathBuf, found: u64 },

@@ -53,7 +53,7 @@ impl ClassicGroup {
             Failure::new(ErrorCode::GroupProtocolMismatch, message)
         };
         if self.protocol_type.as_deref() != Some(CONSUMER) {
-            return Err(refuse("its members are no consumers"));
+            return Err(refuse("its members are not consumers"));
         }
         if self.members.values().map(ActiveMember::bytes).sum::<usize>() > CLASSIC_GROUP_BYTES_MAX {
             return Err(refuse("its subscriptions are too large for the coordinator"));
@@ -67,11 +67,14 @@ impl ClassicGroup {
         let mut owned = Vec::new();
         for (id, active) in &self.members {
             let subscribed = read_subscription(&active.protocols[0].1, topics)
-                .ok_or_else(|| refuse("its subscriptions are not those of Kafka's consumers"))?;
+                .ok_or_else(|| refuse("its subscriptions are not in the Kafka consumer format"))?;
             let assigned = read_assignment(&active.assignment, topics)
                 .filter(|assigned| repeats || !assigned.has_user_data)
                 .ok_or_else(|| {
-                    refuse("its leader assigns more than partitions, as that of Kafka Streams does")
+                    refuse(
+                        "its leader's assignment contains more than partitions, as with Kafka \
+                         Streams",
+                    )
                 })?;
             let partitions =
                 assigned.partitions.into_iter().filter(|one| held.insert(*one)).collect();

@@ -144,7 +144,7 @@ impl ClassicMembership<'_> {
         let pending_joins = classic.map_or(0, |classic| classic.pending_joins.len());
         let expected = self.context.member_count(name) + pending_joins - usize::from(has_issued_id);
         if expected >= self.context.config.members_max {
-            let message = format!("group {name:?} accepts no more members");
+            let message = format!("group {name:?} has reached its maximum size");
             return Err(Failure::new(ErrorCode::GroupFull, message));
         }
         Ok(None)
@@ -249,7 +249,7 @@ impl ClassicMembership<'_> {
         let waiting: Vec<Token> =
             active.join.take().into_iter().chain(active.sync.take()).collect();
         for token in waiting {
-            let message = "another process has taken over this instance".to_owned();
+            let message = "another process has taken over this instance id".to_owned();
             self.context.reply(token, Err(Failure::new(ErrorCode::FencedInstance, message)));
         }
     }

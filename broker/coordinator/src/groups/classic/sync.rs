@@ -114,7 +114,7 @@ impl ClassicGroup {
         }
         let message = format!(
             "the members' names, metadata and assignments have {bytes} bytes; at most \
-             {CLASSIC_GROUP_BYTES_MAX} fit a record"
+             {CLASSIC_GROUP_BYTES_MAX} fit in a record"
         );
         Err(Failure::new(ErrorCode::TooLarge, message))
     }

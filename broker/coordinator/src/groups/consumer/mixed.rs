@@ -37,8 +37,9 @@ impl ConsumerMembership<'_> {
             return Ok(());
         }
         let message = format!(
-            "group {name:?} cannot have members of the classic and of the new protocol yet, since some node runs an \
-             earlier version; upgrade all nodes first, and remove those that are gone for good"
+            "group {name:?} cannot mix classic and consumer protocol members yet, because a node \
+             runs an earlier version; upgrade all nodes first, and remove those that are \
+             permanently gone"
         );
         Err(Failure::new(ErrorCode::GroupProtocolMismatch, message))
     }

@@ -36,7 +36,7 @@ impl OffsetManager<'_> {
         }
         let known = self.context.state.group(group).map_or(0, |group| group.offsets.len());
         if known + offsets.len() > GROUP_OFFSETS_MAX {
-            let message = format!("a group has at most {GROUP_OFFSETS_MAX} offsets");
+            let message = format!("a group can have at most {GROUP_OFFSETS_MAX} offsets");
             return Err(Failure::new(ErrorCode::GroupFull, message));
         }
         let changes = offsets
@@ -64,7 +64,7 @@ impl OffsetManager<'_> {
             None => found.seeks.last_key_value(),
         };
         let Some((id, undone)) = undone.map(|(id, seek)| (*id, seek.clone())) else {
-            let message = format!("group {group:?} has no such change of offsets to undo");
+            let message = format!("group {group:?} has no such offset reset to undo");
             return Err(Failure::new(ErrorCode::UnknownSeek, message));
         };
         // Partitions of topics that were deleted since are left out.

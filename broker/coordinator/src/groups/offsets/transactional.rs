@@ -109,8 +109,8 @@ impl OffsetManager<'_> {
             return Ok(());
         }
         let message = format!(
-            "a transaction has at most {TRANSACTION_OFFSETS_MAX} offsets in a group, with at most \
-             {METADATA_BYTES_MAX} bytes of metadata"
+            "a transaction can have at most {TRANSACTION_OFFSETS_MAX} offsets in a group, with \
+             at most {METADATA_BYTES_MAX} bytes of metadata"
         );
         Err(Failure::new(ErrorCode::TooLarge, message))
     }
@@ -201,7 +201,8 @@ fn check_marker(end: &EndTransaction, fence: &ProducerFence) -> Result<(), Failu
     let id = end.producer_id;
     if end.coordinator_epoch < fence.coordinator_epoch {
         let message = format!(
-            "this end for producer {id} comes from coordinator epoch {}; epoch {} has replaced it",
+            "the transaction marker for producer {id} is from coordinator epoch {}, which was \
+             fenced by epoch {}",
             end.coordinator_epoch, fence.coordinator_epoch
         );
         return Err(Failure::new(ErrorCode::TransactionCoordinatorFenced, message));
@@ -211,7 +212,7 @@ fn check_marker(end: &EndTransaction, fence: &ProducerFence) -> Result<(), Failu
     let same_is_late = fence.is_open && !end.keeps_epoch;
     if end.producer_epoch < fence.epoch || (end.producer_epoch == fence.epoch && same_is_late) {
         let message = format!(
-            "an end with epoch {} is late: producer {id} is already at epoch {}",
+            "a transaction marker with epoch {} is stale: producer {id} is already at epoch {}",
             end.producer_epoch, fence.epoch
         );
         return Err(Failure::new(ErrorCode::InvalidProducerEpoch, message));
