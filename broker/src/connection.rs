@@ -131,7 +131,8 @@ pub(crate) enum Closed {
     #[error("idle")]
     Idle,
     #[error(
-        "the client did not log in within {AUTHENTICATION_TIMEOUT:?}, and no rule lets it do anything else"
+        "the client did not authenticate within {AUTHENTICATION_TIMEOUT:?}, and no ACL allows \
+         anonymous access"
     )]
     Unauthenticated,
     #[error("the node is starting, and does not have the cluster's metadata yet")]

@@ -213,13 +213,13 @@ pub enum DiskError {
     Full { operation: Operation, path: PathBuf },
     #[error("cannot {operation} {}: it does not exist", path.display())]
     NotFound { operation: Operation, path: PathBuf },
-    #[error("cannot {operation} {}: it exists already", path.display())]
+    #[error("cannot {operation} {}: it already exists", path.display())]
     Exists { operation: Operation, path: PathBuf },
     #[error("{} is locked by another process", path.display())]
     Locked { path: PathBuf },
     #[error("cannot {operation} {}: it is open", path.display())]
     InUse { operation: Operation, path: PathBuf },
-    #[error("{} is larger than the {max_bytes} bytes such a file may have", path.display())]
+    #[error("{} exceeds the limit of {max_bytes} bytes for this kind of file", path.display())]
     TooLarge { path: PathBuf, max_bytes: usize },
     #[error("an earlier sync of {} failed; its unsynced data may be lost", path.display())]
     Poisoned { path: PathBuf },

@@ -136,7 +136,7 @@ impl Access {
             AccessChange::AddRule(rule) => {
                 rules::check(rule)?;
                 if self.rules.len() >= RULES_MAX && !self.rules.contains(rule) {
-                    return Err(full("rules", RULES_MAX));
+                    return Err(full("ACLs", RULES_MAX));
                 }
                 self.rules.insert(rule.clone());
             }

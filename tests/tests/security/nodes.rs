@@ -373,7 +373,7 @@ fn puts_clients_off(cluster: &mut Cluster, id: NodeId) -> Result<()> {
     // Otherwise each caller comes from this machine, and needs no login.
     if cluster.network().tells_pairs_apart() {
         let Answer { status, body } = http::get(http_listen, "/")?;
-        ensure!(status == 503 && body.contains("waits for the metadata"), "{status}: {body}");
+        ensure!(status == 503 && body.contains("waiting for metadata"), "{status}: {body}");
     }
     Ok(())
 }

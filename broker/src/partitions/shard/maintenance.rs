@@ -87,7 +87,7 @@ impl Partition {
                 tracing::info!(
                     topic = %self.view.topic, partition = self.view.id.partition,
                     segments = deleted.segments, bytes = deleted.bytes, log_start = deleted.log_start,
-                    "retention deleted"
+                    "retention deleted segments"
                 );
                 let metrics = context.metrics.disk();
                 metrics.deleted(Deletion::Size, deleted.oversize_bytes);

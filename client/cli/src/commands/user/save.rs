@@ -35,7 +35,7 @@ impl Report for Saved {
     const SCHEMA: &'static str = "tidemark/user.saved/1";
 
     fn page(&self, page: &mut Page) {
-        page.line(&format!("user {} can log in with these settings", self.user), Tone::Plain);
+        page.line(&format!("user {} can authenticate with these settings", self.user), Tone::Plain);
         let mut rows = Rows::new(&["FILE", "FOR"]);
         for File { path, programs } in &self.files {
             rows.push(vec![path.display().to_string(), (*programs).to_owned()]);
@@ -60,12 +60,12 @@ pub(super) fn save(login: &NewLogin, dir: &Path) -> Result<Saved, CliError> {
     let place = dir.canonicalize().map_err(|error| unusable(dir, &error))?;
     let ca_file = login.ca().map(|_| place.join(CA_FILE));
     let mut texts = vec![
-        ("java.properties", "Java's clients and Kafka's tools", login.for_java()),
+        ("java.properties", "Java clients and Kafka tools", login.for_java()),
         ("librdkafka.conf", "librdkafka and kcat", login.for_librdkafka(ca_file.as_deref())),
         ("python.py", "kafka-python and aiokafka", login.for_python()),
         ("tidemark.toml", "Tidemark's client and this program", login.for_tidemark()?),
     ];
-    texts.extend(login.ca().map(|ca| (CA_FILE, "the certificate to trust", ca.to_owned())));
+    texts.extend(login.ca().map(|ca| (CA_FILE, "the CA certificate", ca.to_owned())));
     let mut files = Vec::new();
     for (name, programs, text) in texts {
         let path = dir.join(name);

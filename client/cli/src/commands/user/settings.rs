@@ -82,7 +82,7 @@ impl Report for Shown<'_> {
 
     fn page(&self, page: &mut Page) {
         let Some(password) = self.password else {
-            let line = format!("user {} can log in with the new password", self.user);
+            let line = format!("user {} can authenticate with the new password", self.user);
             return page.line(&line, Tone::Plain);
         };
         page.fields(&[("user", self.user.to_owned()), ("password", password.to_owned())]);
