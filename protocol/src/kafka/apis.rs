@@ -96,11 +96,6 @@ pub fn find(key: i16) -> Option<&'static Api> {
 }
 
 impl Api {
-    /// The lowest version that clients are told of: [`Self::min`].
-    pub fn advertised_min(&self) -> i16 {
-        self.min
-    }
-
     pub fn serves(&self, version: i16) -> bool {
         (self.min..=self.max).contains(&version)
     }

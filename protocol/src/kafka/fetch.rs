@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::{messages::fetch_response::EpochEndOffset, protocol::StrBytes};
 
+#[doc(hidden)]
+pub use super::first_release::{encode_fetch, encode_throttled_fetch};
 pub use super::writer::Endpoint;
 use super::{end_response, writer::Writer};
 use crate::TopicId;
@@ -86,25 +88,6 @@ impl FetchHeader {
     pub fn new(version: i16, correlation: i32) -> Self {
         Self { version, correlation, throttle_time_ms: 0, session_id: 0 }
     }
-}
-
-/// [`encode_fetch_response`] with only the topics.
-pub fn encode_fetch(
-    version: i16,
-    correlation: i32,
-    topics: &[FetchedTopic],
-) -> Result<Vec<Bytes>, String> {
-    encode_throttled_fetch((version, correlation), 0, topics, &[])
-}
-
-/// [`encode_fetch_response`] without a session and without diverging epochs.
-pub fn encode_throttled_fetch(
-    request: (i16, i32),
-    throttle_time_ms: i32,
-    topics: &[FetchedTopic],
-    endpoints: &[Endpoint],
-) -> Result<Vec<Bytes>, String> {
-    encode_diverging_fetch(request, throttle_time_ms, topics, endpoints, &BTreeMap::new())
 }
 
 /// [`encode_fetch_response`] without a session.

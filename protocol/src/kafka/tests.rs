@@ -70,24 +70,36 @@ fn a_claimed_length_reserves_no_memory() {
 
 #[test]
 fn no_length_is_believed() {
+    /// The examples have a few hundred bytes.
+    const ALLOCATED_BYTES_MAX: u64 = 64 << 10;
+    // A million and two billion, each as a 32-bit integer and as a varint.
+    const COUNTS: [&[u8]; 4] = [
+        &[0, 0x10, 0, 0],
+        &[0x80, 0x80, 0x40],
+        &[0x7f, 0xff, 0xff, 0xff],
+        &[0xff, 0xff, 0xff, 0xff, 0x07],
+    ];
+
     for api in APIS {
         for version in api.min..=api.max {
-            let example = api.example(version, 1);
+            let (example, known) = (api.example(version, 1), api.known(version));
             for position in 0..example.len() {
-                // A count of two thousand million in either encoding, if there is a count.
-                for huge in [&[0x7f, 0xff, 0xff, 0xff][..], &[0xff, 0xff, 0xff, 0xff, 0x07]] {
+                for count in COUNTS {
                     let mut hostile = example.clone();
-                    let end = (position + huge.len()).min(hostile.len());
-                    hostile.splice(position..end, huge.iter().copied());
-                    if api.check(version, &hostile).is_ok() {
-                        // Not a count: what passes is decoded, or refused, without trying to
-                        // allocate all that.
-                        let known = api.known(version);
-                        let Ok(mut body) = api.request_in(version, known, &hostile) else {
-                            continue;
-                        };
-                        drop(RequestKind::decode(api.key, &mut body, known));
-                    }
+                    let end = (position + count.len()).min(hostile.len());
+                    hostile.splice(position..end, count.iter().copied());
+                    let allocated = allocation_counter::measure(|| {
+                        if api.check(version, &hostile).is_ok()
+                            && let Ok(mut body) = api.request_in(version, known, &hostile)
+                        {
+                            drop(RequestKind::decode(api.key, &mut body, known));
+                        }
+                    });
+                    let (key, bytes) = (api.key, allocated.bytes_max);
+                    assert!(
+                        bytes <= ALLOCATED_BYTES_MAX,
+                        "{key:?} v{version} allocated {bytes} bytes for {count:x?} at byte {position}"
+                    );
                 }
             }
         }
@@ -133,7 +145,7 @@ fn what_cannot_be_answered_is_refused_with_a_reason() {
     assert!(refused(BytesMut::from(&b"GET / HTTP/1.1"[..])).contains("the limit is 1000"));
     assert!(refused(BytesMut::from(&[0xff; 8][..])).contains("a request of -1 bytes"));
     assert!(refused(BytesMut::from(&[0, 0, 0, 2, 0, 0][..])).contains("truncated at 2 bytes"));
-    assert!(refused(frame(3, 1, 1, &[0x7f, 0, 0, 0])).contains("count of 2130706432"));
+    assert!(refused(frame(3, 1, 1, &[0x7f, 0, 0, 0])).contains("count 2130706432"));
 }
 
 #[test]

@@ -185,6 +185,7 @@ impl Runner {
     }
 
     /// Begins a turn if a message waits or a tick is due, and says whether it did.
+    #[cfg(feature = "simulation")]
     pub(crate) fn decide_waiting(&mut self) -> bool {
         let first = self.inbox.try_recv().ok();
         (first.is_some() || self.tick_in().is_zero()) && self.decide(first)
@@ -228,11 +229,13 @@ impl Runner {
         self.show_quorum();
     }
 
+    #[cfg(feature = "simulation")]
     pub(crate) fn quorum(&self) -> &impl Quorum {
         self.machine.quorum()
     }
 
     /// Commands and heartbeats that wait for their answers.
+    #[cfg(feature = "simulation")]
     pub(crate) fn unanswered(&self) -> usize {
         self.commands.len() + self.heartbeats.len()
     }
