@@ -16,11 +16,11 @@ pub struct Checkpoint {
     /// The incarnation of the log that this describes.
     pub(crate) incarnation: u64,
     pub log_start: Offset,
-    /// Everything from the log start up to here is durable.
+    /// Everything from the log start up to here is durable, in a segment or in the journal.
     pub flushed_offset: Offset,
     /// All segments before the one of the recovery point.
     pub(crate) sealed: Vec<SealedSegment>,
-    /// Where the durable part ends. `None`: nothing is durable.
+    /// Where the synced part ends. `None`: nothing is synced.
     pub(crate) recovery_point: Option<RecoveryPoint>,
     /// Truncations of the log so far.
     pub(crate) truncations: u64,

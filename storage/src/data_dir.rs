@@ -8,12 +8,15 @@
 //! clean         marks a clean shutdown; deleted at the next start, before anything is loaded
 //! controller    the node has been a controller with this directory, so `metadata/` must exist
 //! enforced      nodes talk by TLS alone; the broker keeps it
+//! journal-state, journal/   the write-ahead journal, while a process runs or after it has crashed
 //! metadata/     the controller's log
 //! topics/<topic name>/<partition>/
 //! ```
 //!
 //! A directory that is locked, has a newer format, or belongs to another node is refused and left
 //! unchanged. This module opens no logs.
+
+mod journaling;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,11 +27,13 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{BrokerEpoch, BrokerId, TopicPartition};
 
+use self::journaling::JournalPhase;
 pub use crate::state_file::DIRECTORY_VERSION_MAX;
 use crate::{
     checkpoint::Checkpoint,
     disk::{Disk, DiskError, Space},
     error::OpenError,
+    journal::Replayed,
     state_file::{self, Kind},
 };
 
@@ -94,9 +99,15 @@ pub struct Checkpoints {
     clean: bool,
     clean_epoch: Option<BrokerEpoch>,
     metadata_index: u64,
+    replayed: Replayed,
 }
 
 impl Checkpoints {
+    /// What the replay of the journal did before the checkpoints were loaded.
+    pub fn replayed(&self) -> &Replayed {
+        &self.replayed
+    }
+
     /// The checkpoint of each log, for [`crate::Log::open`].
     pub fn take_logs(&mut self) -> BTreeMap<TopicPartition, Checkpoint> {
         std::mem::take(&mut self.by_log)
@@ -135,6 +146,9 @@ pub struct DataDir<D: Disk> {
     root: PathBuf,
     identity: DataDirIdentity,
     checkpoint_file: Mutex<CheckpointFile>,
+    /// Held while the format file is read and replaced.
+    format_file: Mutex<()>,
+    journal_phase: Mutex<JournalPhase>,
     _lock: D::Lock,
 }
 
@@ -268,7 +282,7 @@ impl<D: Disk> LockedDataDir<D> {
             Err(error) => return Err(error.into()),
         }
         let Self { disk, root, lock } = self;
-        Ok(DataDir { disk, root, identity, checkpoint_file: Mutex::default(), _lock: lock })
+        Ok(DataDir { disk, root, identity, checkpoint_file: Mutex::default(), format_file: Mutex::default(), journal_phase: Mutex::default(), _lock: lock })
     }
 }
 
@@ -295,11 +309,17 @@ impl<D: Disk> DataDir<D> {
     /// refuse it. Durable when it returns `Ok`. It never lowers the version.
     pub fn raise_version(&self, version: u16) -> Result<(), DiskError> {
         assert!(version <= DIRECTORY_VERSION_MAX, "this program could not open version {version}");
+        self.change_version(|stored| (stored < Some(version)).then_some(version))
+    }
+
+    /// Stores the version that `change` returns for the stored one, if it returns any.
+    fn change_version(&self, change: impl FnOnce(Option<u16>) -> Option<u16>) -> Result<(), DiskError> {
+        let _alone = self.format_file.lock().unwrap_or_else(PoisonError::into_inner);
         let path = self.root.join(FORMAT_FILE);
         let stored = self.disk.read_file(&path, SMALL_FILE_BYTES_MAX)?;
-        if stored.as_deref().and_then(state_file::version_of) >= Some(version) {
+        let Some(version) = change(stored.as_deref().and_then(state_file::version_of)) else {
             return Ok(());
-        }
+        };
         self.disk.write_file(&path, &state_file::encode_as(Kind::Format, version, &self.identity))
     }
 
@@ -324,11 +344,12 @@ impl<D: Disk> DataDir<D> {
         self.disk.space(&self.root)
     }
 
-    /// Loads the checkpoints. Called once at the start. It durably deletes the marker of a clean
-    /// shutdown, so that a later crash is not taken for one.
-    ///
-    /// A damaged checkpoint file counts as missing: all logs are then read as a whole.
+    /// [`Self::recover`] on the calling thread.
     pub fn load_checkpoints(&self) -> Result<Checkpoints, OpenError> {
+        self.recover(1)
+    }
+
+    fn read_checkpoints(&self) -> Result<Checkpoints, OpenError> {
         let clean_path = self.root.join(CLEAN_FILE);
         let marker: Option<CleanMarker> = state_file::read_cache(
             &self.disk,
@@ -359,7 +380,8 @@ impl<D: Disk> DataDir<D> {
             entries.into_iter().map(|(log, checkpoint)| (log, Checkpoint { clean, ..checkpoint }));
         let clean_epoch = marker.as_ref().and_then(|marker| marker.broker_epoch);
         let metadata_index = marker.map_or(0, |marker| marker.metadata_index);
-        Ok(Checkpoints { by_log: by_log.collect(), clean, clean_epoch, metadata_index })
+        let (by_log, replayed) = (by_log.collect(), Replayed::default());
+        Ok(Checkpoints { by_log, clean, clean_epoch, metadata_index, replayed })
     }
 
     /// Must be called before the first [`crate::Log::checkpoint`] of those that are passed to the

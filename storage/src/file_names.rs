@@ -18,5 +18,7 @@ pub(crate) const REMOVALS_FILE: &str = "removals";
 pub(crate) const QUARANTINE_FILE: &str = "quarantine";
 /// A summary of the log's contents; see [`crate::Summary`].
 pub(crate) const SUMMARY_FILE: &str = "summary";
+/// Journal entries that a replay could not apply; see [`crate::log::restore`].
+pub(crate) const DEFERRED_FILE: &str = "journal-entries";
 /// The directory for batches that recovery found after the end of the log.
 pub(crate) const TORN_DIR: &str = "torn";

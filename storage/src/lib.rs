@@ -1,13 +1,15 @@
-//! One partition's log on local disk.
+//! Partition logs on local disk.
 //!
-//! A log is a directory of segment files that contain nothing but consecutive record batches. One
-//! owner writes to it ([`Log`]), any number of readers read it without waiting for the owner
-//! ([`LogReader`]), and jobs on other threads make it durable ([`FlushJob`]). This crate knows
-//! batches and offsets. It does not know topic names, requests, replicas or consumers, reads no
-//! clock, and starts no thread.
+//! A log is a directory of segment files that contain consecutive record batches. It has a single
+//! writer ([`Log`]) and any number of readers that never wait for it ([`LogReader`]). Appends become
+//! durable on other threads: through an fsync of the segment ([`FlushJob`]), or through the
+//! [`Journal`], which covers many logs with one fsync.
+//!
+//! This crate deals in batches and offsets, not in requests, replicas or consumers. It reads no
+//! clock, and starts threads only to replay the journal.
 //!
 //! Reading order: [`config`], [`disk`], `file_names`, `log`, `segment`, `index`, [`epochs`],
-//! [`checkpoint`], [`data_dir`].
+//! [`checkpoint`], [`data_dir`], `journal`.
 
 mod checked;
 pub mod checkpoint;
@@ -21,6 +23,7 @@ pub mod error;
 mod file_names;
 mod first_release;
 mod index;
+mod journal;
 mod log;
 mod meta;
 mod segment;
@@ -38,9 +41,10 @@ pub use data_dir::{Checkpoints, DataDir, DataDirIdentity, LockedDataDir};
 pub use disk::{Disk, DiskError, DiskFile, RealDisk};
 pub use epochs::{EpochEnd, EpochHistory, EpochStart};
 pub use error::{AppendError, FlushError, OpenError, ReadError, StorageError};
+pub use journal::{CommitJob, Committed, Journal, JournalUsage, Replayed};
 pub use log::{
     CompactionBounds, CompactionJob, CompactionOutcome, CompactionStats, Extent, FlushJob,
-    FlushOutcome, Log, LogReader, ReadOutcome, Recovery, Residency, RetentionStats, Scrubbed,
+    FlushOutcome, JournalReceipt, Journaled, Log, LogReader, ReadOutcome, Recovery, Residency, RetentionStats, Scrubbed,
     SummaryJob, delete_log_dir,
 };
 pub use meta::{is_unowned_log_dir, log_dir_owner};

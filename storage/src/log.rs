@@ -1,21 +1,24 @@
-//! One partition's log, as its owner sees it.
+//! The writer's side of one partition's log.
 //!
-//! A [`Log`] has one owner, which calls everything that changes it. The owner waits for the disk as
-//! little as possible: a [`FlushJob`] makes data durable on another thread. A log that was never
-//! written to has no files, and takes about a kilobyte of memory.
+//! A [`Log`] has a single owner, which makes every change. The owner does not wait for fsync: a
+//! [`FlushJob`] or the [`crate::Journal`] makes appends durable on another thread. A log that was
+//! never written to has no files, and takes about a kilobyte of memory.
 //!
-//! The offsets are in this order: `log start <= flushed offset <= log end offset`. Everything below
-//! the log start is deleted, and everything below the flushed offset is durable. This crate does
-//! not know the high watermark; the caller passes it in where nothing above it may be deleted.
+//! `log start <= flushed offset <= log end offset` always holds. Records below the log start are
+//! deleted. Records below the flushed offset are durable, in a segment or in the journal. Those
+//! before the recovery point are *synced*: durable in their segments. This crate does not know the
+//! high watermark; the caller passes it in where nothing above it may be deleted.
 
 mod append;
 mod compact;
 mod flush;
+mod journaled;
 mod quarantine;
 mod read;
 mod recover;
 mod removals;
 mod restart;
+pub(crate) mod restore;
 mod retention;
 mod summary;
 mod truncate;
@@ -33,6 +36,7 @@ use std::{
 use arc_swap::ArcSwap;
 pub use compact::{CompactionBounds, CompactionJob, CompactionOutcome, CompactionStats};
 pub use flush::{FlushJob, FlushOutcome};
+pub use journaled::{JournalReceipt, Journaled};
 pub use read::{LogReader, ReadOutcome, Residency, Scrubbed};
 pub use recover::{Extent, Recovery};
 pub use retention::RetentionStats;
@@ -137,7 +141,7 @@ struct Tail<D: Disk> {
     rolled: bool,
 }
 
-/// The unflushed bytes of one segment.
+/// The unsynced bytes of one segment.
 struct DirtyRange<D: Disk> {
     segment: Arc<Segment<D>>,
     /// The descriptor that was open when they were written. The kernel reports a failed write-back
@@ -161,6 +165,7 @@ pub struct Log<D: Disk> {
     dir_exists: bool,
     tail: Option<Tail<D>>,
     dirty: Vec<DirtyRange<D>>,
+    entries: journaled::Entries<D>,
     /// The number of segment files created so far, and of those whose names are durable.
     names_created: u64,
     names_synced: u64,
@@ -168,7 +173,7 @@ pub struct Log<D: Disk> {
     /// The number of changes of `epochs` so far, and of those that are on disk.
     epochs_version: u64,
     epochs_saved: u64,
-    /// Where the flushed part ends.
+    /// Where the synced part ends.
     recovery_point: Option<RecoveryPoint>,
     truncations: Truncations,
     compaction: compact::Progress,
@@ -203,7 +208,8 @@ impl<D: Disk> Log<D> {
                 reason: "a new log needs an empty directory".to_owned(),
             });
         }
-        Ok(Self::empty(files, dir, PartitionMeta::new(identity, now_ms), config))
+        let meta = PartitionMeta::new(identity, files.fresh_incarnation(now_ms));
+        Ok(Self::empty(files, dir, meta, config))
     }
 
     /// A log without files.
@@ -231,6 +237,7 @@ impl<D: Disk> Log<D> {
             dir_exists: false,
             tail: None,
             dirty: Vec::new(),
+            entries: journaled::Entries::default(),
             names_created: 0,
             names_synced: 0,
             epochs: EpochHistory::default(),
@@ -376,11 +383,12 @@ impl<D: Disk> Log<D> {
 
     /// Deletes the log and its directory. Readers can still read the files that they have open. If
     /// it fails half-way, [`delete_log_dir`] completes it later.
-    pub fn delete(self) -> Result<(), StorageError> {
+    pub fn delete(mut self) -> Result<(), StorageError> {
         self.shared.segments.store(Arc::default());
         self.shared.state_files().deleted = true;
-        delete_log_dir(self.shared.disk(), &self.shared.dir)?;
-        Ok(())
+        let deleted = delete_log_dir(self.shared.disk(), &self.shared.dir);
+        self.entries.clear();
+        Ok(deleted?)
     }
 
     fn segments_with(&self, change: impl FnOnce(&mut SegmentList<D>)) {

@@ -47,10 +47,9 @@ pub(crate) struct PartitionMeta {
 }
 
 impl PartitionMeta {
-    /// The incarnation is the time of creation, which differs each time the partition's log is
-    /// created anew.
-    pub(crate) fn new(identity: LogIdentity, now_ms: u64) -> Self {
-        Self { partition: identity.partition, incarnation: now_ms }
+    /// The incarnation must differ each time the partition's log is created anew.
+    pub(crate) fn new(identity: LogIdentity, incarnation: u64) -> Self {
+        Self { partition: identity.partition, incarnation }
     }
 
     pub(crate) fn identity(&self) -> LogIdentity {
@@ -81,7 +80,8 @@ impl PartitionMeta {
         disk.create(&path, length, length)?.write_at(0, &bytes)
     }
 
-    fn read_any<D: Disk>(disk: &D, dir: &Path) -> Result<Option<Self>, OpenError> {
+    /// Reads the file, whichever partition it names.
+    pub(crate) fn read_any<D: Disk>(disk: &D, dir: &Path) -> Result<Option<Self>, OpenError> {
         let path = dir.join(META_FILE);
         match state_file::read(disk, &path, Kind::PartitionMeta, META_BYTES_MAX) {
             // Written but never flushed: a power loss may have left only a part of it.

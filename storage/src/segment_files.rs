@@ -32,6 +32,8 @@ pub struct SegmentFiles<D: Disk> {
     disk: D,
     open: Arc<OpenFiles>,
     pub(crate) directories: Arc<Directories>,
+    /// Above every incarnation that journal entries may name.
+    incarnation_min: Arc<AtomicU64>,
 }
 
 impl<D: Disk> fmt::Debug for SegmentFiles<D> {
@@ -73,7 +75,8 @@ impl<D: Disk> SegmentFiles<D> {
             clock: Mutex::default(),
             now_ms: AtomicU64::new(0),
         };
-        Self { disk, open: Arc::new(open), directories: Arc::default() }
+        let (directories, incarnation_min) = (Arc::default(), Arc::default());
+        Self { disk, open: Arc::new(open), directories, incarnation_min }
     }
 
     /// The disk the files are on.
@@ -91,6 +94,23 @@ impl<D: Disk> SegmentFiles<D> {
     /// Segment files open now.
     pub fn open_count(&self) -> usize {
         self.open.count.load(Ordering::Relaxed)
+    }
+
+    /// How many logs may keep a file open because the journal holds its unsynced bytes.
+    pub(crate) fn pinned_max(&self) -> usize {
+        self.open.limit - self.open.limit / 4
+    }
+
+    /// Keeps new logs from getting an incarnation that journal entries name. Otherwise a replay
+    /// could write the entries of a deleted log into its successor.
+    pub(crate) fn retire_incarnation(&self, incarnation: u64) {
+        self.incarnation_min.fetch_max(incarnation.saturating_add(1), Ordering::Relaxed);
+    }
+
+    /// The incarnation for a new log: the time of its creation, unless the clock stands still or has
+    /// gone back.
+    pub(crate) fn fresh_incarnation(&self, now_ms: u64) -> u64 {
+        now_ms.max(self.incarnation_min.load(Ordering::Relaxed))
     }
 
     /// Counts one more open file, held by `holder`.

@@ -35,6 +35,8 @@ pub(crate) enum Kind {
     Controller = 11,
     Summary = 12,
     Removals = 13,
+    Journal = 14,
+    JournalEntries = 15,
 }
 
 /// The version that this program writes, unless it raises that of a data directory.

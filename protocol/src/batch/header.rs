@@ -58,7 +58,7 @@ impl BatchHeader {
     /// Where the CRC lies.
     pub(super) const CRC_AT: usize = 17;
     /// Where the CRC's range begins: the attributes.
-    pub(super) const CRC_FROM: usize = 21;
+    pub const CRC_FROM: usize = 21;
 
     /// Reads a header from the front of `bytes`, which need not hold the whole batch.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {

@@ -77,7 +77,7 @@ impl RealDisk {
             file: Arc::new(file),
             path: path.into(),
             mapping: Arc::new(mapping),
-            poisoned: AtomicBool::new(false),
+            poisoned: Mutex::new(false),
             needs_mincore: AtomicBool::new(false),
             growing: Mutex::default(),
         })
@@ -265,7 +265,9 @@ pub struct MappedFile {
     file: Arc<File>,
     path: Box<Path>,
     mapping: Arc<Mapping>,
-    poisoned: AtomicBool,
+    /// Held during a sync. The kernel reports a failed write-back once, so of two concurrent syncs
+    /// one would succeed.
+    poisoned: Mutex<bool>,
     /// `cachestat` has failed for this file, or has missed pages that `mincore` found.
     needs_mincore: AtomicBool,
     /// See [`allocate`].
@@ -360,7 +362,8 @@ impl DiskFile for MappedFile {
     }
 
     fn sync(&self, _range: Range<u64>) -> Result<()> {
-        if self.poisoned.load(Ordering::Acquire) {
+        let mut poisoned = self.poisoned.lock().unwrap_or_else(PoisonError::into_inner);
+        if *poisoned {
             return Err(DiskError::Poisoned { path: self.path.to_path_buf() });
         }
         // Use fdatasync and not msync of the range. Both write the dirty pages, but only fdatasync
@@ -368,7 +371,7 @@ impl DiskFile for MappedFile {
         // the conversion of the extents that fallocate marked as unwritten. It also reports all
         // write-back errors since this descriptor was opened, which was before the writes.
         self.file.sync_data().map_err(|source| {
-            self.poisoned.store(true, Ordering::Release);
+            *poisoned = true;
             DiskError::from_io(Operation::Sync, &self.path, source)
         })
     }

@@ -1,13 +1,12 @@
-//! Making data durable without blocking the owner.
+//! Syncs a log's own files, without blocking its writer.
 //!
-//! The owner makes a [`FlushJob`], any thread runs it, and the owner applies the resulting
-//! [`FlushOutcome`]. A log has at most one job at a time: a file reports a failed write-back only
-//! once, so that with two jobs one of them could miss it. A job that is dropped without running
+//! The writer makes a [`FlushJob`], any thread runs it, and the writer applies the resulting
+//! [`FlushOutcome`]. A log has at most one job at a time. A job that is dropped without running
 //! changes nothing.
 //!
 //! A job syncs the batches first, and then everything that is needed to find them after a restart:
-//! `partition.meta`, the directory, the epochs and the names of the segments. The epochs file comes
-//! after `partition.meta`, because it shows that a flush was completed, and the next open then
+//! `partition.meta`, the directory, the leader epochs and the names of the segments. The epochs file
+//! comes after `partition.meta`, because it shows that a flush was completed, and the next open then
 //! requires `partition.meta`. The indexes come last and may fail, because they are caches.
 
 use std::{
@@ -37,7 +36,7 @@ const INDEX_SAVE_BYTES: u64 = 64 << 20;
 /// A flush of fewer bytes than this does not allocate space ahead of the writer.
 const ALLOCATE_AHEAD_MIN_BYTES: u64 = 64 << 10;
 
-/// Makes everything durable that was appended before the job was made. May be run on any thread.
+/// Syncs everything that was appended before the job was made. May be run on any thread.
 pub struct FlushJob<D: Disk> {
     shared: Arc<Shared<D>>,
     under_way: Arc<()>,
@@ -51,7 +50,7 @@ pub struct FlushJob<D: Disk> {
     truncations: u64,
 }
 
-/// The unflushed bytes of one segment.
+/// The unsynced bytes of one segment.
 struct FlushPart<D: Disk> {
     segment: Arc<Segment<D>>,
     file: Arc<OpenFile<D>>,
@@ -226,17 +225,23 @@ impl<D: Disk> Shared<D> {
 }
 
 impl<D: Disk> Log<D> {
-    /// A job that makes everything durable that was appended so far. `None` if it is durable
-    /// already, if the log is fenced, or while there is an earlier job whose result was not applied
-    /// yet.
+    /// A job that syncs everything that was appended so far, including what the journal has made
+    /// durable. `None` if nothing is unsynced, if the log is fenced, or while there is an earlier job
+    /// whose result was not applied yet.
     pub fn flush_job(&mut self) -> Option<FlushJob<D>> {
-        let epochs_dirty = self.dir_exists && self.epochs_version > self.epochs_saved;
-        if self.flushing.strong_count() > 0
-            || self.shared.is_fenced()
-            || (self.dirty.is_empty() && !epochs_dirty)
-        {
+        if self.flushing.strong_count() > 0 || self.shared.is_fenced() {
             return None;
         }
+        self.release_entries_if_synced();
+        // The epochs of journaled batches are saved already. Leaving later ones to the next job lets
+        // this one succeed on a full disk.
+        let is_journaled = self.pins_journal() && self.uncovered_bytes() == 0;
+        let epochs_dirty =
+            self.dir_exists && self.epochs_version > self.epochs_saved && !is_journaled;
+        if self.dirty.is_empty() && !epochs_dirty {
+            return None;
+        }
+        self.entries.begin_sync();
         let under_way = Arc::new(());
         self.flushing = Arc::downgrade(&under_way);
         Some(FlushJob {
@@ -301,6 +306,8 @@ impl<D: Disk> Log<D> {
             self.shared.flushed.fetch_max(point.at.offset, Ordering::Release);
             self.mark_clean(&point);
         }
+        self.entries.finish_sync();
+        self.release_entries_if_synced();
         for part in done.parts {
             if part.rolled {
                 self.replace_sealed(part);
@@ -312,7 +319,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Removes the bytes before `recovery_point` from the unflushed ones.
+    /// Removes the bytes before `recovery_point` from the unsynced ones.
     fn mark_clean(&mut self, point: &RecoveryPoint) {
         let end = self.tail.as_ref().map(|tail| (tail.segment.base, tail.at.position));
         for dirty in &mut self.dirty {

@@ -25,14 +25,14 @@ use plan::Plan;
 use scan::{Scan, Stop};
 use tidemark_protocol::Offset;
 
-use super::{DirtyRange, Log, Tail, quarantine};
+use super::{DirtyRange, Log, Tail, quarantine, restore::restore_deferred};
 use crate::{
     checkpoint::{Checkpoint, RecoveryPoint, SealedSegment},
     config::{APPEND_BYTES_MAX, LogConfig, LogIdentity},
     disk::{Disk, DiskError, DiskFile},
     epochs::{EpochHistory, EpochStart},
     error::OpenError,
-    file_names::EPOCHS_FILE,
+    file_names::{DEFERRED_FILE, EPOCHS_FILE},
     meta::PartitionMeta,
     segment::{OpenFile, Segment, SegmentStart},
     segment_files::SegmentFiles,
@@ -106,9 +106,14 @@ impl<D: Disk> Log<D> {
             other => Some(other?),
         };
         let dir_exists = names.is_some();
-        let names = names.unwrap_or_default();
+        let mut names = names.unwrap_or_default();
+        if names.iter().any(|entry| entry.name == DEFERRED_FILE) {
+            restore_deferred(disk, dir)?;
+            names = disk.list(dir)?;
+        }
         let meta = PartitionMeta::read(disk, dir, identity)?;
-        let incarnation = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.incarnation);
+        let incarnation = checkpoint.as_ref().map(|checkpoint| checkpoint.incarnation);
+        let incarnation = incarnation.unwrap_or_else(|| files.fresh_incarnation(0));
         let has_meta = meta.is_some();
         let summary = checkpoint.as_ref().and_then(|checkpoint| {
             let summary = checkpoint.summary.clone()?;

@@ -161,6 +161,11 @@ impl<D: Disk> Log<D> {
         begin: impl FnOnce(&mut Truncations),
     ) -> Result<(), DiskError> {
         self.make_dir_durable()?;
+        // The mark makes the log's journal entries void.
+        if let Err(error) = self.sync_entries() {
+            self.shared.fenced.store(true, Ordering::Release);
+            return Err(error);
+        }
         let before = self.truncations.clone();
         begin(&mut self.truncations);
         if let Err(error) = self.save_truncations() {
@@ -171,6 +176,7 @@ impl<D: Disk> Log<D> {
             return Err(error);
         }
         self.shared.state_files().truncations = self.truncations.count();
+        self.entries.clear();
         Ok(())
     }
 

@@ -1,0 +1,98 @@
+//! The data directory's part in the journal: the replay at the start, and the format version that
+//! keeps older releases from opening a directory whose journal they would ignore.
+
+use std::sync::{MutexGuard, PoisonError};
+
+use super::{Checkpoints, DataDir};
+use crate::{
+    checkpoint::Checkpoint,
+    disk::{Disk, DiskError},
+    error::OpenError,
+    journal,
+    log::restore::Restored,
+};
+
+/// Version 1 with a journal that may hold records. Later versions may always have one.
+const JOURNALED_VERSION: u16 = 2;
+
+/// What this process has done with the journal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum JournalPhase {
+    #[default]
+    Unread,
+    Replayed,
+    InUse,
+}
+
+impl<D: Disk> DataDir<D> {
+    /// Replays the journal of the last process on up to `threads` threads, and loads the
+    /// checkpoints. Called once at the start, before any log is opened. It durably deletes the
+    /// marker of a clean shutdown, so that a later crash is not taken for one.
+    ///
+    /// A corrupt checkpoint file counts as missing: all logs are then scanned in full.
+    pub fn recover(&self, threads: usize) -> Result<Checkpoints, OpenError> {
+        let mut phase = self.journal_phase();
+        assert_ne!(*phase, JournalPhase::InUse, "a journal in use must not be replayed");
+        let replayed = journal::replay(self, threads)?;
+        let mut checkpoints = self.read_checkpoints()?;
+        let is_corrupt = replayed.corrupt_frames > 0;
+        if is_corrupt {
+            // A lost frame leaves a hole in a segment. With proof of how much was durable, the scan
+            // quarantines the hole instead of taking it for the end of the log.
+            replayed.logs.iter().for_each(|log| checkpoints.prove(log));
+            let logs: Vec<_> = checkpoints.by_log.clone().into_iter().collect();
+            if let Err(error) = self.write_checkpoints(&logs) {
+                tracing::warn!(%error, "cannot write the checkpoint file");
+            }
+        }
+        journal::retire(self, is_corrupt)?;
+        *phase = JournalPhase::Replayed;
+        checkpoints.replayed = replayed;
+        Ok(checkpoints)
+    }
+
+    pub(crate) fn claim_journal(&self) {
+        let before = std::mem::replace(&mut *self.journal_phase(), JournalPhase::InUse);
+        assert_eq!(before, JournalPhase::Replayed, "a directory has one journal, after recovery");
+    }
+
+    /// Must be called before the journal holds a record.
+    pub(crate) fn mark_journaled(&self) -> Result<(), DiskError> {
+        self.raise_version(JOURNALED_VERSION)
+    }
+
+    /// Lets older releases open the directory again, unless its feature level forbids that.
+    pub(crate) fn unmark_journaled(&self) -> Result<(), DiskError> {
+        self.change_version(|stored| (stored == Some(JOURNALED_VERSION)).then_some(1))
+    }
+
+    fn journal_phase(&self) -> MutexGuard<'_, JournalPhase> {
+        self.journal_phase.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Checkpoints {
+    /// Records that a log was durable as far as the journal restored it.
+    fn prove(&mut self, restored: &Restored) {
+        let Restored { log, truncations, end_offset } = *restored;
+        let is_current = |known: &&mut Checkpoint| {
+            (known.incarnation, known.truncations) == (log.incarnation, truncations)
+        };
+        if let Some(known) = self.by_log.get_mut(&log.partition).filter(is_current) {
+            known.flushed_offset = known.flushed_offset.max(end_offset);
+            return;
+        }
+        let checkpoint = Checkpoint {
+            incarnation: log.incarnation,
+            log_start: 0,
+            flushed_offset: end_offset,
+            sealed: Vec::new(),
+            recovery_point: None,
+            truncations,
+            epochs: Vec::new(),
+            summary: None,
+            clean: false,
+        };
+        self.by_log.insert(log.partition, checkpoint);
+    }
+}

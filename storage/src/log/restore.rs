@@ -1,0 +1,110 @@
+//! Writes journal entries back into the segments of a log that is not open.
+//!
+//! An entry is void if the log's own files show that its bytes were synced or deleted afterwards:
+//!
+//! | Since the entry, the log was | Shown by |
+//! |---|---|
+//! | deleted, or deleted and created again | `partition.meta` is missing, or has another incarnation |
+//! | truncated or restarted, which syncs it first | `truncations` has another count |
+//! | compacted, which takes only synced segments | `compacted` covers the entry's offsets |
+//! | trimmed by retention | the segment is missing |
+//!
+//! So none of these operations writes to the journal, and all work when it is full or has failed.
+
+use std::path::Path;
+
+use serde_bytes::{ByteBuf, Bytes};
+use tidemark_protocol::Offset;
+
+use super::compact::{REPLACED_BYTES_MAX, ReplacedSegment};
+use crate::{
+    disk::{Disk, DiskError, DiskFile},
+    error::OpenError,
+    file_names::{DEFERRED_FILE, REPLACED_FILE, TRUNCATIONS_FILE},
+    journal::format::Entry,
+    meta::PartitionMeta,
+    segment::log_path,
+    state_file::{self, Kind},
+    truncations::{TRUNCATIONS_BYTES_MAX, Truncations},
+};
+
+/// More than the largest journal.
+const DEFERRED_BYTES_MAX: usize = 3 << 30;
+
+/// How far the journal proves a log to have been durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Restored {
+    pub log: PartitionMeta,
+    pub truncations: u64,
+    pub end_offset: Offset,
+}
+
+/// Applies encoded entries, oldest first, to the log in `dir`. Durable when it returns `Ok`.
+///
+/// If that fails, the entries are stored in the log's directory, and the log does not open until
+/// [`restore_deferred`] has applied them. One broken log so does not keep the others offline.
+pub(crate) fn restore_or_defer<D: Disk>(
+    disk: &D,
+    dir: &Path,
+    entries: &[&[u8]],
+) -> Result<Option<Restored>, OpenError> {
+    let parsed = entries.iter().filter_map(|entry| Entry::parse(&mut &**entry));
+    restore(disk, dir, parsed).or_else(|error| {
+        tracing::error!(dir = %dir.display(), %error, "cannot replay the journal into a log; opening the log tries again");
+        let (path, entries) = (dir.join(DEFERRED_FILE), entries.concat());
+        state_file::write(disk, &path, Kind::JournalEntries, &Bytes::new(&entries))?;
+        Ok(None)
+    })
+}
+
+/// Applies and removes the entries that [`restore_or_defer`] has stored, if there are any.
+pub(super) fn restore_deferred<D: Disk>(disk: &D, dir: &Path) -> Result<(), OpenError> {
+    let path = dir.join(DEFERRED_FILE);
+    let stored = state_file::read(disk, &path, Kind::JournalEntries, DEFERRED_BYTES_MAX)?;
+    let Some(entries): Option<ByteBuf> = stored else { return Ok(()) };
+    let mut rest = entries.as_slice();
+    restore(disk, dir, std::iter::from_fn(|| Entry::parse(&mut rest)))?;
+    disk.unlink(&path)?;
+    Ok(disk.sync_dir(dir)?)
+}
+
+fn restore<'a, D: Disk>(
+    disk: &D,
+    dir: &Path,
+    entries: impl Iterator<Item = Entry<'a>>,
+) -> Result<Option<Restored>, OpenError> {
+    let Some(log) = PartitionMeta::read_any(disk, dir)? else { return Ok(None) };
+    let path = dir.join(TRUNCATIONS_FILE);
+    let truncations = state_file::read(disk, &path, Kind::Truncations, TRUNCATIONS_BYTES_MAX)?;
+    let truncations = truncations.as_ref().map_or(0, Truncations::count);
+    let path = dir.join(REPLACED_FILE);
+    let replaced: Option<Vec<ReplacedSegment>> =
+        state_file::read(disk, &path, Kind::Compacted, REPLACED_BYTES_MAX)?;
+    let compacted_end = replaced.iter().flatten().map(|segment| segment.end.offset).max();
+    let is_live = |Entry { header, .. }: &Entry<'_>| {
+        let is_compacted = compacted_end.is_some_and(|end| header.end_offset <= end);
+        header.log == log && header.truncations == truncations && !is_compacted
+    };
+    let live: Vec<_> = entries.filter(is_live).collect();
+    for segment in live.chunk_by(|one, next| one.header.segment_base == next.header.segment_base) {
+        write_segment(disk, dir, segment)?;
+    }
+    Ok(live.last().map(|last| Restored { log, truncations, end_offset: last.header.end_offset }))
+}
+
+/// Writes even bytes that seem to be there: after a failed fsync they may be only in the page cache.
+fn write_segment<D: Disk>(disk: &D, dir: &Path, entries: &[Entry<'_>]) -> Result<(), DiskError> {
+    let start = entries.iter().map(|entry| entry.header.position).min().unwrap_or(0);
+    let end = entries.iter().map(Entry::end_position).max().unwrap_or(0);
+    let file = match disk.open(&log_path(dir, entries[0].header.segment_base), end) {
+        Err(error) if error.is_not_found() => return Ok(()),
+        other => other?,
+    };
+    // A power loss may have undone the file's growth.
+    file.grow(end)?;
+    for entry in entries {
+        // Not `append_at`, whose padding would erase later batches that bypassed the journal.
+        file.write_at(entry.header.position, entry.batches)?;
+    }
+    file.sync(start..end)
+}
