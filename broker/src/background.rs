@@ -4,6 +4,7 @@ pub(crate) mod assignments;
 pub(crate) mod compactor;
 pub(crate) mod deleted_files;
 pub(crate) mod directory_version;
+pub(crate) mod journal;
 pub(crate) mod leader_handoff;
 pub(crate) mod log_clock;
 pub(crate) mod maintenance;

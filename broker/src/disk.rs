@@ -16,6 +16,8 @@ pub(crate) use faulty::{Fault, FaultyDisk};
 pub(crate) type Log = storage::Log<Disk>;
 pub(crate) type Reader = storage::LogReader<Disk>;
 pub(crate) type FlushJob = storage::FlushJob<Disk>;
+pub(crate) type Journal = storage::Journal<Disk>;
+pub(crate) type CommitJob = storage::CommitJob<Disk>;
 pub(crate) type CompactionJob = storage::CompactionJob<Disk>;
 pub(crate) type CompactionOutcome = storage::CompactionOutcome<Disk>;
 pub(crate) type SummaryJob = storage::SummaryJob<Disk>;

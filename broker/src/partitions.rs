@@ -1,10 +1,10 @@
-//! The partitions of this broker: their logs, the threads that own them, and the views that readers
-//! use.
+//! The partitions of this broker: their logs, the shards that own them, and the views for readers.
 //!
-//! [`shard`] threads own the partitions, and only they change them. Each publishes a [`view`] that
-//! any task reads without visiting the shard. [`flusher`] makes appended records durable beside the
-//! shards.
+//! Only a [`shard`] changes its partitions. It publishes a [`view`] of each, which any task can read
+//! without involving the shard. [`committer`] and [`flusher`] make appended records durable on other
+//! threads, through the journal or through an fsync of the segment.
 
+pub(crate) mod committer;
 pub(crate) mod flusher;
 #[cfg(test)]
 pub(crate) mod kept;

@@ -47,6 +47,8 @@ use crate::{
     tls::Tls,
 };
 
+/// Logs that a replay of the journal syncs at the same time.
+const REPLAY_THREADS: usize = 16;
 /// Segments may use one in this many of the process's file descriptors.
 const SEGMENT_FILES_SHARE: usize = 2;
 /// Deleted files may be open for one in this many segments.
@@ -129,6 +131,7 @@ async fn run_on(
         incarnation: IncarnationId(uuid::Uuid::new_v4().into_bytes()),
         cold_reads: ColdReads::new(config.cold_read_threads),
         open_segments_max: raise_open_files_limit(),
+        replay_threads: REPLAY_THREADS,
         shards: config.shard_threads as usize * shard::SHARDS_PER_THREAD,
         shard_queue_max: config.shard_queue_requests as usize,
         metrics,

@@ -35,11 +35,12 @@ use self::{
 use crate::{
     broker::Broker,
     cluster::controller::Runner,
+    disk::CommitJob,
     partitions::{
         flusher::{Flush, Flusher},
         shard::{ReplicaFingerprint, Shard},
     },
-    process::{clock::ManualClock, tasks::Shutdown},
+    process::{clock::ManualClock, sandbox::Report, tasks::Shutdown},
 };
 pub use crate::{
     partitions::shard::ReplicaSnapshot,
@@ -55,6 +56,12 @@ const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 909
 
 /// Names a flush that waits to be run.
 pub type FlushId = u64;
+
+#[derive(Debug)]
+enum DiskWork {
+    Flush(Box<Flush>),
+    Commit(CommitJob),
+}
 
 /// One broker process. Its drop kills it.
 pub struct SimBroker {
@@ -72,7 +79,7 @@ pub struct SimBroker {
     committed: watch::Receiver<Arc<Image>>,
     connections: BTreeMap<ConnectionId, mpsc::UnboundedSender<Bytes>>,
     flusher: Flusher,
-    flushes: BTreeMap<FlushId, Flush>,
+    flushes: BTreeMap<FlushId, DiskWork>,
     next_flush: FlushId,
     /// What the oracles have seen last of every replica.
     fingerprints: BTreeMap<TopicPartition, ReplicaFingerprint>,
@@ -129,8 +136,14 @@ impl SimBroker {
     }
 
     pub fn flush(&mut self, id: FlushId) {
-        if let Some(flush) = self.flushes.remove(&id) {
-            self.flusher.run(flush, &self.broker.clock, &self.broker.metrics);
+        let (clock, metrics) = (&self.broker.clock, &self.broker.metrics);
+        match self.flushes.remove(&id) {
+            Some(DiskWork::Flush(flush)) => self.flusher.run(*flush, clock, metrics),
+            Some(DiskWork::Commit(job)) => {
+                self.flusher.committer().expect("it made the job").run(job, clock, metrics);
+                self.broker.tasks.report(Report::Happened("journal commits"));
+            }
+            None => {}
         }
     }
 
@@ -190,7 +203,9 @@ impl SimBroker {
     }
 
     fn begin_flushes(&mut self) {
-        for flush in self.flusher.take_waiting() {
+        let flushes = self.flusher.take_waiting().into_iter().map(Box::new).map(DiskWork::Flush);
+        let commit = self.flusher.committer().and_then(|it| it.journal().commit_job());
+        for flush in flushes.chain(commit.map(DiskWork::Commit)) {
             self.next_flush += 1;
             self.flushes.insert(self.next_flush, flush);
             self.sandbox.output(Output::Flush(self.next_flush));

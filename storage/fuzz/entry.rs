@@ -1,4 +1,4 @@
-//! The entry point of the fuzz target. The ordinary tests include this file to replay the corpus.
+//! The entry points of the fuzz targets. The ordinary tests include this file to replay the corpus.
 
 use std::path::Path;
 
@@ -8,8 +8,9 @@ use tidemark_protocol::{
     batch::{Batch, BatchBuilder, Compression, batches},
 };
 use tidemark_storage::{
-    Disk, DiskFile, Log, LogConfig, LogIdentity, ReadError, ReadOutcome, Residency, SegmentFiles,
-    testing::SimDisk,
+    DataDirIdentity, Disk, DiskFile, Journal, LockedDataDir, Log, LogConfig, LogIdentity,
+    ReadError, ReadOutcome, Residency, SegmentFiles,
+    testing::{Faults, SimDisk},
 };
 
 /// Opens a log with arbitrary bytes in its directory. This must not panic. The opened log must have
@@ -46,11 +47,58 @@ pub fn recovery(data: &[u8]) {
     assert_eq!(check(&open(&disk)), end + 1, "what was flushed is there");
 }
 
+/// Replays a journal whose only frame has valid checksums and arbitrary entries: those of a real
+/// commit, with `data` XOR-ed onto them. This must not panic, and the log must have only verified
+/// batches afterwards.
+pub fn journal(data: &[u8]) {
+    let disk = SimDisk::new(1);
+    let data_dir = || {
+        let identity =
+            DataDirIdentity { cluster_id: "c".into(), node_id: 1, directory_id: [1; 16] };
+        let locked = LockedDataDir::lock(disk.clone(), Path::new("/data"), "fuzz");
+        locked.and_then(|locked| locked.open(identity)).expect("the disk works")
+    };
+    let (dir, log_dir) = (data_dir(), Path::new("/data/topics/t/0"));
+    dir.recover(1).expect("it is empty");
+    let (journal, mut log) = (Journal::new(&dir, 64 << 10, 7), open_at(&disk, log_dir));
+    log.append(&[batch()], 0, 1).expect("the disk works");
+    let synced = log.flush_job().expect("it has a batch").run().expect("the disk works");
+    log.finish_flush(synced);
+    log.append(&[batch()], 0, 1).expect("the disk works");
+    // The first attempt only shows that a file is needed.
+    log.write_to_journal(&journal, &mut Vec::new());
+    journal.grow(&dir).expect("the disk works");
+    log.write_to_journal(&journal, &mut Vec::new());
+    let committed = journal.commit_job().expect("it has an entry").run().expect("the disk works");
+    drop((log, journal, dir));
+
+    let file = disk.open(Path::new("/data/journal/0000"), 0).expect("the journal has a file");
+    let body_bytes = committed.bytes.max(data.len().min(8 << 10) as u64);
+    let mut frame = file.slice(0..32 + body_bytes).to_vec();
+    let (header, body) = frame.split_at_mut(32);
+    body.iter_mut().zip(data).for_each(|(byte, mask)| *byte ^= mask);
+    header[20..24].copy_from_slice(&body_bytes.to_be_bytes()[4..]);
+    header[24..28].copy_from_slice(&crc32fast::hash(body).to_be_bytes());
+    let header_crc = crc32fast::hash(&header[..28]);
+    header[28..].copy_from_slice(&header_crc.to_be_bytes());
+    file.write_at(0, &frame).expect("the disk works");
+    disk.set_faults(Faults { capacity_bytes: Some(1 << 20), ..Faults::default() });
+    let checkpoints = data_dir().recover(1).expect("no entry keeps a broker from starting");
+    assert_eq!(checkpoints.replayed().frames, 1);
+    // An entry that needs more space than there is keeps its log closed.
+    if !disk.exists(&log_dir.join("journal-entries")).expect("the disk works") {
+        check(&open_at(&disk, log_dir));
+    }
+}
+
 fn open(disk: &SimDisk) -> Log<SimDisk> {
+    open_at(disk, Path::new("/topics/t/0"))
+}
+
+fn open_at(disk: &SimDisk, dir: &Path) -> Log<SimDisk> {
     let identity =
         LogIdentity { partition: TopicPartition { topic_id: TopicId([1; 16]), partition: 0 } };
     let files = SegmentFiles::new(disk.clone(), 8);
-    let dir = Path::new("/topics/t/0");
     let opened = Log::open(&files, dir, identity, LogConfig::default(), None);
     opened.expect("a log opens with damaged segments").0
 }

@@ -251,10 +251,12 @@ impl<D: Disk> LockedDataDir<D> {
     fn write_identity(&self, identity: &DataDirIdentity) -> Result<(), OpenError> {
         let path = self.root.join(FORMAT_FILE);
         state_file::write(&self.disk, &path, Kind::Format, identity)?;
-        if let Some(above) = self.root.parent().filter(|above| *above != Path::new("")) {
-            self.disk.sync_dir(above)?;
-        }
-        Ok(())
+        Ok(self.sync_own_name()?)
+    }
+
+    fn sync_own_name(&self) -> Result<(), DiskError> {
+        let above = self.root.parent().filter(|above| *above != Path::new(""));
+        above.map_or(Ok(()), |above| self.disk.sync_dir(above))
     }
 
     /// Opens the directory, which must have this identity. An unused directory gets it.
@@ -276,13 +278,22 @@ impl<D: Disk> LockedDataDir<D> {
             }
         }
         let topics = self.root.join(TOPICS_DIR);
-        match self.disk.create_dir(&topics) {
-            Ok(()) => self.disk.sync_dir(&self.root)?,
-            Err(DiskError::Exists { .. }) => {}
-            Err(error) => return Err(error.into()),
+        if !self.disk.exists(&topics)? {
+            // The first start may have been killed after it wrote the identity.
+            self.sync_own_name()?;
+            self.disk.create_dir(&topics)?;
+            self.disk.sync_dir(&self.root)?;
         }
         let Self { disk, root, lock } = self;
-        Ok(DataDir { disk, root, identity, checkpoint_file: Mutex::default(), format_file: Mutex::default(), journal_phase: Mutex::default(), _lock: lock })
+        Ok(DataDir {
+            disk,
+            root,
+            identity,
+            checkpoint_file: Mutex::default(),
+            format_file: Mutex::default(),
+            journal_phase: Mutex::default(),
+            _lock: lock,
+        })
     }
 }
 
@@ -313,7 +324,10 @@ impl<D: Disk> DataDir<D> {
     }
 
     /// Stores the version that `change` returns for the stored one, if it returns any.
-    fn change_version(&self, change: impl FnOnce(Option<u16>) -> Option<u16>) -> Result<(), DiskError> {
+    fn change_version(
+        &self,
+        change: impl FnOnce(Option<u16>) -> Option<u16>,
+    ) -> Result<(), DiskError> {
         let _alone = self.format_file.lock().unwrap_or_else(PoisonError::into_inner);
         let path = self.root.join(FORMAT_FILE);
         let stored = self.disk.read_file(&path, SMALL_FILE_BYTES_MAX)?;

@@ -26,11 +26,11 @@ use std::{
 };
 
 pub use self::replay::Replayed;
-pub(crate) use self::{files::retire, replay::replay};
 use self::{
     files::Stored,
     format::{FRAME_BYTES_MAX, HEADER_BYTES, padded},
 };
+pub(crate) use self::{files::retire, replay::replay};
 use crate::{
     DataDir,
     disk::{Disk, DiskError, DiskFile},

@@ -44,8 +44,8 @@ pub use error::{AppendError, FlushError, OpenError, ReadError, StorageError};
 pub use journal::{CommitJob, Committed, Journal, JournalUsage, Replayed};
 pub use log::{
     CompactionBounds, CompactionJob, CompactionOutcome, CompactionStats, Extent, FlushJob,
-    FlushOutcome, JournalReceipt, Journaled, Log, LogReader, ReadOutcome, Recovery, Residency, RetentionStats, Scrubbed,
-    SummaryJob, delete_log_dir,
+    FlushOutcome, JournalReceipt, Journaled, Log, LogReader, ReadOutcome, Recovery, Residency,
+    RetentionStats, Scrubbed, SummaryJob, delete_log_dir,
 };
 pub use meta::{is_unowned_log_dir, log_dir_owner};
 pub use segment_files::SegmentFiles;

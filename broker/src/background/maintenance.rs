@@ -64,7 +64,7 @@ impl Maintenance {
 
     /// Writes a checkpoint, if anything became durable since the last one.
     async fn checkpoint(&self) {
-        if self.flusher.take_flushed_bytes() > 0 {
+        if self.flusher.take_progress() {
             self.write_checkpoint().await;
         }
     }

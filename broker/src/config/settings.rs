@@ -258,6 +258,11 @@ settings! {
         /// Whether `/metrics` is served without authentication to direct requests from `127.0.0.1`
         /// and `::1` while ACLs are enforced.
         anonymous_local_metrics: Switch = "true";
+        /// Maximum size of the write-ahead journal, which makes small writes to all partitions
+        /// durable with one fsync (group commit). It grows on demand, to at most 1/16 of the file
+        /// system. A larger journal needs fewer segment fsyncs and takes longer to replay after a
+        /// crash. `0` disables it: each partition is then fsynced separately.
+        journal_bytes: Bytes = "512MiB", "0" ..= "2GiB";
     }
 }
 

@@ -9,7 +9,8 @@ use std::{
     time::Duration,
 };
 
-use metrics::Counter;
+use metrics::{Counter, Gauge};
+use tidemark_storage::JournalUsage;
 
 use super::{histogram::Histogram, registry::Registry, scrape::Scrape, table};
 
@@ -34,12 +35,17 @@ pub struct DiskMetrics {
     fsync_seconds: Arc<Histogram>,
     fsync_batch_bytes: Arc<Histogram>,
     fsync_batch_partitions: Arc<Histogram>,
+    journal_written_bytes: Counter,
+    journal_full: Counter,
+    journal_used_bytes: Gauge,
+    journal_allocated_bytes: Gauge,
     read_bytes: [Counter; 2],
     deleted_bytes: [Counter; 3],
     compaction_read_bytes: Counter,
     compaction_written_bytes: Counter,
     scrubbed_bytes: Counter,
     checksum_failures: Counter,
+    replay_ms: AtomicU64,
     recovery_ms: AtomicU64,
 }
 
@@ -56,6 +62,10 @@ impl DiskMetrics {
             fsync_seconds: registry.histogram(&table::FSYNC_SECONDS, &[]),
             fsync_batch_bytes: registry.histogram(&table::FSYNC_BATCH_BYTES, &[]),
             fsync_batch_partitions: registry.histogram(&table::FSYNC_BATCH_PARTITIONS, &[]),
+            journal_written_bytes: registry.counter(&table::JOURNAL_WRITTEN_BYTES, &[]),
+            journal_full: registry.counter(&table::JOURNAL_FULL, &[]),
+            journal_used_bytes: registry.gauge(&table::JOURNAL_USED_BYTES, &[]),
+            journal_allocated_bytes: registry.gauge(&table::JOURNAL_ALLOCATED_BYTES, &[]),
             read_bytes: ["hot", "cold"].map(|tier| counter(&table::READ_BYTES, tier)),
             deleted_bytes: ["size", "time", "trim"]
                 .map(|reason| counter(&table::RETENTION_DELETED, reason)),
@@ -63,6 +73,7 @@ impl DiskMetrics {
             compaction_written_bytes: counter(&table::COMPACTION_BYTES, "written"),
             scrubbed_bytes: registry.counter(&table::SCRUBBED_BYTES, &[]),
             checksum_failures: registry.counter(&table::CHECKSUM_FAILURES, &[]),
+            replay_ms: AtomicU64::new(0),
             recovery_ms: AtomicU64::new(0),
         }
     }
@@ -73,6 +84,23 @@ impl DiskMetrics {
         self.fsync_seconds.record(elapsed);
         self.fsync_batch_bytes.record(bytes as f64);
         self.fsync_batch_partitions.record(partitions as f64);
+    }
+
+    /// Records a commit of the journal that succeeded.
+    pub(crate) fn committed(&self, elapsed: Duration, bytes: u64, entries: usize) {
+        self.flushed(elapsed, bytes, entries);
+        self.journal_written_bytes.increment(bytes);
+    }
+
+    /// Counts a flush that the journal had no room for.
+    pub(crate) fn journal_was_full(&self) {
+        self.journal_full.increment(1);
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "gauges take floats; exact below 2^53")]
+    pub(crate) fn journal_usage(&self, usage: JournalUsage) {
+        self.journal_used_bytes.set(usage.used_bytes as f64);
+        self.journal_allocated_bytes.set(usage.allocated_bytes as f64);
     }
 
     pub fn read(&self, tier: Tier, bytes: u64) {
@@ -97,6 +125,12 @@ impl DiskMetrics {
         self.checksum_failures.increment(1);
     }
 
+    /// Records how long the replay of the journal took.
+    pub(crate) fn replayed(&self, elapsed: Duration) {
+        let ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        self.replay_ms.store(ms, Ordering::Relaxed);
+    }
+
     /// Records how long it took to open all logs.
     pub fn recovered(&self, elapsed: Duration) {
         let ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
@@ -104,7 +138,9 @@ impl DiskMetrics {
     }
 
     pub(super) fn scrape(&self, scrape: &Scrape) {
-        let recovery = Duration::from_millis(self.recovery_ms.load(Ordering::Relaxed));
+        let parts = [&self.replay_ms, &self.recovery_ms];
+        let recovery: Duration =
+            parts.map(|ms| Duration::from_millis(ms.load(Ordering::Relaxed))).iter().sum();
         scrape.gauge_f64(&table::RECOVERY_SECONDS, &[], recovery.as_secs_f64());
     }
 }

@@ -252,6 +252,14 @@ metrics! {
         "Bytes made durable by one group commit.";
     FSYNC_BATCH_PARTITIONS = Kind::Histogram(COUNTS), "tidemark_fsync_batch_partitions" []
         "Partitions made durable by one group commit.";
+    JOURNAL_WRITTEN_BYTES = Kind::Counter, "tidemark_journal_written_bytes_total" []
+        "Bytes of entries committed to the write-ahead journal.";
+    JOURNAL_FULL = Kind::Counter, "tidemark_journal_full_total" []
+        "Flushes that fsynced their own segment because the journal had no room.";
+    JOURNAL_USED_BYTES = Kind::Gauge, "tidemark_journal_used_bytes" []
+        "Space in the journal that cannot be reused until segments are fsynced.";
+    JOURNAL_ALLOCATED_BYTES = Kind::Gauge, "tidemark_journal_allocated_bytes" []
+        "Size of the journal's files. It grows on demand up to `journal_bytes`.";
     READ_BYTES = Kind::Counter, "tidemark_read_bytes_total" ["tier"]
         "Bytes read from logs: hot (from the page cache), cold (possibly from disk).";
     SCRUBBED_BYTES = Kind::Counter, "tidemark_scrubbed_bytes_total" []
@@ -263,7 +271,7 @@ metrics! {
     COMPACTION_BYTES = Kind::Counter, "tidemark_compaction_bytes_total" ["kind"]
         "Bytes that compaction has read and written.";
     RECOVERY_SECONDS = Kind::Gauge, "tidemark_recovery_seconds" []
-        "Time taken to open and recover all logs at startup.";
+        "Time taken to replay the journal and recover all logs at startup.";
     DISK_FREE = Kind::Gauge, "tidemark_disk_free_bytes" ["dir"]
         "Space available to unprivileged processes in the data directory's file system.";
     DISK_TOTAL = Kind::Gauge, "tidemark_disk_total_bytes" ["dir"]

@@ -1,9 +1,10 @@
-//! Group commit: runs the flushes of all partitions, away from the shards.
+//! Syncs the segments of all partitions, away from the shards.
 //!
-//! A partition has at most one flush in progress. Records appended meanwhile are covered by the
-//! next one: that is the group. Several threads flush partitions side by side, and the file
-//! system's journal merges their commits. Nothing here retries: the shard decides what a failed
-//! flush means.
+//! Small flushes go through the [`Committer`] instead. What comes here is large flushes, flushes
+//! that must also sync a directory or the leader epochs, and the periodic syncs that free the journal.
+//!
+//! A partition has at most one flush in progress; the next one covers what is appended meanwhile.
+//! Nothing here retries: the shard decides what a failed flush means.
 
 use std::{
     collections::VecDeque,
@@ -21,7 +22,7 @@ use tokio::sync::{Notify, mpsc};
 use crate::{
     disk::FlushJob,
     metrics::Metrics,
-    partitions::shard::ShardExecutor,
+    partitions::{committer::Committer, shard::ShardExecutor},
     process::{clock::Clock, tasks::Tasks},
 };
 
@@ -43,6 +44,14 @@ impl PartialEq for LogToken {
     }
 }
 
+/// What a shard is told about the disk's progress.
+#[derive(Debug)]
+pub(crate) enum Completion {
+    Flush(Flushed),
+    /// The journal has committed a frame, or has failed.
+    Commit,
+}
+
 /// The outcome of a flush, for the partition's shard.
 #[derive(Debug)]
 pub(crate) struct Flushed {
@@ -51,23 +60,28 @@ pub(crate) struct Flushed {
     pub(crate) outcome: Result<FlushOutcome, FlushError>,
 }
 
-/// The channel for outcomes. It needs no bound of its own, because each partition has at most one
-/// flush in progress.
+/// The channel for completions. It needs no bound of its own: each partition has at most one flush
+/// in progress, and the journal bounds its queue of frames.
 #[derive(Clone, Debug)]
 pub(crate) struct FlushedSender {
-    outcomes: mpsc::UnboundedSender<Flushed>,
+    completions: mpsc::UnboundedSender<Completion>,
     executor: Arc<ShardExecutor>,
 }
 
 impl FlushedSender {
-    pub(crate) fn new(executor: Arc<ShardExecutor>) -> (Self, mpsc::UnboundedReceiver<Flushed>) {
-        let (outcomes, receiver) = mpsc::unbounded_channel();
-        (Self { outcomes, executor }, receiver)
+    pub(crate) fn new(executor: Arc<ShardExecutor>) -> (Self, mpsc::UnboundedReceiver<Completion>) {
+        let (completions, receiver) = mpsc::unbounded_channel();
+        (Self { completions, executor }, receiver)
     }
 
-    /// Lets the shard go on, if it is still there.
-    fn send(&self, flushed: Flushed) {
-        if self.outcomes.send(flushed).is_ok() {
+    /// Whether both send to the same shard.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.executor, &other.executor)
+    }
+
+    /// Runs the shard, if it still exists.
+    pub(super) fn send(&self, completion: Completion) {
+        if self.completions.send(completion).is_ok() {
             self.executor.work();
         }
     }
@@ -89,6 +103,8 @@ pub(crate) struct Flush {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Flusher {
     queue: Arc<Queue>,
+    /// `None`: there is no journal.
+    committer: Option<Committer>,
 }
 
 #[derive(Debug, Default)]
@@ -98,10 +114,13 @@ struct Queue {
     progress: Progress,
 }
 
-/// Bytes made durable since the last checkpoint.
+/// What became durable since the last checkpoint.
 #[derive(Debug, Default)]
 struct Progress {
+    /// Bytes synced in segments.
     bytes: AtomicU64,
+    /// How much the journal had committed at that checkpoint.
+    journal_bytes: AtomicU64,
     /// Notified after [`CHECKPOINT_BYTES`].
     much: Notify,
 }
@@ -124,7 +143,15 @@ struct State {
 }
 
 impl Flusher {
-    /// Starts the flush threads. The simulator has none: it takes the flushes out and runs them.
+    pub(crate) fn new(committer: Option<Committer>) -> Self {
+        Self { queue: Arc::default(), committer }
+    }
+
+    pub(crate) fn committer(&self) -> Option<&Committer> {
+        self.committer.as_ref()
+    }
+
+    /// Starts the flush threads and the committer's. The simulator has none: it takes the flushes out and runs them.
     pub(crate) fn start_threads(
         &self,
         tasks: &Tasks,
@@ -134,6 +161,10 @@ impl Flusher {
         for index in 0..FLUSH_THREADS {
             let (queue, clock, metrics) = (Arc::clone(&self.queue), clock.clone(), metrics.clone());
             tasks.spawn_thread(&format!("flush-{index}"), move || queue.serve(&clock, &metrics))?;
+        }
+        if let Some(committer) = self.committer.clone() {
+            let (clock, metrics) = (clock.clone(), metrics.clone());
+            tasks.spawn_thread("journal", move || committer.serve(&clock, &metrics))?;
         }
         Ok(())
     }
@@ -180,15 +211,21 @@ impl Flusher {
         self.queue.progress.much.notified().await;
     }
 
-    /// Bytes flushed since the last call.
-    pub(crate) fn take_flushed_bytes(&self) -> u64 {
-        self.queue.progress.bytes.swap(0, Ordering::Relaxed)
+    /// Whether anything became durable since the last call.
+    pub(crate) fn take_progress(&self) -> bool {
+        let Progress { bytes, journal_bytes, .. } = &self.queue.progress;
+        let committed = self.committer().map_or(0, |it| it.journal().committed_bytes());
+        let has_committed = journal_bytes.swap(committed, Ordering::Relaxed) < committed;
+        bytes.swap(0, Ordering::Relaxed) > 0 || has_committed
     }
 
     /// Lets the threads end once the queue is empty.
     pub(crate) fn close(&self) {
         self.queue.lock().closed = true;
         self.queue.arrived.notify_all();
+        if let Some(committer) = &self.committer {
+            committer.close();
+        }
     }
 }
 
@@ -212,7 +249,7 @@ impl Queue {
             metrics.disk().flushed(clock.since(began), bytes, 1);
             self.progress.add(bytes);
         }
-        done.send(Flushed { partition, log, outcome });
+        done.send(Completion::Flush(Flushed { partition, log, outcome }));
     }
 
     /// The next flush to run. `None`: the queue is closed and empty.

@@ -9,6 +9,7 @@ mod closing;
 mod effects;
 mod executor;
 mod group_append;
+mod journaling;
 mod maintenance;
 mod markers;
 mod partition;
@@ -45,12 +46,15 @@ pub(crate) use self::{
     snapshot::ReplicaFingerprint,
     verification::{Verification, Verified},
 };
-use self::{closing::Closing, partition::Partition, produce::Awaiting, replicate::Incoming};
+use self::{
+    closing::Closing, journaling::Journaling, partition::Partition, produce::Awaiting,
+    replicate::Incoming,
+};
 use crate::{
     disk::{CompactionJob, CompactionOutcome, Log, SummaryJob, watch::DiskWatch},
     metrics::Metrics,
     partitions::{
-        flusher::{Flushed, FlushedSender, Flusher},
+        flusher::{Completion, Flushed, FlushedSender, Flusher},
         producers::{ActiveProducer, Producers},
         view::{PartitionView, unknown_partition},
     },
@@ -237,6 +241,7 @@ struct ShardContext {
     disk_watch: DiskWatch,
     flusher: Flusher,
     flushed: FlushedSender,
+    journaling: Journaling,
     port: Arc<dyn ReplicaPort>,
     /// The batches of the leader's answer that is being processed.
     incoming: Incoming,
@@ -264,7 +269,7 @@ pub(crate) struct Shard {
     mailbox: mpsc::Receiver<Command>,
     /// A command that a visitor has left to the shard's thread. It comes before the mailbox.
     deferred: Option<Command>,
-    flushes: mpsc::UnboundedReceiver<Flushed>,
+    flushes: mpsc::UnboundedReceiver<Completion>,
     executor: Arc<ShardExecutor>,
     partitions: OwnedPartitions,
     context: ShardContext,
@@ -298,6 +303,7 @@ impl Shard {
             disk_watch,
             flusher,
             flushed,
+            journaling: Journaling::default(),
             port,
             incoming: None,
             awaiting: HashMap::default(),
@@ -351,8 +357,11 @@ impl Shard {
     fn handle_arrived(&mut self) {
         self.context.look_at_clock();
         for _ in 0..COMMANDS_PER_WAKE_MAX {
-            let Ok(flushed) = self.flushes.try_recv() else { break };
-            self.flushed(flushed);
+            match self.flushes.try_recv() {
+                Ok(Completion::Flush(flushed)) => self.flushed(flushed),
+                Ok(Completion::Commit) => self.journal_committed(),
+                Err(_none) => break,
+            }
         }
         let (mut handled, mut behind) = (0, self.deferred.take());
         // A group leaves room for the command behind it, so none is left over.
@@ -502,6 +511,9 @@ impl Shard {
         if let Some(retry) = self.next_flush_retry {
             wake_at = wake_at.min(retry);
         }
+        if let Some(wake_in) = self.context.journaling.wake_in() {
+            wake_at = wake_at.min(self.context.now + wake_in);
+        }
         if self.context.next_expiry_ms < u64::MAX {
             let in_ms = self.context.next_expiry_ms.saturating_sub(self.context.now_ms);
             wake_at = wake_at.min(self.context.now + Duration::from_millis(in_ms));
@@ -551,6 +563,7 @@ impl Shard {
                 partition.begin_flush(true, &mut self.context);
             }
         }
+        self.commit_journal();
     }
 
     fn checkpoints(&mut self, ids: &[TopicPartition]) -> Noted {

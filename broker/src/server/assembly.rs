@@ -5,24 +5,25 @@ use std::sync::{Arc, atomic::AtomicU64};
 use tidemark_controller::IncarnationId;
 use tidemark_coordinator::{GroupCoordinator, TransactionCoordinator};
 use tidemark_protocol::{DirectoryId, messages::WantedState};
-use tidemark_storage::DataDir;
+use tidemark_storage::{Checkpoints, DataDir};
 use tokio::sync::watch;
 
 use super::{Server, ServerError, control_plane::ControlPlane, starting::Start};
 use crate::{
     access::{Places, Refusals},
-    background::assignments::AssignmentsTask,
+    background::{assignments::AssignmentsTask, journal},
     broker::Broker,
     cluster::controller::{LOCAL_CONNECTION, Runner},
     config::Config,
     connection::BufferPool,
     coordinators::{Coordinators, HostTask},
-    disk::{Disk, SegmentFiles, watch::DiskWatch},
+    disk::{Disk, Journal, SegmentFiles, watch::DiskWatch},
     login::Logins,
     memory::Memory,
     metrics::Metrics,
     node::{Node, RegistrationState},
     partitions::{
+        committer::Committer,
         flusher::Flusher,
         log_dirs::LogDirs,
         orphans::OrphanedLogs,
@@ -30,7 +31,12 @@ use crate::{
         registry::PartitionRegistry,
         shard::{ReplicaPort, Shard, ShardConfig},
     },
-    process::{clock::Clock, health::Health, tasks::Tasks},
+    process::{
+        clock::Clock,
+        health::{Health, Reason},
+        sandbox::Report,
+        tasks::Tasks,
+    },
     quotas::Quotas,
     replicas::{ReplicaNetwork, Sessions, Streams},
     tls::Tls,
@@ -47,6 +53,7 @@ pub(crate) struct Environment {
     pub(crate) threads: Tasks,
     pub(crate) cold_reads: ColdReads,
     pub(crate) open_segments_max: usize,
+    pub(crate) replay_threads: usize,
     pub(crate) shards: usize,
     pub(crate) shard_queue_max: usize,
     pub(crate) tls: Option<Arc<Tls>>,
@@ -68,13 +75,16 @@ impl Server {
         config: Config,
         environment: Environment,
     ) -> Result<(Self, Start, Workers), ServerError> {
-        let mut checkpoints = data_dir.load_checkpoints()?;
+        let mut checkpoints = recover(&data_dir, &environment)?;
         let (root, health) = (data_dir.root().to_owned(), environment.health.clone());
         let disk_watch = DiskWatch::new(root, config.disk_reserve_bytes, health);
         let plane = ControlPlane::open(&data_dir, &config, &environment, &disk_watch)?;
 
         let Environment { clock, metrics, tasks, shard_queue_max: queue_max, .. } = environment;
-        let flusher = Flusher::default();
+        let journal_bytes = journal::capacity_bytes(&config, &data_dir);
+        let journal = Journal::new(&data_dir, journal_bytes, tasks.random_seed());
+        let committer = (journal_bytes > 0).then(|| Committer::new(journal, disk_watch.clone()));
+        let flusher = Flusher::new(committer);
         let (sessions, streams) = (Arc::<Sessions>::default(), Arc::<Streams>::default());
         let (port, isr_changes, verifications) =
             ReplicaNetwork::new(Arc::clone(&sessions), Arc::clone(&streams));
@@ -135,6 +145,29 @@ impl Server {
             Workers { controller: plane.controller, shards, groups, transactions },
         ))
     }
+}
+
+/// Replays the journal of the last process, and loads its checkpoints.
+fn recover(
+    data_dir: &DataDir<Disk>,
+    environment: &Environment,
+) -> Result<Checkpoints, ServerError> {
+    let Environment { clock, metrics, health, tasks, .. } = environment;
+    health.raise(Reason::Starting, "replaying the journal");
+    let began = clock.now();
+    let checkpoints = data_dir.recover(environment.replay_threads)?;
+    let (replayed, took) = (checkpoints.replayed(), clock.since(began));
+    metrics.disk().replayed(took);
+    if replayed.frames > 0 {
+        let (frames, bytes, logs) = (replayed.frames, replayed.bytes, replayed.log_count());
+        tracing::info!(frames, bytes, logs, ?took, "replayed the journal");
+        tasks.report(Report::Happened("journals replayed"));
+    }
+    if replayed.corrupt_frames > 0 {
+        metrics.disk().checksum_failed();
+        tasks.report(Report::Happened("corrupt journals found"));
+    }
+    Ok(checkpoints)
 }
 
 /// The broker on top of a node, and the tasks of its coordinators.

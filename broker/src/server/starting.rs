@@ -12,7 +12,7 @@ use super::Server;
 use crate::{
     background::{
         assignments::AssignmentsTask,
-        compactor, deleted_files, directory_version, leader_handoff, log_clock,
+        compactor, deleted_files, directory_version, journal, leader_handoff, log_clock,
         maintenance::{self, Maintenance},
         readiness,
         registration::RegistrationTask,
@@ -124,6 +124,10 @@ impl Server {
         tasks.spawn("verifications", join::verify_all(Arc::clone(broker), verifications));
         tasks.spawn("isr", isr_changes.run(node(), shutdown()));
         tasks.spawn("relinquish", leader_handoff::run(node(), shutdown()));
+        if let Some(committer) = self.flusher.committer().cloned() {
+            let data_dir = Arc::clone(&self.data_dir);
+            tasks.spawn("journal", journal::run(node(), committer, data_dir, shutdown()));
+        }
         tasks.spawn("log-clock", log_clock::run(files, shutdown()));
         tasks.spawn("member", member.run(shutdown()));
     }

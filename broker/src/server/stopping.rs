@@ -53,6 +53,7 @@ impl Server {
     pub(crate) async fn stop(self) -> Result<(), ServerError> {
         let broker = Arc::clone(&self.broker);
         let broker_epoch = broker.standing.borrow().epoch;
+        let committer = self.flusher.committer().cloned();
         let (closed, data_dir) = self.take_apart().await;
         if closed.unclean > 0 {
             return Err(ServerError::Unclean(closed.unclean));
@@ -60,6 +61,9 @@ impl Server {
         if let Some(failure) = broker.disk_watch.failure() {
             tracing::warn!(failure, "a directory that failed is not marked as cleanly closed");
             return Ok(());
+        }
+        if let Some(committer) = committer {
+            committer.journal().close(&data_dir).map_err(ServerError::Close)?;
         }
         let Some(data_dir) = Arc::into_inner(data_dir) else {
             tracing::warn!("the data directory is still in use; the next start scans the logs");

@@ -97,6 +97,7 @@ impl SimBroker {
             threads: Tasks::new(Shutdown::new()),
             cold_reads: ColdReads::inline(),
             open_segments_max: OPEN_SEGMENTS_MAX,
+            replay_threads: 1,
             shards: settings.shard_threads as usize,
             shard_queue_max: queue_max,
             tls: None,

@@ -150,7 +150,8 @@ impl<D: Disk> Journal<D> {
         let bytes = state.allocated_bytes.clamp(first_file_bytes(capacity_bytes), largest);
         let is_usable = state.is_wanted && !state.is_closed && !self.has_failed();
         let is_short = || state.free_bytes() <= (state.allocated_bytes / 2).min(2 * largest);
-        (is_usable && state.allocated_bytes + bytes <= capacity_bytes && is_short()).then_some(bytes)
+        (is_usable && state.allocated_bytes + bytes <= capacity_bytes && is_short())
+            .then_some(bytes)
     }
 
     fn create_file(&self, number: usize, bytes: u64) -> Result<JournalFile<D>, DiskError> {

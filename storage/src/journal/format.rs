@@ -109,7 +109,8 @@ impl<'a> Entry<'a> {
     pub(crate) fn parse(bytes: &mut &'a [u8]) -> Option<Self> {
         let (fixed, rest) = bytes.split_first_chunk::<ENTRY_FIXED_BYTES>()?;
         let (topic_id, mut fields) = fixed.split_first_chunk()?;
-        let partition = TopicPartition { topic_id: TopicId(*topic_id), partition: fields.get_u32() };
+        let partition =
+            TopicPartition { topic_id: TopicId(*topic_id), partition: fields.get_u32() };
         let log = PartitionMeta { partition, incarnation: fields.get_u64() };
         let (truncations, segment_base) = (fields.get_u64(), fields.get_u64());
         let (position, end_offset) = (fields.get_u64(), fields.get_u64());

@@ -44,7 +44,10 @@ impl Replayed {
 
 /// Writes all entries to their segments and syncs those, on up to `threads` threads. The journal
 /// itself is left unchanged.
-pub(crate) fn replay<D: Disk>(data_dir: &DataDir<D>, threads: usize) -> Result<Replayed, OpenError> {
+pub(crate) fn replay<D: Disk>(
+    data_dir: &DataDir<D>,
+    threads: usize,
+) -> Result<Replayed, OpenError> {
     let (disk, root) = (data_dir.disk(), data_dir.root());
     let state = state_file::read(disk, &root.join(STATE_FILE), Kind::Journal, STATE_BYTES_MAX);
     let Some(state): Option<StoredState> = state.map_err(with_cure)? else {
@@ -54,7 +57,8 @@ pub(crate) fn replay<D: Disk>(data_dir: &DataDir<D>, threads: usize) -> Result<R
     let files = files.map(|(number, bytes)| load(disk, &file_path(root, number), *bytes));
     let files = files.collect::<Result<Vec<_>, _>>().map_err(with_cure)?;
     let frames: BTreeMap<u64, &[u8]> = files.iter().flat_map(|file| frames(file, &state)).collect();
-    let expected = frames.keys().next_back().map_or(0, |last| (last - state.tail).saturating_add(1));
+    let expected =
+        frames.keys().next_back().map_or(0, |last| (last - state.tail).saturating_add(1));
     let mut replayed = Replayed {
         frames: frames.len() as u64,
         bytes: frames.values().map(|body| body.len() as u64).sum(),

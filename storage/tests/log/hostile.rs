@@ -60,6 +60,17 @@ proptest! {
     }
 
     #[test]
+    fn a_journal_with_arbitrary_entries_is_replayed(
+        changes in proptest::collection::vec((0..200_usize, any::<u8>()), 0..4),
+    ) {
+        let mut mask = vec![0; changes.iter().map(|change| change.0 + 1).max().unwrap_or(0)];
+        for (at, byte) in changes {
+            mask[at] = byte;
+        }
+        entry::journal(&mask);
+    }
+
+    #[test]
     fn arbitrary_bytes_open(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         entry::recovery(&bytes);
     }

@@ -11,6 +11,7 @@ mod eviction;
 mod faults;
 mod foreign;
 mod hostile;
+mod journal;
 mod memory;
 mod merging;
 mod model;

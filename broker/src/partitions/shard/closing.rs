@@ -56,7 +56,8 @@ impl Shard {
         };
         let mut closed = Closed::default();
         for (id, partition) in std::mem::take(&mut self.partitions) {
-            if partition.is_flushed() {
+            // The leader epochs need no flush: they are in the checkpoint too.
+            if partition.log.is_synced() {
                 closed.checkpoints.push((id, partition.checkpoint(true)));
             } else {
                 let topic = &partition.view.topic;

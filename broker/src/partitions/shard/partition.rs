@@ -7,7 +7,9 @@ use tidemark_protocol::{ErrorCode, Failure, Offset, is_internal_topic};
 use tidemark_replication::{Event, Replica, Settings, StorageDurability};
 use tidemark_storage::{Checkpoint, Cleanup, FlushError, FlushOutcome, LogConfig, StorageError};
 
-use super::{ShardContext, effects, produce::storage_failed, verification::Unverified};
+use super::{
+    ShardContext, effects, journaling::WriteRate, produce::storage_failed, verification::Unverified,
+};
 use crate::{
     disk::{Log, SummaryJob, watch::DiskState},
     metrics::disk::Deletion,
@@ -30,13 +32,17 @@ pub(super) struct Partition {
     pub(super) view: Arc<PartitionView>,
     /// Identifies this log. Its flushes carry the token.
     pub(super) token: LogToken,
+    /// Whether a sync of the segments is in progress.
     flushing: bool,
-    /// Whether a request waits for the flush in progress.
+    /// Whether a request waits for that sync.
     flushing_urgently: bool,
     /// A request waits until everything below this offset is flushed.
     pub(super) flush_wanted: Offset,
     /// Whether the partition is in the shard's `flush_later`.
     flush_later: bool,
+    pub(super) rate: WriteRate,
+    /// Whether a sync that frees the log's journal entries is scheduled.
+    pub(super) is_sync_scheduled: bool,
     /// Number of in-sync replicas in the last assignment; 0 before the first.
     pub(super) isr_size: usize,
     /// Answers of a leader with damaged batches, since the last with sound ones.
@@ -65,6 +71,8 @@ impl Partition {
             flushing_urgently: false,
             flush_wanted: 0,
             flush_later: false,
+            rate: WriteRate::default(),
+            is_sync_scheduled: false,
             isr_size: 0,
             damaged_answers: 0,
             exposed_end: 0,
@@ -132,9 +140,17 @@ impl Partition {
         }
     }
 
-    /// Submits a flush of everything that is not durable. If a flush is in progress, its end begins
-    /// the next.
+    /// Makes everything durable that is not: through the journal if possible, else with a sync.
     pub(super) fn begin_flush(&mut self, urgent: bool, context: &mut ShardContext) {
+        // An entry now would repeat the bytes that bypass the journal in that sync.
+        let awaits_sync = self.flushing && self.flushing_urgently;
+        if awaits_sync || !self.write_to_journal(context) {
+            self.begin_sync(urgent, context);
+        }
+    }
+
+    /// Submits a sync of the segments. If one is in progress, its end begins the next flush.
+    pub(super) fn begin_sync(&mut self, urgent: bool, context: &mut ShardContext) {
         if self.flushing {
             if urgent && !std::mem::replace(&mut self.flushing_urgently, true) {
                 context.flusher.hurry(self.view.id);
@@ -149,11 +165,11 @@ impl Partition {
         }
     }
 
-    /// Begins a flush if anything is not durable and none is in progress. Returns whether one is in
+    /// Begins a sync if any record is unsynced and none is in progress. Returns whether one is in
     /// progress.
     pub(super) fn flush_rest(&mut self, context: &mut ShardContext) -> bool {
-        if !self.is_flushed() {
-            self.begin_flush(true, context);
+        if !self.log.is_synced() {
+            self.begin_sync(true, context);
         }
         self.flushing
     }
@@ -168,12 +184,6 @@ impl Partition {
         }
     }
 
-    /// Whether every record is durable. The history of epochs, which a flush also writes, is in the
-    /// checkpoint, too.
-    pub(super) fn is_flushed(&self) -> bool {
-        self.log.flushed_offset() == self.log.log_end_offset()
-    }
-
     pub(super) fn flushed(
         &mut self,
         outcome: Result<FlushOutcome, FlushError>,
@@ -183,11 +193,7 @@ impl Partition {
         match outcome {
             Ok(done) => {
                 self.log.finish_flush(done);
-                let end_offset = self.log.flushed_offset();
-                self.step(Event::Flushed { end_offset }, context);
-                if self.flush_wanted > end_offset {
-                    context.flush_soon.push(self.view.id);
-                }
+                self.report_flushed(context);
             }
             Err(FlushError::Full(error)) => {
                 // `fill` logs it once for the whole directory.
@@ -200,6 +206,16 @@ impl Partition {
             }
             // The log is being deleted.
             Err(FlushError::Deleted) => {}
+        }
+        self.schedule_sync(context);
+    }
+
+    /// Tells the replica the flushed offset, and flushes again if a request waits for more.
+    pub(super) fn report_flushed(&mut self, context: &mut ShardContext) {
+        let end_offset = self.log.flushed_offset();
+        self.step(Event::Flushed { end_offset }, context);
+        if self.flush_wanted > end_offset {
+            context.flush_soon.push(self.view.id);
         }
     }
 

@@ -22,6 +22,8 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         ("shard_threads", &shape.shards.to_string()),
         ("flush_interval", "200ms"),
         ("checkpoint_interval", "2s"),
+        // So small that its files are reused many times, and that it is often full.
+        ("journal_bytes", *io.core.random.pick(&["0", "64KiB", "64KiB", "256KiB", "1MiB", "4MiB"])),
         ("retention_interval", "700ms"),
         ("scrub_interval", "700ms"),
         ("disk_reserve_bytes", "0"),

@@ -1,0 +1,165 @@
+//! Group commit across partitions: the thread that writes the journal.
+//!
+//! Shards queue entries in the journal and ask for a commit. The thread commits one frame at a time,
+//! without a timer: whatever arrives during one fsync forms the next frame. It then wakes each
+//! waiting shard once, however many of its partitions the frame covers.
+
+use std::{
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::sync::Notify;
+
+use super::flusher::{Completion, FlushedSender};
+use crate::{
+    disk::{CommitJob, Journal, watch::DiskWatch},
+    metrics::Metrics,
+    process::clock::Clock,
+};
+
+/// Pause before a commit that found the file system full is tried again.
+const FULL_RETRY: Duration = Duration::from_millis(500);
+
+/// Commits the journal for the shards. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Committer {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    journal: Journal,
+    disk_watch: DiskWatch,
+    state: Mutex<State>,
+    requested: Condvar,
+    maintenance: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// At most one for each shard.
+    waiters: Vec<Waiter>,
+    has_request: bool,
+    /// The thread sleeps. Waking it costs a system call.
+    is_idle: bool,
+    is_closed: bool,
+}
+
+/// A shard with entries in the frames `first..=last`.
+#[derive(Debug)]
+struct Waiter {
+    shard: FlushedSender,
+    first: u64,
+    last: u64,
+}
+
+impl Committer {
+    pub(crate) fn new(journal: Journal, disk_watch: DiskWatch) -> Self {
+        let (state, requested, maintenance) = Default::default();
+        Self { shared: Arc::new(Shared { journal, disk_watch, state, requested, maintenance }) }
+    }
+
+    pub(crate) fn journal(&self) -> &Journal {
+        &self.shared.journal
+    }
+
+    /// Has the frames `first..=last` committed. `shard` gets a [`Completion::Commit`] for each, or
+    /// when the journal fails. Never blocks.
+    pub(crate) fn request(&self, shard: &FlushedSender, first: u64, last: u64) {
+        let mut state = self.lock();
+        match state.waiters.iter_mut().find(|waiter| waiter.shard.is_same(shard)) {
+            Some(waiter) => waiter.last = last,
+            None => state.waiters.push(Waiter { shard: shard.clone(), first, last }),
+        }
+        state.has_request = true;
+        if std::mem::take(&mut state.is_idle) {
+            drop(state);
+            self.shared.requested.notify_one();
+        }
+    }
+
+    /// Ends [`Self::maintenance_due`] if the journal could free or add a file.
+    pub(crate) fn check_space(&self) {
+        if self.journal().needs_maintenance() {
+            self.shared.maintenance.notify_one();
+        }
+    }
+
+    pub(crate) async fn maintenance_due(&self) {
+        self.shared.maintenance.notified().await;
+    }
+
+    /// The thread's work, until [`Self::close`].
+    pub(crate) fn serve(&self, clock: &Clock, metrics: &Metrics) {
+        while self.wait_for_request() {
+            // A shard may have asked for a frame that was committed just before.
+            self.wake_shards();
+            while let Some(job) = self.journal().commit_job() {
+                if !self.run(job, clock, metrics) && !self.pause() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Commits a frame and wakes the shards. Returns `false` if it must be tried again later.
+    pub(crate) fn run(&self, job: CommitJob, clock: &Clock, metrics: &Metrics) -> bool {
+        let began = clock.now();
+        match job.run() {
+            Ok(done) => metrics.disk().committed(clock.since(began), done.bytes, done.entries),
+            Err(error) if self.journal().has_failed() => {
+                self.shared.disk_watch.fail(&format!("journal commit failed: {error}"));
+            }
+            Err(error) => {
+                tracing::debug!(%error, "no space for a journal commit");
+                self.shared.disk_watch.fill();
+                return false;
+            }
+        }
+        self.wake_shards();
+        self.check_space();
+        true
+    }
+
+    /// Lets the thread end.
+    pub(crate) fn close(&self) {
+        self.lock().is_closed = true;
+        self.shared.requested.notify_one();
+    }
+
+    fn wake_shards(&self) {
+        let journal = self.journal();
+        let is_decided = |sequence| journal.is_committed(sequence) || journal.has_failed();
+        let mut woken = Vec::new();
+        self.lock().waiters.retain(|waiter| {
+            woken.extend(is_decided(waiter.first).then(|| waiter.shard.clone()));
+            !is_decided(waiter.last)
+        });
+        for shard in woken {
+            shard.send(Completion::Commit);
+        }
+    }
+
+    /// Returns `false` when the committer is closed.
+    fn wait_for_request(&self) -> bool {
+        let mut state = self.lock();
+        while !state.has_request && !state.is_closed {
+            state.is_idle = true;
+            state = self.shared.requested.wait(state).unwrap_or_else(PoisonError::into_inner);
+        }
+        state.has_request = false;
+        !state.is_closed
+    }
+
+    /// Returns `false` when the committer is closed.
+    fn pause(&self) -> bool {
+        let is_open = |state: &mut State| !state.is_closed;
+        let waited = self.shared.requested.wait_timeout_while(self.lock(), FULL_RETRY, is_open);
+        !waited.unwrap_or_else(PoisonError::into_inner).0.is_closed
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
