@@ -170,6 +170,7 @@ impl Flusher {
     }
 
     /// Takes all waiting flushes, in the order in which the threads would begin them.
+    #[cfg(feature = "simulation")]
     pub(crate) fn take_waiting(&self) -> Vec<Flush> {
         let mut state = self.queue.lock();
         let State { urgent, background, .. } = &mut *state;
@@ -177,6 +178,7 @@ impl Flusher {
     }
 
     /// Runs a flush and reports its outcome.
+    #[cfg(feature = "simulation")]
     pub(crate) fn run(&self, flush: Flush, clock: &Clock, metrics: &Metrics) {
         self.queue.run(flush, clock, metrics);
     }

@@ -16,6 +16,7 @@ mod partition;
 mod port;
 mod produce;
 mod replicate;
+#[cfg(feature = "simulation")]
 mod snapshot;
 mod verification;
 
@@ -34,6 +35,9 @@ use tidemark_replication::{Assignment, Event, ReplicaId, Token};
 use tidemark_storage::{Checkpoint, EpochEnd};
 use tokio::sync::{mpsc, oneshot};
 
+#[cfg(feature = "simulation")]
+pub(crate) use self::snapshot::ReplicaFingerprint;
+#[cfg(feature = "simulation")]
 pub use self::snapshot::ReplicaSnapshot;
 pub(crate) use self::{
     closing::Closed,
@@ -43,7 +47,6 @@ pub(crate) use self::{
     port::{Moved, ReplicaPort},
     produce::{AppendRequest, Batches, ProduceOutcome},
     replicate::{Assigned, FollowerPosition, LeaderAnswer},
-    snapshot::ReplicaFingerprint,
     verification::{Verification, Verified},
 };
 use self::{
@@ -390,6 +393,7 @@ impl Shard {
     }
 
     /// How long the shard can sleep if nothing arrives.
+    #[cfg(feature = "simulation")]
     pub(crate) fn wake_in(&self) -> Duration {
         self.wake_at().saturating_duration_since(self.context.clock.now())
     }

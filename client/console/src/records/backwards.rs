@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 16 << 20;
 
 /// One partition on the way back.
 #[derive(Debug)]
-struct Source {
+struct PartitionCursor {
     partition: u32,
     start: u64,
     /// Everything from here on is loaded, or was on an earlier page.
@@ -40,7 +40,7 @@ struct Source {
 #[derive(Debug)]
 pub(super) struct Backwards {
     /// In order of their partitions.
-    sources: Vec<Source>,
+    sources: Vec<PartitionCursor>,
     taken: Vec<RecordView>,
     taken_bytes: usize,
     limit: usize,
@@ -59,7 +59,7 @@ impl Backwards {
         let source = |(partition, end): (&u32, &u64)| {
             let start = *starts.get(partition)?;
             let end = (*end).max(start);
-            Some(Source {
+            Some(PartitionCursor {
                 partition: *partition,
                 start,
                 loaded_from: end,
@@ -99,7 +99,7 @@ impl Backwards {
             if !wanted.is_empty() {
                 return Some(wanted);
             }
-            let place = |source: &Source| source.records.back().map(RecordView::place);
+            let place = |source: &PartitionCursor| source.records.back().map(RecordView::place);
             let newest = self.sources.iter_mut().max_by_key(|source| place(source))?;
             let record = newest.records.pop_back()?;
             newest.end = record.offset();

@@ -48,7 +48,7 @@ pub(crate) struct ExportArgs {
 }
 
 /// What is there, and where to go on in each partition.
-struct Begun {
+struct OpenExport {
     writer: Writer<Box<dyn Write>>,
     title: Title,
     positions: Vec<Offset>,
@@ -86,14 +86,14 @@ pub(super) async fn run(session: &Session, args: ExportArgs) -> Result<Exit, Cli
     Ok(exit)
 }
 
-fn begin(out: Box<dyn Write>, title: Title) -> io::Result<Begun> {
+fn begin(out: Box<dyn Write>, title: Title) -> io::Result<OpenExport> {
     let out: Box<dyn Write> = Box::new(BufWriter::with_capacity(BUFFER_BYTES, out));
     let positions = title.partitions.iter().map(|(start, _)| *start).collect();
-    Ok(Begun { writer: Writer::begin(out, &title)?, title, positions, resumed: false })
+    Ok(OpenExport { writer: Writer::begin(out, &title)?, title, positions, resumed: false })
 }
 
 /// Goes on with a file that an earlier run left incomplete.
-fn resume(path: &Path, wanted: &Title, origin: &str) -> Result<Begun, CliError> {
+fn resume(path: &Path, wanted: &Title, origin: &str) -> Result<OpenExport, CliError> {
     let shown = path.display();
     let failed = |error: io::Error| CliError::error(format!("cannot resume {shown}: {error}"));
     let taken = |why: &str| {
@@ -123,16 +123,16 @@ fn resume(path: &Path, wanted: &Title, origin: &str) -> Result<Begun, CliError> 
     file.seek(SeekFrom::End(0)).map_err(failed)?;
     let out: Box<dyn Write> = Box::new(BufWriter::with_capacity(BUFFER_BYTES, file));
     let writer = Writer::resume(out, reader.batches);
-    Ok(Begun { writer, title: reader.title, positions, resumed: true })
+    Ok(OpenExport { writer, title: reader.title, positions, resumed: true })
 }
 
 async fn write(
     client: &Client,
     args: &ExportArgs,
-    begun: Begun,
+    begun: OpenExport,
     report: &mut Transferred,
 ) -> Result<Exit, CliError> {
-    let Begun { mut writer, title, positions, .. } = begun;
+    let OpenExport { mut writer, title, positions, .. } = begun;
     let failed = |error: io::Error| {
         CliError::error(format!("cannot write {}: {error}", args.file.display()))
             .with_hint("run the same command to resume")
