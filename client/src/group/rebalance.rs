@@ -97,7 +97,7 @@ impl GroupConsumer {
         match tokio::time::timeout(LAST_COMMIT_TIMEOUT, committing).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::warn!(%error, "the offsets of revoked partitions were not committed")
+                tracing::warn!(%error, "the offsets of revoked partitions were not committed");
             }
             Err(_elapsed) => {
                 tracing::warn!(

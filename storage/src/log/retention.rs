@@ -99,7 +99,7 @@ impl<D: Disk> Log<D> {
             // be deleted.
             match self.save_own_epochs() {
                 Err(error) if error.is_full() => {
-                    tracing::warn!(%error, "cannot save the leader epochs")
+                    tracing::warn!(%error, "cannot save the leader epochs");
                 }
                 other => other?,
             }
