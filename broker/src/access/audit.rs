@@ -135,7 +135,7 @@ mod tests {
             permission: Permission::Deny,
         };
         let told = InWords(&AccessChange::AddRule(rule)).to_string();
-        let expected = r#"new rule: deny "shop" from "*" to write topic "orders\n" (prefix)"#;
+        let expected = r#"added ACL: deny "shop" from "*" to write topic "orders\n" (prefix)"#;
         assert_eq!(told, expected);
     }
 }

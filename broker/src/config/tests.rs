@@ -183,7 +183,7 @@ fn a_missing_file_is_an_error_with_its_path() {
 
 #[test]
 fn standard_terms_lead_to_settings_in_the_help() {
-    let mut command = command::command();
+    let mut command = command();
     for (term, setting) in [
         ("ACL", "security_dir"),
         ("SASL", "security_dir"),

@@ -127,7 +127,10 @@ impl Producers {
                     self.summary_bytes = content.len() as u64;
                 }
                 Ok(_) => {
-                    tracing::warn!(?log, "a producer state snapshot extends past its stated offset")
+                    tracing::warn!(
+                        ?log,
+                        "a producer state snapshot extends past its stated offset"
+                    );
                 }
                 Err(error) => tracing::warn!(?log, %error, "cannot use a producer state snapshot"),
             }

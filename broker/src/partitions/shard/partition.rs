@@ -23,6 +23,15 @@ use crate::{
 /// Bytes of batches per index entry.
 const INDEX_INTERVAL_BYTES: u64 = 4096;
 
+/// The fsync of a log's segments that is in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SegmentSync {
+    None,
+    Background,
+    /// A request waits for it.
+    Urgent,
+}
+
 #[derive(Debug)]
 pub(super) struct Partition {
     pub(super) log: Log,
@@ -32,10 +41,7 @@ pub(super) struct Partition {
     pub(super) view: Arc<PartitionView>,
     /// Identifies this log. Its flushes carry the token.
     pub(super) token: LogToken,
-    /// Whether a sync of the segments is in progress.
-    flushing: bool,
-    /// Whether a request waits for that sync.
-    flushing_urgently: bool,
+    sync: SegmentSync,
     /// A request waits until everything below this offset is flushed.
     pub(super) flush_wanted: Offset,
     /// Whether the partition is in the shard's `flush_later`.
@@ -67,8 +73,7 @@ impl Partition {
             replica,
             view,
             token: LogToken::default(),
-            flushing: false,
-            flushing_urgently: false,
+            sync: SegmentSync::None,
             flush_wanted: 0,
             flush_later: false,
             rate: WriteRate::default(),
@@ -132,7 +137,7 @@ impl Partition {
 
     pub(super) fn flush_in_background(&mut self, context: &mut ShardContext) {
         self.flush_later = false;
-        if self.flushing {
+        if self.sync != SegmentSync::None {
             // The flush in progress may have begun before the last append.
             self.dirtied(context);
         } else {
@@ -143,22 +148,22 @@ impl Partition {
     /// Makes everything durable that is not: through the journal if possible, else with a sync.
     pub(super) fn begin_flush(&mut self, urgent: bool, context: &mut ShardContext) {
         // An entry now would repeat the bytes that bypass the journal in that sync.
-        let awaits_sync = self.flushing && self.flushing_urgently;
-        if awaits_sync || !self.write_to_journal(context) {
+        if self.sync == SegmentSync::Urgent || !self.write_to_journal(context) {
             self.begin_sync(urgent, context);
         }
     }
 
     /// Submits a sync of the segments. If one is in progress, its end begins the next flush.
     pub(super) fn begin_sync(&mut self, urgent: bool, context: &mut ShardContext) {
-        if self.flushing {
-            if urgent && !std::mem::replace(&mut self.flushing_urgently, true) {
+        if self.sync != SegmentSync::None {
+            if urgent && self.sync == SegmentSync::Background {
+                self.sync = SegmentSync::Urgent;
                 context.flusher.hurry(self.view.id);
             }
             return;
         }
         if let Some(job) = self.log.flush_job() {
-            (self.flushing, self.flushing_urgently) = (true, urgent);
+            self.sync = if urgent { SegmentSync::Urgent } else { SegmentSync::Background };
             let (partition, log) = (self.view.id, self.token.clone());
             let done = context.flushed.clone();
             context.flusher.submit(Flush { partition, log, job, urgent, done });
@@ -171,7 +176,7 @@ impl Partition {
         if !self.log.is_synced() {
             self.begin_sync(true, context);
         }
-        self.flushing
+        self.sync != SegmentSync::None
     }
 
     /// Flushes recovered records that could not be flushed when the log was opened. The next append
@@ -189,7 +194,7 @@ impl Partition {
         outcome: Result<FlushOutcome, FlushError>,
         context: &mut ShardContext,
     ) {
-        self.flushing = false;
+        self.sync = SegmentSync::None;
         match outcome {
             Ok(done) => {
                 self.log.finish_flush(done);
