@@ -5,6 +5,7 @@ mod buffers;
 mod connections;
 mod disk_faults;
 mod harness;
+mod journal;
 mod kafka;
 mod kafka_leaving;
 mod kafka_logins;

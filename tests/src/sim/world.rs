@@ -333,6 +333,12 @@ impl World {
         let (life, is_dead) = (node.life, node.disk.is_stopped());
         let Some(process) = node.process_mut() else { return Ok(()) };
         for what in process.broker.reports().happened.drain(..) {
+            if what == "corrupt journals found" {
+                // Bit rot is injected only into segments.
+                let message =
+                    format!("node {id} takes a torn or recycled journal frame for corruption");
+                return Err(violation("start", message));
+            }
             self.core.figures.happened(what);
         }
         let committed_before = self.ghost.metadata.end();

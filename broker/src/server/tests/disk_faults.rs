@@ -1,4 +1,4 @@
-//! What a broker promises while its disk is slow or broken.
+//! The broker's guarantees while its disk is slow or failing.
 
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use super::{
     harness::{
         Client, PATIENCE, Starting, TestBroker, batch, create_request, produce_request, values,
     },
+    journal::WITHOUT_JOURNAL,
 };
 use crate::{
     disk::{Fault, FaultyDisk},
@@ -68,7 +69,7 @@ async fn nothing_is_read_or_acknowledged_before_it_is_flushed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_flush_is_final_and_reading_goes_on() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
-    let broker = TestBroker::start_on(disk.clone(), dir.path(), &[]).await;
+    let broker = TestBroker::start_on(disk.clone(), dir.path(), WITHOUT_JOURNAL).await;
     let mut client = broker.connect().await;
     let topic = client.create_topic("orders", 1).await;
     let other = client.create_topic("payments", 1).await;
@@ -149,7 +150,7 @@ async fn a_broker_that_does_not_carry_out_metadata_is_not_ready_until_it_does() 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_only_a_broker_with_a_failed_disk_has_can_still_be_read() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
-    let nodes = TestBroker::start_cluster(&disks, 9_020, &[]).await;
+    let nodes = TestBroker::start_cluster(&disks, 9_020, WITHOUT_JOURNAL).await;
     let mut client = nodes[0].connect().await;
     client.create_topic("shared", 3).await;
     let one = CreateTopicRequest { replication_factor: Some(1), ..create_request("alone") };
@@ -293,7 +294,7 @@ async fn records_that_only_memory_has_whole_are_served_and_told_of() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_for_a_flush_is_served_before_flushes_that_nobody_waits_for() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
-    let settings = [("flush_interval", "10ms"), ("shard_threads", "1")];
+    let settings = [("flush_interval", "10ms"), ("shard_threads", "1"), WITHOUT_JOURNAL[0]];
     let broker = TestBroker::start_on(disk.clone(), dir.path(), &settings).await;
     let mut client = broker.connect().await;
     let memory = [("durability", "memory")];

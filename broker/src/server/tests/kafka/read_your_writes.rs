@@ -16,6 +16,7 @@ use crate::{
     disk::{Fault, FaultyDisk},
     server::tests::{
         harness::TestBroker,
+        journal::WITHOUT_JOURNAL,
         kafka_unacknowledged::{PRODUCE, TOPIC, produce},
     },
 };
@@ -58,7 +59,7 @@ async fn delete_before(mut client: Kafka, offset: i64) -> i64 {
 /// Sends `request` after a third record was acknowledged and before its fsync completes.
 async fn before_the_fsync(request: impl AsyncFnOnce(Kafka) -> i64) -> i64 {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
-    let broker = TestBroker::start_on(disk.clone(), dir.path(), &[]).await;
+    let broker = TestBroker::start_on(disk.clone(), dir.path(), WITHOUT_JOURNAL).await;
     broker.connect().await.create_topic(TOPIC, 1).await;
     let mut producer = Kafka::connect(broker.address).await;
     write(&mut producer, -1).await;
