@@ -1,6 +1,11 @@
 //! A [`Node`] with everything that its request handlers use: coordinators, replication, lag.
 
-use std::{net::IpAddr, ops::Deref, sync::Arc, time::Duration};
+use std::{
+    net::IpAddr,
+    ops::Deref,
+    sync::{Arc, atomic::AtomicU32},
+    time::Duration,
+};
 
 use tidemark_protocol::Failure;
 
@@ -33,6 +38,8 @@ pub(crate) struct Broker {
     pub(crate) logins: Arc<Logins>,
     pub(crate) places: Places,
     pub(crate) read_buffers: BufferPool,
+    /// The source of fetch session ids.
+    pub(crate) fetch_sessions_created: AtomicU32,
 }
 
 impl Deref for Broker {

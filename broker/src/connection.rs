@@ -529,6 +529,7 @@ impl<D: ProtocolHandler> Connection<D> {
     /// Enforces the send, idle and authentication timeouts, and frees the buffer of a quiet connection.
     fn tick(&mut self) -> Result<(), Closed> {
         self.look_at_rules();
+        self.handler.tick();
         let waited =
             self.unauthenticated.as_ref().map_or(Duration::ZERO, |peer| peer.since.elapsed());
         if self.has_to_log_in() && waited >= AUTHENTICATION_TIMEOUT {

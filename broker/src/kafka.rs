@@ -1,10 +1,9 @@
-//! The Kafka protocol: turns its requests into requests for `service`, and the answers into its
-//! responses.
+//! The Kafka protocol handler: translates Kafka's requests into calls to `service`, and the results
+//! into Kafka's responses.
 //!
-//! Each file below holds the handlers of some APIs; [`KafkaHandler::begin_request`] has a row for each
-//! API. Nothing here decides anything about topics, logs or groups. Only this module deals with
-//! what Kafka does differently on the wire: names in place of ids, numbers for errors, -1 for
-//! "none".
+//! [`KafkaHandler::begin_request`] dispatches each API to a submodule. Nothing here decides anything
+//! about topics, logs or groups. Only this module knows Kafka's wire conventions: topic names
+//! instead of ids, numeric error codes, -1 for "none".
 
 mod admin;
 mod api_versions;
@@ -79,6 +78,7 @@ pub(crate) struct KafkaHandler {
     request_bytes_max: usize,
     /// The quota that is reserved for the next request.
     reservation: Option<Reservation>,
+    fetch_session: fetch::SessionSlot,
 }
 
 /// What a handler receives besides its request.
@@ -102,6 +102,7 @@ impl KafkaHandler {
             is_private,
             request_bytes_max,
             reservation: None,
+            fetch_session: fetch::SessionSlot::default(),
         }
     }
 
@@ -319,6 +320,10 @@ impl ProtocolHandler for KafkaHandler {
 
     fn seat(&self, place: &Place) {
         self.broker.seat(self.broker.caller(), place);
+    }
+
+    fn tick(&mut self) {
+        self.fetch_session.expire(&self.broker);
     }
 
     fn has_subscriptions(&self) -> bool {

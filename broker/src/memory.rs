@@ -45,6 +45,8 @@ pub(crate) struct Memory {
     decompression: Pool,
     /// The table of keys of the running compaction.
     pub(crate) compaction: Pool,
+    /// Fetch sessions. Nothing waits for it: a consumer without a session lists all its partitions.
+    pub(crate) fetch_sessions: Pool,
     /// What other nodes have sent. No client can use it.
     pub(crate) replication: Pool,
     inline_decompression_bytes: usize,
@@ -76,7 +78,7 @@ impl Memory {
         Arc::new(Self {
             large_decompression_bytes: large_bytes.max(BATCH_DECOMPRESSED_BYTES_MAX),
             threads: Threads::default(),
-            read_buffers: share(20, Queue::Fifo),
+            read_buffers: share(15, Queue::Fifo),
             uploads: share(15, Queue::Fifo),
             fast_uploads: share(10, Queue::SmallestNewest),
             requests: share(10, Queue::Fifo),
@@ -84,6 +86,7 @@ impl Memory {
             conversion: share(10, Queue::SmallestNewest),
             decompression,
             compaction: share(5, Queue::Fifo),
+            fetch_sessions: share(5, Queue::Fifo),
             replication: share(10, Queue::Fifo),
             inline_decompression_bytes: inline_bytes
                 .clamp(INLINE_DECOMPRESSION_BYTES_MIN, INLINE_DECOMPRESSION_BYTES_MAX),
@@ -157,6 +160,7 @@ impl Memory {
             ("conversion", &self.conversion),
             ("decompression", &self.decompression),
             ("compaction", &self.compaction),
+            ("fetch_sessions", &self.fetch_sessions),
             ("replication", &self.replication),
         ] {
             scrape.gauge(&table::MEMORY_USED, &[purpose], pool.used_bytes() as u64);

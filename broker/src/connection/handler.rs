@@ -55,6 +55,9 @@ pub(crate) trait ProtocolHandler: Send {
     /// Exempts the connection from eviction while its credentials remain valid.
     fn seat(&self, place: &Place);
 
+    /// Called every few seconds, to expire state of the connection.
+    fn tick(&mut self) {}
+
     /// Whether the peer awaits pushes, so that its silence is normal.
     fn has_subscriptions(&self) -> bool;
 

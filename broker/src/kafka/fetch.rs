@@ -1,27 +1,36 @@
-//! Fetch: sends slices of the logs unchanged.
-//!
-//! There are no fetch sessions (KIP-227). A client that asks for one is told so, and names all its
-//! partitions in every request.
+//! `Fetch`, with or without a session. Records are sent as unchanged slices of the logs.
+
+mod request;
+mod session;
+mod session_slot;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tidemark_controller::Image;
 use tidemark_protocol::{
-    ErrorCode, Failure, TopicId, TopicPartition,
+    ErrorCode, Failure, LeaderEpoch, TopicPartition,
     kafka::{
-        Request, ResponseError, StrBytes,
-        fetch::{FetchedPartition, FetchedTopic, encode_diverging_fetch},
-        messages::{ApiKey, FetchRequest, FetchResponse},
+        Request, ResponseError,
+        fetch::{FetchHeader, FetchedPartition, FetchedTopic, encode_fetch_response},
+        messages::{ApiKey, FetchRequest, FetchResponse, fetch_response::EpochEndOffset},
     },
     messages::{self, FetchPartition, Isolation},
 };
 use tidemark_storage::disk::FileSlice;
 
+pub(super) use self::session_slot::SessionSlot;
+use self::{
+    request::{TopicKey, WITH_TOPIC_IDS},
+    session::Session,
+    session_slot::NO_SESSION,
+};
 use super::{
-    Context, KafkaHandler, code_by_id, divergence, isolation,
+    Context, KafkaHandler, code_by_id, divergence,
     leaders::Leaders,
-    message_sets, milliseconds, partition,
+    message_sets, milliseconds,
     reply::{Replier, refused},
-    signed, topic_id, unsigned,
+    signed,
 };
 use crate::{
     connection::{Begun, Pending, Reply},
@@ -29,89 +38,74 @@ use crate::{
     metrics::Protocol,
     partitions::reads::FetchSet,
     service::{
-        Guarded,
-        fetch::{Fetch, ReadFrom},
+        fetch::{Fetch, Fetched},
         throttle::FetchThrottle,
     },
 };
 
-/// The first version that names topics by id.
-const WITH_TOPIC_IDS: i16 = 13;
-/// The first version that bounds the whole answer.
-const WITH_MAX_BYTES: i16 = 3;
-/// The replica id with which `kafka-replica-verification` reads followers.
-const DEBUGGING_CONSUMER: i32 = -2;
+/// Last fetched epochs, each with the index of its partition.
+type LastEpochs = Vec<(usize, LeaderEpoch)>;
+/// Diverging epochs, by the index of their partition.
+type Diverging = BTreeMap<usize, EpochEndOffset>;
+
+/// Where the partitions of a request come from.
+enum Scope {
+    /// The topics of a sessionless request, each with its number of partitions.
+    Listed(Vec<(TopicKey, usize)>),
+    Session(Box<Session>, SessionSlot),
+}
 
 pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Begun {
     let replier = Replier::new(&handler.broker, &request);
-    let header @ (version, _) = (request.version, request.correlation);
+    let mut header = FetchHeader::new(request.version, request.correlation);
     let (held_bytes, context) = (request.wire_bytes, handler.context(&request));
     let request: FetchRequest = match request.decode() {
         Ok(request) => request,
         Err(error) => return handler.closing(error.to_string()),
     };
-    if request.session_id != 0 && request.session_epoch > 0 {
-        // It is another broker's that had this address. Told so, the client names all partitions.
-        let code = ResponseError::FetchSessionIdNotFound.code();
-        let reply = replier.reply(&FetchResponse::default().with_error_code(code));
-        return Begun::Reply { held_bytes, pending: Pending::Ready(reply) };
+    let (broker, version) = (&context.broker, context.version);
+    let (mut scope, partitions, last_epochs) = match Scope::of(handler, version, &request) {
+        Ok(found) => found,
+        Err(error) => {
+            let reply = replier.reply(&FetchResponse::default().with_error_code(error.code()));
+            return Begun::Reply { held_bytes, pending: Pending::Ready(reply) };
+        }
+    };
+    header.session_id = scope.session_id();
+    let from = request::source(&request);
+    let mut wanted = request::wanted(version, &request, partitions);
+    if header.session_id == NO_SESSION && wanted.partitions.is_empty() {
+        // There is nothing to wait for. Java's consumer closes its session with such a request.
+        wanted.max_wait_ms = 0;
     }
-    let source = source(&request);
-    let last_epochs = divergence::last_fetched_epochs(&request);
-    let (topics, mut wanted) = read(&context.broker, version, request);
-    let mut throttle = FetchThrottle::new(&context.broker, context.quota_id());
+    let mut throttle = FetchThrottle::new(broker, context.quota_id());
     wanted.max_bytes = throttle.limit(wanted.max_bytes);
     let magic = message_sets::magic_of_fetch(version);
     let pending = async move {
         let broker = &context.broker;
         let diverging = divergence::find(broker, &mut wanted, last_epochs).await;
-        let (mut fetched, lease) = match magic {
-            None => {
-                let fetch =
-                    Fetch { broker, request: &wanted, from: source, protocol: Protocol::Kafka };
-                (fetch.run(&mut FetchSet::of(&wanted.partitions), &mut throttle).await, None)
-            }
-            Some(magic) => {
-                Box::pin(message_sets::fetch(broker, &wanted, magic, &mut throttle)).await
-            }
+        let (mut fetched, lease) = if let Some(magic) = magic {
+            Box::pin(message_sets::fetch(broker, &wanted, magic, &mut throttle)).await
+        } else {
+            let mut listed = FetchSet::default();
+            let set = scope.set(&wanted, &mut listed);
+            let fetch = Fetch { broker, request: &wanted, from, protocol: Protocol::Kafka };
+            (fetch.run(set, &mut throttle).await, None)
         };
         for place in diverging.keys() {
             fetched.payload[*place] = FileSlice::default();
         }
         let read_bytes = fetched.payload.iter().map(|slice| slice.len()).sum();
         let pause = throttle.wait(broker, read_bytes).await;
-        let is_committed = wanted.isolation == Isolation::ReadCommitted;
-        let payload = fetched.payload;
-        let answers = fetched.response.partitions.into_iter().zip(&payload);
-        let (image, mut leaders) = (broker.image(), Leaders::new(broker));
-        let mut answers =
-            wanted.partitions.iter().zip(answers).map(|(asked, (outcome, records))| {
-                let index = i32::try_from(asked.partition.partition).unwrap_or(-1);
-                match outcome {
-                    Ok(found) => served(index, &found, records, is_committed),
-                    Err(failure) => {
-                        failed((&context, &image), asked.partition, &failure, &mut leaders)
-                    }
-                }
-            });
-        let topics: Vec<_> = topics
-            .into_iter()
-            .map(|(name, id, partitions)| FetchedTopic {
-                name,
-                id,
-                partitions: answers.by_ref().take(partitions).collect(),
-            })
-            .collect();
-        let endpoints = leaders.endpoints();
-        let encoded =
-            encode_diverging_fetch(header, milliseconds(pause), &topics, &endpoints, &diverging);
-        let reply = encoded.map(|slices| {
+        header.throttle_time_ms = milliseconds(pause);
+        let reply = encode(&context, header, scope, (&wanted, &fetched), diverging).map(|slices| {
             // Records are in the page cache, unless they were converted.
             let covered_bytes =
                 if magic.is_some() { lease.as_ref().map_or(0, Lease::bytes) } else { read_bytes };
             let heap_bytes =
                 slices.iter().map(Bytes::len).sum::<usize>().saturating_sub(covered_bytes);
-            Reply::new(Bytes::new(), with_files(slices, &payload)).holding(heap_bytes, lease)
+            Reply::new(Bytes::new(), with_files(slices, &fetched.payload))
+                .holding(heap_bytes, lease)
         });
         replier.finish(reply).with_pause(pause)
     };
@@ -120,14 +114,121 @@ pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Begun {
     Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
 }
 
-fn source(request: &FetchRequest) -> ReadFrom {
-    // The field has moved in version 15.
-    let ids = [*request.replica_id, *request.replica_state.replica_id];
-    if ids.contains(&DEBUGGING_CONSUMER) { ReadFrom::AnyReplica } else { ReadFrom::Leader }
+impl Scope {
+    /// The scope of a request, the partitions to read first, and their last fetched epochs.
+    fn of(
+        handler: &KafkaHandler,
+        version: i16,
+        request: &FetchRequest,
+    ) -> Result<(Self, Vec<FetchPartition>, LastEpochs), ResponseError> {
+        let slot = &handler.fetch_session;
+        Ok(if let Some(session) = slot.begin(&handler.broker, version, request)? {
+            let (partitions, last_epochs) = (session.wanted(), session.last_fetched_epochs());
+            (Self::Session(session, slot.clone()), partitions, last_epochs)
+        } else {
+            let (topics, partitions) = request::listed(&handler.broker, version, request);
+            (Self::Listed(topics), partitions, divergence::last_fetched_epochs(request))
+        })
+    }
+
+    fn session_id(&self) -> i32 {
+        match self {
+            Self::Listed(_) => NO_SESSION,
+            Self::Session(session, _) => session.id,
+        }
+    }
+
+    /// The set to read. A sessionless request gets a new one, which is stored in `listed`.
+    fn set<'a>(
+        &'a mut self,
+        wanted: &messages::FetchRequest,
+        listed: &'a mut FetchSet,
+    ) -> &'a mut FetchSet {
+        match self {
+            Self::Listed(_) => {
+                *listed = FetchSet::of(&wanted.partitions);
+                listed
+            }
+            Self::Session(session, _) => &mut session.set,
+        }
+    }
 }
 
-/// The slices of a response, in which records have their files again, so that they can be sent from
-/// there.
+/// Encodes the response, and returns the session to its connection.
+fn encode(
+    context: &Context,
+    header: FetchHeader,
+    scope: Scope,
+    (wanted, fetched): (&messages::FetchRequest, &Fetched),
+    mut diverging: Diverging,
+) -> Result<Vec<Bytes>, String> {
+    let broker = &context.broker;
+    let (image, mut leaders) = (broker.image(), Leaders::new(broker));
+    let is_committed = wanted.isolation == Isolation::ReadCommitted;
+    let mut respond = |place: usize, id: TopicPartition| match &fetched.response.partitions[place] {
+        Ok(found) => served(index(id), found, &fetched.payload[place], is_committed),
+        Err(failure) => failed((context, &image), id, failure, &mut leaders),
+    };
+    let topics = match scope {
+        Scope::Listed(topics) => {
+            let listed = wanted.partitions.iter().enumerate();
+            let mut partitions = listed.map(|(place, one)| respond(place, one.partition));
+            let topic = |(TopicKey { name, id }, count)| FetchedTopic {
+                name,
+                id,
+                partitions: partitions.by_ref().take(count).collect(),
+            };
+            topics.into_iter().map(topic).collect()
+        }
+        Scope::Session(mut session, slot) => {
+            let topics = changed_topics(&mut session, fetched, &mut diverging, respond);
+            slot.end(session, broker.clock.now());
+            topics
+        }
+    };
+    encode_fetch_response(header, &topics, &leaders.endpoints(), &diverging)
+}
+
+/// The partitions of a session that the client has to hear about. Renumbers `diverging` to match.
+fn changed_topics(
+    session: &mut Session,
+    fetched: &Fetched,
+    diverging: &mut Diverging,
+    mut respond: impl FnMut(usize, TopicPartition) -> FetchedPartition,
+) -> Vec<FetchedTopic> {
+    let mut by_place = std::mem::take(diverging);
+    let mut topics: Vec<FetchedTopic> = Vec::new();
+    let (mut included, mut count) = (vec![false; fetched.payload.len()], 0);
+    for (place, is_included) in included.iter_mut().enumerate() {
+        let end = by_place.remove(&place);
+        *is_included = session.report(place, fetched) || end.is_some();
+        if !*is_included {
+            continue;
+        }
+        diverging.extend(end.map(|end| (count, end)));
+        count += 1;
+        let partition = respond(place, session.set.wanted(session.set.queue()[place]).partition);
+        let TopicKey { name, id } = session.topic(place);
+        match topics.last_mut().filter(|last| last.id == *id && last.name == *name) {
+            Some(last) => last.partitions.push(partition),
+            None => {
+                topics.push(FetchedTopic {
+                    name: name.clone(),
+                    id: *id,
+                    partitions: vec![partition],
+                });
+            }
+        }
+    }
+    session.requeue(&included, fetched);
+    topics
+}
+
+fn index(partition: TopicPartition) -> i32 {
+    i32::try_from(partition.partition).unwrap_or(-1)
+}
+
+/// Reattaches the files to the records among the slices of a response, for `sendfile`.
 fn with_files(encoded: Vec<Bytes>, payload: &[FileSlice]) -> Vec<FileSlice> {
     let mut left = payload.iter().filter(|records| !records.is_empty()).peekable();
     let slices = encoded.into_iter().map(|slice| {
@@ -150,8 +251,7 @@ fn failed(
     }
     let has_moved = matches!(failure.code, ErrorCode::NotLeader | ErrorCode::FencedLeaderEpoch);
     let leader = has_moved.then(|| leaders.of(partition)).flatten();
-    let index = i32::try_from(partition.partition).unwrap_or(-1);
-    FetchedPartition { leader, ..FetchedPartition::failed(index, code) }
+    FetchedPartition { leader, ..FetchedPartition::failed(index(partition), code) }
 }
 
 /// A partition that was read.
@@ -177,42 +277,4 @@ fn served(
         records: records.bytes().clone(),
         leader: None,
     }
-}
-
-/// The topics in the order of the request, each with its number of partitions, and the request for
-/// the service.
-fn read(
-    broker: &Guarded,
-    version: i16,
-    request: FetchRequest,
-) -> (Vec<(StrBytes, TopicId, usize)>, messages::FetchRequest) {
-    let image = broker.image();
-    let mut topics = Vec::with_capacity(request.topics.len());
-    let mut partitions = Vec::new();
-    for topic in request.topics {
-        let id = if version >= WITH_TOPIC_IDS {
-            TopicId(topic.topic_id.into_bytes())
-        } else {
-            topic_id(broker, &image, &topic.topic)
-        };
-        // A slice of the request would keep its whole read buffer for as long as the fetch waits.
-        let name = StrBytes::from_string(topic.topic.as_str().to_owned());
-        topics.push((name, id, topic.partitions.len()));
-        partitions.extend(topic.partitions.iter().map(|asked| FetchPartition {
-            partition: partition(id, asked.partition),
-            leader_epoch: u32::try_from(asked.current_leader_epoch).ok(),
-            // A negative offset becomes one that is beyond the end of any log.
-            offset: u64::try_from(asked.fetch_offset).unwrap_or(u64::MAX),
-            max_bytes: unsigned(asked.partition_max_bytes),
-        }));
-    }
-    let max_bytes = if version >= WITH_MAX_BYTES { unsigned(request.max_bytes) } else { u32::MAX };
-    let request = messages::FetchRequest {
-        max_wait_ms: unsigned(request.max_wait_ms),
-        min_bytes: unsigned(request.min_bytes),
-        max_bytes,
-        partitions,
-        isolation: isolation(request.isolation_level),
-    };
-    (topics, request)
 }

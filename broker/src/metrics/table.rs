@@ -169,7 +169,7 @@ metrics! {
     CONNECTIONS = Kind::Gauge, "tidemark_connections" []
         "Open connections on the data port.";
     MEMORY_USED = Kind::Gauge, "tidemark_memory_used_bytes" ["purpose"]
-        "Bytes of memory_bytes that are in use or reserved, by purpose: read_buffers, uploads, fast_uploads, requests, responses, conversion, decompression, compaction, replication.";
+        "Bytes of memory_bytes that are in use or reserved, by purpose: read_buffers, uploads, fast_uploads, requests, responses, conversion, decompression, compaction, fetch_sessions, replication.";
     MEMORY_LIMIT = Kind::Gauge, "tidemark_memory_limit_bytes" ["purpose"]
         "The share of memory_bytes for each purpose.";
     MEMORY_WAITING = Kind::Gauge, "tidemark_memory_waiting_requests" ["purpose"]

@@ -191,6 +191,7 @@ fn broker_on(
         refusals,
         logins,
         places,
+        fetch_sessions_created: 0.into(),
         read_buffers,
     };
     (Arc::new(broker), groups, transactions)

@@ -43,9 +43,6 @@
 "`DeleteRecords` for a compacted topic":
 - {at: "DeleteRecords.topics.partitions.*", case: "DeleteRecords: a compacted topic"}
 
-"Fetch sessions":
-- {at: "Fetch.sessionId"}
-
 "Metadata 10 and 11 by topic ID":
 - {at: "Metadata.*", case: "Metadata: a topic by its id"}
 - {at: "Metadata.*", case: "Metadata: a topic with a name and an id"}

@@ -153,10 +153,6 @@ impl FetchSet {
         true
     }
 
-    pub(crate) fn is_watching(&self) -> bool {
-        self.waiter.is_some()
-    }
-
     /// Queues the partitions that have changed since they were last read.
     pub(crate) fn enqueue_changed(&mut self) {
         for slot in self.waiter.as_ref().map(|waiter| waiter.take()).unwrap_or_default() {
@@ -182,12 +178,6 @@ impl FetchSet {
         have_changed
     }
 
-    /// Stops watching and drops all views. The next fetch reads every partition.
-    pub(crate) fn release(&mut self) {
-        self.detach_all();
-        (self.waiter, self.acls) = (None, None);
-    }
-
     fn detach_all(&mut self) {
         for slot in self.slots() {
             self.detach(slot);
@@ -210,7 +200,7 @@ impl FetchSet {
 
 impl Drop for FetchSet {
     fn drop(&mut self) {
-        if self.is_watching() {
+        if self.waiter.is_some() {
             self.slots().for_each(|slot| self.detach(slot));
         }
     }

@@ -2,6 +2,7 @@
 
 mod cold_reads;
 mod denials;
+mod fetch_sessions;
 mod heartbeats;
 mod read_your_writes;
 mod timeouts;
