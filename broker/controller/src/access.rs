@@ -1,6 +1,7 @@
-//! Users of the cluster, the rules about what they may do, and the quotas of clients.
+//! The cluster's users, ACLs and client quotas.
 //!
-//! All brokers have them in their metadata, and decide with [`Access::allows`] without asking a controller.
+//! They are part of every broker's metadata, so brokers authorize requests locally with
+//! [`Access::allows`].
 
 mod host;
 mod principal;

@@ -1,5 +1,5 @@
-//! Applies committed entries to the image. Commands were checked before they were committed, so a
-//! record that does not fit means that the log does not belong to this image: the node has to stop.
+//! Applies committed entries to the image. Commands are validated before they are committed, so an
+//! inconsistent record means that the log does not belong to this image, and the node must stop.
 
 use std::sync::Arc;
 

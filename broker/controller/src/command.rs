@@ -1,7 +1,7 @@
-//! Commands to the controller, and their answers. Random choices, such as ids, are arguments.
+//! Controller commands and their responses. Random values, such as ids, are passed as arguments.
 //!
-//! Nodes send both to each other as opaque bytes in this crate's own `MessagePack` encoding.
-//! Decoding accepts any well-formed command; deciding it checks the content.
+//! Nodes exchange both as opaque bytes in this crate's own `MessagePack` encoding. Decoding accepts
+//! any well-formed command; its content is validated when it is decided.
 
 pub mod admin;
 pub mod broker;

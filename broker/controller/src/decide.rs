@@ -1,5 +1,6 @@
-//! Decides commands: the records to commit and the answer to give once they are committed, or a
-//! refusal. One file per command. Pure: the same image and command give the same decision.
+//! Evaluates a command, which yields either a rejection, or records to commit and a response to
+//! send once they are committed. There is one file per command. Evaluation is pure: the same image
+//! and command give the same decision.
 
 mod add_partitions;
 mod allocate_producer_ids;

@@ -1,9 +1,10 @@
-//! The cluster metadata at one index. An image is a value: cheap to clone, compared with `==`,
-//! changed only by applying records. It does no I/O and does not depend on the quorum.
+//! The cluster metadata at one log index. An image is a value: it is cheap to clone, comparable
+//! with `==`, and changes only by applying records. It does no I/O and does not depend on the
+//! quorum.
 //!
-//! Clones share all that has not changed, behind `Arc`s. Applying a record to an image that has
-//! clones copies the topic and some hundreds of pointers in the maps around it. Further records
-//! change that copy in place until the next clone.
+//! Clones share unchanged data through `Arc`s. Applying a record to a shared image copies the topic
+//! and a few hundred pointers in the enclosing maps. Further records modify that copy in place
+//! until the next clone.
 
 use std::{collections::BTreeMap, sync::Arc};
 

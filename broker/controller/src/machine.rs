@@ -1,14 +1,14 @@
-//! The controller as a state machine. It owns the quorum and two images: the committed one, which
-//! every node publishes, and one that also contains decisions not committed yet, which only the
-//! active controller has. Commands are decided in order on the second image. An answer leaves once
-//! everything that was decided before it is committed.
+//! The controller state machine. It owns the quorum and two images: the committed image, which
+//! every node publishes, and one that also includes uncommitted decisions, which only the active
+//! controller has. Commands are evaluated in order against the second image. A response is sent
+//! once all earlier decisions are committed.
 //!
-//! A node becomes the active controller when it applies an entry of the term that it leads: before
-//! that it may not know every committed entry. Time, messages and requests are arguments; the only
-//! I/O is that of the quorum, on its disk.
+//! A node becomes the active controller when it applies an entry of the term that it leads, because
+//! it may not know all committed entries before then. Time, messages and requests are passed as
+//! arguments. The only I/O is the quorum's disk access.
 //!
-//! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `levels`, `maintenance`,
-//! [`refusal`].
+//! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `levels`,
+//! `maintenance`, [`refusal`].
 
 mod audit;
 pub mod event;

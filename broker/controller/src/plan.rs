@@ -1,5 +1,5 @@
-//! Plans that follow from images: the work of a broker when the metadata changes, and the replicas
-//! that should move. Pure; moves take effect only as commands.
+//! Plans derived from images: a broker's work after a metadata change, and the replicas that should
+//! move. Planning is pure; moves take effect only through commands.
 
 mod difference;
 mod moves;

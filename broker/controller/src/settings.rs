@@ -1,9 +1,9 @@
-//! The settings of a topic: what they are called, what they take, and the parsed form.
+//! Topic settings: their names, accepted values and parsed form.
 //!
-//! A topic has two maps of them. `given` holds what its owner has set, in canonical form: bytes and
-//! milliseconds as plain numbers, `unlimited` for no limit. `settings` holds what is in force of
-//! it, and only settings and values of the first release: a node of that release stops at any
-//! other.
+//! A topic has two maps of settings. `given` holds what its owner configured, in canonical form:
+//! bytes and milliseconds as plain numbers, `unlimited` for no limit. `settings` holds the
+//! effective values, restricted to the settings and values of the first release, because a node of
+//! that release stops on any other.
 
 mod kind;
 mod quantity;

@@ -1,4 +1,5 @@
-//! The image as bytes, so that a restart need not replay the whole log. The quorum stores them.
+//! Serializes the image, so that a restart need not replay the whole log. The quorum stores the
+//! result.
 //!
 //! `"TDMI" | u16 version | u32 payload bytes | payload (MessagePack) | u32 CRC-32`, big-endian. The
 //! CRC covers everything before it. The version is the cluster's feature level.

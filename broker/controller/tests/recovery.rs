@@ -1,5 +1,5 @@
-//! A quorum of one voter on a disk that loses power at every operation, decays, fills up and fails
-//! to flush.
+//! Recovery of a single-voter quorum from power loss at every disk operation, bit rot, a full disk
+//! and failed fsyncs.
 
 #![expect(clippy::unwrap_used, reason = "in tests")]
 

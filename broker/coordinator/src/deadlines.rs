@@ -1,4 +1,4 @@
-//! Timers with at most one deadline for each name. The caller brings the clock and the meaning.
+//! Timers with at most one deadline per name. The caller supplies the time and handles expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
 

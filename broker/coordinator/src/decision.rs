@@ -1,4 +1,4 @@
-//! What every call of a coordinator returns, and the time that it takes as an argument.
+//! The result of every coordinator call, and the time that is passed to it.
 
 use tidemark_protocol::{Failure, Offset, TimestampMs};
 

@@ -1,4 +1,4 @@
-//! Names and traits of the first release, which programs of that time rely on.
+//! Names and traits of the first release, kept for source compatibility.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 

@@ -1,5 +1,5 @@
 //! The producer ids that a broker may assign. The controller reserves each block for one broker.
-//! Ids that are left when the process ends are never used.
+//! Ids that remain when the process exits are never used.
 
 use std::{collections::VecDeque, ops::Range};
 

@@ -1,9 +1,9 @@
-//! Records of a coordinator's log: a key for compaction, and a value or a tombstone.
+//! Records of a coordinator's log: a compaction key, and a value or a tombstone.
 //!
-//! Key and value are one version byte followed by a MessagePack value. The bytes of a key never
-//! change between builds, because compaction compares them. Values grow by optional fields at their
-//! end. A build that meets a kind or version it does not know refuses to load the log, because half
-//! a state is worse than none.
+//! Key and value each consist of a version byte and a MessagePack value. The encoding of a key
+//! never changes between builds, because compaction compares the bytes. Values evolve by appending
+//! optional fields. A build that encounters an unknown kind or version refuses to load the log,
+//! because partial state is worse than none.
 
 use serde::{Serialize, de::DeserializeOwned};
 use tidemark_protocol::{

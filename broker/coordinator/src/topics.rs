@@ -1,5 +1,4 @@
-//! The topics that a group coordinator works with: a view of the cluster's metadata, made by
-//! the broker.
+//! A group coordinator's view of the cluster's topics, which the broker builds from the metadata.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

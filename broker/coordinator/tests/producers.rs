@@ -1,5 +1,5 @@
-//! Idempotent producers and one partition: each rule by itself, and random clients over a network
-//! that loses, repeats and reorders.
+//! Idempotent producers on one partition: each rule in isolation, and random clients over a network
+//! that drops, duplicates and reorders messages.
 
 #![expect(clippy::unwrap_used, reason = "in tests")]
 

@@ -1,7 +1,7 @@
-//! Golden-file tests. Each scenario in `tests/scenarios/` is a script of requests. Under each request,
-//! indented, stands what the coordinator wrote, answered and asked the broker to do.
+//! Golden-file tests. Each scenario in `tests/scenarios/` is a script of requests. The indented
+//! lines under a request show the coordinator's records, responses and effects.
 //! `TIDEMARK_SCENARIOS=update cargo test -p tidemark-coordinator --test scenarios` rewrites the
-//! indented lines; read the difference before you commit it.
+//! indented lines; review the diff before you commit it.
 //!
 //! A line has the form `12ms verb name key=value ...`. After every line the log is replayed and
 //! must give the same state.

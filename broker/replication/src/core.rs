@@ -1,4 +1,4 @@
-//! What a replica knows in every role: its settings, its log and the high watermark.
+//! The state that a replica has in every role: its settings, its log and the high watermark.
 
 use tidemark_protocol::Offset;
 

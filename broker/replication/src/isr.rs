@@ -1,9 +1,9 @@
-//! The in-sync replicas: how the leader proposes changes to the controller, and which set counts
-//! until a change is decided.
+//! ISR changes: how the leader proposes them to the controller, and which set applies while one is
+//! pending.
 //!
-//! Only the controller changes the in-sync set. The leader proposes one change at a time. Until it
-//! receives metadata with a newer partition epoch, the high watermark waits for the replicas of
-//! both sets, committed and proposed.
+//! Only the controller changes the ISR. The leader proposes one change at a time. Until it receives
+//! metadata with a newer partition epoch, the high watermark waits for the union of the committed
+//! and the proposed ISR.
 
 use tidemark_protocol::{ErrorCode, PartitionEpoch};
 

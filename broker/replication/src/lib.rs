@@ -1,13 +1,13 @@
 //! One replica of one partition, as a pure state machine.
 //!
-//! The replica decides when records are committed, when a produce request is answered, what must be
-//! flushed first, what a follower truncates, and which replicas are proposed as in sync. It reads
-//! no clock, touches no file or socket, never blocks and never fails: whatever can fail is an
-//! [`Effect`], and its outcome comes back as an [`Event`].
+//! The replica decides when records are committed, when a produce request is acknowledged, what
+//! must be flushed first, where a follower truncates, and which ISR changes to propose. It uses no
+//! clock, file or socket, never blocks and never fails: anything fallible is an [`Effect`], and its
+//! outcome comes back as an [`Event`].
 //!
 //! Reading order: [`event`] (inputs and outputs), [`replica`] (the machine and its roles), `core`
 //! (the state that all roles share), `leader`, `progress` (a leader's view of each follower), `isr`
-//! (which replicas are in sync), `parked` (produce requests that wait), `follower`.
+//! (ISR changes), `parked` (waiting produce requests), `follower`.
 
 mod core;
 pub mod event;

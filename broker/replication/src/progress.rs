@@ -1,8 +1,8 @@
-//! A leader's view of one follower: its log end, its open fetch, and when it last had the whole
-//! log.
+//! A leader's view of one follower: its log end, its outstanding fetch, and when it was last caught
+//! up.
 //!
-//! The rules of the in-sync set are not here. All of this is dropped when the leader epoch changes.
-//! When the follower restarts, only the end of its log is kept.
+//! This module does not decide ISR membership. All its state is dropped when the leader epoch
+//! changes. When the follower restarts, only its log end is kept.
 
 use tidemark_protocol::{Offset, messages::Position};
 

@@ -1,5 +1,5 @@
-//! The state machine of one replica: which role it has, and which role handles an event. How
-//! records are replicated is up to the roles, [`crate::leader`] and [`crate::follower`].
+//! The replica state machine: tracks the role and dispatches events to it. The replication protocol
+//! itself is in the roles, [`crate::leader`] and [`crate::follower`].
 
 use tidemark_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionEpoch,

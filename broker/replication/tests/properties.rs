@@ -1,5 +1,5 @@
-//! Random events for a leader that is the only in-sync replica. After every event its promises are
-//! computed again from scratch and compared.
+//! Random events for a leader that is the only ISR member. After every event, its guarantees are
+//! recomputed from scratch and compared.
 
 #![expect(clippy::unwrap_used, reason = "a property that cannot be checked is a failed test")]
 

@@ -1,4 +1,4 @@
-//! Quotas, and which of them counts for a client.
+//! Client quotas, and the choice of the quota that applies to a client.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,4 @@
-//! Rules, and the decision that they make. It is the model of Kafka's access control lists, because Kafka's tools
-//! show and change them.
+//! ACLs and their evaluation. The model is Kafka's, because Kafka's tools list and modify them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Commands about topics. [`crate::Image::decide`] checks them.
+//! Topic commands. [`crate::Image::decide`] validates them.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{BrokerId, TopicId, messages::TopicSettings};

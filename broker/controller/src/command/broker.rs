@@ -1,4 +1,4 @@
-//! Commands about brokers. [`crate::Image::decide`] checks them.
+//! Broker commands. [`crate::Image::decide`] validates them.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{BrokerEpoch, BrokerId, DirectoryId};

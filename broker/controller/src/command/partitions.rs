@@ -1,4 +1,4 @@
-//! Commands about replicas and leaders of partitions. [`crate::Image::decide`] checks them.
+//! Commands that change partition replicas and leaders. [`crate::Image::decide`] validates them.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{

@@ -1,5 +1,5 @@
-//! What a node submits to the active controller, in an encoding that an older controller either
-//! understands completely or refuses.
+//! The submission that a node sends to the active controller. It is encoded so that an older
+//! controller either understands all of it or rejects it.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{

@@ -1,5 +1,5 @@
-//! Allocates a block of producer ids to a broker. The ids stay allocated even if they are never
-//! used: a broker that restarts asks for another block.
+//! Allocates a block of producer ids to a broker. Unused ids are never reclaimed: a broker requests
+//! a new block after a restart.
 
 use tidemark_protocol::{ErrorCode, Failure};
 

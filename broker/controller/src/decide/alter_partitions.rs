@@ -1,5 +1,5 @@
-//! Changes of in-sync sets by leaders. Each is a compare-and-swap on the partition epoch. The error
-//! says whose metadata is outdated: the controller's or the leader's.
+//! ISR changes proposed by leaders. Each is a compare-and-swap on the partition epoch. The error
+//! tells whether the controller or the leader has stale metadata.
 
 use std::collections::BTreeSet;
 

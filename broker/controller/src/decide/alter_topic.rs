@@ -1,5 +1,5 @@
-//! Changes settings of a topic, all or none. Those that affect who may lead take effect in the same
-//! entry.
+//! Changes a topic's settings atomically. Settings that affect leader eligibility take effect in
+//! the same entry.
 
 use tidemark_protocol::{Failure, messages::AlterTopicResponse};
 

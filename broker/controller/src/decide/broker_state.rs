@@ -1,6 +1,6 @@
-//! Changes of a broker's state: fenced, unfenced, read-only, shutting down or draining. The changes
-//! of its partitions are in the same entry. Each decision is about one broker, so that the next one
-//! sees its effect.
+//! Broker state transitions: fenced, unfenced, read-only, shutting down or draining. The resulting
+//! partition changes are in the same entry. Each decision covers one broker, so that the next
+//! decision sees its effect.
 
 use tidemark_protocol::Failure;
 

@@ -1,6 +1,7 @@
-//! Computes the next state of a partition. All decisions use this one function: they describe what
-//! they want, and [`Change::build`] adds what follows from it: completed reassignments, eligible
-//! replicas, the election and the epochs. The states of brokers are those of the image.
+//! Computes the next state of a partition. Every decision goes through this function: the caller
+//! describes the intended change, and [`Change::build`] derives the consequences: completed
+//! reassignments, eligible replicas, the election and the epochs. Broker states are read from the
+//! image.
 
 use tidemark_protocol::BrokerId;
 

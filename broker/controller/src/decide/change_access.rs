@@ -1,4 +1,4 @@
-//! Changes users, rules and quotas, each change by itself.
+//! Changes users, ACLs and quotas. Each change succeeds or fails independently.
 
 use std::sync::Arc;
 

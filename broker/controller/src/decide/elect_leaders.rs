@@ -1,5 +1,5 @@
-//! Elections on request: the preferred leader, a given broker or, if no replica may lead, any one
-//! that is alive.
+//! Manual leader elections: the preferred leader, a given broker or, if no replica is eligible, any
+//! live replica.
 
 use std::collections::BTreeSet;
 

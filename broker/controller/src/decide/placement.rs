@@ -1,4 +1,4 @@
-//! Checks replicas that a request places itself.
+//! Validates explicit replica assignments.
 
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, PartitionIndex};
 

@@ -1,6 +1,6 @@
-//! Moves replicas. A reassignment first adds replicas, waits until all that stay are in sync, and
-//! then removes the others; the change of the in-sync set that meets the condition completes it. It
-//! is refused if no replica with all committed records would stay.
+//! Partition reassignment. It first adds replicas, waits until all target replicas are in the ISR,
+//! and then removes the others. The ISR change that meets this condition completes it. A
+//! reassignment is rejected if no replica with all committed records would remain.
 
 use std::collections::BTreeSet;
 

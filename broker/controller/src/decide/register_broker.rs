@@ -1,5 +1,6 @@
-//! Registers a broker process under a new broker epoch. The same entry changes the partitions that
-//! its previous run led or held. Whether that run is still alive is checked in `machine.rs`.
+//! Registers a broker process under a new broker epoch. The same entry updates the partitions that
+//! its previous incarnation led or hosted. `machine.rs` checks whether that incarnation is still
+//! alive.
 
 use tidemark_protocol::{ErrorCode, Failure};
 

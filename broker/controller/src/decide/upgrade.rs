@@ -1,5 +1,5 @@
-//! Which commands and records need which [feature level](crate::feature_level), and the record that
-//! raises it. Whether all nodes support a level is checked in `machine/levels.rs`.
+//! The [feature level](crate::feature_level) that each command and record requires, and the record
+//! that raises the level. `machine/levels.rs` checks that all nodes support it.
 
 use tidemark_protocol::{BrokerId, Failure, messages::TopicSettings};
 

@@ -1,4 +1,4 @@
-//! Handles heartbeats: the state that a broker asks for, the one it gets, and when it may stop.
+//! Handles broker heartbeats: the requested state, the granted state, and permission to shut down.
 
 use tidemark_protocol::{
     BrokerId, Failure,

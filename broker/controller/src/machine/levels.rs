@@ -1,8 +1,9 @@
-//! The active controller's part in [feature levels](crate::feature_level): it learns which level
-//! each node supports, raises the cluster's level only if all do, and refuses nodes below it.
+//! The active controller's side of [feature levels](crate::feature_level). It tracks the level that
+//! each node supports, raises the cluster's level only if all nodes support it, and rejects nodes
+//! below it.
 //!
-//! What nodes support is not replicated. A report counts only while its node is up, because a node
-//! that is down may come back with an earlier version.
+//! Supported levels are not replicated. A node's report is valid only while the node is up, because
+//! it may restart with an older version.
 
 use std::collections::BTreeMap;
 

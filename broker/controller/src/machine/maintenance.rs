@@ -1,7 +1,6 @@
-//! Periodic work of the active controller: fences brokers whose session has ended, returns
-//! leadership to preferred leaders, and moves replicas off draining brokers. Works in bounded
-//! batches of ordinary commands. All progress is in the image, so that the next controller can
-//! continue.
+//! The active controller's periodic work: it fences brokers whose session has expired, restores
+//! preferred leaders, and moves replicas off draining brokers. It issues ordinary commands in
+//! bounded batches. All progress is recorded in the image, so the next controller can resume it.
 
 use tidemark_protocol::TopicPartition;
 

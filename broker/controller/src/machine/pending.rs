@@ -1,5 +1,5 @@
-//! Decisions that are not committed yet, and the answers that wait for them. An answer, even a
-//! refusal, depends on all earlier decisions, so it leaves when they are committed.
+//! Uncommitted decisions, and the responses that wait for them. Every response, even a rejection,
+//! depends on all earlier decisions, so it is held until they are committed.
 
 use std::collections::VecDeque;
 

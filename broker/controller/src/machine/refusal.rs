@@ -1,4 +1,4 @@
-//! Refusals of controllers that cannot decide, and the hint to the one that can.
+//! Errors from a controller that cannot process commands, with a hint at the active controller.
 
 use tidemark_protocol::{ErrorCode, Failure, NodeId};
 

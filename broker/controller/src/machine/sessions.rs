@@ -1,6 +1,6 @@
-//! Sessions of brokers, which heartbeats extend. The state is not replicated: a new active
-//! controller starts a full session for every broker. It shortens those of brokers whose connection
-//! it has seen closing, because their failure is often the reason for the new controller.
+//! Broker sessions, which heartbeats extend. They are not replicated: a new active controller
+//! starts a full session for every broker. It shortens the sessions of brokers whose connection it
+//! saw close, because their failure is often what caused the failover.
 
 use std::collections::BTreeMap;
 

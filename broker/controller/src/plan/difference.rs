@@ -1,6 +1,5 @@
-//! The work of one broker when the metadata changes from one image to a later one. Skips topics
-//! that both images share in memory, unless a broker has changed: then every partition with a
-//! replica on it may be affected.
+//! Diffs two images to find the work for one broker. Topics that both images share in memory are
+//! skipped, unless a broker has changed, which may affect every partition with a replica on it.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,6 +1,6 @@
-//! Plans moves of replicas: off draining brokers, or from brokers with many replicas to brokers
-//! with few. Plans as few moves as possible, and none that leaves a partition in fewer racks. The
-//! same image gives the same plan.
+//! Plans replica moves off draining brokers, or from brokers with many replicas to brokers with
+//! few. It minimizes the number of moves, and never reduces the number of racks that a partition
+//! spans. The same image gives the same plan.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Times, sizes and the random seed of a quorum. The defaults are for a local network.
+//! A quorum's timeouts, size limits and random seed. The defaults suit a local network.
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumConfig {

@@ -1,4 +1,4 @@
-//! Random numbers from a seed, so that a run of a quorum can be repeated.
+//! A seeded random generator, which makes quorum runs reproducible.
 
 /// `SplitMix64`, the source of all random choices of a node.
 #[derive(Clone, Debug)]

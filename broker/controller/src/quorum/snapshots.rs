@@ -1,10 +1,9 @@
-//! Snapshots on disk: `NNNNNNNNNNNNNNNNNNNN.snapshot`, where the name is the metadata index of the
-//! image.
+//! Snapshot files: `NNNNNNNNNNNNNNNNNNNN.snapshot`, named after the image's metadata index.
 //!
 //! `"TDMS" | u16 version | u32 head bytes | head (MessagePack) | image | u32 CRC-32`, big-endian.
 //! The CRC covers everything before it. The image is encoded by [`Image::to_snapshot`]; the head
-//! has the term and the voters at that index. Other controllers get the same bytes. Two snapshots
-//! are kept, in case one is damaged.
+//! holds the term and the voters at that index. The same bytes are sent to other controllers. Two
+//! snapshots are kept, in case one is corrupt.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
-//! The durable entries in memory, as the Raft library reads them.
+//! The in-memory copy of the durable entries, which the Raft library reads.
 //!
-//! Contains the entries after the older of two snapshots, some megabytes. Entries are added only
-//! when they are on disk, so a library that is created on it again behaves as after a crash.
+//! It holds the entries after the older of the two snapshots, a few megabytes. Entries are added
+//! only once they are on disk, so recreating the library on this store is equivalent to a crash.
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,10 @@
-//! Transfer of a leader's snapshot to another controller, in parts. Each acknowledgement requests
-//! the next part.
+//! Chunked transfer of the leader's snapshot to another controller. Each acknowledgement requests
+//! the next chunk.
 //!
-//! A snapshot may be tens of megabytes, and heartbeats use the same connection, so it must not be
-//! sent at once. Lost parts are sent again. If a transfer makes no progress it is aborted, and the
-//! library starts another. The receiver uses a snapshot only when it is complete and its checksums
-//! match.
+//! A snapshot may be tens of megabytes and shares its connection with heartbeats, so it must not be
+//! sent in one message. Lost chunks are retransmitted. A stalled transfer is aborted, and the
+//! library starts another. The receiver installs a snapshot only when it is complete and its
+//! checksums match.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,12 @@
-//! The file `vote`: the owner of the directory, its term, its vote in that term, and the last known
+//! The `vote` file: the directory's owner, its term, its vote in that term, and the last known
 //! commit index.
 //!
 //! The file has five pages, each with a checksummed copy of that state. A vote is written to two
-//! pages with one sync, alternating between two pairs. So a crash can damage only the pair being
-//! written, and decay of the disk only one page of a pair. The commit index goes to the fifth page,
-//! without a sync: an older value is also correct, but detects less damage to the log. When voters
-//! change it is stored with the vote. All writes are in place, so that a full disk cannot prevent a vote.
+//! pages with one fsync, alternating between two pairs. A crash can therefore corrupt only the pair
+//! being written, and bit rot only one page of a pair. The commit index goes to the fifth page
+//! without an fsync: a stale value is still correct, but detects less log corruption. On a
+//! membership change it is stored with the vote. All writes are in place, so a full disk cannot
+//! prevent a vote.
 
 use std::path::{Path, PathBuf};
 

@@ -1,9 +1,9 @@
-//! The quorum's log on disk: one record batch per entry, with the index as offset and the term as
-//! leader epoch.
+//! The quorum's write-ahead log: one record batch per entry, with the index as offset and the term
+//! as leader epoch.
 //!
-//! The key of each record says how far the log was durable and committed when the entry was
-//! written. The first distinguishes a write that a crash tore from damage, because a crash can only
-//! tear entries that were not durable. The second saves separate writes of the commit index.
+//! Each record's key stores how far the log was durable and committed when the entry was written.
+//! The first value distinguishes a torn write from corruption, because a crash can only tear
+//! entries that were not durable. The second avoids separate writes of the commit index.
 
 mod damage;
 mod reserve;

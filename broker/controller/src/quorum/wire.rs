@@ -1,10 +1,9 @@
-//! Messages between the quorums of controllers: `u8 version | u32 CRC-32 of the rest, big-endian |
-//! MessagePack`. They have a CRC of their own because a frame's checksum covers only its header,
-//! and a damaged entry would be written to the log.
+//! Quorum messages between controllers: `u8 version | u32 CRC-32 of the rest, big-endian |
+//! MessagePack`. They carry their own CRC because a frame's checksum covers only its header, and a
+//! corrupt entry would otherwise be written to the log.
 //!
-//! Defines only the kinds of messages that are used, and refuses anything else. Whether a valid
-//! message makes sense is checked in `raft/receive.rs`. The library's protobuf encoding is not
-//! used.
+//! Only the message types in use are defined, and any other is rejected. `raft/receive.rs` does the
+//! semantic validation. The library's protobuf encoding is not used.
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};

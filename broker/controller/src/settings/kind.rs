@@ -1,7 +1,7 @@
-//! Kinds of values: what is taken, in which form it is kept, and what of it is in force.
+//! Value types of settings: the accepted input, the stored form and the effective value.
 //!
-//! Kafka takes numbers that make no sense, and programs send them. So they are taken, kept as they
-//! were given, and the nearest one that makes sense is in force.
+//! Kafka accepts nonsensical numbers, and applications send them. They are therefore accepted and
+//! stored as given, and the effective value is the nearest sensible one.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Every setting of topics: those of Tidemark, with Kafka's names for them, and the others that
-//! Kafka 4.4 has. The only such list.
+//! The single table of topic settings: Tidemark's own with their Kafka names, and the remaining
+//! settings of Kafka 4.4.
 
 use super::kind::{Kind, Unit};
 use crate::definitions::REPLICAS_MAX;

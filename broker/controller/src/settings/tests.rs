@@ -1,4 +1,4 @@
-//! What is taken of settings, kept and in force.
+//! Tests of the accepted, stored and effective values of settings.
 
 use super::*;
 

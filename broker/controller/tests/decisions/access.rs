@@ -1,4 +1,4 @@
-//! Users and rules.
+//! Users and ACLs.
 
 use tidemark_controller::{AccessChange, Answer, Command, Image, RegisterBroker};
 use tidemark_protocol::{

@@ -1,4 +1,4 @@
-//! An image, with short functions for what can happen to a cluster.
+//! An image with helpers for cluster events.
 
 use tidemark_controller::{
     AlterPartition, AlterPartitions, AlterTopic, Answer, BrokerRun, Command, CreateTopic, Image,

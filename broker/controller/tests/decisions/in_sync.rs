@@ -1,5 +1,4 @@
-//! Changes of the in-sync set by a leader: those that are accepted, and the errors of those that
-//! are not.
+//! ISR changes proposed by a leader: which are accepted, and the errors for the rest.
 
 use tidemark_controller::{AlterPartition, AlterPartitions, Answer, Command, IsrMember};
 use tidemark_protocol::{

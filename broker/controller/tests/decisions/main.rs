@@ -1,4 +1,4 @@
-//! Decisions of commands, their refusals, and the plans that follow from images.
+//! Tests of command evaluation, rejections, and the plans derived from images.
 
 #![expect(clippy::unwrap_used, reason = "in tests")]
 

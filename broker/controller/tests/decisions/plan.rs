@@ -1,4 +1,4 @@
-//! Plans: the work of a broker when the metadata changes, and the replicas that should move.
+//! Plans: a broker's work after a metadata change, and the replicas that should move.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What has to wait while nodes of the first release are among the others.
+//! Features that are unavailable while the cluster includes nodes of the first release.
 
 use tidemark_controller::{AlterTopic, Command, CreateTopic, RegisterBroker};
 use tidemark_protocol::{BrokerId, ErrorCode};

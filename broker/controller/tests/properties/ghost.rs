@@ -1,5 +1,6 @@
-//! Tracks which replicas really have every committed record, which no image shows. Assumes the
-//! worst: records are committed whenever that is possible, and every killed broker has lost some.
+//! Ghost state: tracks which replicas actually hold every committed record, which the image does
+//! not show. It assumes the worst case: records are committed whenever possible, and every killed
+//! broker loses some.
 
 use std::collections::{BTreeMap, BTreeSet};
 

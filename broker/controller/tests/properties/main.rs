@@ -1,4 +1,5 @@
-//! Random commands, checked against the invariants of images and of the ways to restore them.
+//! Property tests: random commands, checked against the image's invariants and against restoring it
+//! from the log or a snapshot.
 
 #![expect(clippy::unwrap_used, reason = "in tests")]
 

@@ -1,4 +1,4 @@
-//! Random runs of a cluster: faults for a while, then none, after which the cluster must recover.
+//! Randomized cluster runs: a period of faults, after which the cluster must recover.
 
 use tidemark_controller::{Quorum, QuorumEvent, VoterChange};
 use tidemark_protocol::{NodeId, messages::VoterId};

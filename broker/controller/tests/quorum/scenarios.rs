@@ -1,4 +1,4 @@
-//! Single events in the life of a quorum, and their outcomes.
+//! Scripted quorum scenarios, each covering a single event.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! What the parts of a group coordinator share: the replayed log, soft state, timers, and the
+//! State shared by the parts of a group coordinator: the replayed log, soft state, timers, and the
 //! decision under construction.
 
 use std::{

@@ -1,5 +1,6 @@
-//! What the consumers of a classic group tell each other, as a group with server-side assignment has
-//! it. Kafka's protocol names topics, the coordinator's records have their ids.
+//! Translates the subscriptions and assignments embedded in the classic protocol to and from their
+//! form under server-side assignment. Kafka's protocol uses topic names, whereas the coordinator's
+//! records use topic ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
-//! The content of a group coordinator's log as maps: the last value of every key. No decisions
-//! here.
+//! The state of a group coordinator's log, as maps with the latest value of every key. It contains
+//! no decision logic.
 //!
-//! Two indexes are derived from the values. While a compacted log is loading they may be wrong,
-//! because its keys come in another order than they were written. They are therefore checked and
-//! rebuilt at the end of the log.
+//! Two indexes are derived from the values. They may be inconsistent while a compacted log is
+//! loading, because its keys appear in a different order than they were written. They are therefore
+//! checked and rebuilt at the end of the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 

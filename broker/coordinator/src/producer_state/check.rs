@@ -1,5 +1,5 @@
-//! Decides whether a leader appends a producer's batch. Duplicates are recognized first: they are
-//! answered as such, whatever else is wrong with them by now.
+//! Decides whether the leader appends a producer's batch. Duplicates are detected first, and are
+//! reported as duplicates even if they would now fail another check.
 
 use tidemark_protocol::{ErrorCode, Offset, TimestampMs, batch::BatchHeader};
 

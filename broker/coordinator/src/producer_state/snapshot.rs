@@ -1,5 +1,5 @@
-//! The state as bytes, so that a restart need not replay the whole log. Storage writes the file
-//! around them and its checksum.
+//! Serializes the producer state, so that a restart need not replay the whole log. Storage writes
+//! the file and adds its checksum.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Requests of operators.
+//! Administrative requests.
 
 use tidemark_protocol::{ErrorCode, Failure};
 

@@ -1,11 +1,11 @@
-//! Forgets idle ids: after a time, and earlier when there are too many. An id with a transaction is
-//! never forgotten before the transaction has ended everywhere.
+//! Expires idle transactional ids after a timeout, or earlier when there are too many. An id never
+//! expires before its transaction has completed on all partitions.
 //!
-//! With an id the coordinator forgets who was fenced. A producer could come back that another
-//! process has replaced, and continue its work. After seven days that is unlikely; after a few
-//! minutes it happens. So for ids that are forgotten early one number is kept: their producer ids
-//! are below [`Transaction::fenced_below`], and no producer with such an id continues under a
-//! forgotten id. A process that begins anew can always have it.
+//! Expiring an id discards its fencing state, so a producer that was replaced could return and
+//! continue. That is unlikely after seven days, but happens after a few minutes. For ids that
+//! expire early, the coordinator therefore keeps one number: their producer ids are below
+//! [`Transaction::fenced_below`], and no producer with such an id may resume under an expired
+//! transactional id. A newly initialized producer can always claim the id.
 
 use tidemark_protocol::{ErrorCode, Failure, messages::ProducerIdentity};
 

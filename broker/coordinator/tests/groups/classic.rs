@@ -1,7 +1,9 @@
-//! Random runs of a classic group: responses get lost, members crash, coordinators fail over.
+//! Randomized runs of a classic group with lost responses, member crashes and coordinator
+//! failovers.
 //!
-//! A generation never assigns a partition to two members, a commit counts only in the current
-//! generation, and once failures stop all members reach one generation that covers all partitions.
+//! A generation never assigns a partition to two members, and a commit is accepted only in the
+//! current generation. Once the faults stop, all members converge on one generation that covers all
+//! partitions.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Loaders refuse logs that no coordinator wrote, without a panic.
+//! Loading rejects logs that no coordinator could have written, and does not panic.
 
 use proptest::prelude::*;
 use tidemark_coordinator::{

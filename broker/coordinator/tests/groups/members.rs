@@ -1,8 +1,8 @@
-//! Random runs of a group with server-side assignment, over a network that loses, repeats and
-//! reorders.
+//! Randomized runs of a group with server-side assignment, over a network that drops, duplicates
+//! and reorders messages.
 //!
-//! No partition is ever consumed by two members at once, no commit of a former holder counts after
-//! one of the new holder, and once the network works again every partition is consumed.
+//! No partition is ever consumed by two members at once, and a former owner's commit is never
+//! accepted after the new owner's. Once the network heals, every partition is consumed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
-//! Random runs of a group with members of both protocols. Requests of the classic ones are repeated
-//! late. No partition is ever consumed by two members at once, and in the end all are consumed.
+//! Randomized runs of a group with members of both protocols, including delayed duplicates of
+//! classic requests. No partition is ever consumed by two members at once, and eventually all are
+//! consumed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! Random requests of every kind to a few groups, in no sensible order. Nothing panics, every
-//! request is answered once, a refusal writes nothing, and the log always gives the coordinator's
-//! state.
+//! Random requests of every kind to a few groups, in arbitrary order. Nothing panics, every request
+//! gets exactly one response, a rejected request writes nothing, and replaying the log always
+//! reproduces the coordinator's state.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Random commits, within transactions and outside, against the definition: of all commits that
-//! count, the one furthest on in the log is the committed offset.
+//! Random transactional and plain commits, checked against the definition: of all commits that take
+//! effect, the latest in the log is the committed offset.
 
 use std::collections::BTreeMap;
 

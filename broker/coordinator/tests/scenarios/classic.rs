@@ -1,5 +1,6 @@
-//! Requests of the classic protocol. `wants=a,b owned=a/0` is the subscription of a Kafka consumer,
-//! and `assign=m:a/0+a/1+data` an assignment of Kafka's with data of the leader's own. Other metadata and assignments are text.
+//! Requests of the classic protocol. `wants=a,b owned=a/0` is a Kafka consumer's subscription, and
+//! `assign=m:a/0+a/1+data` is a Kafka assignment with user data from the leader. Other metadata and
+//! assignments are text.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
-//! Random transactions from end to end: producers and their zombies, a coordinator that fails over,
-//! partitions, and a network between them that loses, repeats and reorders.
+//! Randomized end-to-end transactions: producers and their zombies, coordinator failovers, and
+//! partitions, over a network that drops, duplicates and reorders messages.
 //!
-//! A record is committed only if its own process asked to commit its transaction. A transaction
-//! that was answered as committed has all its records exactly once. Once the network works, no
-//! transaction stays open. A process that another one has replaced never continues, also when the
-//! coordinator has so few ids that it forgets them all the time.
+//! A record is committed only if the process that wrote it requested the commit. A transaction that
+//! was acknowledged as committed has all its records exactly once. Once the network heals, no
+//! transaction stays open. A replaced producer never continues, even if the coordinator's id limit
+//! is so low that it constantly expires ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! A coordinator that has too many ids forgets the idle ones, and still fences their old producers.
+//! A coordinator with too many transactional ids expires the idle ones, and still fences their old
+//! producers.
 
 use tidemark_coordinator::{TransactionConfig, transactions::TransactionState};
 use tidemark_protocol::ErrorCode;

@@ -1,4 +1,4 @@
-//! Faults that random runs of the cluster rarely meet. Each of them once made a broker lose data.
+//! Fault scenarios that randomized runs rarely reach. Each once caused a broker to lose data.
 
 use tidemark_protocol::messages::Acks;
 use tidemark_replication::StorageDurability;

@@ -1,4 +1,4 @@
-//! Which spellings name one principal, and which do not.
+//! Tests of which spellings denote the same principal.
 
 use proptest::prelude::*;
 

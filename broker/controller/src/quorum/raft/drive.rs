@@ -1,4 +1,4 @@
-//! Carries out the library's requests in a safe order: persist, then send, then deliver.
+//! Executes the Raft library's requests in a safe order: persist, then send, then deliver.
 
 use raft::{
     INVALID_ID, Ready, SnapshotStatus,

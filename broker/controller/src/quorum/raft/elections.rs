@@ -1,7 +1,7 @@
-//! Decides when this node stands for election. The library decides for whom it votes.
+//! Decides when this node campaigns. The Raft library decides how it votes.
 //!
 //! The library draws election timeouts from the thread's random generator. They are overridden from
-//! a seeded one before they matter, so that the seed determines the whole run.
+//! a seeded generator before they take effect, so that runs are deterministic.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Starts a cluster, and opens a node's quorum from its disk.
+//! Bootstraps a cluster, and opens a node's quorum from disk.
 //!
-//! A start fails if durable data is missing or damaged, and says what. A write that a crash tore
-//! was never durable; it is discarded.
+//! Startup fails if durable data is missing or corrupt, and the error identifies that data. A torn
+//! write was never durable, so it is discarded.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

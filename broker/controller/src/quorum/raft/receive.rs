@@ -1,7 +1,7 @@
-//! Checks messages from other controllers before the library sees them.
+//! Validates messages from other controllers before the Raft library sees them.
 //!
-//! The library trusts its peers and panics on messages that it considers impossible. They are
-//! refused here, with a warning in the log.
+//! The library trusts its peers and panics on messages that it considers impossible. Such messages
+//! are rejected here and logged as warnings.
 
 use raft::{
     INVALID_ID, StateRole,

@@ -1,4 +1,5 @@
-//! Well-formed messages that make no sense. A node may ignore or accept them, but must never panic.
+//! Tests with well-formed but nonsensical messages. A node may ignore or accept them, but must
+//! never panic.
 
 use std::{collections::BTreeSet, path::Path};
 

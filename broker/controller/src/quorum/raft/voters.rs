@@ -1,4 +1,5 @@
-//! Changes of voters, by the leader: one controller at a time, and new ones as learners first.
+//! Membership changes on the leader: one controller at a time, and new controllers join as
+//! learners.
 
 use tidemark_protocol::{NodeId, messages::VoterId};
 use tidemark_storage::Disk;

@@ -1,10 +1,10 @@
-//! Distinguishes a write that a crash tore from damage to durable entries, before recovery
-//! truncates the log.
+//! Distinguishes a torn write from corruption of durable entries, before recovery truncates the
+//! log.
 //!
 //! Every entry stores how far the log was durable when it was written. If an intact entry after the
-//! damaged place says that the damaged one was durable, the log has lost data. Otherwise both
-//! belong to the same torn write and may be truncated. Damage to the very last entry is noticed
-//! only through the stored commit index, if at all.
+//! invalid one shows that the invalid one was durable, the log has lost data. Otherwise both belong
+//! to the same torn write and may be truncated. Corruption of the last entry can be detected only
+//! through the stored commit index, if at all.
 
 use std::path::{Path, PathBuf};
 

@@ -1,15 +1,15 @@
-//! Even numbers of partitions, with or without regard to previous targets.
+//! Assigns equal numbers of partitions, with or without stickiness.
 //!
-//! 1. Every member keeps its previous partitions, as far as it is still subscribed to them.
-//! 2. Free partitions go to the subscriber with the fewest.
-//! 3. Single partitions move from the members with the most to members that have at least two
+//! 1. Every member keeps those of its previous partitions to which it is still subscribed.
+//! 2. Unassigned partitions go to the subscriber with the fewest.
+//! 3. Partitions move one at a time from the most loaded members to members that have at least two
 //!    fewer.
 //!
-//! Every move makes the numbers more even, so the last step ends. If all members have the same
-//! subscription, a member loses only what exceeds its share.
+//! Every move improves the balance, so the last step terminates. If all members have the same
+//! subscription, a member loses only the partitions beyond its share.
 //!
-//! Members with the same subscription form a class, ordered by load. The member with the fewest
-//! partitions is then the first of a class.
+//! Members with the same subscription form a class, ordered by load, so the least loaded member is
+//! the first of some class.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 

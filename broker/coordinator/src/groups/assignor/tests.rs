@@ -1,4 +1,4 @@
-//! Properties of every assignment for random groups, and the promises of each assignor.
+//! Property tests of assignments for random groups, and the guarantees of each assignor.
 
 use proptest::prelude::*;
 

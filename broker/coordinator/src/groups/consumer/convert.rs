@@ -1,8 +1,8 @@
-//! Turns a classic group into one with server-side assignment while it runs, and back (KIP-848).
+//! Converts a live classic group to server-side assignment, and back (KIP-848).
 //!
-//! The first member of the new protocol that joins turns a classic group into the other kind, and the
-//! last one that leaves turns it back. The classic members stay, and their generation continues as
-//! the group's epoch. [`super::mixed`] serves them in between.
+//! A classic group is upgraded when the first member of the new protocol joins, and downgraded when
+//! the last one leaves. The classic members stay, and their generation continues as the group
+//! epoch. [`super::mixed`] serves them in between.
 
 use super::ConsumerMembership;
 use crate::{

@@ -1,12 +1,13 @@
-//! Members of the classic protocol in a group with server-side assignment (KIP-848).
+//! Classic members in a group with server-side assignment (KIP-848).
 //!
-//! A group has members of both protocols while its program moves from one to the other. The
-//! coordinator assigns to all of them alike. A classic member learns its assignment in three steps:
-//! its heartbeat is refused, it joins, and it asks for its share. Its generation is its member epoch.
+//! A group has members of both protocols while an application migrates from one to the other. The
+//! coordinator assigns partitions to all of them alike. A classic member receives its assignment in
+//! three steps: its heartbeat is rejected, it sends `JoinGroup`, and it sends `SyncGroup`. Its
+//! generation is its member epoch.
 //!
-//! What it no longer owns when it joins is free only when it asks for its share. That request proves
-//! that the member has the response to its `JoinGroup`. A late copy of an earlier `JoinGroup` frees
-//! nothing that the member has by now.
+//! Partitions that it no longer owns when it joins are released only on `SyncGroup`, which proves
+//! that the member received the response to its `JoinGroup`. A delayed duplicate of an earlier
+//! `JoinGroup` therefore cannot release partitions that the member has acquired since.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Commits offsets, and checks who may commit which.
+//! Validates and stores offset commits.
 
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition, messages::OffsetToCommit};
 

@@ -1,11 +1,11 @@
-//! Removes what is no longer needed: idle producers, groups that have neither members nor offsets,
-//! and idle offsets if an operator has set a retention or the coordinator has little room for new
+//! Expires idle producers and groups with neither members nor offsets. Idle offsets expire if an
+//! operator has configured a retention, or if the coordinator is running out of room for new
 //! groups.
 //!
 //! Retention starts at the last commit or when the last member leaves, whichever is later
-//! (KIP-211): members do not commit again while there is nothing new to read. A sweep writes when
-//! it first finds a group without members. That is a few minutes late, but it also covers groups
-//! whose last member left under an earlier build, which did not write it.
+//! (KIP-211), because members do not commit while there is nothing new to read. A sweep records the
+//! time at which it first finds a group empty. That is a few minutes late, but it also covers
+//! groups that became empty under an earlier build, which did not record it.
 
 use super::OffsetManager;
 use crate::{

@@ -1,4 +1,4 @@
-//! Changes of offsets by an administrator, and their undo. Every change keeps the previous offsets.
+//! Administrative offset resets and their undo. Every reset saves the previous offsets.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
-//! Offsets that are committed in a transaction. They are pending until the transaction ends.
+//! Transactional offset commits, which are pending until the transaction ends.
 //!
-//! Pending offsets have keys of their own. The end of a transaction writes a committed offset for
-//! each pending one that counts, and removes the pending ones. So the state needs no marker in the
-//! log, and compaction works by keys alone. A repeated end finds nothing pending.
+//! Pending offsets have their own keys. Ending a transaction writes a committed offset for each
+//! pending offset that takes effect, and removes the pending ones. The state therefore needs no
+//! marker in the log, and compaction works by key alone. A repeated end finds nothing pending.
 //!
-//! Epochs keep zombies out, as in any partition: see [`crate::producer_state`] for the rules.
+//! Epochs fence zombies, as in any partition: see [`crate::producer_state`].
 
 use std::collections::BTreeMap;
 
