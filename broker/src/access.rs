@@ -1,4 +1,4 @@
-//! Who sent a request, and whether it may do what it asks for.
+//! Identifies the caller of a request, and authorizes the request.
 
 mod audit;
 mod places;

@@ -1,4 +1,5 @@
-//! Background work of a broker: follows its assignments, stays registered, maintains its logs.
+//! A broker's background tasks: applying its assignments, staying registered, and maintaining its
+//! logs.
 
 pub(crate) mod assignments;
 pub(crate) mod compactor;

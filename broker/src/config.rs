@@ -1,9 +1,9 @@
-//! The broker's configuration: from text to the values that the program runs with.
+//! The broker's configuration: parses text into the values that the broker runs with.
 //!
-//! It works in two steps. [`Written`] collects texts from the file, the environment and the flags,
-//! without judging them. [`Written::resolve`] turns them into one [`Config`] or reports every
-//! problem at once. Sources from weak to strong: default, file, environment, flag. Nothing here is
-//! global: parts of the broker receive values.
+//! There are two steps. [`Written`] collects strings from the file, the environment and the flags,
+//! without validating them. [`Written::resolve`] turns them into one [`Config`] or reports all
+//! problems at once. The sources, in increasing precedence, are default, file, environment and
+//! flag. Nothing here is global: components receive their values as arguments.
 
 mod command;
 mod file;

@@ -1,11 +1,11 @@
-//! Coordinators of this broker: one machine per led partition of an internal topic, fed, written
-//! down and answered.
+//! This broker's coordinators: one state machine for each partition of an internal topic that it
+//! leads.
 //!
-//! A [`Coordinator`] is a machine that decides; [`host`] holds all machines of a kind and is a
-//! machine itself, which [`task`] drives. What a machine decides is appended to its partition, and
-//! answered only when it is committed. When an append fails or leadership ends, the machine is
-//! dropped, and all requests that wait get `NotCoordinator`: the next machine reads the log. Only
-//! [`groups`] and [`transactions`] know what a group or a transaction is.
+//! A [`Coordinator`] is a state machine. [`host`] holds all coordinators of one kind and is itself
+//! a state machine, driven by [`task`]. A coordinator's decisions are appended to its partition,
+//! and responses are sent only once they are committed. When an append fails or leadership ends,
+//! the coordinator is dropped and all waiting requests get `NotCoordinator`; its successor replays
+//! the log. Only [`groups`] and [`transactions`] know about groups and transactions.
 
 pub(crate) mod active;
 pub(crate) mod groups;

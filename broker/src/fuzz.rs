@@ -1,4 +1,5 @@
-//! What a client that has not logged in can make the broker parse, for the fuzz targets in `broker/fuzz/`.
+//! Entry points for the fuzz targets in `broker/fuzz/`: the parsers that an unauthenticated client
+//! can reach.
 
 use std::{sync::Arc, time::SystemTime};
 

@@ -1,6 +1,7 @@
-//! Measures how far offsets are behind: in partitions led here, and elsewhere by asking the leader.
+//! Measures the lag of offsets: locally for partitions that this broker leads, and otherwise by
+//! querying the leader.
 //!
-//! This module does not know whose offsets these are. [`watch`] keeps the last measurements, for
+//! This module does not know whose offsets they are. [`watch`] keeps the latest measurements, for
 //! rates and metrics.
 
 pub(crate) mod watch;

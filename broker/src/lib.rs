@@ -1,7 +1,8 @@
-//! `tidemarkd`: wires the machines to sockets, disks, clocks and threads.
+//! `tidemarkd`: connects the state machines to sockets, disks, clocks and threads.
 //!
-//! A request passes [`server`] (accepts), `connection` (frames), `native` or `kafka` (decodes), `service` (decides whom to
-//! ask) and `partitions` (appends and reads). Each module imports only those below it: `tests/tests/tidy.rs` lists the layers.
+//! A request passes through [`server`] (accepting), `connection` (framing), `native` or `kafka`
+//! (decoding), `service` (routing) and `partitions` (appends and reads). Each module imports only
+//! those below it: `tests/tests/tidy.rs` lists the layers.
 
 pub mod server;
 // For the simulator of clusters.

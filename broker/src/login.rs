@@ -1,6 +1,8 @@
-//! Logins, as state machines: bytes of the client in; a challenge, a user or a refusal out.
+//! Authentication mechanisms as state machines: each consumes the client's bytes and returns a
+//! challenge, a user or a failure.
 //!
-//! They know neither protocol, no socket and no clock. Randomness and users are arguments. [`Logins`] is around them.
+//! They are independent of both wire protocols, and use no socket or clock. Randomness and users
+//! are passed as arguments. [`Logins`] wraps them.
 
 mod host;
 mod issuer;

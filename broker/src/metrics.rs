@@ -1,9 +1,8 @@
-//! Counts and times what the broker does, in Prometheus' text format.
+//! The broker's metrics, in the Prometheus text format.
 //!
-//! [`Metrics`] is passed by value. There is no global recorder, so two brokers in one process do
-//! not mix. The data path uses handles that were registered before ([`RequestMetrics`],
-//! [`TopicMetrics`]); everything else is read when a scrape asks ([`ScrapeSource`]). All names are
-//! in [`table`].
+//! [`Metrics`] is passed by value. There is no global recorder, so two brokers in one process stay
+//! separate. The data path uses preregistered handles ([`RequestMetrics`], [`TopicMetrics`]);
+//! everything else is read at scrape time ([`ScrapeSource`]). All names are in [`table`].
 
 pub mod cluster;
 pub mod connections;

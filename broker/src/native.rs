@@ -1,7 +1,7 @@
-//! The native protocol: decodes frames into requests for `service`, and encodes the answers.
+//! The native protocol: decodes frames into requests for `service`, and encodes the responses.
 //!
-//! Requests that carry payload, or that last longer than their reply, have a file each. All others
-//! are a row in [`NativeHandler::begin_request`]. Nothing here decides anything about topics or logs.
+//! Requests that carry a payload or outlive their response have their own files. All others are a
+//! row in [`NativeHandler::begin_request`]. This module makes no decisions about topics or logs.
 
 mod act_for;
 mod cluster;

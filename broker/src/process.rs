@@ -1,4 +1,4 @@
-//! What any server process needs: a clock, named tasks, a state of health, a log, a supervisor to report to.
+//! Process infrastructure: the clock, named tasks, health, logging and supervisor notifications.
 
 pub mod clock;
 pub mod health;

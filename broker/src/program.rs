@@ -1,7 +1,8 @@
-//! `tidemarkd`: reads the configuration, starts logging, runs the broker and turns the outcome into an exit code.
+//! `tidemarkd`: reads the configuration, starts logging, runs the broker and turns the outcome into
+//! an exit code.
 //!
-//! It decides nothing about data. Exit codes: 0 after a clean stop, 1 when the broker failed or was stopped by
-//! force, 2 when the command line or the configuration is wrong.
+//! It makes no decisions about data. Exit codes: 0 after a graceful shutdown, 1 after a failure or
+//! a forced shutdown, 2 for an invalid command line or configuration.
 
 use std::{
     env, future,

@@ -1,7 +1,9 @@
-//! Accounts for quotas: a token bucket for each client that shares one, which may go into debt.
+//! Quota accounting: one token bucket per account, which clients may share and which may go into
+//! debt.
 //!
-//! Debt is never forgiven. Connections that share an account take turns: each reserves its bytes, and waits until the
-//! reservations before its own are paid. `service/throttle.rs` applies that to produce and fetch requests.
+//! Debt is never forgiven. Connections that share an account take turns: each reserves its bytes,
+//! and waits until all earlier reservations are paid off. `service/throttle.rs` applies this to
+//! produce and fetch requests.
 
 use std::{
     collections::HashMap,

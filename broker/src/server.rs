@@ -1,9 +1,10 @@
-//! Starts a broker, runs it, and stops it in an order that loses nothing.
+//! Starts a broker, runs it, and shuts it down gracefully.
 //!
-//! Start: lock the directory, listen, recover the metadata, open the logs, register, serve. Stop:
-//! accept no new requests, answer those in flight, flush and close the logs, mark the shutdown as
-//! clean. This file has what needs the operating system: threads and the socket. The simulator
-//! runs the rest too: `assembly`, `starting` and `stopping`.
+//! Startup locks the directory, listens, recovers the metadata, opens the logs, registers, and
+//! serves. Shutdown stops accepting requests, completes those in flight, flushes and closes the
+//! logs, and marks the shutdown as clean. This file holds the parts that need the operating system:
+//! threads and the socket. The rest also runs in the simulator: `assembly`, `starting` and
+//! `stopping`.
 
 pub(crate) mod assembly;
 pub mod banner;

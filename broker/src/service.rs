@@ -1,6 +1,6 @@
-//! What the broker does, one function for each request: validate, find the component that decides,
-//! ask it, answer. Both protocols call these functions, and nothing here knows how a request was
-//! encoded.
+//! Request handling, with one function per request: it validates the request, routes it to the
+//! responsible component, and builds the response. Both protocols call these functions, which are
+//! independent of the wire encoding.
 
 pub(crate) mod access;
 pub(crate) mod cluster;

@@ -1,8 +1,8 @@
 //! A broker without threads or sockets: the simulator drives its time, its network and its disk.
 //!
-//! [`SimBroker`] runs the tasks that ship, on an executor of its own, and takes the turns of the
-//! shards and the controller in between. Nothing happens outside of [`SimBroker::run`].
-//! `process/sandbox.rs` lists what the tasks do differently here.
+//! [`SimBroker`] runs the production tasks on its own executor, and steps the shards and the
+//! controller in between. Nothing happens outside [`SimBroker::run`]. `process/sandbox.rs` lists
+//! what the tasks do differently here.
 
 mod connections;
 mod executor;

@@ -1,5 +1,5 @@
-//! This node's certificates: made from `security_dir`, renewed while the process runs, and used by both ends of
-//! connections.
+//! This node's certificates. They are issued from `security_dir`, renewed at run time, and used for
+//! both incoming and outgoing connections.
 
 mod certificate;
 mod enforcement;

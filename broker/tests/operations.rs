@@ -1,7 +1,8 @@
-//! The documents say what the broker has: the pages in `docs/operations/` the same settings, topic settings, metrics and
-//! health reasons, and `docs/kafka.md` the Kafka APIs that it serves.
+//! Checks the documentation against the broker: the settings, topic settings, metrics and health
+//! reasons in `docs/operations/`, and the Kafka APIs in `docs/kafka.md`.
 //!
-//! The tables are written by `UPDATE_DOCS=1 cargo test -p tidemark-broker --test operations -- --test-threads 1`.
+//! To regenerate the tables, run `UPDATE_DOCS=1 cargo test -p tidemark-broker --test operations --
+//! --test-threads 1`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read what it compares has failed")]
 

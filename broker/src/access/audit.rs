@@ -1,4 +1,5 @@
-//! Changes of users and rules, for the log: who has made them, from where, and what they were. Never a password or a key.
+//! Audit logging of user and ACL changes: the caller, its address and the change. Passwords and
+//! keys are never logged.
 
 use std::fmt::{self, Display, Formatter};
 

@@ -1,7 +1,9 @@
-//! The places of connections: who leaves when there is no room, and whose login counts no longer.
+//! Connection slots: evicts connections at the limit, and closes those whose credentials are no
+//! longer valid.
 //!
-//! When all connections are taken, the next client gets the place of one that has not logged in: of the address that has the
-//! most of them, the one that has been there longest. So a client that logs in at once is let in, however many never do.
+//! When all slots are taken, a new client replaces an unauthenticated one: the oldest from the
+//! address with the most such connections. A client that authenticates promptly is therefore
+//! admitted, no matter how many others never do.
 
 use std::{
     collections::{BTreeMap, HashMap},

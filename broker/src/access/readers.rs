@@ -1,4 +1,5 @@
-//! The rules, for group coordinators: a member's pattern matches the topics that its user may read.
+//! Topic authorization for group coordinators: a member's pattern matches only topics that its user
+//! may read.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},

@@ -1,5 +1,5 @@
-//! What the rules refuse, or would refuse if they were enforced: for the log, and for the administrator. Also when the log
-//! had a request last that makes no sense.
+//! Records the requests that ACLs deny, or would deny if they were enforced, for the log and for
+//! administrators. Also rate-limits the logging of invalid requests.
 
 use std::{
     collections::BTreeMap,

@@ -1,8 +1,8 @@
-//! Decides which logs this broker opens, assigns and deletes, as the committed metadata says.
+//! Decides from the committed metadata which logs this broker opens, assigns and deletes.
 //!
-//! [`Assignments`] is a state machine without tasks, timers, clocks or channels. It compares the
-//! image that it last followed with the newest, so that a burst of changes costs one comparison.
-//! [`logs`] does what it decides; `task.rs` drives both.
+//! [`Assignments`] is a state machine without tasks, timers, clocks or channels. It diffs the last
+//! applied image against the newest, so a burst of changes costs one comparison. [`logs`] executes
+//! its decisions; `task.rs` drives both.
 
 mod logs;
 mod task;

@@ -1,4 +1,5 @@
-//! Closes deleted files, which gives their space back. That takes long, so nothing waits for it here.
+//! Closes deleted files, which frees their space. That is slow, so it happens here, where nothing
+//! waits for it.
 
 use std::{fs::File, mem, time::Duration};
 

@@ -1,9 +1,9 @@
-//! Hands leadership to an in-sync replica while this broker's disk is full or its log is damaged.
+//! Hands leadership to another ISR member while this broker's disk is full or its log is corrupt.
 //!
-//! A full disk accepts no records. The controller learns from each heartbeat whether there is space
-//! again, and then returns the leadership. A broker with a damaged log becomes a follower and
-//! replaces the damage. Where this broker is the only one in sync it keeps leading, so that its
-//! records can be read.
+//! A full disk accepts no records. Each heartbeat tells the controller whether space is available
+//! again, and the controller then returns the leadership. A broker with a corrupt log becomes a
+//! follower and replicates the corrupt range again. If this broker is the only ISR member, it
+//! remains the leader so that its records stay readable.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

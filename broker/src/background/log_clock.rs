@@ -1,5 +1,5 @@
-//! Tells the logs the time, so that batches in the page cache are verified again when their last
-//! verification is old. Storage reads no clock itself.
+//! Supplies the time to the logs, so that cached batches are verified again once their last
+//! verification has expired. Storage does not read a clock itself.
 
 use std::time::Duration;
 

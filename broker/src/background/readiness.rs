@@ -1,9 +1,9 @@
-//! Decides whether this node is ready: it asks the active controller regularly how far the metadata
-//! is committed, and compares.
+//! Determines whether this node is ready, by periodically comparing its metadata with the active
+//! controller's commit index.
 //!
-//! A node that gets no answer for longer than an election takes, or that stays behind, is not
-//! ready. Heartbeats alone do not show that: only brokers send them, and they succeed even where
-//! new metadata does not arrive or cannot be applied. After a start the node is also marked until
+//! A node is not ready if it gets no response for longer than an election takes, or if it keeps
+//! lagging. Heartbeats alone cannot detect that: only brokers send them, and they succeed even when
+//! new metadata does not arrive or cannot be applied. After a start, the node is also flagged until
 //! its replicas have caught up, which a rolling restart waits for.
 
 use std::{

@@ -1,5 +1,5 @@
-//! Keeps this broker registered with the active controller: decides when to register, when to send
-//! a heartbeat, and what the answers mean. It decides nothing about partitions.
+//! Keeps this broker registered with the active controller: decides when to register and when to
+//! send a heartbeat, and interprets the responses. It makes no decisions about partitions.
 //!
 //! [`Registration`] is a state machine without tasks, timers, clocks or channels. `task.rs` drives
 //! it.

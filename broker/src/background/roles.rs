@@ -1,5 +1,5 @@
-//! From metadata to roles: what an image says about one replica. Values in, values out:
-//! `assignments` sends them to the shards.
+//! Derives a replica's role from a metadata image. These are pure functions; `assignments` sends
+//! the results to the shards.
 
 use tidemark_controller::{Image, Partition, Topic, plan};
 use tidemark_protocol::BrokerId;

@@ -1,8 +1,8 @@
-//! Reads all that this broker stores back from the disk, slowly, and verifies it.
+//! The scrubber: slowly reads back everything that this broker stores, and verifies it.
 //!
-//! Records that no consumer reads for months would otherwise rot unnoticed, until the other replicas
-//! are damaged, too. What happens with damage is decided where any read finds it: a leader hands over,
-//! and a follower copies the records again.
+//! Records that no consumer reads for months could otherwise rot unnoticed until the other replicas
+//! are corrupt too. Corruption is handled as for any other read: a leader hands over its
+//! leadership, and a follower replicates the records again.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,8 +1,7 @@
-//! The controller of this node: a thread that owns the state machine, and the handle through which
-//! other threads use it.
+//! This node's controller: a thread that owns the state machine, and a handle for other threads.
 //!
-//! The thread takes all waiting messages, lets the machine decide, has the quorum persist and send
-//! the result with one flush, and carries out the effects. It decides nothing itself.
+//! The thread drains its queue into the state machine, has the quorum persist and send the result
+//! with one fsync, and executes the effects. It makes no decisions itself.
 
 mod keepalive;
 mod runner;

@@ -1,8 +1,7 @@
-//! Sends commands to the active controller, on this node or another one.
+//! Sends commands to the active controller, on this node or another.
 //!
-//! A failed command is retried, at the controller that is active by then, until its time is over.
-//! The first attempt may have succeeded, so every command has the same result whether it is
-//! executed once or twice.
+//! A failed command is retried against the current active controller until its deadline. An earlier
+//! attempt may have succeeded, so every command is idempotent.
 
 use std::{fmt, sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Committed metadata between a controller and the nodes that follow it: what a controller answers,
-//! and what a node makes of the answer. Values in, values out.
+//! The exchange of committed metadata between a controller and the nodes that follow it: pure
+//! functions that build the controller's response and apply it on the node.
 
 use std::{sync::Arc, time::Duration};
 

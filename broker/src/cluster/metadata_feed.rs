@@ -1,6 +1,8 @@
-//! Committed metadata on a node that has no vote in the quorum: fetched from one that has, applied
-//! in order, published. A node that could become a controller, or whose disk was replaced, follows
-//! this way until it is one, and a controller that cannot write its log any more from then on.
+//! The metadata feed of a non-voting node: fetches committed metadata from a voter, applies it in
+//! order, and publishes it.
+//!
+//! A prospective controller, or one whose disk was replaced, uses the feed until it becomes a
+//! voter. A controller that can no longer write its log falls back to it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

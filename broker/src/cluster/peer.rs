@@ -1,8 +1,8 @@
-//! A connection to another node of the cluster: requests and their answers, messages without an answer, pushes.
+//! A connection to another node, for requests, one-way messages and pushes.
 //!
-//! One task reads and one writes; any task that holds the [`Peer`] may ask. It refuses to reconnect and to
-//! repeat: a lost connection fails everything that waits for it, and its holder decides. Names are resolved anew by
-//! every [`Peer::connect`].
+//! One task reads and one writes; any task that holds the [`Peer`] may send requests. It never
+//! reconnects or retries: a lost connection fails all pending requests, and the caller decides what
+//! to do. Every [`Peer::connect`] resolves the host name again.
 
 use std::{
     collections::HashMap,

@@ -1,12 +1,11 @@
-//! The other nodes of the cluster, and the connections that requests to them share.
+//! The other nodes of the cluster, and the shared connections to them.
 //!
-//! Answers leave a node in the order of their questions. So messages and signs of life have a
-//! connection of their own, and so has every kind of question: one that a slow disk keeps waiting
-//! must not look like a node that is gone.
+//! A node responds in request order. One-way messages and pings therefore have their own
+//! connection, as does each kind of request, so that a request blocked on a slow disk does not look
+//! like a dead node.
 //!
-//! A message without an answer is dropped while there is no connection: its sender
-//! repeats it. A connection that is lost is reported, because the end of a process shows
-//! nowhere sooner.
+//! A one-way message is dropped while there is no connection; its sender repeats it. Lost
+//! connections are reported, because they are the earliest sign that a process has exited.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},

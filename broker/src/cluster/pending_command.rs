@@ -1,5 +1,5 @@
-//! A command on its way to the active controller: how long an attempt may take, when to try again,
-//! and when to give up. Values in, values out: the controller's client sends the attempts.
+//! The retry policy for a command to the active controller: the timeout of an attempt, when to
+//! retry, and when to give up. It does no I/O; the controller client sends the attempts.
 
 use tidemark_controller::Command;
 use tidemark_protocol::{ErrorCode, Failure};

@@ -1,9 +1,9 @@
-//! Which other brokers are there, as clients have to know it who have just lost one.
+//! Checks the liveness of other brokers, on behalf of clients that have just lost one.
 //!
-//! Such a client asks another broker within a millisecond, before the controller has decided who
-//! leads now. If it is told the dead leader once more, it waits by itself: a second in librdkafka.
-//! So a broker asks the leaders that it is about to name for a sign of life. That is certain where
-//! watching connections is not: the client's may close before ours does.
+//! Such a client contacts another broker within a millisecond, before the controller has elected
+//! new leaders. If the response names the dead leader again, the client backs off, for one second
+//! in librdkafka. A broker therefore pings the leaders that it is about to name. Watching
+//! connections would be unreliable, because the client's connection may close before ours.
 
 use std::{
     collections::{BTreeSet, HashMap},

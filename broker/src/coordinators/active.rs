@@ -1,8 +1,8 @@
-//! One coordinator that serves: its machine, what it has decided and not yet committed, and who
-//! waits for that.
+//! An active coordinator: its state machine, its uncommitted decisions, and the requests that wait
+//! for them.
 //!
-//! What one wake of the host decides goes into the log as few batches; a decision is never split.
-//! Answers leave in the order of the decisions, when the high watermark has passed them.
+//! The decisions of one host wake-up are packed into few batches, and a decision is never split.
+//! Responses are sent in decision order, once the high watermark has passed them.
 
 use std::{
     collections::{HashMap, VecDeque},

@@ -1,5 +1,5 @@
-//! Group coordinators, as the host sees them: what they read of the metadata, and what becomes of
-//! their effects.
+//! Adapts group coordinators to the host: supplies their view of the metadata, and handles their
+//! effects.
 
 use bytes::Bytes;
 use std::{collections::BTreeSet, sync::Arc};

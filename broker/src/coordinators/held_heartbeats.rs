@@ -1,5 +1,5 @@
-//! Heartbeats whose answers are held back until there is news for the member. Missing a release does
-//! no harm: the next heartbeat brings the news.
+//! Heartbeats whose responses are delayed until there is an update for the member. A missed release
+//! is harmless, because the next heartbeat delivers the update.
 
 use std::{
     collections::HashMap,

@@ -1,9 +1,9 @@
 //! Holds all coordinators of one kind on this broker: one for each partition of their topic that it
 //! leads.
 //!
-//! A state machine without tasks, timers, clocks or channels. It takes in what has happened (a
-//! request, a change in a partition, a log that was read, the outcome of an append) and says what
-//! is to be done ([`Action`]). `task.rs` drives it.
+//! A state machine without tasks, timers, clocks or channels. It consumes events (a request, a
+//! partition change, a loaded log, the result of an append) and emits an [`Action`] for each thing
+//! to do. `task.rs` drives it.
 
 mod parked;
 

@@ -1,4 +1,4 @@
-//! Reading a coordinator's log from its start to its end, before anything is served from it.
+//! Replays a coordinator's whole log before it serves any request.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Write markers: the end of a transaction reaches the partitions that are led here.
+//! Writes transaction markers to the partitions that this broker leads.
 
 use std::sync::Arc;
 

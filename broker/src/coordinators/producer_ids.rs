@@ -1,5 +1,4 @@
-//! Producer ids that this broker gives out, from blocks that the controller has handed to
-//! this broker alone.
+//! Assigns producer ids from blocks that the controller has allocated exclusively to this broker.
 
 use std::{ops::Range, time::Duration};
 

@@ -1,8 +1,8 @@
 //! The task that drives the coordinators of one kind on this node.
 //!
-//! It passes requests, time, metadata and commits on to the [`Host`] and does what that asks for:
-//! logs are read beside it, appends go to the shards. It never waits for a commit or for a disk,
-//! only for room in a shard's mailbox.
+//! It passes requests, time, metadata and commits to the [`Host`] and executes the resulting
+//! actions: logs load concurrently, and appends go to the shards. It never waits for a commit or a
+//! disk, only for room in a shard's mailbox.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A coordinator that is as small as one can be, for the tests of those that hold coordinators.
+//! A minimal coordinator, for testing the code that hosts coordinators.
 
 use std::{
     sync::Arc,

@@ -1,5 +1,5 @@
-//! The internal topics: what they are called, how they are made on first need, and which partition
-//! a group or a transactional id belongs to.
+//! The internal topics: their names, their creation on first use, and the mapping of groups and
+//! transactional ids to their partitions.
 
 use std::{sync::Arc, time::Duration};
 

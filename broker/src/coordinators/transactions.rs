@@ -1,4 +1,4 @@
-//! Transaction coordinators, as the host sees them: what becomes of their effects.
+//! Adapts transaction coordinators to the host, and handles their effects.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

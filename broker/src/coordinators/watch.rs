@@ -1,6 +1,6 @@
-//! Counts, every few seconds, what the coordinators of this broker hold: groups, members,
-//! transactions that are open. For the metrics. What is decided and not committed yet counts: this
-//! is a measurement and not an answer.
+//! Samples the number of groups, members and open transactions every few seconds, for the metrics.
+//! The counts include uncommitted state, which is acceptable because they are not responses to
+//! clients.
 
 use std::{
     collections::BTreeMap,

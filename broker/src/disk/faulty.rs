@@ -1,6 +1,6 @@
-//! The real disk with faults that a test can switch on for files whose path contains a text: their
-//! syncs wait or fail, or their directory cannot be listed yet. Storage's simulated disk covers
-//! data loss and lack of space.
+//! The real disk with fault injection for files whose path contains a given string: fsyncs block or
+//! fail, or the directory cannot be listed yet. Storage's simulated disk covers data loss and lack
+//! of space.
 
 use std::{
     io,

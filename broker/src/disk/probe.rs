@@ -1,4 +1,5 @@
-//! Logs at the start what the data directory's file system supports, and what its absence costs.
+//! Logs at startup which features the data directory's file system supports, and the cost of each
+//! missing one.
 
 use std::{io, path::Path};
 

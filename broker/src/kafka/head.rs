@@ -1,4 +1,5 @@
-//! What the header of a request tells before the rest is read: whether a quota applies, and whether the response may be large.
+//! Inspects a request's header before the body is read, to find out whether a quota applies and
+//! whether the response may be large.
 
 use tidemark_protocol::kafka::messages::ApiKey;
 

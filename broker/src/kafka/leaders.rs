@@ -1,4 +1,4 @@
-//! The new leader beside an error that says "not me", so that a client needs not ask for it
+//! Adds the current leader to "not leader" errors, which saves the client a metadata request
 //! (KIP-951).
 
 use std::collections::BTreeSet;

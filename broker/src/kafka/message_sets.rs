@@ -1,4 +1,4 @@
-//! Produce and Fetch for clients from before Kafka 0.11, which know message sets and no record
+//! Produce and Fetch for clients older than Kafka 0.11, which use message sets instead of record
 //! batches.
 
 mod convert;

@@ -1,5 +1,5 @@
-//! Metadata: brokers, topics and leaders. Creates a topic that a producer asks for, if the broker's
-//! settings allow it.
+//! Metadata: brokers, topics and leaders. Auto-creates a requested topic if the broker's settings
+//! allow it.
 
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TopicId, is_internal_topic,

@@ -1,5 +1,5 @@
-//! Requests that make no sense: most clients show their user a code and no reason, so the log has
-//! it, with the client's name.
+//! Logs invalid requests with the reason and the client's name, because most clients show their
+//! users only an error code.
 
 use std::fmt::Display;
 

@@ -1,6 +1,6 @@
-//! Measures the lag of the groups coordinated here every few seconds, for the metrics and for the
-//! rate at which a group catches up. It includes commits that are not replicated yet: this is a
-//! measurement, not an answer to a client.
+//! Samples the lag of locally coordinated groups every few seconds, for the metrics and for a
+//! group's catch-up rate. It includes offset commits that are not replicated yet, which is
+//! acceptable for a measurement.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,8 @@
-//! Carries out what a login leads to: compares passwords beside the connections, counts logins, and holds refusals back.
+//! Completes authentication attempts: verifies passwords off the connection tasks, counts attempts,
+//! and delays failures.
 //!
-//! The more logins an address has had refused, the longer its next refusal takes. A right password is never held back, so
-//! that no client can lock a user out.
+//! The delay grows with the number of failures from the client's address. A correct password is
+//! never delayed, so no client can lock a user out.
 
 use std::{
     collections::HashSet,

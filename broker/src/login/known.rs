@@ -1,5 +1,5 @@
-//! What a login is checked against. A user that does not exist looks like one that does, so that a client cannot find out
-//! which there are.
+//! The credentials against which clients are authenticated. An unknown user is indistinguishable
+//! from an existing one, which prevents user enumeration.
 
 use std::ops::Bound;
 

@@ -1,4 +1,5 @@
-//! Refused logins: what the log says of them, and how long the next one of an address takes.
+//! Failed authentication attempts: their log summary, and the delay for each address's next
+//! failure.
 
 use std::{
     borrow::Cow,

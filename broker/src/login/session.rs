@@ -1,4 +1,5 @@
-//! The logins of one connection: as often as the client likes, and always as the same user.
+//! The authentication state of one connection. A client may reauthenticate any number of times, but
+//! only as the same user.
 
 use std::{future::ready, net::IpAddr, sync::Arc};
 

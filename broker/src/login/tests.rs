@@ -1,4 +1,4 @@
-//! Logins, message by message.
+//! Message-level tests of authentication.
 
 use proptest::prelude::*;
 use tidemark_controller::access::User;

@@ -1,7 +1,7 @@
-//! A share of the memory budget: counts leased bytes, and queues those who wait for more.
+//! One pool of the memory budget: counts leased bytes, and queues claims that must wait.
 //!
-//! `tokio::sync::Semaphore` cannot serve here: memory that is already allocated must be counted beyond the limit, a claim may
-//! exceed the whole pool, and not every queue is FIFO.
+//! `tokio::sync::Semaphore` does not fit: memory that is already allocated must be counted beyond
+//! the limit, a claim may exceed the whole pool, and not every queue is FIFO.
 
 use std::{
     collections::BTreeMap,

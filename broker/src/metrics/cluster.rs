@@ -1,4 +1,4 @@
-//! Replication and quorum: bytes between brokers, changes of leaders and in-sync sets, elections.
+//! Replication and quorum metrics: inter-broker traffic, leader and ISR changes, and elections.
 
 use std::{
     fmt,

@@ -1,4 +1,4 @@
-//! The disk: group commits, reads, deletions, damage, recovery.
+//! Disk metrics: group commits, reads, deletions, corruption and recovery.
 
 use std::{
     fmt,

@@ -1,4 +1,4 @@
-//! Logins by mechanism, and how they ended.
+//! Authentication attempts by mechanism and outcome.
 
 use std::{fmt, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Transactions by outcome, and batches that were sent twice.
+//! Transactions by outcome, and duplicate batches.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! `act_for`: a holder of the cluster's certificate trades its rights for those of a user.
+//! `act_for`: a holder of the cluster's certificate impersonates a user, and has only that user's
+//! permissions from then on.
 
 use std::net::IpAddr;
 

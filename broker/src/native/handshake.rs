@@ -1,4 +1,4 @@
-//! The first bytes of a connection: which protocol, and which version.
+//! The connection handshake, which determines the protocol and its version.
 
 use std::io;
 

@@ -1,4 +1,5 @@
-//! What the prefix of a frame tells before the rest is read: whether a quota applies, and whether the response may be large.
+//! Inspects a frame's prefix before the rest is read, to find out whether a quota applies and
+//! whether the response may be large.
 
 use tidemark_protocol::{
     frame::{FRAME_PREFIX_BYTES, FrameKind},

@@ -1,4 +1,4 @@
-//! `authenticate`: a client logs in with two messages, each in a request.
+//! `authenticate`: a two-message authentication exchange, with one request per message.
 
 use std::time::Instant;
 

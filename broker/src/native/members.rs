@@ -1,7 +1,8 @@
-//! Requests that only the nodes of a cluster send each other.
+//! Restricts internode requests to the nodes of the cluster.
 //!
-//! With them one could write metadata, or read all of it. Once a cluster enforces its rules, a node shows who it is by its
-//! certificate. Before that it only says so, which keeps out clients that send such a request by mistake.
+//! These requests can write metadata or read all of it. Once the cluster enforces ACLs, a node
+//! authenticates with its certificate. Until then its claim is trusted, which only keeps out
+//! clients that send such a request by mistake.
 
 use std::time::Instant;
 

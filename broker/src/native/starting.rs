@@ -1,6 +1,7 @@
-//! What clients may ask of a node that is starting.
+//! The requests that a node serves while it is starting.
 //!
-//! Without the cluster's metadata a node would enforce no ACLs, and would report that topics, groups and users do not exist.
+//! Without the cluster's metadata a node would enforce no ACLs, and would report that topics,
+//! groups and users do not exist.
 
 use std::time::Instant;
 

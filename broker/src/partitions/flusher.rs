@@ -1,10 +1,11 @@
-//! Syncs the segments of all partitions, away from the shards.
+//! Fsyncs the segments of all partitions, off the shards' threads.
 //!
-//! Small flushes go through the [`Committer`] instead. What comes here is large flushes, flushes
-//! that must also sync a directory or the leader epochs, and the periodic syncs that free the journal.
+//! Small flushes go through the [`Committer`] instead. This module handles large flushes, flushes
+//! that must also sync a directory or the leader epochs, and the periodic syncs that free the
+//! journal.
 //!
-//! A partition has at most one flush in progress; the next one covers what is appended meanwhile.
-//! Nothing here retries: the shard decides what a failed flush means.
+//! A partition has at most one flush in progress; the next one covers whatever is appended
+//! meanwhile. Nothing is retried here: the shard handles a failed flush.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,4 @@
-//! A port for tests of shards: it keeps what replicas have for other nodes until the test takes it.
+//! A port for shard tests: it buffers the replicas' outgoing messages until the test takes them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,4 +1,4 @@
-//! The register of this broker's partitions, and of logs that are not open.
+//! The registry of this broker's partitions, and of logs that are not open.
 
 use std::{
     collections::BTreeMap,

@@ -1,8 +1,8 @@
-//! Whether the broker is ready to serve, what is wrong with it, and the addresses it listens on.
+//! The broker's readiness, its current problems, and the addresses it listens on.
 //!
-//! Parts of the broker raise and clear named reasons; `/health/ready`, the metrics,
-//! `DescribeBroker` and the banner read them. Liveness is not tracked here: a process that answers
-//! `/health/live` is alive.
+//! Components raise and clear named reasons; `/health/ready`, the metrics, `DescribeBroker` and the
+//! banner read them. Liveness is not tracked here: a process that responds to `/health/live` is
+//! alive.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 

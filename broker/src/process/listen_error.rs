@@ -1,4 +1,4 @@
-//! Why a port could not be opened, with a hint what to do next.
+//! Explains why a port could not be opened, and suggests a fix.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Log lines on standard error: text for people, JSON for collectors. Standard output has none.
+//! Logging to standard error, as text or JSON. Nothing is logged to standard output.
 
 use std::io::{self, IsTerminal};
 

@@ -1,4 +1,5 @@
-//! The port through which the simulator runs the broker's tasks: all that they do differently there.
+//! The interface through which the simulator runs the broker's tasks. It covers everything that
+//! they do differently in a simulation.
 //!
 //! A real broker has no sandbox. Its tasks run on tokio's threads and connect over TCP.
 #![cfg_attr(

@@ -1,4 +1,4 @@
-//! Connects the parts of a broker. Each does its own work.
+//! Wires the broker's components together.
 
 use std::sync::{Arc, atomic::AtomicU64};
 

@@ -1,12 +1,11 @@
-//! The first start of a node: finds out which cluster it belongs to, and who its controllers are.
+//! A node's first start: determines its cluster and its controllers.
 //!
-//! A node without other controllers starts a cluster of its own. Every other node asks the
-//! configured controllers. If a cluster exists, this node joins it. If none does, it starts one
-//! with exactly those controllers, once all of them have answered and name the same list. A
-//! controller whose disk was wiped therefore finds the cluster that exists without it, and starts
-//! no second one.
+//! A node without other controllers creates its own cluster. Any other node queries the configured
+//! controllers, and joins their cluster if one exists. Otherwise it creates one with exactly those
+//! controllers, once all of them have responded with the same list. A controller whose disk was
+//! wiped therefore finds the existing cluster instead of creating a second one.
 //!
-//! Meanwhile the node answers the same question of other nodes, and serves nothing else.
+//! Meanwhile the node responds to the same query from other nodes, and serves nothing else.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
 

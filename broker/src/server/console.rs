@@ -1,4 +1,5 @@
-//! The console of this broker: what it may do, which broker it asks, and the counters of its curves.
+//! Sets up the embedded console: its permissions, the broker that it connects to, and the counters
+//! for its charts.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! The first bytes of a connection: whether it is secure, which protocol it speaks, and who is at the other end.
+//! The start of a connection: detects TLS and the protocol, and identifies the peer.
 
 use std::{net::SocketAddr, time::Duration};
 

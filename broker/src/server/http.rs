@@ -1,6 +1,6 @@
-//! The HTTP port: metrics and health for monitoring, and the console for people. [`Gate`] says who may use it.
+//! The HTTP port: metrics, health checks and the console. [`Gate`] controls access.
 //!
-//! It listens before the logs are recovered, so that a broker with a long recovery can report it.
+//! It listens before the logs are recovered, so that a broker can report a long recovery.
 
 mod entrance;
 mod gate;

@@ -1,5 +1,5 @@
-//! Stops a broker: hands over what it leads, ends its tasks, flushes and closes its logs, and marks the directory as cleanly
-//! closed.
+//! Graceful shutdown: hands over leadership, stops the tasks, flushes and closes the logs, and
+//! marks the directory as cleanly closed.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A whole broker on a real socket, spoken to in frames.
+//! Frame-level tests of a whole broker on a real socket.
 
 mod access;
 mod buffers;

@@ -1,4 +1,4 @@
-//! Users, and the rules about what they may do: changes and shows them.
+//! Changes and describes users and ACLs.
 
 use tidemark_controller::{AccessChange, Answer, Command, access::canonical_principal};
 use tidemark_protocol::{

@@ -1,5 +1,5 @@
-//! Requests of members, administrators and standalone consumers to a group. Each function finds the
-//! coordinator on this broker, asks it, and adds messages to its error codes.
+//! Group requests from members, administrators and standalone consumers. Each function finds the
+//! coordinator on this broker, calls it, and adds messages to its error codes.
 
 pub(crate) mod administer;
 pub(crate) mod classic;

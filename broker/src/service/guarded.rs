@@ -1,7 +1,7 @@
-//! The broker as one caller may use it.
+//! The broker, restricted to one caller's permissions.
 //!
-//! Request handlers get it in place of the broker. It finds a partition only together with what is to be done to it, so
-//! that no handler forgets to ask for the right.
+//! Request handlers receive it in place of the broker. Looking up a partition requires the intended
+//! operation, so that no handler can forget the authorization check.
 
 use std::{
     future::pending,

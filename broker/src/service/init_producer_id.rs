@@ -1,4 +1,4 @@
-//! Gives an idempotent producer its identity.
+//! Assigns a producer id to an idempotent producer.
 
 use tidemark_protocol::{
     ErrorCode, Failure,

@@ -1,4 +1,4 @@
-//! Which timestamps a topic accepts from producers, or that the broker sets them.
+//! Validates producers' timestamps against a topic's settings, or applies log append time.
 
 use std::fmt;
 

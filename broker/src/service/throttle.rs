@@ -1,7 +1,8 @@
-//! Holds produce and fetch requests to their quotas, however many connections share one.
+//! Enforces quotas on produce and fetch requests, across all connections that share a quota.
 //!
-//! A produce request waits for its turn before its body is read, so it holds no memory meanwhile. A fetch is read first,
-//! because its size is not known before; its response then waits for its turn, or has no records if that is too far away.
+//! A produce request is throttled before its body is read, so it holds no memory while it waits. A
+//! fetch is read first, because its size is not known in advance. Its response is then delayed, or
+//! sent without records if the delay would be too long.
 
 use std::time::Duration;
 

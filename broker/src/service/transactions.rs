@@ -1,5 +1,5 @@
-//! Requests of producers, partition leaders and operators about transactions. Each function finds
-//! the coordinator, asks it, and adds messages to its error codes.
+//! Transaction requests from producers, partition leaders and operators. Each function finds the
+//! coordinator, calls it, and adds messages to its error codes.
 
 pub(crate) mod inspect;
 pub(crate) mod join;

@@ -1,4 +1,4 @@
-//! Connections of a simulated broker: streams of bytes, which the shipped code reads and writes.
+//! A simulated broker's connections: byte streams that the production code reads and writes.
 
 use std::{
     io,

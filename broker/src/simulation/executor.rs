@@ -1,6 +1,6 @@
-//! Runs the tasks of a simulated broker on the caller's thread, in an order that the seed decides.
+//! Runs a simulated broker's tasks on the caller's thread, in an order determined by the seed.
 //!
-//! The order in which tasks were woken does not count: tokio's channels wake in random order.
+//! The wake-up order is ignored, because tokio's channels wake tasks in random order.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

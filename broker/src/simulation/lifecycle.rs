@@ -1,4 +1,4 @@
-//! Gives the shipped [`Server`] a simulated environment.
+//! Gives the production [`Server`] a simulated environment.
 
 use std::{
     collections::BTreeMap,

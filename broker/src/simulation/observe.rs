@@ -1,5 +1,5 @@
-//! Looks at a simulated broker from outside, for the oracles: its state, what has changed of its
-//! replicas, and what their logs hold.
+//! Exposes a simulated broker to the oracles: its state, the changes to its replicas, and the
+//! contents of their logs.
 
 use std::sync::{Arc, MutexGuard};
 

@@ -1,5 +1,5 @@
-//! Compares coordinators with their logs (S22). Beside each coordinator runs a shadow that has seen
-//! nothing but the log. Whenever the log has all that was decided, both must have the same state.
+//! Compares coordinators with their logs (S22). Each coordinator has a shadow that only replays the
+//! log. Whenever all decisions are in the log, both must have the same state.
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! What certificates say: the name of a client that has logged in with one, and until when one is valid.
+//! Extracts the client's name and the expiry time from a certificate.
 
 use std::{sync::Arc, time::Duration};
 

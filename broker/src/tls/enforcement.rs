@@ -1,8 +1,8 @@
-//! Whether nodes talk to each other by TLS alone.
+//! Whether internode connections require TLS.
 //!
-//! It follows the cluster's metadata: while a running cluster gets its certificates node by node, those without are
-//! served all the same. A file in the data directory remembers the answer, because a node that has just started has no
-//! metadata yet, and must not be led into a false cluster.
+//! This follows the cluster's metadata: while certificates are rolled out to a running cluster,
+//! nodes without one are still served. A file in the data directory persists the state, because a
+//! node that has just started has no metadata yet, and must not be lured into a rogue cluster.
 
 use std::{
     fs::{self, File},

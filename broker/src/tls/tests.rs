@@ -1,4 +1,4 @@
-//! Nodes that connect to each other with what their directory has.
+//! Tests of connections between nodes, depending on the certificates in their directories.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A `tidemarkd` of a test's own: started, watched, asked over HTTP, stopped.
+//! A `tidemarkd` process for one test, with helpers to start, watch, query over HTTP and stop it.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},

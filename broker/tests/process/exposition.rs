@@ -1,4 +1,4 @@
-//! What `/metrics` shows of a running broker is what the documents list: no family more, none less.
+//! A running broker's `/metrics` has exactly the metric families that the documentation lists.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! `tidemarkd` as a process: what it prints, how it exits, what it says when it cannot start, what it exposes.
+//! Tests of `tidemarkd` as a process: its output, exit codes, startup errors and metrics.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,7 +1,8 @@
-//! Opens logs and hands them to their shards, tells shards of new roles, and deletes what is gone.
+//! Opens logs and hands them to their shards, notifies shards of role changes, and deletes the logs
+//! of removed partitions.
 //!
-//! Disk work runs on blocking threads, several logs at a time; in the simulator it runs at once. A
-//! log that cannot be opened is reported and tried again; it holds up no other.
+//! Disk work runs on blocking threads, several logs at a time; in the simulator it runs inline. A
+//! log that fails to open is reported and retried without delaying the others.
 
 use std::sync::Arc;
 

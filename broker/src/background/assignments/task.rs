@@ -1,4 +1,4 @@
-//! The task that follows the metadata with the logs of this broker.
+//! The task that applies metadata changes to this broker's logs.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! What is followed; and the same start with metadata that is older than the logs as on a simulated
-//! broker, on threads.
+//! Tests of which images are applied, and of a start with metadata older than the logs. The latter
+//! repeats a simulator test on real threads.
 
 use std::{path::Path, sync::Arc, time::Duration};
 

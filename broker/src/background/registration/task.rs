@@ -1,7 +1,7 @@
 //! The task that keeps this broker registered.
 //!
-//! Heartbeats go over a connection of their own to the active controller: when this process ends
-//! the connection closes, and the controller need not wait to notice.
+//! Heartbeats use a dedicated connection to the active controller. It closes when this process
+//! exits, so the controller notices without waiting for a timeout.
 
 use std::{sync::Arc, time::Duration};
 

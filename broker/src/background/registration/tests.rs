@@ -1,4 +1,4 @@
-//! When the controller is asked what.
+//! Tests of when registrations and heartbeats are sent.
 
 use tidemark_controller::IncarnationId;
 use tidemark_protocol::DirectoryId;

@@ -1,10 +1,10 @@
-//! Keeps a controller that is blocked on its disk from losing its leadership.
+//! Keeps a controller that is blocked on its disk from losing leadership.
 //!
-//! The controller's thread flushes before it sends, and a disk that is busy with records can take a
-//! second for that. Its peers would take the silence for a failure and elect another controller,
-//! whose disk may be no faster. So a task repeats the last quorum messages that keep the peers
-//! calm; for them these are duplicates. If the disk takes much longer, this stops, too, and the
-//! peers elect.
+//! The controller thread fsyncs before it sends, which can take a second on a disk that is busy
+//! with records. Its peers would treat the silence as a failure and elect another controller, whose
+//! disk may be no faster. A task therefore resends the last quorum messages that hold off an
+//! election, and the peers see them as duplicates. If the disk stalls much longer, the task stops
+//! too, and the peers hold an election.
 
 use std::{
     collections::BTreeMap,

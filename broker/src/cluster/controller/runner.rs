@@ -1,5 +1,5 @@
-//! The thread of the controller: drives the state machine and the quorum, and carries out their
-//! effects. The simulator takes the same turns without a thread.
+//! The controller thread: drives the state machine and the quorum, and executes their effects. The
+//! simulator runs the same steps without a thread.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,4 @@
-//! One coordinator over a partition whose watermark and leadership the test moves.
+//! Tests of one coordinator on a partition whose high watermark and leadership the test controls.
 
 use std::{path::Path, sync::Arc, time::Duration};
 

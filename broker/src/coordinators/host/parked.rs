@@ -1,7 +1,7 @@
 //! Requests that wait until their coordinator has loaded its log, or has learned of a new topic.
 //!
-//! They wait in the order of their arrival and are handled once. So a commit cannot overwrite a later
-//! one, whichever connection that came on.
+//! They are queued in arrival order and handled once, so a commit cannot overwrite a later one,
+//! even from another connection.
 
 use tidemark_coordinator::Now;
 use tidemark_protocol::{ErrorCode, Failure, PartitionIndex};

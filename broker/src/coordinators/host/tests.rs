@@ -1,4 +1,4 @@
-//! What requests get while a coordinator begins, fails and ends.
+//! Tests of how requests are handled while a coordinator starts, fails and stops.
 
 mod bench;
 mod driver;

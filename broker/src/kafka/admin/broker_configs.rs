@@ -1,6 +1,6 @@
-//! Settings of brokers as Kafka's clients see them: those of the configuration, and Kafka's names
-//! for what is in force. They are read when the broker starts; only the throttle of moving replicas
-//! can be changed while it runs.
+//! Broker configs for Kafka clients: Tidemark's own settings, and the effective values under
+//! Kafka's names. They are read at startup; only the reassignment throttle can be changed at run
+//! time.
 
 use std::time::Duration;
 

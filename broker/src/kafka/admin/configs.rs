@@ -1,5 +1,5 @@
-//! Settings of topics, brokers, loggers, groups and client metrics: what each kind of resource has,
-//! and which of it can be changed.
+//! Config APIs for topics, brokers, loggers, groups and client metrics: the settings of each
+//! resource type, and which of them can be altered.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! `CreateTopics`, with the replicas that a request may place.
+//! `CreateTopics`, including explicit replica assignments.
 
 use std::collections::BTreeSet;
 

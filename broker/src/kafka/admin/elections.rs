@@ -1,4 +1,4 @@
-//! `ElectLeaders`: the preferred replica or, for partitions without a leader, any that is alive.
+//! `ElectLeaders`: elects the preferred replica or, for leaderless partitions, any live replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The features of the cluster. Tools read the version of Kafka from them.
+//! The cluster's features, from which tools infer the Kafka version.
 
 use tidemark_protocol::{
     kafka::{

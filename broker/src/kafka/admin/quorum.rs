@@ -1,4 +1,4 @@
-//! The quorum of controllers, as Kafka's tools know it: the replicas of one partition.
+//! Presents the controller quorum as Kafka's tools expect it: as the replicas of one partition.
 
 use tidemark_protocol::{
     kafka::{

@@ -1,4 +1,4 @@
-//! Quotas of clients: shows and changes them. [`crate::quotas`] keeps them.
+//! Describes and alters client quotas. [`crate::quotas`] enforces them.
 
 use std::collections::BTreeMap;
 

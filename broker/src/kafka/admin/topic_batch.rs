@@ -1,5 +1,5 @@
-//! Requests that change many topics. Each topic is a command of its own for the controller, which
-//! commits those that arrive together with one fsync.
+//! Requests that change many topics. Each topic becomes a separate controller command, and the
+//! controller commits those that arrive together with one fsync.
 
 use futures_util::future::join_all;
 use tokio::time::Instant;

@@ -1,5 +1,5 @@
-//! Topics' settings as Kafka's clients see them: all of Kafka's names, with the words that the
-//! topic's owner has given. The names are in [`tidemark_controller::settings`].
+//! Topic configs for Kafka clients: all of Kafka's names, with the values as the topic's owner gave
+//! them. The names are in [`tidemark_controller::settings`].
 
 use tidemark_controller::{
     Topic,

@@ -1,7 +1,8 @@
-//! Commits of negative offsets in a cluster that may have nodes of an earlier release.
+//! Commits of negative offsets in a cluster that may include nodes of an earlier release.
 //!
-//! The admin client of `KafkaJS` resets a group by committing -2 for the log start or -1 for the log end,
-//! and later replaces these by real offsets. Earlier releases would take the stored form for a huge offset.
+//! The `KafkaJS` admin client resets a group by committing -2 for the log start or -1 for the log
+//! end, and later replaces these with real offsets. Earlier releases would misread the stored form
+//! as a huge offset.
 
 use tidemark_controller::{Feature, FeatureLevel};
 use tidemark_coordinator::groups::{NO_OFFSET, signed_offset};

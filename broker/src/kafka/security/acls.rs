@@ -1,4 +1,4 @@
-//! Access control lists: the cluster's rules, as Kafka's tools show and change them.
+//! The ACL APIs, through which Kafka's tools describe and change the cluster's ACLs.
 
 use std::collections::BTreeMap;
 

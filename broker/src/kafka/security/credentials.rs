@@ -1,6 +1,8 @@
-//! `DescribeUserScramCredentials` and `AlterUserScramCredentials`: the passwords of users, as Kafka's tools manage them.
+//! `DescribeUserScramCredentials` and `AlterUserScramCredentials`, through which Kafka's tools
+//! manage passwords.
 //!
-//! A cluster that asks for no logins takes no passwords from them: they would only seem to protect something.
+//! A cluster that does not require authentication rejects passwords from these tools, because they
+//! would give a false sense of security.
 
 use std::collections::BTreeMap;
 

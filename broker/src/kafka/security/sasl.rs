@@ -1,7 +1,9 @@
-//! Logins: `SaslHandshake` chooses a mechanism, and `SaslAuthenticate` carries its messages.
+//! SASL authentication: `SaslHandshake` selects a mechanism, and `SaslAuthenticate` carries its
+//! messages.
 //!
-//! After version 0 of `SaslHandshake`, a client sends those messages bare: not as requests, but each behind its length. So
-//! does kafka-python up to 2.0. A refusal then is a closed connection.
+//! After version 0 of `SaslHandshake`, a client sends those messages as raw length-prefixed frames
+//! instead of requests, as kafka-python does up to 2.0. A failure is then reported by closing the
+//! connection.
 
 use std::future::ready;
 

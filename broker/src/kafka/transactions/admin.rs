@@ -1,5 +1,6 @@
-//! Transactions for administrators: list and describe them, describe the producers of a partition,
-//! and end what hangs there. `kafka-transactions` needs all of it, Flink's pooled ids some.
+//! Transaction admin APIs: list and describe transactions, describe a partition's producers, and
+//! abort hanging transactions. `kafka-transactions` needs all of them, and Flink's pooled ids need
+//! some.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
-//! Keeps an issuer's keys current from its `keys_url`.
+//! Refreshes an issuer's keys from its `keys_url`.
 //!
-//! One task per issuer fetches. Logins only ask it to, so no number of tokens causes more than one request per
-//! [`Timing::pause`]. After a failed fetch the previous keys stay in use.
+//! One task per issuer does the fetching. Authentication attempts only signal that task, so no
+//! number of tokens causes more than one request per [`Timing::pause`]. After a failed fetch the
+//! previous keys stay in use.
 
 use std::{sync::Arc, time::Duration};
 

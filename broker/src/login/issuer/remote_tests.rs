@@ -1,4 +1,4 @@
-//! Keys from a URL, against a server on a loopback address.
+//! Tests of key downloads against a loopback server.
 
 use serde_json::json;
 use tokio::{

@@ -1,4 +1,4 @@
-//! Which tokens count.
+//! Tests of token validation.
 
 use std::path::Path;
 

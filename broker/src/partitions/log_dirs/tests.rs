@@ -1,4 +1,4 @@
-//! A partition that leaves and comes back, stopped at every operation of the disk.
+//! Tests that remove and re-add a partition, interrupted at every disk operation.
 
 use std::{error::Error, path::Path};
 

@@ -1,5 +1,5 @@
-//! The end of a shard: answers pending requests, flushes all logs side by side, and reports what is
-//! durable. Deletes nothing and retries nothing.
+//! Shard shutdown: completes pending requests, flushes all logs concurrently, and reports what is
+//! durable. It deletes nothing and retries nothing.
 
 use tidemark_protocol::ErrorCode;
 use tidemark_replication::Event;

@@ -1,4 +1,4 @@
-//! Appends transaction markers, and answers when they are committed.
+//! Appends transaction markers, and responds once they are committed.
 
 use tidemark_coordinator::producer_state::{Marker, MarkerOrigin};
 use tidemark_protocol::{

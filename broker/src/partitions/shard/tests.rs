@@ -1,4 +1,5 @@
-//! Replication between two shards with real logs: what is in the machine's tests as effects, here as bytes.
+//! Replication between two shards with real logs. The state machine's tests check effects; these
+//! check the bytes.
 
 mod blocking;
 mod marker_removal;

@@ -1,9 +1,9 @@
 //! Holds transactional batches until the coordinator has added the partition to their transaction.
 //!
-//! The partition asks once for each producer. Later batches of the producer wait behind, and all
-//! are appended in the order of their sequences. Clients send several requests before the first is
-//! answered, and abort the transaction when a batch is refused as out of order although everything
-//! before it was written.
+//! The partition sends one verification per producer. The producer's later batches queue behind it,
+//! and all are appended in sequence order. This matters because clients pipeline requests, and
+//! abort the transaction if a batch is rejected as out of order although all earlier ones were
+//! written.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,4 +1,5 @@
-//! Accepts connections of the HTTP port, plain and with TLS, told apart by the first byte as on the data port.
+//! Accepts plaintext and TLS connections on the HTTP port. As on the data port, the first byte
+//! distinguishes them.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 

@@ -1,8 +1,8 @@
-//! Who may use the HTTP port where ACLs are enforced.
+//! Access control for the HTTP port when ACLs are enforced.
 //!
-//! - `/health` is open: the probes of an orchestrator have no password.
-//! - `/metrics` needs the ACL `describe cluster`, except for direct requests from localhost.
-//! - Everything else needs a login, and the console acts with that user's ACLs.
+//! - `/health` is open, because an orchestrator's probes have no credentials.
+//! - `/metrics` requires the ACL `describe cluster`, except for direct requests from localhost.
+//! - Everything else requires authentication, and the console acts with that user's ACLs.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},

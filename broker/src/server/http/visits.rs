@@ -1,7 +1,7 @@
-//! How many connections the HTTP port has, and how long one may be silent.
+//! The HTTP port's connection limit and idle timeout.
 //!
-//! When there are too many, the next one gets the place of the one that has been silent longest, so that a probe of the
-//! broker's health is answered however many others are open.
+//! At the limit, a new connection evicts the one that has been idle longest, so that health probes
+//! succeed no matter how many other connections are open.
 
 use std::{
     io::{self, IoSlice},

@@ -1,4 +1,4 @@
-//! Users and rules over the native protocol.
+//! Users and ACLs over the native protocol.
 
 use std::{fs, os::unix::fs::PermissionsExt};
 

@@ -1,4 +1,4 @@
-//! What requests keep of the memory into which their connection reads.
+//! How much of a connection's read buffer its requests retain.
 
 use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;

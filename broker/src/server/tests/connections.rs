@@ -1,4 +1,4 @@
-//! Whom a broker lets in when it has more connections than it wants.
+//! Which connections a broker admits at its connection limit.
 
 use std::{net::SocketAddr, time::Duration};
 

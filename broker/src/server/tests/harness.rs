@@ -1,4 +1,4 @@
-//! A broker in this process, and a client that speaks frames.
+//! An in-process broker, and a frame-level client.
 
 use std::{
     io,

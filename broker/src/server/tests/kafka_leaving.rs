@@ -1,4 +1,4 @@
-//! What Kafka's clients see of a broker that leaves its cluster.
+//! How a broker that leaves its cluster appears to Kafka clients.
 
 use std::time::Duration;
 

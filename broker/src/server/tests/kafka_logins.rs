@@ -1,4 +1,4 @@
-//! Kafka's clients log in, and are refused, message by message.
+//! Message-level tests of successful and failed authentication by Kafka clients.
 
 mod acls;
 mod without_tls;

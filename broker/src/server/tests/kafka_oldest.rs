@@ -1,4 +1,4 @@
-//! Clients that never ask for versions, spoken for byte by byte, as the oldest versions are described.
+//! Byte-level tests of the oldest protocol versions, for clients that never send `ApiVersions`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tidemark_protocol::{

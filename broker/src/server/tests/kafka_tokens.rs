@@ -1,4 +1,4 @@
-//! Kafka's clients log in with tokens, and again before those expire.
+//! Kafka clients authenticate with tokens, and reauthenticate before those expire.
 
 use std::{fs, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What Kafka's tools ask for, beside what its clients need.
+//! APIs that Kafka's tools need beyond those that its clients use.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What a start finds that no metadata speaks of.
+//! Startup with files and directories that the metadata does not know.
 
 use std::{fs, path::Path, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What nodes send each other, and what a broker does when others send it.
+//! Internode requests, and their rejection when the sender is not a node.
 
 use std::{fs, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! What a client of Kafka sends on one connection takes effect in that order, also when it waits for no answer.
+//! A Kafka client's requests on one connection take effect in order, even when they are pipelined.
 
 use std::time::Duration;
 

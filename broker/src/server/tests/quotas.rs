@@ -1,4 +1,4 @@
-//! Quotas, set by Kafka's tools and kept by pauses.
+//! Quotas that are set by Kafka's tools and enforced by throttling.
 
 use std::time::{Duration, Instant};
 

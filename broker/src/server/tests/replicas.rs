@@ -1,4 +1,4 @@
-//! Replicas that come to a partition with more than goes along with everything else.
+//! New replicas that have a large backlog to copy.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Clients without rights: each API of both protocols refuses them, and tells them nothing.
+//! Every API of both protocols rejects unauthorized clients without leaking information.
 
 use std::{fs, path::Path};
 

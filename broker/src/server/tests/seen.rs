@@ -1,4 +1,4 @@
-//! What a user with some rights gets to see of the rest: nothing.
+//! A user with limited ACLs learns nothing about other resources.
 
 use bytes::Bytes;
 use tidemark_protocol::{

@@ -1,4 +1,4 @@
-//! An orderly stop waits for what is owed, and for nothing else.
+//! A graceful shutdown waits for outstanding responses, and for nothing else.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Clients that have logged in, and what there is for them to see.
+//! Test helpers: authenticated clients, their ACLs, and resources for them to access.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Describes this broker: identity, build, state, settings in force.
+//! Describes this broker: identity, build, state and effective settings.
 
 use tidemark_protocol::{
     Failure,

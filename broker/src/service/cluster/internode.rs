@@ -1,4 +1,4 @@
-//! Requests between nodes: quorum messages, heartbeats, commands for the active controller,
+//! Internode requests: quorum messages, heartbeats, commands for the active controller, and
 //! committed metadata. `sender` is the highest feature level that the sending node supports.
 
 use std::sync::Arc;

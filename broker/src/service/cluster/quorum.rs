@@ -1,5 +1,5 @@
-//! The quorum of controllers: describes its members, adds one, removes one. Only the active
-//! controller can, and other nodes ask it.
+//! Describes, adds and removes members of the controller quorum. Only the active controller can do
+//! so; other nodes forward the request to it.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Reassigns partitions to other brokers, or cancels that. Answers when the moves have begun.
+//! Starts or cancels partition reassignments. Responds once the moves have begun.
 
 use tidemark_controller::{
     Answer, Command,

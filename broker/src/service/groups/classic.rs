@@ -1,10 +1,9 @@
-//! Members of classic groups, which assign partitions among themselves. Only Kafka's clients use
-//! them.
+//! Members of classic groups, which use client-side assignment. Only Kafka clients use them.
 //!
-//! Join and sync wait for the other members. The coordinator limits that wait by the members' own
-//! timeouts, so there is no other deadline here. Each function works in two stages: the first puts
-//! the request into the coordinator's mailbox, behind earlier ones of the same member, and returns
-//! a future that waits for the answer.
+//! Join and sync wait for the other members. The coordinator bounds that wait by the members' own
+//! timeouts, so there is no other deadline here. Each function has two stages: it first queues the
+//! request in the coordinator's mailbox, behind the same member's earlier requests, and then
+//! returns a future for the response.
 
 use tidemark_coordinator::groups::{
     ClassicHeartbeat, GroupRequest, GroupResponse, JoinGroup, JoinedGroup, LeaveGroup, SyncGroup,

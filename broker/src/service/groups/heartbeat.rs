@@ -1,5 +1,5 @@
-//! Heartbeats of members. An answer without news is held back, as long as the member allows, until
-//! there is some.
+//! Member heartbeats. A response without changes is delayed until there are some, for as long as
+//! the member allows.
 
 use std::{collections::BTreeSet, time::Duration};
 

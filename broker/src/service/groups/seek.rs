@@ -1,4 +1,4 @@
-//! Moves a group's offsets for an administrator, and undoes that.
+//! Resets a group's offsets for an administrator, and undoes a reset.
 
 use tidemark_coordinator::groups::{
     self, GroupRequest, GroupResponse, SeekOffsets, record, signed_offset,

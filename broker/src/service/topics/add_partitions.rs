@@ -1,4 +1,4 @@
-//! Adds partitions to a topic. Answers when they accept records.
+//! Adds partitions to a topic. Responds once they accept records.
 
 use tidemark_controller::{AddPartitions, Answer, Command};
 use tidemark_protocol::{

@@ -1,4 +1,4 @@
-//! Changes a topic's settings. Answers when the topic's logs use them.
+//! Changes a topic's settings. Responds once the topic's logs use them.
 
 use tidemark_controller::{AlterTopic, Answer, Command, settings};
 use tidemark_protocol::{

@@ -1,4 +1,4 @@
-//! Creates a topic. Answers when it accepts records.
+//! Creates a topic. Responds once it accepts records.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Deletes a topic. Answers when its files are gone.
+//! Deletes a topic. Responds once its files are gone.
 
 use tidemark_controller::{Answer, Command, DeleteTopic};
 use tidemark_protocol::{

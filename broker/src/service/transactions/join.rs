@@ -1,5 +1,5 @@
-//! Adds partitions to a transaction (KIP-890): their leaders ask before they append its first
-//! batch, and its coordinator answers.
+//! Adds partitions to a transaction (KIP-890). A partition's leader sends this request to the
+//! coordinator before it appends the transaction's first batch.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,5 +1,4 @@
-//! A host that is driven by hand, a partition on a simulated disk, and a clock that stands
-//! until the test moves it.
+//! A test fixture: a manually driven host, a partition on a simulated disk, and a manual clock.
 
 use std::{path::Path, sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Compaction removes transaction markers, and no replica, restart or reader misses one that it needs.
+//! Compaction removes transaction markers, but never one that a replica, a restart or a reader
+//! still needs.
 
 use std::{pin::pin, sync::mpsc};
 

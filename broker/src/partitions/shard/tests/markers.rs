@@ -1,4 +1,5 @@
-//! Transactions in one partition, across two shards: verified first, ended by markers, and read when they are decided.
+//! Transactions on one partition across two shards: verification, markers, and visibility once they
+//! are decided.
 
 use bytes::Bytes;
 use tidemark_coordinator::producer_state::{Guard, Marker, MarkerOrigin};

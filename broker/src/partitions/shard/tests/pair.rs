@@ -1,4 +1,5 @@
-//! Two shards with a replica of one partition each, on simulated disks, and what carries over between them.
+//! A test fixture: two shards on simulated disks, each with a replica of one partition, and the
+//! transport between them.
 
 use std::{
     ops::{Index, IndexMut},

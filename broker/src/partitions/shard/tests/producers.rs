@@ -1,4 +1,5 @@
-//! Idempotent producers across two shards: what a leader knows, its successor knows, and what is repeated is there once.
+//! Idempotent producers across two shards: producer state survives a leader change, and retries are
+//! deduplicated.
 
 use bytes::{Bytes, BytesMut};
 use tidemark_protocol::{

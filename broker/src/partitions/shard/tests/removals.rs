@@ -1,4 +1,5 @@
-//! A follower that was away while the mark of a removal came and went: it must not keep what was removed.
+//! A follower that was offline while a tombstone was written and compacted away must not keep the
+//! deleted records.
 
 use std::collections::BTreeMap;
 
