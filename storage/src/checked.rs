@@ -1,9 +1,9 @@
-//! Which bytes of an open segment may be served without verification, if they are in the page cache.
+//! Tracks which bytes of an open segment may be served from the page cache without verification.
 //!
-//! These are the bytes that this process wrote or verified recently. The kernel says whether a page
-//! is in memory now, but not whether it was evicted and read from disk again meanwhile. So a range
-//! is forgotten before this process may cause such a read, and it expires, because other processes
-//! cause them, too. See `docs/design/verified-reads.md`.
+//! These are the bytes that this process recently wrote or verified. The kernel reports whether a
+//! page is resident now, but not whether it was evicted and read back from disk in the meantime. A
+//! range is therefore dropped before this process may cause such a read. It also expires, because
+//! other processes cause such reads too. See `docs/design/verified-reads.md`.
 
 use std::{
     ops::Range,

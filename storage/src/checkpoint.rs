@@ -1,9 +1,8 @@
-//! What is known to be durable in a log. It is small enough to be written for ten thousand logs
-//! every second.
+//! A log's checkpoint, which records how much of it is known to be durable. It is small enough to
+//! be written for ten thousand logs every second.
 //!
-//! With a checkpoint, recovery reads only what follows the recovery point. A checkpoint also proves
-//! how much must be there: if the log has less, and no truncation was recorded since, it is
-//! corrupt.
+//! With a checkpoint, recovery reads only the data after the recovery point. A checkpoint is also a
+//! lower bound: a log that is shorter, without a truncation recorded since, is corrupt.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::Offset;

@@ -1,4 +1,4 @@
-//! The identity and the settings of a log. Plain values.
+//! A log's identity and settings, as plain values.
 
 use tidemark_protocol::{LeaderEpoch, Offset, TimestampMs, TopicPartition, limits};
 

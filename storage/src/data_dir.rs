@@ -7,13 +7,13 @@
 //! checkpoint    one entry for each log
 //! clean         marks a clean shutdown; deleted at the next start, before anything is loaded
 //! controller    the node has been a controller with this directory, so `metadata/` must exist
-//! enforced      nodes talk by TLS alone; the broker keeps it
+//! enforced      internode connections require TLS; maintained by the broker
 //! journal-state, journal/   the write-ahead journal, while a process runs or after it has crashed
 //! metadata/     the controller's log
 //! topics/<topic name>/<partition>/
 //! ```
 //!
-//! A directory that is locked, has a newer format, or belongs to another node is refused and left
+//! A directory that is locked, has a newer format, or belongs to another node is rejected and left
 //! unchanged. This module opens no logs.
 
 mod journaling;

@@ -1,6 +1,7 @@
-//! Creates the directories of logs, and syncs those above them only when they have a new name.
+//! Creates log directories, and fsyncs their ancestors only when those have a new entry.
 //!
-//! All partitions of a topic have the same directories above them. Without this each would sync all three at its first flush.
+//! All partitions of a topic share their three ancestor directories. Without this, each partition
+//! would fsync all three on its first flush.
 
 use std::{
     collections::BTreeMap,

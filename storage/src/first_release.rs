@@ -1,4 +1,4 @@
-//! Functions under the names that the first release gave them. Programs of that time call them.
+//! Aliases for function names of the first release, kept for source compatibility.
 
 #[cfg(feature = "simulation")]
 use crate::disk::{FaultCounts, SimDisk};

@@ -1,9 +1,9 @@
-//! A summary of a log's contents: opaque bytes that another crate made from the batches up to an
+//! A summary of a log's contents: opaque bytes that another crate derived from the batches up to an
 //! offset.
 //!
-//! It saves reading all batches again after a restart or a truncation. A summary is only a cache:
-//! one that may describe batches that are not in the log any more is ignored. It is stored in the
-//! log's directory, or, if it is small, in the [`crate::Checkpoint`].
+//! It avoids rereading all batches after a restart or a truncation. A summary is only a cache, and
+//! is ignored if it may describe batches that are no longer in the log. It is stored in the log's
+//! directory or, if it is small, in the [`crate::Checkpoint`].
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::Offset;

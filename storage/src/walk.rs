@@ -1,7 +1,7 @@
 //! Iterates over the batches of a segment file.
 //!
-//! It checks only that batches lie within the file. A caller that reads bytes which may be damaged
-//! must check them itself.
+//! It checks only that batches lie within the file. A caller that reads possibly corrupt bytes must
+//! verify them itself.
 
 use std::sync::Arc;
 

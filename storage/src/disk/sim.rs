@@ -1,16 +1,16 @@
-//! A disk in memory that fails on command, and in the same way for the same seed.
+//! An in-memory disk with deterministic, seeded fault injection.
 //!
-//! It keeps two images: what the process sees, and what would survive a power loss. A page reaches
-//! the second image when it is synced, a name when its directory is synced. [`SimDisk::power_loss`]
-//! decides for each unsynced page and name by itself whether it is kept or lost; a page may also
-//! become a mixture, sector by sector. Every operation that changes something is counted, so that a
-//! test can stop a workload at each of them in turn ([`SimDisk::stop_at`]).
+//! It keeps two images: the state that the process sees, and the state that would survive a power
+//! loss. A page reaches the second image when it is synced, a name when its directory is synced.
+//! [`SimDisk::power_loss`] keeps or loses each unsynced page and name independently, and may also
+//! tear a page sector by sector. Every mutating operation is counted, so that a test can stop a
+//! workload at each of them in turn ([`SimDisk::stop_at`]).
 //!
-//! It makes one assumption, on which every log relies that appends to a page that it has synced
-//! before: a torn sector may have any bytes where the old and the new content differ, but the bytes
-//! that are equal in both are not damaged ("powersafe overwrite").
+//! It makes one assumption, which every log that appends to an already synced page relies on: a
+//! torn sector may hold arbitrary bytes where the old and new contents differ, but bytes that are
+//! equal in both stay intact ("powersafe overwrite").
 //!
-//! No operation is slow. Files are dated by [`SimDisk::set_time`].
+//! Operations have no latency. File timestamps come from [`SimDisk::set_time`].
 
 mod file;
 mod image;

@@ -1,9 +1,8 @@
-//! `quarantine`: offsets whose bytes are damaged on disk.
+//! The `quarantine` file: offsets whose bytes are corrupt on disk.
 //!
-//! The list makes sure that these offsets are refused, and shows them to operators. Damage that is
-//! missing from the list is found again by the next read. But offsets on the list are always
-//! refused, so they must be removed from the file before other batches are written at the same
-//! offsets.
+//! Reads of these offsets are rejected, and operators can see them. Corruption that is missing from
+//! the list is found again by the next read. Listed offsets are always rejected, however, so they
+//! must be removed from the file before other batches are written at the same offsets.
 
 use std::{
     ops::Range,

@@ -1,13 +1,13 @@
-//! Opening a log: the part that the checkpoint covers is taken over unread, and the rest is
+//! Log recovery: the part that the checkpoint covers is trusted without being read, and the rest is
 //! scanned.
 //!
-//! A scan checks each batch (valid header, CRC, the expected offset, an epoch that does not go
-//! back) and stops at the first that fails. What happens to the bytes after that point depends on
-//! whether they are known to have been durable:
-//! - If not, they are a torn tail, left by an interrupted write. They are overwritten with zeros,
-//!   so that no later recovery finds them.
-//! - If the checkpoint or the seal of an index proves that they were durable, they are corrupt.
-//!   They are reported, quarantined and left in place, and the log continues after them.
+//! A scan checks each batch (valid header, CRC, expected offset, non-decreasing epoch) and stops at
+//! the first failure. The bytes after that point are handled according to whether they are known to
+//! have been durable:
+//! - If not, they are a torn tail from an interrupted write. They are overwritten with zeros, so
+//!   that no later recovery finds them.
+//! - If the checkpoint or an index's seal proves that they were durable, they are corrupt. They are
+//!   reported, quarantined and left in place, and the log continues after them.
 //!
 //! Recovery may be interrupted at any point and run again.
 

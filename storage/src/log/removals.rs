@@ -1,14 +1,14 @@
-//! `removals`: up to which offset tombstones may be missing.
+//! The `removals` file: the offset up to which tombstones may be missing.
 //!
-//! Compaction drops a tombstone some time after the records that it removed. A replica that was
-//! away, and whose log ends before that tombstone, still has those records, and would never learn
-//! that they were removed. So the log stores the offset after the last tombstone that it dropped. A
-//! follower whose log ends before that offset has to start over (see
-//! `docs/design/forgotten-removals.md`). The offset is stored durably before the tombstones are
+//! Compaction drops a tombstone some time after the records that it deleted. A replica that was
+//! offline, and whose log ends before that tombstone, still has those records and would never learn
+//! of their deletion. The log therefore stores the offset after the last tombstone that it dropped,
+//! and a follower whose log ends before that offset must start over (see
+//! `docs/design/forgotten-removals.md`). The offset is made durable before the tombstones are
 //! dropped.
 //!
-//! The offset is above the log end only while the log is being copied from a leader that lacks
-//! these tombstones.
+//! The offset exceeds the log end only while the log is being copied from a leader that lacks these
+//! tombstones.
 
 use std::{path::Path, sync::atomic::Ordering};
 

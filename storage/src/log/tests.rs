@@ -1,5 +1,5 @@
-//! Tests of a whole log on the real disk. They cover what the model-based tests and the crash tests
-//! cannot see: files, damage to single bytes, and which files are open.
+//! Tests of a whole log on the real disk. They cover what the model-based and crash tests cannot
+//! observe: files, single-byte corruption, and which files are open.
 
 mod recovery;
 mod retention;

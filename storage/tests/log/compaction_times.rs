@@ -1,4 +1,4 @@
-//! When compaction may remove a record, and when it has to.
+//! When compaction may remove a record, and when it must.
 
 use std::path::Path;
 

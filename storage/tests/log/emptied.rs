@@ -1,4 +1,4 @@
-//! Reads for consumers of logs whose batches were emptied by compaction.
+//! Consumer reads of logs whose batches were emptied by compaction.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Pages leave the page cache while the log is open, and the disk returns other bytes for them. Each
-//! test brings them back in another way. No read may serve them.
+//! Pages are evicted while the log is open, and the disk returns different bytes for them. Each
+//! test loads them back in a different way. No read may serve them.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
-//! Damaged batches that were durable are reported, never served, and never taken for the end of the
-//! log. A full disk refuses changes until space is free.
+//! Corrupt batches that were durable are reported, never served, and never mistaken for the end of
+//! the log. A full disk rejects writes until space is freed.
 
 use std::path::{Path, PathBuf};
 

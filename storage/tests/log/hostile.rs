@@ -1,4 +1,4 @@
-//! Opening logs with invalid bytes: the corpus of the fuzz target, and random damage.
+//! Opening logs with invalid bytes: the fuzz corpus, and random corruption.
 
 #[expect(unreachable_pub, reason = "a library for the fuzz target")]
 #[path = "../../fuzz/entry.rs"]

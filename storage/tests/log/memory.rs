@@ -1,5 +1,5 @@
-//! Reads that need neither the disk nor a check: of what was written or verified, while it stays in
-//! memory.
+//! Hot reads: data that was written or verified needs neither the disk nor verification while it
+//! stays in memory.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Retention by time of records with a wrong date or none.
+//! Time-based retention of records with wrong or missing timestamps.
 
 use std::path::Path;
 

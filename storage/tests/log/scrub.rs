@@ -1,4 +1,4 @@
-//! A scrub finds what the disk has damaged, whatever memory has of it.
+//! A scrub finds corruption on disk, regardless of what the page cache holds.
 
 use std::{
     ops::Range,

@@ -1,4 +1,4 @@
-//! Truncation into a sealed or compacted segment. A replica with damaged records does this.
+//! Truncation into a sealed or compacted segment, as on a replica with corrupt records.
 
 use std::path::Path;
 

@@ -1,8 +1,9 @@
-//! Appends with one system call, shaped so that the page cache can keep the bytes in large pieces.
+//! Appends with one system call, padded so that the page cache can use large folios.
 //!
-//! Linux gives a write the largest aligned folios that it fills. A batch of 64 KiB that begins and ends anywhere so gets about
-//! six, and each is allocated, written back and freed by itself. If the write goes on with zeros to the next multiple of its
-//! length, it gets one, and the next batch begins in a folio that is there. See `docs/design/write-through-descriptor.md`.
+//! Linux gives a write the largest aligned folios that it fills. An unaligned 64 KiB batch
+//! therefore gets about six, each of which is allocated, written back and freed separately. If the
+//! write is padded with zeros to the next multiple of its length, it gets one, and the next batch
+//! starts in a folio that already exists. See `docs/design/write-through-descriptor.md`.
 
 use std::{
     fs::File,

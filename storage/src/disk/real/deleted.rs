@@ -1,8 +1,8 @@
 //! Deleted files that are still open.
 //!
-//! The file system frees the space of a deleted file when it is closed for the last time, and the thread that
-//! closes it waits: 0.16 s for 256 MiB on ext4 mounted with `discard`. So a thread that others wait for
-//! must not be the last. Large files are kept open here until another thread takes them.
+//! The file system frees a deleted file's space on the last close, which blocks the closing thread:
+//! 0.16 s for 256 MiB on ext4 mounted with `discard`. A thread that others wait for must therefore
+//! not be the last to close. Large files are kept open here until another thread takes them.
 
 use std::{
     fs::File,

@@ -1,4 +1,4 @@
-//! Finds out what the file system of a directory supports, by trying each system call on a file.
+//! Probes the features of a directory's file system by trying each system call on a file.
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -1,4 +1,4 @@
-//! Reading what is on the disk and not what the page cache has of it.
+//! Reads from the disk with direct I/O, bypassing the page cache.
 
 use std::{
     fs::File,

@@ -1,8 +1,8 @@
-//! Which neighbouring segments a pass of compaction merges into one.
+//! Selects the adjacent segments that a compaction pass merges.
 //!
-//! A topic with few changes closes small segments, and compaction makes old ones small. Each is two
-//! files, and a read of its own, however little is in it. So neighbours are merged as long as they
-//! fit into a segment together.
+//! A low-traffic topic rolls small segments, and compaction shrinks old ones. Each segment costs
+//! two files and a separate read, however small it is. Adjacent segments are therefore merged as
+//! long as they fit into one.
 
 use std::sync::Arc;
 

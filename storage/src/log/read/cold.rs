@@ -1,8 +1,8 @@
-//! Reading bytes that may be damaged or not in memory. Every served batch is verified.
+//! Cold reads: bytes that may be corrupt or not in memory. Every served batch is verified.
 //!
-//! The CRC of a batch does not cover its offset, length and leader epoch. The checksum chain
-//! between two index entries does. So a read continues to the next index entry after the batches
-//! that it serves, or to the end of the segment, where the chain is known as well.
+//! A batch's CRC does not cover its offset, length and leader epoch, but the checksum chain between
+//! two index entries does. A read therefore continues past the batches that it serves, up to the
+//! next index entry or the end of the segment, where the chain is also known.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Reading bytes that are in memory and need no verification. Only a few headers are looked at, so
-//! that most of what is served is not even mapped.
+//! Hot reads: bytes that are in memory and need no verification. Only a few headers are inspected,
+//! so most of the served data is not even mapped.
 //!
-//! The headers between the index entry and the first served batch need not be verified: if one is
-//! corrupt, the walk does not arrive at a batch with the expected offset.
+//! The headers between the index entry and the first served batch need no verification: if one is
+//! corrupt, the walk does not reach a batch with the expected offset.
 
 use std::{ops::Range, sync::Arc};
 

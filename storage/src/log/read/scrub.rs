@@ -1,5 +1,5 @@
-//! Scrubbing: verifies what the disk holds, past the page cache, so that damage is found while other
-//! replicas or the memory of this machine still have the records.
+//! Scrubbing: verifies the data on disk, bypassing the page cache, so that corruption is found
+//! while other replicas or this machine's memory still have the records.
 
 use std::{ops::Range, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! Decides which segments a recovery takes over unread and which it scans, from the names in the
-//! directory and the checkpoint.
+//! Decides, from the file names and the checkpoint, which segments recovery trusts and which it
+//! scans.
 
 use std::{collections::BTreeMap, ops::Range, path::Path};
 

@@ -1,4 +1,4 @@
-//! Removes what lies after the end of a log, and keeps a copy of whole batches.
+//! Removes the torn tail of a log, and keeps a copy of any complete batches in it.
 
 use std::{path::PathBuf, sync::Arc};
 

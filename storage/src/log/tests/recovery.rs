@@ -1,4 +1,4 @@
-//! Tests of opening a log again: after a clean stop, after a crash, and with damaged files.
+//! Tests of reopening a log: after a clean shutdown, after a crash, and with corrupt files.
 
 use super::*;
 
