@@ -1,8 +1,8 @@
-//! Appending: assigns offsets, writes the batches to the segment's file and publishes them.
+//! The append path: assigns offsets, writes the batches to the segment file, and publishes them.
 //!
 //! The order matters. Space is allocated first, so that a full disk leaves the log unchanged. Then
-//! the batches are written. Then the segment's end is published, and
-//! last the log end offset. So readers never see an offset before the bytes that it covers.
+//! the batches are written, the segment's end is published, and finally the log end offset. Readers
+//! therefore never see an offset before its bytes.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -22,15 +22,15 @@ use crate::{
     segment::{self, OpenFile, Segment, SegmentStart, first_entry},
 };
 
-/// Most offsets of one segment, as in Kafka, whose tools store offsets relative to the segment in
-/// 31 bits.
+/// Maximum number of offsets in a segment, as in Kafka, whose tools store segment-relative offsets
+/// in 31 bits.
 const SEGMENT_OFFSETS_MAX: u64 = i32::MAX as u64;
 
 /// One value per batch of an append. Most appends have one batch, and do not allocate.
 type PerBatch<T> = SmallVec<[T; 2]>;
 
 impl<D: Disk> Log<D> {
-    /// Appends batches as the leader, which gives them the next offsets and `leader_epoch`. Appends
+    /// Appends batches as the leader, assigning them the next offsets and `leader_epoch`. Appends
     /// all of them or none. The caller must have validated their contents.
     pub fn append(
         &mut self,
@@ -59,9 +59,9 @@ impl<D: Disk> Log<D> {
         self.write(&placed.collect::<PerBatch<_>>(), now_ms)
     }
 
-    /// Appends batches as a follower: they already have offsets and epochs. Appends all of them or
-    /// none. The offsets must continue the log (compaction leaves no gaps) and the epochs must not
-    /// go back.
+    /// Appends batches as a follower, keeping their offsets and epochs. Appends all of them or
+    /// none. The offsets must continue the log (compaction leaves no gaps), and the epochs must not
+    /// decrease.
     pub fn append_as_follower(
         &mut self,
         batches: &[Batch],
@@ -178,8 +178,8 @@ impl<D: Disk> Log<D> {
             self.dir_exists = true;
         }
         if !self.meta_written {
-            // Without it, another partition that gets this directory later could take the batches
-            // for its own.
+            // Without it, another partition that later gets this directory could mistake the
+            // batches for its own.
             self.meta.write_unsynced(self.shared.disk(), &self.shared.dir)?;
             self.meta_written = true;
         }
@@ -202,7 +202,7 @@ impl<D: Disk> Log<D> {
         Ok(file)
     }
 
-    /// Closes the last segment unless it is empty. The next append begins another one.
+    /// Rolls the last segment unless it is empty. The next append starts a new one.
     pub(super) fn roll(&mut self) {
         let Some(tail) = &mut self.tail else { return };
         if tail.rolled || tail.at.position == 0 {
@@ -256,7 +256,7 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// A batch, with the offset and the epoch that it gets.
+/// A batch with its assigned offset and epoch.
 struct PlacedBatch<'a> {
     batch: &'a Batch,
     base: Offset,
@@ -277,7 +277,7 @@ impl PlacedBatch<'_> {
     }
 }
 
-/// Copies batches into the file. One that a crash cuts short fails its CRC.
+/// Copies batches into the file. A batch that is torn by a crash fails its CRC check.
 fn copy<D: Disk>(
     file: &OpenFile<D>,
     start: u64,

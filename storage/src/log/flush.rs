@@ -1,13 +1,14 @@
-//! Syncs a log's own files, without blocking its writer.
+//! Fsyncs a log's own files without blocking its writer.
 //!
-//! The writer makes a [`FlushJob`], any thread runs it, and the writer applies the resulting
-//! [`FlushOutcome`]. A log has at most one job at a time. A job that is dropped without running
-//! changes nothing.
+//! The writer creates a [`FlushJob`], any thread runs it, and the writer applies the resulting
+//! [`FlushOutcome`]. A log has at most one job at a time. Dropping a job without running it has no
+//! effect.
 //!
-//! A job syncs the batches first, and then everything that is needed to find them after a restart:
-//! `partition.meta`, the directory, the leader epochs and the names of the segments. The epochs file
-//! comes after `partition.meta`, because it shows that a flush was completed, and the next open then
-//! requires `partition.meta`. The indexes come last and may fail, because they are caches.
+//! A job syncs the batches first, and then everything needed to find them after a restart:
+//! `partition.meta`, the directory, the leader epochs and the segments' directory entries. The
+//! epochs file comes after `partition.meta` because it proves that a flush has completed, and the
+//! next open then requires `partition.meta`. The indexes come last and may fail, because they are
+//! caches.
 
 use std::{
     fmt,
@@ -30,13 +31,13 @@ use crate::{
     state_file::{self, Kind},
 };
 
-/// The index of the segment that is being written is saved each time the segment has grown by this
-/// much, so that little must be indexed again after a crash.
+/// The active segment's index is saved whenever the segment has grown by this much, so that little
+/// must be reindexed after a crash.
 const INDEX_SAVE_BYTES: u64 = 64 << 20;
-/// A flush of fewer bytes than this does not allocate space ahead of the writer.
+/// Smaller flushes do not preallocate space for the writer.
 const ALLOCATE_AHEAD_MIN_BYTES: u64 = 64 << 10;
 
-/// Syncs everything that was appended before the job was made. May be run on any thread.
+/// Syncs everything that was appended before the job was created. May be run on any thread.
 pub struct FlushJob<D: Disk> {
     shared: Arc<Shared<D>>,
     under_way: Arc<()>,
@@ -60,7 +61,7 @@ struct FlushPart<D: Disk> {
     rolled: bool,
 }
 
-/// What a [`FlushJob`] made durable. To be passed to [`Log::finish_flush`].
+/// The result of a [`FlushJob`], to be passed to [`Log::finish_flush`].
 #[derive(Debug)]
 pub struct FlushOutcome {
     _under_way: Arc<()>,
@@ -80,7 +81,7 @@ struct FlushedPart {
 }
 
 impl FlushOutcome {
-    /// Everything below is durable now. `None` if the job flushed no batches.
+    /// All records below this offset are durable. `None` if the job flushed no batches.
     pub fn flushed_offset(&self) -> Option<Offset> {
         self.recovery_point.map(|point| point.at.offset)
     }
@@ -133,7 +134,7 @@ impl<D: Disk> FlushJob<D> {
         if sync_names { disk.sync_dir(dir) } else { Ok(()) }
     }
 
-    /// Saves the index of a durable part, and allocates space for the writer.
+    /// Saves the index of a durable part, and preallocates space for the writer.
     fn finish(&self, part: &FlushPart<D>) -> Result<FlushedPart, DiskError> {
         let flushed = part.range.end - part.range.start;
         if !part.rolled && flushed >= ALLOCATE_AHEAD_MIN_BYTES {
@@ -183,8 +184,8 @@ impl<D: Disk> Shared<D> {
         self.files.directories.create(self.disk(), &self.dir)
     }
 
-    /// Makes `partition.meta` and the names of the directory and its parents durable. Returns whether it
-    /// has synced the directory itself, with all names in it.
+    /// Makes `partition.meta` and the entries of the directory and its ancestors durable. Returns
+    /// whether it also synced the directory itself, and thus all entries in it.
     fn make_dir_durable(&self, meta: &PartitionMeta) -> Result<bool, DiskError> {
         let (disk, path) = (self.disk(), self.path(META_FILE));
         let state_files = self.state_files();
@@ -205,7 +206,8 @@ impl<D: Disk> Shared<D> {
             }
         }
         drop(state_files);
-        // The names of the partition in `<topic>`, of `<topic>` in `topics`, and of `topics`.
+        // Sync the entries of the partition in `<topic>`, of `<topic>` in `topics`, and of
+        // `topics`.
         for above in self.dir.ancestors().skip(1).take(3) {
             self.files.directories.sync(disk, above)?;
         }
@@ -225,9 +227,9 @@ impl<D: Disk> Shared<D> {
 }
 
 impl<D: Disk> Log<D> {
-    /// A job that syncs everything that was appended so far, including what the journal has made
-    /// durable. `None` if nothing is unsynced, if the log is fenced, or while there is an earlier job
-    /// whose result was not applied yet.
+    /// Creates a job that syncs everything appended so far, including data that the journal has
+    /// already made durable. Returns `None` if nothing is unsynced, the log is fenced, or an
+    /// earlier job's result has not been applied yet.
     pub fn flush_job(&mut self) -> Option<FlushJob<D>> {
         if self.flushing.strong_count() > 0 || self.shared.is_fenced() {
             return None;
@@ -319,7 +321,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Removes the bytes before `recovery_point` from the unsynced ones.
+    /// Removes the bytes before `point` from the dirty ranges.
     fn mark_clean(&mut self, point: &RecoveryPoint) {
         let end = self.tail.as_ref().map(|tail| (tail.segment.base, tail.at.position));
         for dirty in &mut self.dirty {
@@ -339,8 +341,7 @@ impl<D: Disk> Log<D> {
         });
     }
 
-    /// Replaces a rolled segment, which is durable now, by one without the state that only its
-    /// writer needs.
+    /// Replaces a rolled segment, which is now durable, with one that omits the writer's state.
     fn replace_sealed(&mut self, part: FlushedPart) {
         let Some(index) = self.dirty.iter().position(|dirty| dirty.segment.base == part.base)
         else {

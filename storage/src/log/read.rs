@@ -1,14 +1,14 @@
-//! Reading: whole batches, as slices of the mapped file.
+//! The read path: returns whole batches as slices of the mapped file.
 //!
-//! A reader holds no lock while it waits for the disk. It loads the log end first and the segment
-//! list second, so that the list covers the end. If a truncation happens in between, the segment is
-//! no longer in the list, and the read starts again.
+//! A reader holds no lock while it waits for the disk. It loads the log end before the segment
+//! list, so that the list covers the end. If a truncation happens in between, the segment is no
+//! longer in the list, and the read is retried.
 //!
-//! Bytes are *hot* if this process has recently written or verified them and the kernel says that
-//! they are in memory: they are served after checking only a few headers. All other bytes are
-//! *cold*: they are first read into memory, so that a read error is an error and not a signal, and
-//! are verified (CRC, contiguity, checksum chain) before they are served. Corrupt bytes are
-//! quarantined: recorded, refused from then on, and never deleted by a read.
+//! Bytes are *hot* if this process has recently written or verified them and the kernel reports
+//! them as resident. They are served after checking only a few headers. All other bytes are *cold*:
+//! they are first read into memory, so that an I/O error is an error and not a signal, and are
+//! verified (CRC, contiguity, checksum chain) before they are served. Corrupt bytes are
+//! quarantined: recorded, rejected from then on, and never deleted by a read.
 
 mod cold;
 mod hot;
@@ -37,21 +37,21 @@ use crate::{
     walk::{Walk, WalkError},
 };
 
-/// A concurrent truncation or deletion makes a read start again. After this many attempts it fails.
+/// A read is retried after a concurrent truncation or deletion, and fails after this many attempts.
 const ATTEMPTS_MAX: usize = 8;
-/// Segments without records that one read for a consumer skips.
+/// Maximum number of emptied segments that one consumer read skips.
 const EMPTIED_MAX: usize = 1000;
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Residency {
-    /// Serve only what is certainly in memory. Never blocks.
+    /// Serve only data that is known to be in memory. Never blocks.
     Hot,
-    /// Read from disk if necessary, and verify what was read.
+    /// Read from disk if necessary, and verify the data.
     Any,
 }
 
-/// The result of a read: with the bytes in memory, or with [`FileSlice`] also in their file.
+/// The result of a read. The bytes are in memory; a [`FileSlice`] also refers to their file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadOutcome<B = Bytes> {
     /// Consecutive whole batches. Empty if there is nothing below the upper bound yet.
@@ -132,7 +132,7 @@ impl<D: Disk> LogReader<D> {
         self.shared.log_end.load(Ordering::Acquire)
     }
 
-    /// Everything below is durable.
+    /// All records below this offset are durable.
     pub fn flushed_offset(&self) -> Offset {
         self.shared.flushed.load(Ordering::Acquire)
     }
@@ -156,12 +156,12 @@ impl<D: Disk> LogReader<D> {
             .map_or(NO_TIMESTAMP, external_timestamp)
     }
 
-    /// Ranges of offsets that are known to be damaged, in order.
+    /// The offset ranges that are known to be corrupt, in order.
     pub fn quarantined(&self) -> Arc<Vec<Range<Offset>>> {
         self.shared.quarantine.load_full()
     }
 
-    /// The first offset that is known to be damaged on disk, if there is one.
+    /// The first offset that is known to be corrupt on disk, if any.
     pub fn damaged_from(&self) -> Option<Offset> {
         quarantine::first(&self.shared)
     }
@@ -194,11 +194,11 @@ impl<D: Disk> LogReader<D> {
         self.attempt(|| self.try_read(request))
     }
 
-    /// Like [`Self::read`], for consumers: skips what compaction has emptied, as far as there are
-    /// records further on.
+    /// Like [`Self::read`], for consumers: skips batches that compaction has emptied, as long as
+    /// records follow.
     ///
-    /// Each emptied segment is a batch without records. librdkafka takes an answer without a record
-    /// at or after its offset for a batch that it cannot fetch whole, and gives up after ten.
+    /// Each emptied segment is one batch without records. librdkafka interprets a response with no
+    /// record at or after its offset as a batch that is too large to fetch, and gives up after ten.
     pub fn read_records(
         &self,
         offset: Offset,
@@ -227,7 +227,7 @@ impl<D: Disk> LogReader<D> {
             match self.slice(*next_offset, upper_bound, max_bytes, residency) {
                 Ok(ReadOutcome::Batches { bytes, .. }) if bytes.is_empty() => break,
                 Ok(next) => outcome = next,
-                // The consumer's next read begins there, and fails.
+                // The consumer's next read starts there and reports the error.
                 Err(_) => break,
             }
         }
@@ -256,8 +256,8 @@ impl<D: Disk> LogReader<D> {
         Ok(found.expect("a batch beyond the protocol's limit counts as corrupt"))
     }
 
-    /// Like [`Self::offset_for_timestamp`]. The inner error: the search would have to decompress a
-    /// batch to more than `limit_bytes`.
+    /// Like [`Self::offset_for_timestamp`]. Returns the inner error if the search would have to
+    /// decompress a batch to more than `limit_bytes`.
     pub fn offset_for_timestamp_within(
         &self,
         timestamp: TimestampMs,
@@ -281,7 +281,7 @@ impl<D: Disk> LogReader<D> {
         match read() {
             Ok(answer) => Ok(answer),
             Err(AttemptError::Failed(error)) => Err(error),
-            // The requested records were deleted again and again.
+            // Every attempt raced with a deletion of the requested records.
             Err(AttemptError::Changed) => Err(self.out_of_range(self.log_start_offset())),
         }
     }
@@ -365,7 +365,7 @@ impl<D: Disk> LogReader<D> {
         self.shared.segments.load().iter().any(|listed| Arc::ptr_eq(listed, segment))
     }
 
-    /// The first offset after `offset` that is known to be damaged. Fails if `offset` itself is.
+    /// The first offset after `offset` that is known to be corrupt. Fails if `offset` itself is.
     fn sound_until(&self, offset: Offset) -> Result<Offset, ReadError> {
         let quarantine = self.shared.quarantine.load();
         match quarantine.iter().find(|range| range.end > offset) {
@@ -377,8 +377,8 @@ impl<D: Disk> LogReader<D> {
         }
     }
 
-    /// Quarantines the batch at `offset`, whose bytes at `position` are damaged, and everything
-    /// after it up to the next boundary that is known to be good.
+    /// Quarantines the batch at `offset`, whose bytes at `position` are corrupt, and everything
+    /// after it up to the next known good boundary.
     fn damage<T>(
         &self,
         segment: &Arc<Segment<D>>,
@@ -414,7 +414,7 @@ impl<D: Disk> LogReader<D> {
         position: u64,
         offset: Offset,
     ) -> Offset {
-        // If the header still leads to the next batch, only this one batch is damaged.
+        // If the header still leads to the next batch, only this batch is corrupt.
         let end = segment.end();
         let mut walk = Walk::new(Arc::clone(file), position, end, true);
         if let Ok(Some(header)) = walk.peek()
@@ -430,7 +430,7 @@ impl<D: Disk> LogReader<D> {
                 return header.next_offset();
             }
         }
-        // Otherwise everything up to the next boundary in the index counts as damaged.
+        // Otherwise everything up to the next index entry is considered corrupt.
         let older = segment.load_older().unwrap_or_default();
         if let Some(next) = segment.entry_after(&older, position).filter(|e| e.offset > offset) {
             return next.offset;
@@ -524,13 +524,13 @@ fn nothing(request: ReadRequest) -> ReadOutcome<FileSlice> {
     ReadOutcome::Batches { bytes: FileSlice::default(), next_offset: request.offset }
 }
 
-/// A compacted batch that decompresses to more than this is served without a look at its records.
+/// A compacted batch that decompresses to more than this is served without inspecting its records.
 const GAP_CHECK_BYTES_MAX: usize = 16 << 20;
 
 /// Whether one of the batches has a record at or after `offset`.
 fn has_record(bytes: &Bytes, offset: Offset) -> bool {
     batches(bytes.clone()).any(|batch| {
-        // The reader has to learn of what cannot be decoded.
+        // Serve an undecodable batch, so that the reader sees the error.
         let Ok(batch) = batch else { return true };
         let header = &batch.header;
         let (base, count) = (header.base_offset, u64::from(header.record_count));
