@@ -1,10 +1,10 @@
-//! One client connection: reads requests, hands them to a [`ProtocolHandler`], writes the replies in the order
-//! of the requests.
+//! A client connection: reads requests, passes them to a [`ProtocolHandler`], and writes the
+//! responses in request order.
 //!
-//! A single task reads, writes and holds the requests in flight, so a produce request that waits
-//! for its flush blocks neither reading nor the replies in front of it. The connection knows no
-//! API: the handler decodes and starts requests and returns bytes. Every buffer has a bound, and a
-//! peer that does not read its replies is closed.
+//! A single task reads, writes and polls the in-flight requests, so a produce request that waits
+//! for its fsync blocks neither reading nor earlier responses. The connection knows no API: the
+//! handler decodes and starts requests, and returns bytes. Every buffer is bounded, and a peer that
+//! does not read its responses is disconnected.
 
 mod backlog;
 mod handler;
@@ -46,53 +46,52 @@ use crate::{
     metrics::Timing,
 };
 
-/// Bytes queued for the socket beyond which the connection takes no further reply. A single reply
-/// may exceed it.
+/// Send queue size at which no further response is queued. A single response may exceed it.
 const SEND_QUEUE_BYTES_MAX: usize = 4 << 20;
-/// Pushes of a connection's subscriptions that may wait for room in the send queue.
+/// Maximum number of subscription pushes that wait for room in the send queue.
 pub(crate) const PUSHES_QUEUED_MAX: usize = 4;
-/// Bytes to read ahead while a request waits for earlier ones, so that the broker notices when the
-/// peer closes.
+/// Bytes to read ahead while a request waits for earlier ones, in order to detect a disconnect.
 const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
-/// How long a request may wait for memory, or hold it while others wait, in units of `send_timeout`. By default that is the
-/// longest request timeout among Kafka's clients, librdkafka's minute.
+/// How long a request may wait for memory, or hold it while others wait, in units of
+/// `send_timeout`. The default equals the longest request timeout of any Kafka client, librdkafka's
+/// one minute.
 const PATIENCE_SEND_TIMEOUTS: u32 = 2;
-/// The memory of a request in progress beside its bytes.
+/// Memory overhead of an in-flight request, in addition to its bytes.
 const REQUEST_OVERHEAD_BYTES: usize = 512;
-/// Ticks that a closing connection has for its last replies.
+/// Ticks that a draining connection gets to send its last responses.
 const DRAIN_TICKS_MAX: u32 = 2;
-/// Length of the field in front of each frame that says how long the rest is. All protocols have it.
+/// Size of the length prefix that precedes each frame, in both protocols.
 const LENGTH_FIELD_BYTES: usize = 4;
 /// Largest frame from a client that must authenticate first. SASL messages fit, tokens included.
 const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 64 << 10;
 /// Largest frame from an anonymous client with read-only ACLs: a fetch of some 20,000 partitions.
 const READER_FRAME_BYTES_MAX: usize = 1 << 20;
-/// Most requests in flight from a client that must authenticate first.
+/// Maximum in-flight requests from a client that must authenticate first.
 const UNAUTHENTICATED_REQUESTS_MAX: usize = 4;
-/// How long such a client may take to log in. A login takes some milliseconds, and seconds when a thousand clients come back at
-/// once or a password was wrong before.
+/// How long such a client may take to authenticate. That normally takes milliseconds, but seconds
+/// when a thousand clients reconnect at once or after a wrong password.
 const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client has to read that its login was refused, and to close. Some clients lose an answer when the end of the
-/// connection follows at once: kafka-python would never say why it does not connect.
+/// How long a client has to read an authentication failure and disconnect. Some clients lose a
+/// response that is immediately followed by a close: kafka-python would never report the reason.
 const REFUSAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Bounds on what one connection may use.
+/// Resource limits of one connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Requests in flight beyond which the socket is not read.
+    /// The socket is not read while this many requests are in flight.
     pub(crate) requests_max: usize,
-    /// Bytes held by requests in flight and by replies not yet sent, beyond which the socket is not
-    /// read. A single request may exceed it.
+    /// The socket is not read while in-flight requests and unsent responses hold this many bytes. A
+    /// single request may exceed it.
     pub(crate) memory_bytes_max: usize,
-    /// A peer that accepts no byte for this long, while there is something to send, is closed.
+    /// The connection is closed if the peer accepts none of the pending bytes for this long.
     pub(crate) send_timeout: Duration,
     /// A connection with nothing in flight that receives nothing for this long is closed.
     pub(crate) idle_timeout: Duration,
 }
 
-/// A peer that has not logged in. If it has to, it gets less of everything.
+/// An unauthenticated peer. Tighter limits apply if it is required to authenticate.
 struct Unauthenticated {
-    /// Since when it may do just this.
+    /// When `allowance` last changed.
     since: Instant,
     allowance: Allowance,
 }
@@ -166,7 +165,7 @@ pub(crate) struct Connection<D: ProtocolHandler> {
     memory: Arc<Memory>,
     usage: Usage,
     backlog: Backlog,
-    /// Whether `buffer` may hold a whole request that did not begin for lack of room.
+    /// Whether `buffer` may hold a complete request that was not started because of the limits.
     undecoded: bool,
     /// A request that waits for earlier ones.
     waiting: Option<D::Request>,
@@ -175,21 +174,21 @@ pub(crate) struct Connection<D: ProtocolHandler> {
     in_flight_bytes: usize,
     pushes: mpsc::Receiver<Reply>,
     send_queue: SendQueue,
-    /// Of the replies that this turn has queued.
+    /// Timings of the responses queued in this turn.
     timings: Vec<Timing>,
-    /// Set once no more requests are accepted: the reason to close after the last reply.
+    /// Set once no more requests are accepted: the reason for closing after the last response.
     draining: Option<Closed>,
     limits: Limits,
     unauthenticated: Option<Unauthenticated>,
     place: Option<Place>,
     ticks: Ticks,
-    /// Until when no request begins, because the client is over its quota.
+    /// No request starts before this time, because the client has exceeded its quota.
     paused_until: Option<Instant>,
 }
 
 impl<D: ProtocolHandler> Connection<D> {
-    /// `received`: bytes read beyond the handshake. `pushes`: frames from the handler's
-    /// subscriptions. `pool`: where large buffers come from.
+    /// `received` holds the bytes read past the handshake, `pushes` delivers frames from the
+    /// handler's subscriptions, and `pool` supplies large buffers.
     pub(crate) fn new(
         stream: impl Into<Stream>,
         received: BytesMut,
@@ -229,14 +228,14 @@ impl<D: ProtocolHandler> Connection<D> {
         Self { unauthenticated: Some(unauthenticated), place: Some(place), ..self }
     }
 
-    /// Serves until the peer or a bound ends the connection, or until `stop` completes with a reason and the last reply is
-    /// sent.
+    /// Runs until the peer disconnects or a limit closes the connection, or until `stop` completes
+    /// and the last response is sent.
     pub(crate) async fn run(mut self, stop: impl Future<Output = Closed>) -> Closed {
         tokio::pin!(stop);
         loop {
             if let Err(closed) = self.turn(stop.as_mut()).await {
                 if let Closed::LoginRefused = closed {
-                    // Either way it ends here.
+                    // The connection closes whether or not this times out.
                     let _in_time = timeout(REFUSAL_READ_TIMEOUT, self.peer_closes()).await;
                 }
                 if let Closed::NeverReads | Closed::SlowResponse = closed {
@@ -252,7 +251,7 @@ impl<D: ProtocolHandler> Connection<D> {
         }
     }
 
-    /// Ignores what the peer still sends.
+    /// Discards incoming bytes until the peer disconnects.
     async fn peer_closes(&mut self) {
         let (mut reader, _) = self.stream.split();
         while matches!(self.buffer.read(&mut reader, false).await, Ok(1..)) {
@@ -264,7 +263,7 @@ impl<D: ProtocolHandler> Connection<D> {
         self.look_at_peer();
         self.begin_requests().await?;
         self.collect_replies();
-        // Among them may be the last one of a login, after which an idle client sends nothing more.
+        // One of them may complete the authentication, after which an idle client sends nothing.
         self.look_at_peer();
         if !self.backlog.defers(self.in_flight.is_empty(), || self.stream.unread_bytes()) {
             self.send_queue.send(&mut self.stream, &self.memory.responses)?;
@@ -272,14 +271,14 @@ impl<D: ProtocolHandler> Connection<D> {
         self.count_requests();
         self.usage.set_responses(&self.send_queue, self.owes_bytes());
         if self.takes_requests() {
-            // Only now, when earlier requests are appended and their buffer may be free again.
+            // Deferred to here, where earlier requests are appended and may have freed the buffer.
             let may_borrow = !self.has_to_log_in();
             self.undecoded |=
                 self.intake.make_room(&mut self.buffer, may_borrow, &self.handler, &self.memory);
         }
         if self.can_begin() {
-            // Collecting replies made room for a request that was read already, or answered what it
-            // waited for.
+            // Collecting responses has unblocked a request that was already read: it made room, or
+            // completed the requests ahead of it.
             return Ok(());
         }
         if !self.has_work()
@@ -313,7 +312,7 @@ impl<D: ProtocolHandler> Connection<D> {
         }
     }
 
-    /// Whether the peer can do nothing but log in.
+    /// Whether the peer must authenticate before it can do anything else.
     fn has_to_log_in(&self) -> bool {
         self.unauthenticated.as_ref().is_some_and(|peer| peer.allowance == Allowance::Nothing)
     }
@@ -336,8 +335,8 @@ impl<D: ProtocolHandler> Connection<D> {
         Err(Closed::BadFrame(reason))
     }
 
-    /// Whether something keeps a connection open that takes no more requests. Those that a peer sent
-    /// before it closed are still carried out.
+    /// Whether a draining connection must stay open. Requests that the peer sent before it closed
+    /// are still executed.
     fn has_work(&self) -> bool {
         !self.in_flight.is_empty()
             || self.owes_bytes()
@@ -345,12 +344,12 @@ impl<D: ProtocolHandler> Connection<D> {
             || (self.intake.is_waiting() && matches!(self.draining, Some(Closed::ByPeer)))
     }
 
-    /// Whether the peer has to take bytes that are ready.
+    /// Whether there are bytes waiting to be sent.
     fn owes_bytes(&self) -> bool {
         !self.send_queue.is_empty() || self.stream.owes_bytes()
     }
 
-    /// Whether subscriptions still have to tell the peer that the broker stops.
+    /// Whether subscriptions have yet to notify the peer of the shutdown.
     fn owes_last_pushes(&self) -> bool {
         matches!(self.draining, Some(Closed::Stopping)) && self.handler.owes_last_pushes()
     }
@@ -364,8 +363,8 @@ impl<D: ProtocolHandler> Connection<D> {
         is_next && self.takes_requests()
     }
 
-    /// Whether there is room for one more request. Requests that a peer sent before it closed are
-    /// still carried out.
+    /// Whether the limits allow one more request. Requests that the peer sent before it closed are
+    /// still executed.
     fn takes_requests(&self) -> bool {
         let limits =
             if self.has_to_log_in() { self.limits.before_authentication() } else { self.limits };
@@ -382,7 +381,7 @@ impl<D: ProtocolHandler> Connection<D> {
             .set_requests(self.in_flight_bytes + self.in_flight.len() * REQUEST_OVERHEAD_BYTES);
     }
 
-    /// Begins the requests that were read, in order, as far as the bounds allow.
+    /// Starts the received requests in order, as far as the limits allow.
     async fn begin_requests(&mut self) -> Result<(), Closed> {
         while self.can_begin() {
             self.check_unauthenticated_frame()?;
@@ -410,7 +409,7 @@ impl<D: ProtocolHandler> Connection<D> {
         Ok(())
     }
 
-    /// The next request, if it is admitted and all of it has arrived.
+    /// Decodes the next request, if it is admitted and complete.
     fn decode(&mut self) -> Result<Option<D::Request>, Closed> {
         if !self.intake.admits(&mut self.handler, &self.buffer.received, &self.memory) {
             return Ok(None);
@@ -423,7 +422,7 @@ impl<D: ProtocolHandler> Connection<D> {
         Ok(request)
     }
 
-    /// Moves finished replies, in order, and pushes to the send queue, as far as it has room.
+    /// Moves completed responses, in order, and then pushes to the send queue until it is full.
     fn collect_replies(&mut self) {
         while self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX {
             let Some(outcome) = self.in_flight.try_next() else { break };
@@ -465,9 +464,9 @@ impl<D: ProtocolHandler> Connection<D> {
             && !self.intake.is_waiting();
         let may_borrow = !self.has_to_log_in() && !self.intake.is_upload();
         let has_room = self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX;
-        // In this order: rare events first, then received bytes. Every turn collects and sends what
-        // is ready anyway, while a subscription that always has a push ready could otherwise keep
-        // its own cancel from being read.
+        // Rare events come first, then reads. Every turn collects and sends ready responses anyway,
+        // and a subscription that always has a push ready could otherwise starve the read of its
+        // own cancel frame.
         let deadlines = [self.paused_until, self.intake.check_at(), self.usage.check_at()];
         let deadline = deadlines.into_iter().flatten().min();
         let deadline_passes = async { sleep_until(deadline.unwrap_or_else(Instant::now)).await };
@@ -494,7 +493,7 @@ impl<D: ProtocolHandler> Connection<D> {
         Ok(())
     }
 
-    /// Ends a pause, and checks the peer's speed where others depend on it.
+    /// Ends a quota pause, and checks the peer's throughput if others wait for its memory.
     fn pass_deadline(&mut self) -> Result<(), Closed> {
         let now = Instant::now();
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
@@ -506,7 +505,7 @@ impl<D: ProtocolHandler> Connection<D> {
             self.intake.check_speed(arrived_bytes, &self.memory)?;
         }
         if is_due(self.usage.check_at()) {
-            // The socket may have had room for a while, if the broker is busy.
+            // If the broker is busy, the socket may have been writable for a while.
             self.send_queue.send(&mut self.stream, &self.memory.responses)?;
             let checked = self.usage.check_speed(&self.send_queue, &self.memory);
             return if self.handler.is_node() { Ok(()) } else { checked };
@@ -516,8 +515,7 @@ impl<D: ProtocolHandler> Connection<D> {
 
     fn has_read(&mut self, bytes: usize) {
         if bytes == 0 {
-            // The peer may have closed only its sending half, so requests in flight are still
-            // answered.
+            // This may be a half-close, so in-flight requests still get their responses.
             self.draining = Some(Closed::ByPeer);
             return;
         }
@@ -568,12 +566,13 @@ impl<D: ProtocolHandler> Connection<D> {
     }
 }
 
-/// The length that the frame at the front claims, without its length field.
+/// The value of the first frame's length prefix, which excludes the prefix itself.
 fn claimed_bytes(received: &[u8]) -> Option<usize> {
     received.first_chunk::<LENGTH_FIELD_BYTES>().map(|length| u32::from_be_bytes(*length) as usize)
 }
 
-/// Has a request keep its `leases` until it has its reply. Returns it with the bytes that they do not cover.
+/// Makes a request hold its `leases` until its response is ready. Also returns the bytes that they
+/// do not cover.
 fn holding(held_bytes: usize, pending: Pending, leases: Vec<Lease>) -> (usize, Pending) {
     match pending {
         Pending::Ready(reply) => (held_bytes + reply.heap_bytes, Pending::Ready(reply)),

@@ -1,29 +1,30 @@
-//! When replies wait for those of the next read.
+//! Defers responses so that they share a packet with those of the next read.
 //!
-//! A packet of replies costs the broker a tenth of what a full read does, and wakes the peer. One that has sent more than the
-//! broker can read at once is not waiting for them yet.
+//! Sending a packet of responses costs the broker a tenth as much as a full read, and wakes the
+//! peer. A peer that has sent more than one read's worth is not waiting for them yet.
 
 use super::read_buffer::READ_BYTES_MAX;
 
-/// Further reads that a reply may wait for. Each takes some 200 µs.
+/// Maximum number of further reads for which a response is deferred. Each takes about 200 µs.
 const DEFERRALS_MAX: u8 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// Whether the connection has just read as much as it reads at once.
+    /// Whether the last read reached the maximum read size.
     is_read_full: bool,
     deferrals: u8,
 }
 
 impl Backlog {
-    /// `received_bytes` include what was left of the read before.
+    /// `received_bytes` includes the remainder of the previous read.
     pub(super) fn has_read(&mut self, received_bytes: usize) {
         self.is_read_full = received_bytes >= READ_BYTES_MAX;
     }
 
-    /// Whether to read again before replies are sent. Asked once after each event, so after any other than a read they are
-    /// sent. So they are unless all requests are answered: replies that wait for a flush or for followers are late enough, and
-    /// come in bunches anyway. `unread_bytes` is a system call.
+    /// Whether to read again before sending responses. It is called once per event, so responses
+    /// are sent after any event other than a read. They are also sent while requests are in flight:
+    /// responses that wait for an fsync or for followers are already late, and arrive in batches
+    /// anyway. `unread_bytes` is a system call.
     pub(super) fn defers(
         &mut self,
         is_answered: bool,

@@ -1,5 +1,5 @@
-//! The protocol behind a connection: decodes requests and begins them. A connection sees bytes,
-//! never an API.
+//! The interface between a connection and its protocol, which decodes and starts requests. The
+//! connection only sees bytes.
 
 use std::{future::Future, ops::RangeInclusive, time::Duration};
 
@@ -14,42 +14,43 @@ use crate::{
     metrics::Timing,
 };
 
-/// One protocol, on one connection.
+/// The protocol implementation for one connection.
 pub(crate) trait ProtocolHandler: Send {
     type Request: Send;
 
-    /// The lengths that a frame may claim. [`Self::decode`] rejects any other from the length field alone.
+    /// The valid frame lengths. [`Self::decode`] rejects any other from the length prefix alone.
     fn frame_lengths(&self) -> RangeInclusive<usize>;
 
-    /// Looks at the beginning of a frame of `frame_bytes`, before there is memory for all of it. It
-    /// is called once for each frame, and again after [`Inspection::Incomplete`].
+    /// Inspects the start of a frame of `frame_bytes`, before memory is reserved for all of it.
+    /// Called once per frame, and again after [`Inspection::Incomplete`].
     fn inspect(&mut self, _head: &[u8], _frame_bytes: usize) -> Inspection {
         Inspection::Plain
     }
 
-    /// Takes exactly one frame off the front of `buffer`. `None`: more bytes are needed. After an
-    /// error the connection closes, because the frame boundaries are lost.
+    /// Takes exactly one frame from the front of `buffer`, or returns `None` if it is incomplete.
+    /// An error closes the connection, because the frame boundaries are lost.
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Self::Request>, FramingError>;
 
     /// Which earlier requests this one waits for before it begins.
     fn order(&self, request: &Self::Request) -> Order;
 
-    /// Begins a request: does everything that must happen before the next request may begin. Waits
-    /// only for room in a bounded queue. The returned future finishes the request.
+    /// Starts a request, and does everything that must happen before the next one may start. The
+    /// connection is blocked while this waits, for example for room in a bounded queue. The future
+    /// in the result completes the request.
     fn begin(&mut self, request: Self::Request) -> impl Future<Output = Begun> + Send;
 
-    /// Learns of timed replies that are about to be sent.
+    /// Called with the timings of responses that are about to be sent.
     fn sends(&self, _timings: &[Timing]) {}
 
-    /// Whether the peer has logged in, or is one that need not.
+    /// Whether the peer is authenticated, or exempt from authentication.
     fn knows_peer(&mut self) -> bool;
 
-    /// Whether the peer is another node of the cluster. Those never wait for memory.
+    /// Whether the peer is another node of the cluster. Nodes never wait for memory.
     fn is_node(&self) -> bool {
         false
     }
 
-    /// What a peer may do that has not logged in.
+    /// The permissions of an unauthenticated peer.
     fn allowance(&self) -> Allowance;
 
     /// Exempts the connection from eviction while its credentials remain valid.
@@ -61,45 +62,46 @@ pub(crate) trait ProtocolHandler: Send {
     /// Whether the peer awaits pushes, so that its silence is normal.
     fn has_subscriptions(&self) -> bool;
 
-    /// Whether a push must still tell the peer that the broker stops.
+    /// Whether a push has yet to notify the peer of the shutdown.
     fn owes_last_pushes(&self) -> bool;
 
-    /// Whether a reset should follow the end of the connection when the broker stops. The peer's next write fails then.
+    /// Whether to reset the connection after closing it on shutdown, so that the peer's next write
+    /// fails.
     fn resets_at_stop(&self) -> bool {
         false
     }
 }
 
-/// What the beginning of a frame says.
+/// The result of inspecting the start of a frame.
 pub(crate) enum Inspection {
     /// More bytes are needed.
     Incomplete,
     Plain,
     /// The response may be far larger than the request.
     LargeResponse,
-    /// The client is over its quota until this completes.
+    /// The client is throttled until this future completes.
     Throttled(BoxFuture<'static, ()>),
 }
 
-/// Which earlier requests of its connection a request waits for before it begins. All others run
-/// side by side with it.
+/// Which earlier requests on its connection a request waits for before it starts. It runs
+/// concurrently with all others.
 ///
-/// Replies leave in the order of the requests in any case, so waiting costs a client little.
+/// Responses are sent in request order anyway, so waiting costs the client little.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
     /// Waits only for requests that are [`Self::Alone`]; no request waits for it.
     Beside,
-    /// Waits for all but produce requests: partitions append those in the order in which they
-    /// begin.
+    /// Waits for group and `Alone` requests. Produce requests are pipelined, because partitions
+    /// append them in the order in which they start.
     Produce,
-    /// Waits for all but requests to group coordinators, which process those in the order in which
-    /// they begin.
+    /// Waits for produce and `Alone` requests. Group requests are pipelined, because coordinators
+    /// process them in the order in which they start.
     Group,
-    /// Waits for all earlier requests, and all later ones wait for it.
+    /// Waits for all earlier requests except `Beside` ones, and all later requests wait for it.
     Alone,
 }
 
-/// Requests that have begun and are not answered, counted by their order.
+/// The number of in-flight requests of each ordering class.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Unanswered {
     produce: usize,
@@ -146,32 +148,32 @@ impl Unanswered {
 #[derive(Debug)]
 pub(crate) struct FramingError(pub(crate) String);
 
-/// How a request began.
+/// The result of starting a request.
 pub(crate) enum Begun {
-    /// It gets no reply.
+    /// The request has no response.
     Silent,
-    /// It gets a reply. `held_bytes`: an upper bound on the memory that request and reply use until
-    /// then.
+    /// The request has a response. `held_bytes` is an upper bound on the memory that both use until
+    /// it is ready.
     Reply { held_bytes: usize, pending: Pending },
 }
 
-/// A reply, finished or to be awaited.
+/// A response that is ready or still to be awaited.
 pub(crate) enum Pending {
     Ready(Reply),
     Waiting(BoxFuture<'static, Reply>),
 }
 
-/// The bytes of one frame: a head, then payload slices that are sent without a copy. An empty reply
-/// sends nothing, but keeps its place in the order.
+/// One response frame: a head, followed by payload slices that are sent without copying. An empty
+/// reply sends nothing, but keeps its position in the response order.
 pub(crate) struct Reply {
     pub(crate) head: Bytes,
     pub(crate) payload: Vec<FileSlice>,
     pub(crate) placed: Option<Box<dyn FnOnce() + Send>>,
     /// For [`ProtocolHandler::sends`].
     pub(super) timing: Option<Timing>,
-    /// Set when the connection closes after this reply: the reason.
+    /// If set, the connection closes after this reply, for this reason.
     pub(super) closes: Option<Closed>,
-    /// How long the broker reads no further request of this connection.
+    /// How long the broker stops reading requests from this connection.
     pub(super) pause: Duration,
     /// The part of the frame that is neither in the page cache nor covered by `lease`.
     pub(super) heap_bytes: usize,
@@ -185,24 +187,26 @@ impl Reply {
         Self { heap_bytes: head.len(), head, payload, placed, timing, closes, pause, lease }
     }
 
-    /// For a payload that is not all in the page cache: `heap_bytes` of the frame count as an unsent
-    /// response, and `lease` covers the rest.
+    /// For a payload that is not entirely in the page cache: `heap_bytes` of the frame are
+    /// accounted as an unsent response, and `lease` covers the rest.
     pub(crate) fn holding(self, heap_bytes: usize, lease: Option<Lease>) -> Self {
         Self { heap_bytes, lease, ..self }
     }
 
-    /// Closes the connection after the earlier replies, without an answer to this request or any
-    /// later one.
+    /// Closes the connection after the earlier responses, without responding to this or any later
+    /// request.
     pub(crate) fn closing(reason: String) -> Self {
         Self { closes: Some(Closed::BadFrame(reason)), ..Self::nothing() }
     }
 
-    /// Closes the connection of a client that the node cannot decide on yet.
+    /// Closes the connection because the node is still starting and cannot authorize the client
+    /// yet.
     pub(crate) fn too_early() -> Self {
         Self { closes: Some(Closed::Starting), ..Self::nothing() }
     }
 
-    /// Also closes the connection, without an answer to any later request: it refuses a login.
+    /// Marks the reply as an authentication failure. The connection closes after it, and later
+    /// requests get no response.
     pub(crate) fn refusing_login(self) -> Self {
         Self { closes: Some(Closed::LoginRefused), ..self }
     }
@@ -211,17 +215,17 @@ impl Reply {
         Self::new(Bytes::new(), Vec::new())
     }
 
-    /// Also has the client wait, because it is over its quota.
+    /// Throttles the client, which has exceeded its quota, for `pause`.
     pub(crate) fn with_pause(self, pause: Duration) -> Self {
         Self { pause, ..self }
     }
 
-    /// Also counts in the metrics of latency.
+    /// Includes the reply in the latency metrics.
     pub(crate) fn with_timing(self, timing: Timing) -> Self {
         Self { timing: Some(timing), ..self }
     }
 
-    /// Also calls `placed` when the frame takes its place in the send queue.
+    /// Calls `placed` when the frame enters the send queue.
     pub(crate) fn when_placed(self, placed: impl FnOnce() + Send + 'static) -> Self {
         assert!(self.placed.is_none(), "a reply tells only one that it is placed");
         Self { placed: Some(Box::new(placed)), ..self }

@@ -1,8 +1,8 @@
-//! The requests of a connection that have begun and are not answered. They run side by side, and
-//! their replies come out in order.
+//! A connection's in-flight requests. They run concurrently, and their responses are returned in
+//! order.
 //!
-//! `FuturesOrdered` would do that too, but it polls in the order of the wakes, which a simulation
-//! cannot repeat. It also makes a task for each request, and most are done at their first poll.
+//! `FuturesOrdered` does the same, but polls in wake-up order, which a simulation cannot reproduce.
+//! It also allocates a task per request, although most complete on their first poll.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -18,9 +18,9 @@ use super::{Order, Pending, Reply};
 #[derive(Default)]
 pub(super) struct InFlight {
     requests: VecDeque<Request>,
-    /// The number of the first request. Numbers count all requests of the connection.
+    /// The sequence number of the first request, counted over the connection's lifetime.
     first_number: u64,
-    /// Requests from this number on were never polled.
+    /// Requests from this number on have not been polled yet.
     unpolled_number: u64,
     woken: Arc<Woken>,
 }
@@ -29,18 +29,18 @@ struct Request {
     order: Order,
     held_bytes: usize,
     pending: Pending,
-    /// Made when the request has to wait.
+    /// Created when the request first has to wait.
     waker: Option<Waker>,
 }
 
-/// A finished reply, with the bytes and the order that its request held.
+/// A completed reply, with its request's ordering class and held bytes.
 pub(super) struct Answered {
     pub(super) order: Order,
     pub(super) held_bytes: usize,
     pub(super) reply: Reply,
 }
 
-/// The requests that can go on, and the connection's task.
+/// The requests that were woken, and the waker of the connection's task.
 #[derive(Default)]
 struct Woken {
     numbers: Mutex<BTreeSet<u64>>,
@@ -58,12 +58,13 @@ impl InFlight {
         self.requests.is_empty()
     }
 
-    /// Adds a request, and does not poll it yet.
+    /// Adds a request without polling it.
     pub(super) fn push(&mut self, order: Order, held_bytes: usize, pending: Pending) {
         self.requests.push_back(Request { order, held_bytes, pending, waker: None });
     }
 
-    /// Lets all requests go on that can, and takes the first if it is finished.
+    /// Takes the first request if it is complete. If it is still pending, polls all new and woken
+    /// requests first.
     pub(super) fn try_next(&mut self) -> Option<Answered> {
         if let Pending::Waiting(_) = self.requests.front()?.pending {
             self.poll_requests();
@@ -75,8 +76,7 @@ impl InFlight {
         Some(Answered { order, held_bytes, reply })
     }
 
-    /// Waits for the first reply; forever if no request is in flight. Dropping the future loses
-    /// nothing.
+    /// Waits for the first reply, or forever if no request is in flight. Cancel safe.
     pub(super) async fn next(&mut self) -> Answered {
         poll_fn(|context| {
             self.woken.task.register(context.waker());
@@ -135,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    /// Three requests that finish when they are told to, and say when they do.
+    /// Three requests that complete on a signal and report their completion.
     fn three() -> (InFlight, [oneshot::Sender<()>; 3], mpsc::Receiver<u8>) {
         let (mut in_flight, (finishes, finished)) = (InFlight::default(), mpsc::channel());
         let signals = [0, 1, 2].map(|number| {
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn a_request_that_can_go_on_wakes_the_connection() {
         let (mut in_flight, [first, _second, _third], _finished) = three();
-        // It polls only what was woken.
+        // `FuturesUnordered` polls only futures that were woken.
         let mut connection = FuturesUnordered::from_iter([in_flight.next()]);
         assert!(connection.next().now_or_never().is_none());
         first.send(()).unwrap();

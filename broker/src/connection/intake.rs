@@ -1,7 +1,9 @@
-//! Admits the next request of a connection: first by its client's quota, then by the memory for its bytes.
+//! Admission control for a connection's next request: first the client's quota, then the memory for
+//! its bytes.
 //!
-//! While a request waits here, the socket is not read, and TCP holds the client back. A request gets the memory for all its
-//! bytes at once, so partial requests cannot deadlock by each waiting for more.
+//! While a request waits here the socket is not read, so TCP applies backpressure to the client. A
+//! request acquires all its memory at once, so partial requests cannot deadlock while each waits
+//! for more.
 
 use std::{
     future::poll_fn,
@@ -18,8 +20,8 @@ use super::{
 };
 use crate::memory::{Claim, Lease, Memory};
 
-/// A client that delivers this much of its request within [`PROBE_TIME`] may use the pool for fast uploads. It fits into a
-/// socket's receive buffer, so the test costs no memory of the broker.
+/// A client that delivers this much of its request within [`PROBE_TIME`] may use the fast-upload
+/// pool. It fits into a socket's receive buffer, so the probe uses no broker memory.
 const PROBE_BYTES: usize = 32 << 10;
 const PROBE_TIME: Duration = Duration::from_millis(50);
 /// While others wait for that pool, an upload in it must deliver this much in each [`FAST_WINDOW`].
@@ -32,7 +34,7 @@ const LARGE_RESPONSES_MAX: usize = 8;
 #[derive(Default)]
 pub(super) struct Intake {
     step: Step,
-    /// Its length with the length field, from the end of [`Step::Head`] on.
+    /// The frame's length including its prefix. Valid after [`Step::Head`].
     frame_bytes: usize,
     /// Memory that the request holds until its response is ready.
     leases: Vec<Lease>,
@@ -40,16 +42,16 @@ pub(super) struct Intake {
 
 #[derive(Default)]
 enum Step {
-    /// Too little has arrived to tell what it is.
+    /// Too few bytes have arrived to classify the frame.
     #[default]
     Head,
     AwaitsQuota(BoxFuture<'static, ()>),
     AwaitsResponseMemory(Claim),
-    /// It is read into the connection's buffer.
+    /// The frame is being read into the connection's buffer.
     Body,
-    /// No buffer was large enough, and none was to be had.
+    /// The buffer is too small, and no larger one is available.
     AwaitsMemory(Box<Waiting>),
-    /// It is read into memory of its own.
+    /// The frame is being read into a dedicated buffer.
     Upload(Upload),
 }
 
@@ -62,7 +64,7 @@ struct Waiting {
 
 struct Upload {
     since: Instant,
-    /// In the pool for fast uploads: when the current window ends, and how much had arrived at its start.
+    /// In the fast-upload pool: the end of the current window, and the bytes received at its start.
     window: Option<(Instant, usize)>,
 }
 
@@ -103,12 +105,13 @@ impl Intake {
         buffer.finish_frame(self.frame_bytes, was_upload);
     }
 
-    /// What the request that was decoded last holds.
+    /// Takes the leases of the most recently decoded request.
     pub(super) fn take_leases(&mut self) -> Vec<Lease> {
         std::mem::take(&mut self.leases)
     }
 
-    /// Makes room for the rest of the frame, or begins to wait for it. Returns whether there is room where there was none.
+    /// Makes room for the rest of the frame, or starts waiting for memory. Returns whether this
+    /// call made room.
     pub(super) fn make_room(
         &mut self,
         buffer: &mut ReadBuffer,
@@ -139,12 +142,12 @@ impl Intake {
         )
     }
 
-    /// Whether the frame is read into memory of its own.
+    /// Whether the frame is being read into a dedicated buffer.
     pub(super) fn is_upload(&self) -> bool {
         matches!(self.step, Step::Upload(_))
     }
 
-    /// Completes when the wait is over. Pass the outcome to [`Self::resume`]. Dropping the future loses nothing.
+    /// Completes when the wait is over. Pass the result to [`Self::resume`]. Cancel safe.
     pub(super) async fn granted(&mut self) -> Granted {
         poll_fn(|context| self.poll_granted(context)).await
     }
@@ -192,8 +195,9 @@ impl Intake {
         }
     }
 
-    /// Lets a fast client into the pool for fast uploads, and evicts one that has slowed down there. `arrived_bytes`
-    /// includes what waits in the socket, so a client is not blamed for a busy broker.
+    /// Admits a fast client to the fast-upload pool, and evicts one that has slowed down there.
+    /// `arrived_bytes` includes unread bytes in the socket, so that a client is not penalized for a
+    /// busy broker.
     pub(super) fn check_speed(
         &mut self,
         arrived_bytes: usize,
@@ -221,8 +225,8 @@ impl Intake {
         Ok(())
     }
 
-    /// For times when requests wait for memory. Ends a wait that has lasted for `patience`, and evicts a partial request
-    /// that is `stalled`, or has held its memory for that long.
+    /// Called while requests wait for memory. Fails a wait that has lasted for `patience`, and
+    /// evicts a partial request that is `stalled` or has held its memory for that long.
     pub(super) fn check_patience(
         &self,
         patience: Duration,
@@ -241,7 +245,7 @@ impl Intake {
     }
 }
 
-/// What a wait has ended with.
+/// The result of a wait.
 pub(super) enum Granted {
     Turn,
     Response(Lease),

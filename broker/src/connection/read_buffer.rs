@@ -1,9 +1,10 @@
-//! The memory that a connection reads into.
+//! A connection's read buffer.
 //!
-//! A small buffer is enough for a peer that sends little. For one that sends much, the connection borrows a large buffer:
-//! several requests then share one read, one write to the log, one fsync and one packet of responses. It gives the buffer back
-//! whenever it waits between requests. So a thousand producers take turns with a few buffers, which stay in the CPU's cache and
-//! cost no page faults. Every buffer beyond the connection's reserve has a lease from the memory budget.
+//! A small buffer suffices for a low-volume peer. For a high-volume peer the connection borrows a
+//! large one, so that several requests share one read, one log write, one fsync and one response
+//! packet. It returns the buffer whenever it waits between requests. A thousand producers therefore
+//! share a few buffers, which stay in the CPU cache and cause no page faults. Every buffer beyond
+//! the connection's reserve holds a lease from the memory budget.
 
 use std::{
     future::poll_fn,
@@ -17,21 +18,24 @@ use bytes::BytesMut;
 use super::stream::Reader;
 use crate::memory::{CONNECTION_RESERVE_BYTES, Lease, Memory};
 
-/// Most bytes of one read. More would have left the processor's cache before they are checked and written.
+/// Maximum size of one read. Larger reads would leave the CPU cache before they are validated and
+/// written.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
-/// Size of a borrowed buffer. Twice what is read, so that there is room for the rest of the last request.
+/// Size of a borrowed buffer: twice the read size, to leave room for the rest of the last request.
 const BORROWED_BYTES: usize = 2 * READ_BYTES_MAX;
-/// A buffer that requests still refer to is used on while it has this much left: a read, and the rest of most requests.
+/// A buffer that requests still reference stays in use while it has this much room: enough for one
+/// read and the rest of most requests.
 const LEFT_BYTES_MIN: usize = READ_BYTES_MAX + READ_BYTES_MAX / 2;
-/// A peer that sends this much at a time is worth a borrowed buffer.
+/// A peer that sends this much in one burst gets a borrowed buffer.
 const BURST_BYTES_MIN: usize = 16 << 10;
-/// Most buffers that a pool keeps.
+/// Maximum number of free buffers in a pool.
 const POOLED_MAX: usize = 16;
-/// Room in a small buffer beyond the request that is expected.
+/// Spare room in a small buffer, beyond the expected request.
 const SPARE_BYTES: usize = 8 << 10;
 
-/// Most bytes that a read adds to `received_bytes`. The beginning of a request counts: producers fill batches up to a power of
-/// two, so the read then ends shortly behind a request, and little has to move to the front of the buffer.
+/// Maximum bytes that a read adds to `received_bytes`. A partial request counts toward the limit:
+/// producers fill batches up to a power of two, so the read then ends just after a request, and
+/// little has to be moved to the front of the buffer.
 pub(super) fn read_bytes_max(received_bytes: usize) -> usize {
     if received_bytes < READ_BYTES_MAX / 2 {
         READ_BYTES_MAX - received_bytes
@@ -40,7 +44,7 @@ pub(super) fn read_bytes_max(received_bytes: usize) -> usize {
     }
 }
 
-/// The large buffers that no connection uses, and the budget that all come from. Clones share them.
+/// The free large buffers, and the memory budget that all buffers come from. Clones share both.
 #[derive(Clone, Debug)]
 pub(crate) struct BufferPool {
     free: Arc<Mutex<Vec<Buffer>>>,
@@ -50,7 +54,7 @@ pub(crate) struct BufferPool {
 #[derive(Debug, Default)]
 struct Buffer {
     bytes: BytesMut,
-    /// `None`: it is small.
+    /// `None` for a small buffer.
     lease: Option<Lease>,
 }
 
@@ -59,10 +63,11 @@ impl BufferPool {
         Self { free: Arc::default(), memory }
     }
 
-    /// A buffer for `frame_bytes`, if the budget has room: of the usual size, the one that was used last.
+    /// Returns a buffer for `frame_bytes`, if the budget allows. Standard-size buffers are reused
+    /// in LIFO order.
     fn take(&self, frame_bytes: usize) -> Option<Buffer> {
         let size = if frame_bytes > BORROWED_BYTES {
-            // With room for a later request that is a little longer.
+            // Leave room for a slightly longer request later.
             (frame_bytes + READ_BYTES_MAX).next_multiple_of(READ_BYTES_MAX)
         } else if let Some(pooled) = self.buffers().pop() {
             return Some(pooled);
@@ -73,7 +78,8 @@ impl BufferPool {
         Some(Buffer { bytes: BytesMut::with_capacity(size), lease: Some(lease) })
     }
 
-    /// Takes a buffer away and says so, unless it has bytes, a request still refers to it, or it has another size.
+    /// Reclaims a buffer, unless it holds data, is still referenced by a request, or has a
+    /// nonstandard size. Returns whether it did.
     fn put(&self, bytes: &mut BytesMut, lease: &mut Option<Lease>) -> bool {
         let has_size = lease.as_ref().is_some_and(|lease| lease.bytes() == BORROWED_BYTES);
         if !(has_size && bytes.is_empty() && bytes.try_reclaim(BORROWED_BYTES)) {
@@ -94,16 +100,16 @@ impl BufferPool {
 
 #[derive(Debug)]
 pub(super) struct ReadBuffer {
-    /// What was read and is not decoded yet.
+    /// Bytes that were read but not yet decoded.
     pub(super) received: BytesMut,
     /// The lease of `received`.
     lease: Option<Lease>,
-    /// The large buffer before, until the requests in it have been appended.
+    /// The previous large buffer, kept until the requests in it have been appended.
     earlier: Buffer,
     pool: BufferPool,
     /// The size of the next small buffer. 0 while the connection is idle.
     small_bytes: usize,
-    /// Bytes since the connection last waited between requests.
+    /// Bytes read since the connection last waited between requests.
     burst_bytes: usize,
     /// Set by a long read, and cleared by a short burst.
     sends_much: bool,
@@ -115,7 +121,7 @@ impl ReadBuffer {
         Self { received, lease, earlier, pool, small_bytes, burst_bytes, sends_much }
     }
 
-    /// Adds what the peer has sent to `received`. 0: it has closed its side. Dropping the future loses nothing.
+    /// Reads from the peer into `received`. Returns 0 at end of stream. Cancel safe.
     pub(super) async fn read(
         &mut self,
         reader: &mut Reader<'_>,
@@ -143,7 +149,8 @@ impl ReadBuffer {
         .await
     }
 
-    /// Makes room for a frame of which `received` has the beginning. `false`: the budget has none.
+    /// Makes room for the frame that starts in `received`. Returns `false` if the budget is
+    /// exhausted.
     pub(super) fn fit(&mut self, frame_bytes: usize, may_borrow: bool) -> bool {
         if frame_bytes <= CONNECTION_RESERVE_BYTES || !may_borrow {
             self.fit_small(frame_bytes);
@@ -152,14 +159,15 @@ impl ReadBuffer {
         self.received.try_reclaim(frame_bytes - self.received.len()) || self.switch(frame_bytes)
     }
 
-    /// Moves the beginning of a frame into a buffer of just its size, for which the caller has a lease.
+    /// Moves a partial frame into a buffer of exactly its size, for which the caller holds a lease.
     pub(super) fn dedicate(&mut self, frame_bytes: usize) {
         let mut dedicated = BytesMut::with_capacity(frame_bytes);
         dedicated.extend_from_slice(&self.received);
         (self.received, self.lease, self.earlier) = (dedicated, None, Buffer::default());
     }
 
-    /// A frame was taken from the front. The requests of one peer are alike, so the next small buffer has room for another.
+    /// Called after a frame is consumed. A peer's requests tend to be similar, so the next small
+    /// buffer is sized for another one.
     pub(super) fn finish_frame(&mut self, frame_bytes: usize, was_dedicated: bool) {
         self.small_bytes = (frame_bytes + SPARE_BYTES).min(CONNECTION_RESERVE_BYTES);
         if was_dedicated {
@@ -172,7 +180,7 @@ impl ReadBuffer {
         self.lease.is_some()
     }
 
-    /// Frees the memory of an idle connection, as far as it has no part of a request.
+    /// Frees an idle connection's buffers, except one that holds a partial request.
     pub(super) fn release(&mut self) {
         self.earlier = Buffer::default();
         if self.received.is_empty() {
@@ -189,7 +197,7 @@ impl ReadBuffer {
         self.replace(Buffer { bytes: small, lease: None });
     }
 
-    /// Makes room for a full read, if the budget has it.
+    /// Makes room for a full read, if the budget allows.
     fn borrow(&mut self) {
         self.pool.put(&mut self.earlier.bytes, &mut self.earlier.lease);
         let received = &mut self.received;
@@ -202,9 +210,9 @@ impl ReadBuffer {
         }
     }
 
-    /// Continues in a large buffer with room for `frame_bytes`, if there is one.
+    /// Switches to a large buffer with room for `frame_bytes`, if one is available.
     fn switch(&mut self, frame_bytes: usize) -> bool {
-        // An enlarged buffer is of no use to the pool, and this peer will need it again.
+        // An oversized buffer cannot be pooled, and this peer will need it again.
         let is_reusable = self.earlier.bytes.try_reclaim(frame_bytes.max(BORROWED_BYTES));
         let next = if is_reusable {
             Some(std::mem::take(&mut self.earlier))

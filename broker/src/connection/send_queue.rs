@@ -1,12 +1,11 @@
-//! Bytes to be sent, in order, without a copy by the broker: slices of memory go several per system
-//! call, long parts of a file go from the page cache to the socket. Encrypted connections read
-//! files piece by piece.
+//! The zero-copy send queue. In-memory slices are sent several per system call, and large file
+//! ranges go from the page cache to the socket. TLS connections read files in chunks.
 //!
-//! `sendfile` takes half the processor time of `writev` for batches of 64 KiB, and as much for 4
-//! KiB. The head before it travels in the same packet.
+//! `sendfile` uses half the CPU time of `writev` for 64 KiB batches, and the same for 4 KiB. The
+//! frame's head is sent in the same packet.
 //!
 //! Pages can be evicted while a response waits for a slow peer. They are then verified again before
-//! they are sent, and corruption ends the connection.
+//! they are sent, and corruption closes the connection.
 
 use std::{collections::VecDeque, io, io::IoSlice};
 
@@ -29,14 +28,14 @@ use crate::memory::{Lease, Pool};
 
 /// Slices per system call.
 const SLICES_PER_WRITE: usize = 64;
-/// Shorter parts of a file are written from memory, together with their neighbours.
+/// Smaller file ranges are written from memory, together with adjacent slices.
 const SENDFILE_BYTES_MIN: usize = 8 << 10;
-/// Bytes that are encrypted at a time while memory for responses is short: one TLS record.
+/// Encryption chunk size while response memory is scarce: one TLS record.
 const ENCRYPTED_BYTES_MIN: usize = 16 << 10;
-/// Bytes of a slice that are checked for eviction and then sent, once the queue has had to wait.
+/// Once the queue has blocked, slices are checked for eviction and sent in chunks of this size.
 const VERIFIED_BYTES_MAX: usize = 1 << 20;
 
-/// Frames that are not sent yet. The caller of `push` enforces the bound.
+/// Unsent frames. The caller of `push` enforces the size limit.
 #[derive(Default)]
 pub(super) struct SendQueue {
     slices: VecDeque<FileSlice>,
@@ -45,15 +44,15 @@ pub(super) struct SendQueue {
     progress: bool,
     /// The socket has been full since the queue was last empty.
     has_waited: bool,
-    /// The kernel has refused `sendfile`, so files are written from their mappings.
+    /// The kernel has rejected `sendfile`, so files are written from their mappings.
     lacks_sendfile: bool,
     /// Bytes that have left the queue.
     sent_bytes: u64,
-    /// What the frames in the queue hold, and its sums.
+    /// The memory held by each queued frame. The next two fields are its totals.
     held: VecDeque<Held>,
     heap_bytes: usize,
     leases: usize,
-    /// Bytes that have left the queue and wait in the TLS session.
+    /// Bytes that have left the queue and are buffered in the TLS session.
     encrypted_bytes: usize,
 }
 
@@ -86,7 +85,7 @@ impl SendQueue {
         self.leases > 0
     }
 
-    /// Appends a frame, and reports that it has its place in the order.
+    /// Appends a frame and runs its `placed` callback.
     pub(super) fn push(&mut self, reply: Reply) {
         for slice in std::iter::once(reply.head.into()).chain(reply.payload) {
             if !slice.is_empty() {
@@ -123,7 +122,7 @@ impl SendQueue {
         writer.write_all(&bytes).now_or_never().expect("the simulator takes all bytes at once")
     }
 
-    /// What the session takes is not what the socket takes: only the latter is progress.
+    /// Only bytes that the socket accepts count as progress, not bytes buffered in the session.
     fn send_encrypted(&mut self, session: &mut TlsSession, responses: &Pool) -> io::Result<()> {
         let is_short = responses.used_bytes() > responses.capacity_bytes() / 2;
         let chunk_bytes = if is_short { ENCRYPTED_BYTES_MIN } else { ENCRYPTED_BYTES_MAX };
@@ -144,7 +143,8 @@ impl SendQueue {
         }
     }
 
-    /// The cipher gets a copy and not the mapping: a truncation may overwrite batches that wait here.
+    /// Copies the front of the queue for the cipher, which must not read the mapping: a truncation
+    /// may overwrite queued batches.
     fn copy_front(&mut self, mut copy: &mut [u8]) -> io::Result<()> {
         for slice in &mut self.slices {
             if copy.is_empty() {
@@ -175,7 +175,7 @@ impl SendQueue {
         Ok(())
     }
 
-    /// One system call. 0: a file is shorter than the part that is to be sent.
+    /// Makes one system call. Returns 0 if a file is shorter than the range to send.
     fn send_next(&mut self, stream: &TcpStream) -> io::Result<usize> {
         let Self { has_waited, lacks_sendfile, .. } = *self;
         let is_sent_from_file = |slice: &FileSlice| {
@@ -185,7 +185,7 @@ impl SendQueue {
             let len = sendable_len(front, has_waited)?;
             let (file, mut offset) = front.file().expect("it is sent from its file");
             return match rustix::fs::sendfile(stream, file, Some(&mut offset), len) {
-                // The file system or a system call filter. The probe at the start has logged it.
+                // Rejected by the file system or a syscall filter. The startup probe has logged it.
                 Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::PERM) => {
                     self.lacks_sendfile = true;
                     self.send_next(stream)
@@ -266,7 +266,7 @@ mod tests {
         assert!(send_files_and_memory(OFlags::APPEND).await.lacks_sendfile);
     }
 
-    /// To a peer that takes little at a time, so that files and memory are cut anywhere.
+    /// Sends to a peer that reads in small pieces, so that slices are split at arbitrary points.
     async fn send_files_and_memory(socket_flags: OFlags) -> SendQueue {
         const FILE_BYTES: usize = 6 << 20;
         let dir = tempfile::tempdir().unwrap();
@@ -287,7 +287,7 @@ mod tests {
             expected.extend_from_slice(b"tail");
         }
         assert_eq!(queue.len_bytes(), expected.len());
-        // The connection keeps what it sends.
+        // The queue keeps the file alive.
         drop(file);
         std::fs::remove_file(dir.path().join("log")).unwrap();
 

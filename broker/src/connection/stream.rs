@@ -1,4 +1,4 @@
-//! The bytes of a connection: as they are on the network, or encrypted there.
+//! A connection's byte stream, in plaintext or over TLS.
 
 mod tls;
 
@@ -30,7 +30,7 @@ use crate::process::sandbox::Halves;
 pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsSession>),
-    /// A connection of the simulator, which takes all bytes at once.
+    /// A simulated connection, whose writes never block.
     #[cfg_attr(
         not(feature = "simulation"),
         expect(dead_code, reason = "only the simulator creates it")
@@ -60,21 +60,21 @@ impl Stream {
         }
     }
 
-    /// Makes the peer's next write fail. A peer that reads sees an orderly end first.
+    /// Makes the peer's next write fail. A peer that reads sees an orderly close first.
     pub(super) fn reset(&self) {
-        // The peer may be gone already.
+        // The peer may have disconnected already.
         drop(self.socket().map(|socket| socket.shutdown(Shutdown::Write)));
         self.discard_unsent();
     }
 
-    /// Bytes that have arrived and are not read yet, as far as the kernel says.
+    /// The number of unread bytes in the socket, as reported by the kernel.
     pub(super) fn unread_bytes(&self) -> usize {
         let unread = self.socket().and_then(|socket| rustix::io::ioctl_fionread(&*socket).ok());
         unread.map_or(0, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX))
     }
 
-    /// Whether encrypted bytes wait for the socket. They may have no reply behind them, as when a
-    /// peer renews its keys.
+    /// Whether encrypted bytes are waiting for the socket. They need not belong to a response; a
+    /// key update also produces some.
     pub(super) fn owes_bytes(&self) -> bool {
         match self {
             Self::Plain(_) | Self::Simulated(_) => false,
@@ -82,15 +82,14 @@ impl Stream {
         }
     }
 
-    /// Tells the peer that the connection ends here and was not cut, as far as the socket takes
-    /// that at once.
+    /// Sends the TLS `close_notify` alert, if the socket accepts it without blocking.
     pub(super) fn end(&mut self) {
         if let Self::Tls(session) = self {
             session.end();
         }
     }
 
-    /// One side to read, one to wait until the socket takes bytes.
+    /// Splits the stream into a reader and a handle that waits for writability.
     pub(super) fn split(&mut self) -> (Reader<'_>, Writer<'_>) {
         match self {
             Self::Plain(socket) => {
@@ -113,7 +112,7 @@ pub(super) enum Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Appends what the peer has sent. 0: it has closed its side.
+    /// Reads from the peer into `buffer`. Returns 0 at end of stream.
     pub(super) fn poll_read(
         &mut self,
         context: &mut Context<'_>,
@@ -130,11 +129,11 @@ impl Reader<'_> {
     }
 }
 
-/// `None`: there is no socket to wait for.
+/// Holds `None` if there is no socket to wait for.
 pub(super) struct Writer<'a>(Option<WriteHalf<'a>>);
 
 impl Writer<'_> {
-    /// Waits until the socket takes bytes.
+    /// Waits until the socket is writable.
     pub(super) async fn writable(&self) -> io::Result<()> {
         let Some(socket) = &self.0 else { return Ok(()) };
         socket.writable().await

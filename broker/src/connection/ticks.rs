@@ -1,4 +1,4 @@
-//! The timer with which a connection notices that its peer is idle or stalled.
+//! The timer that detects an idle or stalled peer.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const TICKS_PER_SEND_TIMEOUT: u32 = 4;
 /// Longest time between two ticks.
 const TICK_MAX: Duration = Duration::from_secs(5);
 
-/// The timer of a connection, and what it counts.
+/// A connection's timer and its tick counters.
 pub(super) struct Ticks {
     pub(super) interval: Interval,
     pub(super) received: bool,

@@ -1,7 +1,8 @@
-//! Counts a connection's requests in progress and unsent responses against the memory budget.
+//! Charges a connection's in-flight requests and unsent responses to the memory budget.
 //!
-//! Both exist before they can be counted, so the limit takes effect afterwards: while a pool is exhausted, a connection that
-//! is beyond its reserve begins no further request. Its own progress ends that wait.
+//! Both are allocated before they can be counted, so the limit applies after the fact: while a pool
+//! is exhausted, a connection that exceeds its reserve starts no further request. Its own progress
+//! ends that wait.
 
 use std::time::Duration;
 
@@ -12,14 +13,15 @@ use crate::memory::{CONNECTION_RESERVE_BYTES, Lease, Memory};
 
 /// Leases change in steps of this size, so that small requests do not touch the shared counters.
 const STEP_BYTES: usize = 32 << 10;
-/// While others wait for the memory that a connection's responses hold, it must take this much in each [`SEND_WINDOW`].
+/// While others wait for the memory of a connection's responses, its peer must read this much in
+/// each [`SEND_WINDOW`].
 const SENT_BYTES_MIN: u64 = 128 << 10;
 const SEND_WINDOW: Duration = Duration::from_secs(1);
 
 pub(super) struct Usage {
     requests: Lease,
     responses: Lease,
-    /// While the socket is full: when the current window ends, and how much was sent at its start.
+    /// While the socket is full: the end of the current window, and the bytes sent at its start.
     window: Option<(Instant, u64)>,
 }
 
@@ -33,7 +35,7 @@ impl Usage {
         self.requests.resize(beyond_reserve(bytes));
     }
 
-    /// Call it after the socket has taken what it can.
+    /// Call after writing as much as the socket accepts.
     pub(super) fn set_responses(&mut self, queue: &SendQueue, is_blocked: bool) {
         self.responses.resize(beyond_reserve(queue.heap_bytes()));
         if !is_blocked || !self.holds_memory(queue) {
@@ -43,7 +45,7 @@ impl Usage {
         }
     }
 
-    /// Whether the connection has to finish what it has before it begins more.
+    /// Whether the connection must finish its current work before it starts more.
     pub(super) fn is_over_budget(&self, memory: &Memory) -> bool {
         (self.requests.bytes() > 0 && memory.requests.is_exhausted())
             || (self.responses.bytes() > 0 && memory.responses.is_exhausted())
@@ -57,7 +59,8 @@ impl Usage {
     /// Evicts a connection that reads too slowly while others wait for its memory.
     pub(super) fn check_speed(&mut self, queue: &SendQueue, memory: &Memory) -> Result<(), Closed> {
         let Some((_, before)) = self.window.take() else { return Ok(()) };
-        // Responses that are finished but not queued yet count as requests, and may hold converted records.
+        // Completed responses that are not queued yet count as requests, and may hold converted
+        // records.
         let may_hold_converted = queue.has_leases() || self.requests.bytes() > 0;
         let blocks_others = (self.responses.bytes() > 0 && memory.responses.waiting() > 0)
             || (may_hold_converted && memory.conversion.waiting() > 0);

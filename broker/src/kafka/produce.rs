@@ -1,4 +1,5 @@
-//! Produce: passes the batches of each partition on unchanged.
+//! Kafka's Produce API: passes each partition's batches to the service. Only message sets from
+//! older clients are converted here.
 
 use smallvec::SmallVec;
 use tidemark_controller::Image;
@@ -32,9 +33,9 @@ use crate::{
 
 /// No offset or timestamp.
 const NONE: i64 = -1;
-/// The first version that names topics by id.
+/// The first version that identifies topics by id.
 const WITH_TOPIC_IDS: i16 = 13;
-/// The version from which on every transaction has an epoch of its own (KIP-890).
+/// The first version in which every transaction has its own epoch (KIP-890).
 const WITH_EPOCH_PER_TRANSACTION: i16 = 12;
 
 pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Begun {
@@ -75,8 +76,8 @@ pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Begun
         for (place, failure) in malformed {
             outcomes[place].result = Err(failure);
         }
-        // The request counts as in flight until it was appended, so that a flood of them is held
-        // back.
+        // The request stays in flight until it is appended, which applies backpressure to producers
+        // that expect no response.
         if acks == Acks::None {
             return unacknowledged(&context, &outcomes).with_pause(pause);
         }
@@ -88,8 +89,9 @@ pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Begun
     Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
 }
 
-/// The topics, which the answer needs, keep no slice of the request: while it waits for its flush, the connection would need a
-/// new buffer for each read.
+/// Parses the request. The returned topics are kept for the response, so they must not reference
+/// the request's buffer: while the request waits for its fsync, the connection would need a new
+/// buffer for every read.
 fn read<'r>(
     broker: &Guarded,
     image: &Image,
@@ -106,7 +108,7 @@ fn read<'r>(
             topics.push(next);
         }
         Entry::Partition { index, records: batches } => {
-            // A negative number becomes one that no partition has, and the answer gets it back.
+            // A negative index maps to a nonexistent partition, and round-trips to the response.
             let partition = TopicPartition { topic_id: topic, partition: index.cast_unsigned() };
             partition_data.push(PartitionData { partition, leader_epoch: None, batches });
         }
@@ -147,7 +149,8 @@ fn answer(context: &Context, outcome: Outcome, leaders: &mut Leaders<'_>) -> Pro
     }
 }
 
-/// Where the log begins, beside what the log itself has refused.
+/// The log start offset, which is reported with rejected records and with sequence or producer
+/// epoch errors.
 fn log_start(broker: &Broker, outcome: &Outcome) -> Option<u64> {
     let code = outcome.result.as_ref().err()?.code;
     let is_of_producer =
@@ -158,8 +161,8 @@ fn log_start(broker: &Broker, outcome: &Outcome) -> Option<u64> {
     Some(broker.partitions.get(outcome.partition)?.reader.log_start_offset())
 }
 
-/// A producer that wants no answer cannot be told about an error. Like Kafka, the broker closes the
-/// connection instead, so that the producer asks for the partitions' leaders again.
+/// With `acks=0` there is no response to carry an error. Like Kafka, the broker closes the
+/// connection instead, so that the producer refreshes its metadata.
 fn unacknowledged(context: &Context, outcomes: &[Outcome]) -> Reply {
     let mut failures = outcomes.iter().filter_map(|outcome| outcome.result.as_ref().err());
     let Some(first) = failures.next() else { return Reply::nothing() };

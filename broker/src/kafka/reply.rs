@@ -16,7 +16,7 @@ use tidemark_protocol::{
 use super::{Context, mistakes};
 use crate::{connection::Reply, metrics::Timing, service::Guarded};
 
-/// Answers one request.
+/// Builds the response to one request.
 pub(super) struct Replier {
     broker: Guarded,
     api: &'static apis::Api,
@@ -52,7 +52,7 @@ impl Replier {
         if refuses_login(response) { reply.refusing_login() } else { reply }
     }
 
-    /// Replies with a response that is encoded in one piece.
+    /// Replies with a response that is encoded in a single buffer.
     pub(super) fn whole(self, encoded: Result<Bytes, String>) -> Reply {
         self.finish(encoded.map(|whole| Reply::new(whole, Vec::new())))
     }
@@ -72,15 +72,16 @@ impl Replier {
     }
 }
 
-/// Whether the connection is of no more use to the client. Kafka closes it after such an answer, too.
+/// Whether the response reports an authentication failure. The connection is then closed, as in
+/// Kafka.
 fn refuses_login(response: &dyn Any) -> bool {
     let refused = ResponseError::SaslAuthenticationFailed.code();
     let answer = response.downcast_ref::<SaslAuthenticateResponse>();
     answer.is_some_and(|answer| answer.error_code == refused)
 }
 
-/// Counts an error beside those of the native protocol, and returns Kafka's code for it. Most
-/// responses have no field for a message, so the log has it.
+/// Counts an error in the same metrics as the native protocol's, and returns its Kafka error code.
+/// The message is logged, because most responses have no field for it.
 pub(super) fn refused(context: &Context, api: ApiKey, failure: &Failure) -> i16 {
     tracing::debug!(?api, %failure, "a client of Kafka is refused");
     if let Some(api) = counterpart(api) {
@@ -93,8 +94,8 @@ pub(super) fn refused(context: &Context, api: ApiKey, failure: &Failure) -> i16 
     code
 }
 
-/// [`code_for`], or its substitute in versions from before that code, as Kafka's message schemas
-/// and `KafkaApis` list them.
+/// [`code_for`], or its substitute in versions that predate that code, according to Kafka's message
+/// schemas and `KafkaApis`.
 fn in_version(api: ApiKey, version: i16, code: ErrorCode) -> ResponseError {
     use ResponseError as Kafka;
     let newest = code_for(api, code);
@@ -109,7 +110,7 @@ fn in_version(api: ApiKey, version: i16, code: ErrorCode) -> ResponseError {
         (ApiKey::TxnOffsetCommit, Kafka::TransactionAbortable) => {
             (4, Kafka::CoordinatorNotAvailable)
         }
-        // A client from before KIP-890 must learn that its epoch is over, or it waits forever.
+        // A client that predates KIP-890 must learn that its epoch has ended, or it waits forever.
         (ApiKey::EndTxn, Kafka::TransactionAbortable) => (5, Kafka::InvalidProducerEpoch),
         // KAFKA-7296
         (ApiKey::TxnOffsetCommit, Kafka::CoordinatorLoadInProgress) => {
@@ -122,14 +123,14 @@ fn in_version(api: ApiKey, version: i16, code: ErrorCode) -> ResponseError {
     if version < since { older } else { newest }
 }
 
-/// The code that makes clients react correctly to this response. Java's clients treat most codes as
-/// fatal that they do not expect there, even those that they retry elsewhere.
+/// The error code that makes clients react correctly for this API. The Java clients treat most
+/// unexpected codes as fatal, even those that they retry for other APIs.
 fn code_for(api: ApiKey, code: ErrorCode) -> ResponseError {
     let may_pass = matches!(code, ErrorCode::NotReady | ErrorCode::Timeout | ErrorCode::Overloaded);
     match (api, code) {
         (ApiKey::Fetch, _) if may_pass => ResponseError::NotLeaderOrFollower,
-        // Not `NOT_COORDINATOR`, after which librdkafka never asks again (its issue 5586). Another broker would ask the same
-        // coordinator.
+        // Not `NOT_COORDINATOR`, after which librdkafka never retries (its issue 5586). Another
+        // broker would query the same coordinator.
         (ApiKey::OffsetFetch, _) if may_pass => ResponseError::CoordinatorLoadInProgress,
         _ if may_pass && is_coordinated(api) => ResponseError::CoordinatorNotAvailable,
         (ApiKey::SyncGroup | ApiKey::Heartbeat, ErrorCode::CoordinatorLoading) => {
@@ -137,13 +138,14 @@ fn code_for(api: ApiKey, code: ErrorCode) -> ResponseError {
         }
         // Only members may commit for a group that has members.
         (ApiKey::OffsetCommit, ErrorCode::GroupNotEmpty) => ResponseError::UnknownMemberId,
-        // Kafka says so of every epoch but the current one.
+        // Kafka returns this for every epoch but the current one.
         (
             ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn,
             ErrorCode::InvalidProducerEpoch,
         ) => ResponseError::ProducerFenced,
-        // After this, Kafka Streams goes on with a new producer. It ends after `TransactionAbortable`.
-        // Only the transaction coordinator's APIs return `PRODUCER_FENCED`: elsewhere librdkafka takes it for abortable.
+        // Kafka Streams recovers from this with a new producer, but exits on
+        // `TransactionAbortable`. Only the transaction coordinator's APIs return `PRODUCER_FENCED`;
+        // elsewhere librdkafka treats it as abortable.
         (
             ApiKey::Produce | ApiKey::TxnOffsetCommit,
             ErrorCode::TransactionAborted | ErrorCode::ProducerFenced,
@@ -159,7 +161,7 @@ fn code_for(api: ApiKey, code: ErrorCode) -> ResponseError {
             ResponseError::BrokerIdNotRegistered
         }
         (ApiKey::ConsumerGroupHeartbeat, ErrorCode::InvalidGroup) => ResponseError::InvalidRequest,
-        // The group is a classic one and has to remain so.
+        // The group is a classic group that cannot be converted.
         (ApiKey::ConsumerGroupHeartbeat, ErrorCode::GroupProtocolMismatch) => {
             ResponseError::GroupIdNotFound
         }
@@ -167,7 +169,7 @@ fn code_for(api: ApiKey, code: ErrorCode) -> ResponseError {
     }
 }
 
-/// Whether a coordinator serves the API, so that clients look it up again after an error.
+/// Whether a coordinator serves the API, so that clients rediscover it after an error.
 fn is_coordinated(api: ApiKey) -> bool {
     matches!(
         api,
@@ -194,7 +196,7 @@ fn is_coordinated(api: ApiKey) -> bool {
     )
 }
 
-/// The native API with the same function. Requests are counted and timed under its name.
+/// The equivalent native API, under whose name requests are counted and timed.
 fn counterpart(key: ApiKey) -> Option<Api> {
     Some(match key {
         ApiKey::Produce => Api::Produce,
@@ -240,8 +242,8 @@ fn counterpart(key: ApiKey) -> Option<Api> {
 mod tests {
     use super::*;
 
-    /// An unexpected code ends Java's consumer: `FetchCollector`, `OffsetFetchResponseHandler`, `SyncGroupResponseHandler`,
-    /// `HeartbeatResponseHandler`.
+    /// An unexpected code is fatal to the Java consumer: see `FetchCollector`,
+    /// `OffsetFetchResponseHandler`, `SyncGroupResponseHandler` and `HeartbeatResponseHandler`.
     #[test]
     fn what_may_pass_is_never_the_end_of_a_consumer() {
         for code in [ErrorCode::NotReady, ErrorCode::Timeout, ErrorCode::Overloaded] {
@@ -258,7 +260,7 @@ mod tests {
 
     #[test]
     fn codes_are_as_old_as_the_version() {
-        // The first version with the newer code, the code before it, and the code from there on.
+        // The first version with the newer code, then the older and the newer code.
         let rows = [
             (ApiKey::ListOffsets, ErrorCode::OffsetNotAvailable, 5, [5, 78]),
             (ApiKey::Produce, ErrorCode::DiskFull, 4, [6, 56]),

@@ -1,4 +1,4 @@
-//! Fetch: slices of the logs become the payload, and a cancel frame ends the wait.
+//! The native Fetch API. The payload consists of log slices, and a cancel frame ends the wait.
 
 use std::time::Instant;
 

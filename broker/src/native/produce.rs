@@ -1,4 +1,4 @@
-//! Produce: splits the payload into the batches of each partition.
+//! The native Produce API: splits the payload into each partition's batches.
 
 use std::time::Instant;
 
@@ -50,8 +50,8 @@ pub(super) async fn begin(
             replier.count_failure(failure);
         }
         if acks == Acks::None {
-            // The request counts as in flight until its batches are appended, which holds back a
-            // flood of them.
+            // The request stays in flight until its batches are appended, which applies
+            // backpressure to the producer.
             return Reply::nothing().with_pause(pause);
         }
         let response = Ok(ProduceResponse { partitions });

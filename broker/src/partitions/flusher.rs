@@ -27,11 +27,11 @@ use crate::{
     process::{clock::Clock, tasks::Tasks},
 };
 
-/// Flushes that run at the same time.
+/// Maximum number of concurrent flushes.
 const FLUSH_THREADS: usize = 8;
 /// How many of these may be flushes that no request waits for.
 const BACKGROUND_THREADS_MAX: usize = 2;
-/// A checkpoint is due after this many flushed bytes. It bounds what a restart reads.
+/// A checkpoint is due after this many flushed bytes, which bounds the recovery scan.
 const CHECKPOINT_BYTES: u64 = 64 << 20;
 
 /// Distinguishes two logs of one partition: a partition may leave and return while a flush is in
@@ -45,7 +45,7 @@ impl PartialEq for LogToken {
     }
 }
 
-/// What a shard is told about the disk's progress.
+/// A notification of disk progress for a shard.
 #[derive(Debug)]
 pub(crate) enum Completion {
     Flush(Flushed),
@@ -80,7 +80,7 @@ impl FlushedSender {
         Arc::ptr_eq(&self.executor, &other.executor)
     }
 
-    /// Runs the shard, if it still exists.
+    /// Delivers the completion and runs the shard, if it still exists.
     pub(super) fn send(&self, completion: Completion) {
         if self.completions.send(completion).is_ok() {
             self.executor.work();
@@ -99,12 +99,12 @@ pub(crate) struct Flush {
     pub(crate) done: FlushedSender,
 }
 
-/// The queue of the flush threads. It holds at most one flush per partition, because a shard
-/// submits the next one after the last is done.
+/// The flush threads' queue. It holds at most one flush per partition, because a shard submits the
+/// next only after the previous one completes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Flusher {
     queue: Arc<Queue>,
-    /// `None`: there is no journal.
+    /// `None` if there is no journal.
     committer: Option<Committer>,
 }
 
@@ -115,12 +115,12 @@ struct Queue {
     progress: Progress,
 }
 
-/// What became durable since the last checkpoint.
+/// The data that became durable since the last checkpoint.
 #[derive(Debug, Default)]
 struct Progress {
     /// Bytes synced in segments.
     bytes: AtomicU64,
-    /// How much the journal had committed at that checkpoint.
+    /// The journal's committed bytes at that checkpoint.
     journal_bytes: AtomicU64,
     /// Notified after [`CHECKPOINT_BYTES`].
     much: Notify,
@@ -152,7 +152,8 @@ impl Flusher {
         self.committer.as_ref()
     }
 
-    /// Starts the flush threads and the committer's. The simulator has none: it takes the flushes out and runs them.
+    /// Starts the flush threads and the committer thread. The simulator has no threads: it dequeues
+    /// the flushes and runs them itself.
     pub(crate) fn start_threads(
         &self,
         tasks: &Tasks,
@@ -196,8 +197,7 @@ impl Flusher {
         self.queue.arrived.notify_one();
     }
 
-    /// Moves this partition's flush ahead of those that no request waits for, unless it is running
-    /// already.
+    /// Moves this partition's flush ahead of the background flushes, unless it is already running.
     pub(crate) fn hurry(&self, partition: TopicPartition) {
         let mut state = self.queue.lock();
         let queued = state.background.iter().position(|flush| flush.partition == partition);
@@ -222,7 +222,7 @@ impl Flusher {
         bytes.swap(0, Ordering::Relaxed) > 0 || has_committed
     }
 
-    /// Lets the threads end once the queue is empty.
+    /// Lets the threads exit once the queue is empty.
     pub(crate) fn close(&self) {
         self.queue.lock().closed = true;
         self.queue.arrived.notify_all();
@@ -255,7 +255,7 @@ impl Queue {
         done.send(Completion::Flush(Flushed { partition, log, outcome }));
     }
 
-    /// The next flush to run. `None`: the queue is closed and empty.
+    /// Waits for the next flush. Returns `None` once the queue is closed and empty.
     fn next(&self) -> Option<Flush> {
         let mut state = self.lock();
         loop {

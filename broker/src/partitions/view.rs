@@ -23,7 +23,7 @@ use crate::{disk::Reader, metrics::TopicMetrics, partitions::shard::ShardHandle}
 
 /// Value of `PartitionView::leadership` while this broker does not lead the partition.
 const NOT_LEADING: u64 = 0;
-/// Longest wait of a request for the fsync of acknowledged records.
+/// Maximum time that a request waits for the fsync of acknowledged records.
 const ACKNOWLEDGED_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The published state of one partition of this broker.
@@ -47,7 +47,8 @@ pub(crate) struct PartitionView {
     aborted_version: AtomicU64,
     /// The epoch in which this broker leads, plus one.
     leadership: AtomicU64,
-    /// Whether the high watermark has reached what consumers may have seen under an earlier leader.
+    /// Whether the high watermark covers everything that consumers may have seen under earlier
+    /// leaders.
     watermark_known: AtomicBool,
     /// The state of the followers, as of their last reports.
     followers: Mutex<Vec<FollowerStatus>>,
@@ -128,7 +129,7 @@ impl PartitionView {
                 waiter.changed().await;
             }
         };
-        // If the disk stalls, the request gets what is committed.
+        // If the disk stalls, the request sees only the committed records.
         tokio::time::timeout(ACKNOWLEDGED_WAIT_MAX, committed).await.ok();
     }
 
@@ -192,8 +193,8 @@ impl PartitionView {
         self.deleted.load(Ordering::Acquire)
     }
 
-    /// The latest readable offset, if it is known. A new leader may not know yet what was committed
-    /// before it.
+    /// The high watermark, if it is known. A new leader may not know yet what its predecessor
+    /// committed.
     pub(crate) fn latest_offset(&self) -> Result<Offset, Failure> {
         if !self.watermark_known.load(Ordering::Acquire) {
             let message =
@@ -220,9 +221,9 @@ impl PartitionView {
         has_successor && self.reader.damaged_from().is_some()
     }
 
-    /// Moves the high watermark and wakes waiting readers. Only for the shard.
+    /// Advances the high watermark and wakes waiting readers. Called only by the shard.
     ///
-    /// Both offsets belong to the same moment. A reader that loads the last stable offset first
+    /// The two offsets are a consistent pair. A reader that loads the last stable offset first
     /// never finds it above the high watermark.
     pub(crate) fn set_high_watermark(&self, offset: Offset, last_stable: Offset) {
         self.high_watermark.store(offset, Ordering::Release);
@@ -230,7 +231,7 @@ impl PartitionView {
         self.waiters.wake();
     }
 
-    /// Only for the shard, before it sends the acknowledgement.
+    /// Called only by the shard, before it sends the acknowledgement.
     pub(crate) fn set_acknowledged(&self, end: Offset) {
         let before = self.acknowledged.fetch_max(end, Ordering::Release);
         if before <= self.high_watermark() {
@@ -239,13 +240,13 @@ impl PartitionView {
         }
     }
 
-    /// Wakes waiting readers after the log start offset has moved. Only for the shard.
+    /// Wakes waiting readers after the log start offset has moved. Called only by the shard.
     pub(crate) fn log_start_moved(&self) {
         self.waiters.wake();
     }
 
-    /// Replaces the list of aborted transactions. Only for the shard, before the last stable offset
-    /// moves past them.
+    /// Replaces the list of aborted transactions. Called only by the shard, before the last stable
+    /// offset moves past them.
     pub(crate) fn set_aborted(&self, all: &VecDeque<AbortedTransaction>) {
         let mut aborted = self.aborted.write().unwrap_or_else(PoisonError::into_inner);
         self.aborted_version.fetch_add(1, Ordering::Release);
@@ -254,31 +255,32 @@ impl PartitionView {
         self.has_aborted.store(!aborted.is_empty(), Ordering::Release);
     }
 
-    /// Adds an aborted transaction. Only for the shard.
+    /// Adds an aborted transaction. Called only by the shard.
     pub(crate) fn add_aborted(&self, one: AbortedTransaction) {
         let mut aborted = self.aborted.write().unwrap_or_else(PoisonError::into_inner);
         aborted.push_back(one);
         self.has_aborted.store(true, Ordering::Release);
     }
 
-    /// Only for the shard, after the high watermark.
+    /// Called only by the shard, after it sets the high watermark.
     pub(crate) fn set_watermark_known(&self, known: bool) {
         self.watermark_known.store(known, Ordering::Release);
     }
 
-    /// Only for the shard.
+    /// Called only by the shard.
     pub(crate) fn set_followers(&self, followers: impl Iterator<Item = FollowerStatus>) {
         let mut known = lock(&self.followers);
         known.clear();
         known.extend(followers);
     }
 
-    /// Only for the shard, before the leader epoch, whose change wakes readers that need both.
+    /// Called only by the shard, before it sets the leader epoch, which wakes readers that need
+    /// both.
     pub(crate) fn set_in_sync(&self, in_sync: Option<(usize, usize)>) {
         *lock(&self.in_sync) = in_sync;
     }
 
-    /// Only for the shard.
+    /// Called only by the shard.
     pub(crate) fn set_leader_epoch(&self, epoch: Option<LeaderEpoch>) {
         let leadership = epoch.map_or(NOT_LEADING, |epoch| u64::from(epoch) + 1);
         if self.leadership.swap(leadership, Ordering::Release) != leadership {
@@ -287,7 +289,7 @@ impl PartitionView {
         self.waiters.wake();
     }
 
-    /// Marks the partition as deleted and wakes waiting readers. Only for the shard.
+    /// Marks the partition as deleted and wakes waiting readers. Called only by the shard.
     pub(crate) fn set_deleted(&self) {
         self.deleted.store(true, Ordering::Release);
         self.waiters.wake();
@@ -419,7 +421,7 @@ impl Drop for Watching {
     }
 }
 
-/// The waiters of one partition. Without any, a change costs the shard one load.
+/// The waiters of one partition. If there are none, a change costs the shard a fence and one load.
 #[derive(Debug, Default)]
 struct Waiters {
     any: AtomicBool,

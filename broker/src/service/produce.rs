@@ -1,5 +1,5 @@
-//! Produces records: validates them on the connection's task, has the shard append them, and
-//! answers when the requested replicas have them.
+//! Handles produce requests: validates the batches on the connection's task, submits them to their
+//! shards, and responds once the required replicas have them.
 
 use std::{
     sync::Arc,
@@ -32,10 +32,11 @@ use crate::{
     },
 };
 
-/// Longest wait until new metadata has reached the partitions here.
+/// Maximum wait for new metadata to be applied to the local partitions.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Something for each partition of a request. Small requests have one partition, and allocate nothing for it.
+/// One value per partition of a request. Small requests have a single partition, which needs no
+/// allocation.
 pub(crate) type PerPartition<T> = SmallVec<[T; 1]>;
 
 /// A produce request of either protocol.
@@ -49,7 +50,7 @@ pub(crate) struct Produce {
     pub(crate) transactional_id: Option<Arc<str>>,
     /// Whether the producer's transactions share an epoch, as before KIP-890.
     pub(crate) keeps_epoch: bool,
-    /// Its time limit counts from here, or from the end of a wait for the leadership.
+    /// The timeout starts here, or at the end of a wait for leadership.
     pub(crate) received_at: Instant,
     pub(crate) partition_data: PerPartition<PartitionData>,
 }
@@ -59,9 +60,9 @@ pub(crate) struct Produce {
 pub(crate) struct Outcome {
     pub(crate) partition: TopicPartition,
     pub(crate) result: ProduceOutcome,
-    /// Where only some records are to blame for a refusal: their places in the request, and why.
+    /// If specific records caused the rejection: their indexes in the request, and the reasons.
     pub(crate) refused_records: Vec<RefusedRecord>,
-    /// The timestamp that the broker has given the records.
+    /// The log append time, if the broker assigned the timestamps.
     pub(crate) append_time_ms: Option<TimestampMs>,
 }
 
@@ -99,12 +100,14 @@ enum Submitted {
     },
 }
 
-/// A request that is in the mailboxes of its shards. They begin when its outcomes are awaited, or when it is dropped. By then a
-/// connection has begun all requests that it has read, and they are appended together.
+/// A request that is queued in its shards' mailboxes. The shards start when its outcomes are
+/// awaited, or when it is dropped. By then the connection has started all requests that it has
+/// read, so they are appended together.
 pub(crate) struct Producing(PerPartition<(TopicPartition, Submitted)>);
 
-/// Sends the batches to their shards in the order of the calls. Waits only for room in the shards' mailboxes, for a
-/// leadership that is on its way here, and for the memory to decompress very large batches.
+/// Submits the batches to their shards, in call order. Waits only for room in the shards'
+/// mailboxes, for a pending leadership change to this broker, and for the memory to decompress very
+/// large batches.
 pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Produce) -> Producing {
     let mut queued_at = produce.received_at;
     let led = produce.partition_data.iter().map(|data| broker.partitions.led(data.partition));
@@ -166,8 +169,8 @@ pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Prod
     Producing(begun)
 }
 
-/// Waits until this broker leads what it is about to lead. A client may have heard of it from
-/// another broker first. If it is sent away, it waits by itself before it comes again.
+/// Waits for a pending leadership change to this broker, which a client may have learned of from
+/// another broker first. A rejected client would back off before it retries.
 async fn await_leadership(broker: &Broker, partition_data: &[PartitionData]) {
     let leaders = |image: &Image| {
         let known = partition_data.iter().filter_map(|data| image.partition(data.partition));
@@ -179,14 +182,15 @@ async fn await_leadership(broker: &Broker, partition_data: &[PartitionData]) {
     let index = broker.image().metadata_index();
     let mut assigned = broker.assigned.clone();
     let applied = assigned.wait_for(|assigned| *assigned >= index);
-    // Beyond that the client is told how things are.
+    // After the timeout, the request proceeds with the current state.
     timeout(LEADERSHIP_TIMEOUT, applied).await.ok();
 }
 
 impl Producing {
-    /// Takes the outcomes, in the order of the partitions. It borrows, so that the request's future has no second copy of `self`.
+    /// Awaits the outcomes, in partition order. Borrows `self`, so that the request's future does
+    /// not store a second copy of it.
     pub(crate) async fn outcomes(&mut self) -> PerPartition<Outcome> {
-        // All shards begin before it waits for any.
+        // Start all shards before waiting for any.
         for (_, one) in &mut self.0 {
             if let Submitted::Queued { work, .. } = one {
                 drop(work.take());
@@ -231,7 +235,8 @@ async fn admit_large(
     broker.memory.decompress(&broker.tasks, work).await?
 }
 
-/// Checks everything that does not need the partition's owner. `led`: the partition, if it was found led here.
+/// Runs all checks that do not need the partition's shard. `led` is the partition, if this broker
+/// was already found to lead it.
 fn admit(
     (broker, image): (&Guarded, &Image),
     data: &PartitionData,
@@ -246,8 +251,8 @@ fn admit(
     if let Some(leader) = topic.partition(id.partition).and_then(|partition| partition.leader)
         && leader != broker.id
     {
-        // Checked before the state of this broker: a full disk here does not matter when another
-        // broker leads.
+        // Checked before this broker's state: a full local disk is irrelevant when another broker
+        // is the leader.
         let message = format!("broker {leader} leads {}/{}", topic.name, id.partition);
         return Err(Failure::new(ErrorCode::NotLeader, message).into());
     }
@@ -264,7 +269,7 @@ fn admit(
         };
         broker.require_by(image, Operation::Write, named(transactional_id))?;
     }
-    // The coordinator is asked about one producer for the whole request.
+    // The coordinator verifies a single producer for the whole request.
     if producers.any(|other| Some(other) != first) {
         let message = "transactional batches of several producers cannot be in one request";
         return Err(Failure::new(ErrorCode::InvalidRequest, message).into());

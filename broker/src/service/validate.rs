@@ -16,10 +16,10 @@ use crate::{
 
 /// Compression ratio up to which a request is validated on its network thread, however large it is.
 const INLINE_RATIO_MAX: usize = 16;
-/// After decompressing this much, a connection lets others run.
+/// A connection yields to other tasks after decompressing this much.
 const YIELD_BYTES: usize = 512 << 10;
 
-/// Why batches are not accepted.
+/// The reason why batches were rejected.
 #[derive(Debug)]
 pub(super) struct BatchRejection {
     pub(super) failure: Failure,
@@ -32,8 +32,8 @@ impl From<Failure> for BatchRejection {
     }
 }
 
-/// How much one request may still decompress. It bounds the memory of a network thread, and its time in proportion to the
-/// bytes that the client has sent.
+/// A request's remaining decompression budget. It bounds a network thread's memory, and keeps its
+/// CPU time proportional to the bytes that the client has sent.
 #[derive(Debug)]
 pub(crate) struct Expansion {
     batch_bytes_max: usize,
@@ -63,7 +63,7 @@ impl Expansion {
         }
     }
 
-    /// Most bytes that the next batch may decompress to.
+    /// The maximum decompressed size of the next batch.
     pub(crate) fn limit_bytes(&self) -> usize {
         self.batch_bytes_max.min(self.left_bytes)
     }
@@ -73,12 +73,13 @@ impl Expansion {
         self.unyielded_bytes += bytes;
     }
 
-    /// Whether the last refusal was due to this bound, so that the batch deserves a second attempt.
+    /// Whether the last rejection was due to this budget, in which case the batch should be
+    /// retried.
     pub(super) fn take_exceeded(&mut self) -> bool {
         std::mem::take(&mut self.is_exceeded)
     }
 
-    /// Whether the connection should let others run now.
+    /// Whether the connection should yield now.
     pub(super) fn take_yield(&mut self) -> bool {
         let is_due = self.unyielded_bytes >= YIELD_BYTES;
         if is_due {
@@ -108,7 +109,7 @@ impl Expansion {
     }
 }
 
-/// Parses the batches that arrive at `now_ms`, if a topic with these settings accepts all of them.
+/// Parses batches received at `now_ms`. Fails unless all of them satisfy the topic's settings.
 pub(super) fn validate(
     bytes: &Bytes,
     config: &TopicConfig,

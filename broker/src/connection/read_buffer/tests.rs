@@ -1,4 +1,4 @@
-//! When a connection borrows a buffer, and when it gives it back.
+//! Tests of when a connection borrows and returns buffers.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -27,7 +27,7 @@ impl Line {
         Self { buffer, ours, peer }
     }
 
-    /// One whose peer has sent a long request, which is done.
+    /// A connection that has completed one large request.
     fn busy(pool: &BufferPool) -> Self {
         let mut line = Self::new(pool);
         line.request(&vec![0; BATCH_BYTES]);
@@ -39,7 +39,7 @@ impl Line {
         self.peer.write_all(bytes).now_or_never().unwrap().unwrap();
     }
 
-    /// `None`: it has to wait.
+    /// Returns `None` if the read would block.
     fn read(&mut self, may_borrow: bool) -> Option<usize> {
         let mut reader = Reader::Simulated(&mut self.ours);
         self.buffer.read(&mut reader, may_borrow).now_or_never().map(Result::unwrap)

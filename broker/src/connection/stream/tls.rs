@@ -1,4 +1,4 @@
-//! A TLS session on a socket that is written without waiting, as the send queue does it.
+//! A TLS session with the non-blocking writes that the send queue needs.
 
 use std::{
     io::{self, BufRead, IoSlice, Write},
@@ -16,16 +16,16 @@ use tokio_util::io::poll_read_buf;
 
 use super::READ_BYTES_MAX;
 
-/// Longest record. None of it can be decrypted before all of it is there.
+/// Maximum size of a TLS record, which can only be decrypted once it is complete.
 const RECORD_BYTES_MAX: usize = 18 << 10;
-/// Encrypted bytes that may wait for the socket. What is encrypted cannot be taken back.
+/// Maximum encrypted bytes that wait for the socket. Encryption cannot be undone.
 pub(in crate::connection) const ENCRYPTED_BYTES_MAX: usize = 128 << 10;
 
 /// A session after its handshake, and its socket.
 pub(crate) struct TlsSession {
     socket: TcpStream,
     session: ServerConnection,
-    /// What was read and is not decrypted yet.
+    /// Bytes that were read but not yet decrypted.
     encrypted: BytesMut,
 }
 
@@ -55,12 +55,12 @@ impl TlsSession {
         (Reader { socket, session: &mut self.session, encrypted: &mut self.encrypted }, writer)
     }
 
-    /// Encrypts as much as may wait for the socket. Returns how many bytes were taken.
+    /// Encrypts as much as the session's buffer limit allows. Returns the number of bytes consumed.
     pub(in crate::connection) fn encrypt(&mut self, plain: &[u8]) -> io::Result<usize> {
         self.session.writer().write(plain)
     }
 
-    /// Writes as much as the socket takes at once. Returns how much that was.
+    /// Writes as much as the socket accepts without blocking. Returns the number of bytes written.
     pub(in crate::connection) fn flush(&mut self) -> io::Result<usize> {
         let mut sent = 0;
         while self.session.wants_write() {
@@ -82,7 +82,8 @@ pub(in crate::connection) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Like a plain socket, it gives no more than `buffer` has room for: to grow it would copy the whole request.
+    /// Like a plain socket, reads no more than fits into `buffer`, because growing it would copy
+    /// the whole request.
     pub(super) fn poll_read(
         &mut self,
         context: &mut Context<'_>,
@@ -92,13 +93,13 @@ impl Reader<'_> {
         let (before, room) = (buffer.len(), buffer.capacity() - buffer.len());
         let mut has_read = false;
         loop {
-            // Requests may have come together with the end of the handshake.
+            // Requests may have arrived together with the end of the handshake.
             let is_open = self.decrypt(buffer)?;
             if self.encrypted.is_empty() {
-                // A connection that is silent holds no buffer.
+                // An idle connection holds no buffer.
                 *self.encrypted = BytesMut::new();
             } else if has_read {
-                // The rest is about one record, and may have to wait for memory.
+                // The remainder is about one record, and may have to wait for memory.
                 *self.encrypted = BytesMut::from(&self.encrypted[..]);
             }
             if buffer.len() > before || !is_open {
@@ -114,7 +115,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Decrypts until `buffer` is full or nothing is left. Says whether more may come.
+    /// Decrypts until `buffer` is full or the input is exhausted. Returns `false` at end of stream.
     fn decrypt(&mut self, buffer: &mut BytesMut) -> io::Result<bool> {
         while let room @ 1.. = buffer.capacity() - buffer.len() {
             let mut reader = self.session.reader();
@@ -128,7 +129,7 @@ impl Reader<'_> {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) if self.encrypted.is_empty() => break,
                 Err(_) => {
-                    // Takes a few KiB at a time.
+                    // This consumes a few KiB at a time.
                     self.session.read_tls(&mut self.encrypted.reader())?;
                     self.session.process_new_packets().map_err(io::Error::other)?;
                 }
@@ -138,7 +139,7 @@ impl Reader<'_> {
     }
 }
 
-/// Writes to a socket what it takes at once.
+/// A non-blocking `Write` adapter for a socket.
 struct Unblocked<'a>(&'a TcpStream);
 
 impl Write for Unblocked<'_> {
@@ -181,12 +182,12 @@ mod tests {
         process::clock::Clock,
     };
 
-    /// More than the session and the kernel keep of either side.
+    /// More than the session and the kernel buffer on either side.
     const ECHOED_BYTES: usize = 8 << 20;
     /// Less than a record.
     const FRAME_BYTES: usize = 8 << 10;
 
-    /// Answers with what it has received.
+    /// Echoes each request.
     struct Echo;
 
     impl ProtocolHandler for Echo {
@@ -277,7 +278,7 @@ mod tests {
                 writer.write_all(&sent).await.unwrap();
                 writer.shutdown().await.unwrap();
             };
-            // Fails without the session's last message.
+            // This fails unless the server sends `close_notify`.
             let (read, ()) = tokio::join!(reader.read_to_end(&mut received), writing);
             assert_eq!(read.unwrap(), ECHOED_BYTES);
             assert!(received == sent, "the bytes come back as they were");

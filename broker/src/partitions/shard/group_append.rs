@@ -1,18 +1,21 @@
-//! Group append: produce requests for one partition that wait one behind the other go into the log with one write.
+//! Group append: consecutive queued produce requests for one partition are appended with a single
+//! write.
 //!
-//! A write costs the same two microseconds for one small batch as for thirty, and a long one needs fewer pieces of the page
-//! cache. Nothing waits for a group to form, and each request gets the answer that it would get alone.
+//! A write takes the same two microseconds for one small batch as for thirty, and a large write
+//! needs fewer page cache folios. Nothing waits for a group to form, and each request gets the same
+//! response as it would alone.
 
 use super::{AppendRequest, Command, Shard, ShardContext, partition::Partition};
 use crate::partitions::producers::Admitted;
 
-/// Most requests of a group.
+/// Maximum number of requests in a group.
 const REQUESTS_MAX: usize = 64;
-/// Most bytes of a group. Longer writes are no cheaper, and delay the first answer.
+/// Maximum size of a group. Larger writes are no cheaper, and delay the first response.
 const BYTES_MAX: u64 = 512 << 10;
 
 impl AppendRequest {
-    /// Whether the same checks admit both. Transactions and coordinators have checks of their own for each request.
+    /// Whether the same checks admit both requests. Transactional and coordinator writes are
+    /// checked individually.
     fn is_like(&self, other: &Self) -> bool {
         let is_plain = |one: &Self| one.transactional_id.is_none() && one.base_offset.is_none();
         let terms = |one: &Self| (one.partition, one.leader_epoch, one.acks);
@@ -21,8 +24,8 @@ impl AppendRequest {
 }
 
 impl Shard {
-    /// A request, and up to `more_max` like it that are next in the mailbox. Also returns the command behind them, if it had
-    /// to take that out to see it.
+    /// Groups `first` with up to `more_max` compatible requests from the front of the mailbox. Also
+    /// returns the next command, if it was dequeued but did not fit.
     pub(super) fn take_group(
         &mut self,
         first: AppendRequest,
@@ -31,7 +34,8 @@ impl Shard {
         let Some(partition) = self.partitions.get(&first.partition) else {
             return (vec![first], None);
         };
-        // A group is neither too large for the log where its requests are not, nor does it overfill a segment.
+        // A group must not exceed the log's size limit where its requests would not, nor overfill a
+        // segment.
         let config = partition.log.config();
         let bytes_max = BYTES_MAX.min(config.max_batch_bytes).min(config.segment_bytes);
         let requests_max = REQUESTS_MAX.min(1 + more_max);
@@ -66,7 +70,8 @@ impl Shard {
 }
 
 impl Partition {
-    /// Takes all requests, or none: one that is repeated or refused needs an answer of its own.
+    /// Appends all requests or none, because a duplicate or rejected request needs its own
+    /// response.
     fn append_group(&mut self, group: &mut Vec<AppendRequest>, context: &mut ShardContext) {
         let began = context.clock.now();
         let AppendRequest { acks, leader_epoch, .. } = group[0];

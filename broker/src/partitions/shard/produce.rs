@@ -1,4 +1,4 @@
-//! Appends the batches of a produce request, and answers it.
+//! Appends the batches of a produce request, and sends its response.
 
 use std::{ops::Range, sync::Arc, time::Instant};
 
@@ -27,7 +27,7 @@ use crate::{
 /// The outcome of a produce request for one partition.
 pub(crate) type ProduceOutcome = Result<ProduceReceipt, Failure>;
 
-/// The batches of a request for one partition. Kafka's clients send one.
+/// A request's batches for one partition. Kafka clients send only one.
 pub(crate) type Batches = SmallVec<[Batch; 1]>;
 
 /// Validated batches for one partition, and the channel for the outcome.
@@ -50,7 +50,7 @@ pub(crate) struct AppendRequest {
     pub(crate) deadline_ms: u64,
     pub(crate) protocol: Protocol,
     pub(crate) queued_at: Instant,
-    /// With [`Acks::None`] the answer follows the append.
+    /// With [`Acks::None`], the outcome is sent right after the append.
     pub(crate) reply: oneshot::Sender<ProduceOutcome>,
 }
 
@@ -59,11 +59,11 @@ impl AppendRequest {
         self.batches.iter().map(|batch| batch.bytes().len() as u64).sum()
     }
 
-    /// Refuses the request. Nothing was appended.
+    /// Rejects the request. Nothing was appended.
     pub(super) fn refuse(self, failure: Failure, context: &ShardContext) {
         let records = self.batches.iter().map(|batch| u64::from(batch.header.record_count));
         context.metrics.requests().records_rejected(failure.code, records.sum());
-        // The connection may be gone.
+        // The connection may have closed.
         drop(self.reply.send(Err(failure)));
     }
 }
@@ -103,7 +103,7 @@ impl Awaiting {
             }
             Err(code) => Err(partition.in_doubt(code)),
         };
-        // The connection may be gone.
+        // The connection may have closed.
         drop(self.reply.send(outcome));
     }
 }
@@ -126,18 +126,18 @@ impl Shard {
     }
 }
 
-/// How an append ended.
+/// The result of an append attempt.
 enum Taken {
-    /// From this offset on.
+    /// The batches were appended at this base offset.
     Appended(Offset),
-    /// The log has the batches already, at these offsets.
+    /// The batches are duplicates of those at these offsets.
     Repeated(Range<Offset>),
     Unverified(Guard),
 }
 
 impl Partition {
-    /// Appends and answers, or refuses. Returns the request if the coordinator of its transaction
-    /// must be asked first. `guard`: the guard with which the coordinator has agreed.
+    /// Appends or rejects the request. Returns it if its transaction must first be verified with
+    /// the coordinator. `guard` is the verification guard that the coordinator has confirmed.
     pub(super) fn produce(
         &mut self,
         produce: AppendRequest,
@@ -159,7 +159,7 @@ impl Partition {
         None
     }
 
-    /// Tells the replica of a request whose batches were just written. Returns the offset behind them.
+    /// Notifies the replica that a request's batches were written. Returns their end offset.
     pub(super) fn appended(
         &mut self,
         produce: AppendRequest,
@@ -181,7 +181,7 @@ impl Partition {
         base_offset + records
     }
 
-    /// Answers a repeated request like the first one: only when the batches are as safe as
+    /// Acknowledges a duplicate like the original: only once the batches are as durable as
     /// requested.
     fn repeated(
         &mut self,
@@ -193,7 +193,7 @@ impl Partition {
         self.step(Event::Repeated(produced), context);
     }
 
-    /// Registers the request for its answer, or answers at once if it waits for nothing.
+    /// Registers the request for acknowledgement, or completes it at once for `acks=0`.
     fn await_acks(
         &self,
         produce: AppendRequest,
@@ -220,7 +220,7 @@ impl Partition {
         }
     }
 
-    /// Appends the batches unless the log has them, or returns why it did not.
+    /// Appends the batches, unless they are rejected, duplicates or unverified.
     fn append(
         &mut self,
         produce: &AppendRequest,
@@ -244,7 +244,7 @@ impl Partition {
         self.write(&produce.batches, epoch, context).map(Taken::Appended)
     }
 
-    /// Appends batches that were admitted. Returns the offset of the first.
+    /// Appends admitted batches. Returns their base offset.
     pub(super) fn write(
         &mut self,
         batches: &[Batch],
@@ -316,9 +316,9 @@ impl Partition {
         Failure::new(code, format!("{why}; nothing was appended"))
     }
 
-    /// The error for records that were appended but not acknowledged. It must not be a code that
-    /// also refuses an append: a client that repeats a refused request would write the records
-    /// twice.
+    /// The error for records that were appended but not acknowledged. Its code must not be one that
+    /// also rejects an append, because a client that retries a rejected request would write the
+    /// records twice.
     fn in_doubt(&self, code: ErrorCode) -> Failure {
         let name = self.view.name();
         let (code, why) = match code {
