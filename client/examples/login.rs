@@ -1,6 +1,7 @@
-//! Logs in and lists topics: `cargo run -p tidemark-client --example login -- 127.0.0.1:9092 shop < password`.
+//! Authenticates and lists topics:
+//! `cargo run -p tidemark-client --example login -- 127.0.0.1:9092 shop < password`.
 //!
-//! With a file of certificates as third argument it connects with TLS.
+//! Pass a CA certificate file as the third argument to connect with TLS.
 
 use std::{env, error::Error, fs, io};
 

@@ -1,6 +1,6 @@
-//! Reads records from one topic and writes a changed copy of each to another, exactly once: each
-//! transaction commits the new records together with the position behind the old ones. Kill the
-//! program at any moment and start it again: no record is lost or written twice.
+//! Reads records from one topic and writes a transformed copy of each to another, exactly once.
+//! Each transaction commits the output records together with the consumed offsets, so you can kill
+//! and restart the program at any point without losing or duplicating a record.
 //!
 //! ```sh
 //! tidemark topic create words --partitions 1

@@ -1,10 +1,10 @@
-//! Workers that share a topic: start several in their own terminals and kill one; the others take
+//! Workers that share a topic. Start several in separate terminals and kill one; the others take
 //! over its partitions.
 //!
 //! `cargo run --release -p tidemark-client --example worker_pool -- [host:port] [name]`
 //!
 //! Each job goes to one worker. Committed jobs are not repeated; jobs that a killed worker had
-//! begun are done again by another.
+//! started are redone by another.
 
 use std::{env, error::Error, time::Duration};
 

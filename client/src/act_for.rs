@@ -1,4 +1,4 @@
-//! Gives up the administrator's rights on a new connection, in favor of a user's.
+//! Impersonation: drops the administrator's privileges on a new connection and assumes a user's.
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -1,6 +1,6 @@
 //! Administration of topics, offsets, groups, transactions and brokers.
 //!
-//! Each method sends one kind of request and returns its answer.
+//! Each method sends one kind of request and returns its response.
 
 mod access;
 mod groups;

@@ -1,4 +1,4 @@
-//! A connected client, from which producers, consumers and the admin are made.
+//! A connected client, which creates producers, consumers and admin clients.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! The cluster's metadata, and how a request finds a broker that can answer it.
+//! Cluster metadata, and the routing of requests to a broker that can serve them.
 //!
-//! Everything that one [`crate::Client`] makes shares it. It knows nothing of producers and
+//! Shared by everything created from one [`crate::Client`]. It is independent of producers and
 //! consumers.
 
 use std::{

@@ -1,12 +1,12 @@
-//! One connection to one broker: pipelined requests, answers in the same order, and pushes in
-//! between.
+//! A connection to one broker: pipelined requests, in-order responses, and interleaved pushes.
 //!
-//! It knows frames and correlation ids, but no APIs. It does not reconnect or retry: when it is
-//! lost, all requests in flight fail at once, each with whether it was sent, and the owner decides.
+//! It handles frames and correlation ids, but no specific API. It never reconnects or retries. When
+//! the connection is lost, all in-flight requests fail immediately, each reporting whether it was
+//! sent, and the owner decides how to proceed.
 //!
-//! Two tasks serve it. The writer takes requests from a bounded queue and writes as many as there
-//! are with one system call. The reader decodes frames and hands them to the callers. Both end when
-//! the last [`Connection`] is dropped.
+//! Two tasks drive it. The writer takes requests from a bounded queue and writes all available ones
+//! with a single system call. The reader decodes frames and dispatches them to the callers. Both
+//! exit when the last [`Connection`] is dropped.
 
 mod dial;
 mod pending;

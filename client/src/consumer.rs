@@ -1,8 +1,8 @@
-//! The consumer without a group: the program assigns partitions and positions.
+//! The standalone consumer: the application assigns partitions and positions, without a group.
 //!
-//! Sessions, one per broker, read ahead in tasks of their own, within a window of bytes. All
-//! decisions are made here, while the program polls: which leader to read from, where to continue
-//! after a loss, and what to do about an offset that does not exist.
+//! One session task per broker prefetches records, up to a byte window. All decisions are made
+//! here, while the application polls: which leader to read from, where to resume after a failure,
+//! and how to handle an out-of-range offset.
 
 mod attach;
 mod config;

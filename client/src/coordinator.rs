@@ -1,7 +1,7 @@
 //! Finds the broker that coordinates a group or a transactional id, and sends requests to it.
 //!
-//! The coordinator is looked up again when a broker says that it is not the coordinator, or does
-//! not answer.
+//! The coordinator is rediscovered when a broker responds that it is not the coordinator, or does
+//! not respond at all.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},

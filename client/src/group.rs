@@ -1,9 +1,9 @@
-//! The consumer with a group: it shares topics with other members, and commits its positions.
+//! The group consumer: shares topics with other members and commits its offsets.
 //!
-//! Membership ([`member`]) and commits ([`commits`]) are tasks of their own; a [`Consumer`] reads
-//! the partitions. Changes of the assignment take effect while the program polls, because only then
-//! is it known that the program is done with its records. The consumer never returns a record of a
-//! partition that it knows to belong to another member.
+//! Membership ([`member`]) and commits ([`commits`]) run in separate tasks, and a [`Consumer`]
+//! reads the partitions. Assignment changes take effect during a poll, the only time when the
+//! application is known to have finished with its records. The consumer never returns a record from
+//! a partition that it knows belongs to another member.
 
 mod commits;
 mod config;

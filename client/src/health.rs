@@ -1,4 +1,4 @@
-//! Whether a cluster is healthy, and if not, why.
+//! Checks whether a cluster is healthy, and describes any problems.
 
 mod damage;
 

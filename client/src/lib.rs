@@ -35,11 +35,11 @@
 //! | manage topics, groups, transactions and brokers | [`Admin`] |
 //! | test a program without a cluster | [`testing::FakeBroker`] |
 //!
-//! Each family of calls has its own error type. All of them tell whether a repeated call may
-//! succeed (`is_retriable`) and give the broker's [`ErrorCode`] (`code`); those of calls that
-//! change something also tell whether the change may have happened (`is_indeterminate`).
+//! Each family of calls has its own error type. All of them report whether a retry may succeed
+//! (`is_retriable`) and expose the broker's [`ErrorCode`] (`code`). Errors of mutating calls also
+//! report whether the change may have been applied (`is_indeterminate`).
 //!
-//! The crate never prints, and retries by itself only what cannot do harm.
+//! The crate never prints, and retries automatically only when it is safe to do so.
 
 mod act_for;
 mod admin;

@@ -1,4 +1,5 @@
-//! Logs connections in, with SCRAM-SHA-256 (RFC 5802): the password is not sent, and the broker has to know it, too.
+//! Authenticates connections with SCRAM-SHA-256 (RFC 5802). The password is never sent, and
+//! authentication is mutual.
 
 use std::{
     fmt, io,

@@ -1,4 +1,4 @@
-//! The file with all that a program needs to connect as a user.
+//! The login file, which holds everything an application needs to connect as a user.
 
 use std::{fmt, fs, path::Path, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Requests about many partitions: one request to each leader.
+//! Splits a multi-partition request into one request per leader.
 
 use std::{collections::BTreeMap, sync::Arc};
 

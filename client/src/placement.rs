@@ -1,6 +1,6 @@
-//! Where the replicas of partitions are and should be, and what is wrong with them.
+//! Replica placement: the current and target replicas of partitions, and their problems.
 //!
-//! Works on metadata alone: it sends no requests.
+//! Works on metadata alone and sends no requests.
 
 use std::fmt;
 

@@ -1,7 +1,8 @@
-//! The connections for one purpose: one per address, opened when needed and again after a loss.
+//! A connection pool for one purpose: one connection per address, opened on demand and reopened
+//! after a failure.
 //!
-//! After a failed attempt an address is not tried again before a pause, which grows with each
-//! failure. The pool hands out connections; it does not retry requests.
+//! After a failed attempt, an address is retried only after a backoff that grows with each failure.
+//! The pool hands out connections; it does not retry requests.
 
 use std::{
     collections::HashMap,

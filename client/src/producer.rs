@@ -1,10 +1,10 @@
-//! The producer: gathers records into batches, sends them, and reports an outcome for each record.
+//! The producer: accumulates records into batches, sends them, and reports each record's outcome.
 //!
-//! A record is copied once, into the buffer of its partition's open batch. A sender task forms
-//! requests per broker from the batches that are ready. While a partition's request is in flight
-//! its next batches fill: batches grow with the load, and a single record does not wait. A request
-//! may carry several batches of a partition, so one request in flight per partition keeps a fast
-//! link busy, and keeps the order when requests are retried.
+//! A record is copied once, into its partition's open batch. A sender task builds per-broker
+//! requests from the batches that are ready. While a partition has a request in flight, its next
+//! batches fill up, so batches grow with the load and a lone record does not wait. A request may
+//! carry several batches per partition, so one in-flight request per partition keeps a fast link
+//! busy and preserves ordering across retries.
 
 mod config;
 mod delivery;

@@ -1,4 +1,4 @@
-//! Sizes and counts as people read them.
+//! Formats sizes and counts in human-readable form.
 
 /// Bytes in binary units, with three digits: `1.21 MiB`.
 #[expect(clippy::cast_precision_loss, reason = "three digits are shown")]

@@ -1,4 +1,4 @@
-//! Records, as programs write and read them.
+//! The record types that applications produce and consume.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! How a client protects its connections, and how it is known to the cluster.
+//! A client's TLS and authentication settings.
 
 use std::{fmt, io, path::Path, sync::Arc, time::Duration};
 

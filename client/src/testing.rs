@@ -1,9 +1,9 @@
-//! A broker in memory, for tests of programs that use this crate.
+//! An in-memory broker for testing applications that use this crate.
 //!
-//! It speaks the native protocol over a real socket on the loopback interface, and fails on demand:
-//! see [`Fault`]. Several brokers form a cluster ([`FakeBroker::join`]), in which the test decides
-//! who leads. They store nothing on disk, do not replicate (they share their logs), and refuse most
-//! administrative requests.
+//! It speaks the native protocol over a real loopback socket, and injects faults on demand: see
+//! [`Fault`]. Several brokers can form a cluster ([`FakeBroker::join`]), in which the test chooses
+//! the leaders. They store nothing on disk, share their logs instead of replicating them, and
+//! reject most admin requests.
 
 mod coordinator;
 mod log;

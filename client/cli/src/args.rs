@@ -1,4 +1,4 @@
-//! The argument tree: global flags, and the verbs.
+//! The argument tree: global flags and subcommands.
 
 use std::{error::Error as _, ffi::OsString, num::ParseIntError, path::PathBuf, time::Duration};
 

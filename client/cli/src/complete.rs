@@ -1,4 +1,5 @@
-//! Completion by Tab: the shell runs this program, which also proposes names of topics and groups.
+//! Tab completion. The shell calls back into this program, which also completes topic and group
+//! names.
 
 use std::{env, ffi::OsStr, path::Path, time::Duration};
 

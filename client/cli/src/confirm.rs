@@ -1,4 +1,4 @@
-//! Asks for confirmation before anything is destroyed. Without a terminal, `--yes` is required.
+//! Confirmation prompts for destructive operations. Without a terminal, `--yes` is required.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 

@@ -1,5 +1,5 @@
-//! Hints for command lines that people know from other tools: a command that has another name
-//! here, and `-o` for an offset.
+//! Hints for users who type another tool's syntax: commands that have a different name here, and
+//! `-o` used for an offset.
 
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 

@@ -1,7 +1,7 @@
-//! `tidemark`: the command line.
+//! The `tidemark` command-line tool.
 //!
 //! Reading order: [`args`], [`session`], then [`commands`], which has one module per subcommand.
-//! They share the [`placement`] and [`moves`] of replicas, the grammar of [`position`]s, and the
+//! The subcommands share replica [`placement`] and [`moves`], the [`position`] grammar, and the
 //! input and output formats in [`mod@format`].
 
 mod args;

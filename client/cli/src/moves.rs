@@ -1,7 +1,7 @@
-//! Moves of replicas: the plan as a table, its start, and the report of its outcome.
+//! Replica reassignments: prints the plan as a table, starts it, and reports the outcome.
 //!
-//! A move is part of the cluster's metadata. It continues when this program ends, and [`watch`] can
-//! follow it again at any time.
+//! A reassignment is stored in the cluster metadata. It continues after this program exits, and
+//! [`watch`] can reattach to it at any time.
 
 pub(crate) mod tracker;
 pub(crate) mod watch;

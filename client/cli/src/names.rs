@@ -1,4 +1,4 @@
-//! Looks up the names of topics that answers identify by id.
+//! Resolves the topic ids in responses to topic names.
 
 use std::{collections::BTreeMap, sync::Arc};
 

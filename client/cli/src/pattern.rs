@@ -1,4 +1,4 @@
-//! Patterns in place of topic names: `*` stands for any characters.
+//! Wildcard patterns for topic names: `*` matches any sequence of characters.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! How the command line names partitions: `orders`, `orders/2`, `orders/0-5`.
+//! The command-line syntax for partitions: `orders`, `orders/2`, `orders/0-5`.
 
 use std::str::FromStr;
 

@@ -1,4 +1,4 @@
-//! Plugins: `tidemark foo` runs the program `tidemark-foo` on the path, as cargo and git do.
+//! Plugins: `tidemark foo` runs `tidemark-foo` from `PATH`, as cargo and git do.
 
 use std::{
     env,

@@ -1,8 +1,8 @@
-//! How connections are protected, and who logs in, from the flags and the environment.
+//! Resolves TLS settings and credentials from flags and environment variables.
 //!
-//! `--login` and `TIDEMARK_LOGIN` name a file with all of it. Without one,
-//! `--ca` counts first, then `TIDEMARK_SECURITY_DIR`, whose `cluster.pem` makes this program the administrator, then
-//! `TIDEMARK_CA`.
+//! `--login` or `TIDEMARK_LOGIN` names a file that holds both. Without one, the order of precedence
+//! is `--ca`, then `TIDEMARK_SECURITY_DIR`, whose `cluster.pem` authenticates this program as the
+//! administrator, then `TIDEMARK_CA`.
 
 use std::{
     env, fs,

@@ -1,6 +1,6 @@
-//! Signals that end a command: Ctrl-C, SIGTERM (`kill`, `docker stop`) and SIGHUP (a closed
-//! terminal). A command treats all of them alike, so that a member leaves its group at once however
-//! it is stopped.
+//! Termination signals: Ctrl-C, SIGTERM (`kill`, `docker stop`) and SIGHUP (a closed terminal).
+//! Commands handle them all the same way, so a group member leaves its group immediately however it
+//! is stopped.
 
 use std::{future::pending, time::Duration};
 

@@ -1,4 +1,4 @@
-//! `--watch`: prints a report again and again until a signal arrives.
+//! `--watch`: reprints a report periodically until a signal arrives.
 
 use std::{pin::pin, time::Duration};
 

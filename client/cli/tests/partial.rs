@@ -1,5 +1,5 @@
-//! Lists when some brokers or coordinators do not answer: the rest goes to standard output, the
-//! reasons to standard error, and the exit code says that the list is incomplete.
+//! Tests of list commands when some brokers or coordinators do not respond: partial results go to
+//! standard output, errors go to standard error, and the exit code marks the list as incomplete.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::process::Output;

@@ -1,4 +1,4 @@
-//! Commands whose input, output or cluster does not go on as usual.
+//! Tests of commands whose input, output or cluster blocks or behaves unusually.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::{process::Stdio, time::Duration};

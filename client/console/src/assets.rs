@@ -1,4 +1,4 @@
-//! The page's files, built into the program: it loads nothing from elsewhere.
+//! Static assets, embedded in the binary. The page loads no external resources.
 
 use std::sync::LazyLock;
 

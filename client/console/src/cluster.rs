@@ -1,4 +1,4 @@
-//! "Is all well?": the cluster's health and its brokers.
+//! The overview: cluster health and brokers.
 
 use futures_util::future::join_all;
 use serde::Serialize;

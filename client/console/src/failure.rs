@@ -1,4 +1,4 @@
-//! Errors of the page's requests: a status, a sentence, and what to do about it.
+//! API errors: an HTTP status, a message and a hint.
 
 use axum::{
     http::{HeaderName, StatusCode, header},

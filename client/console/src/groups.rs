@@ -1,4 +1,4 @@
-//! Groups: how far each is behind, who reads, and changes of their offsets.
+//! Consumer groups: their lag, their members and the history of their offset changes.
 
 use std::{collections::BTreeMap, sync::Arc};
 

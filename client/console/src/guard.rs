@@ -1,8 +1,9 @@
-//! Refuses requests that a page of another site could make a browser send.
+//! Rejects cross-site requests.
 //!
-//! A site that a user visits can have the browser send requests to this machine, and with a name of its own that leads
-//! to 127.0.0.1 (DNS rebinding) it can read the responses, too. That does not give it the credentials that the browser
-//! keeps for the console's real name, so the name matters only for requests without a login.
+//! Any site that a user visits can make the browser send requests to this machine. If the site's
+//! own hostname resolves to 127.0.0.1 (DNS rebinding), it can also read the responses. It does not
+//! get the credentials that the browser stores for the console's real hostname, so the hostname
+//! matters only for unauthenticated requests.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! The last hour of the serving broker, as curves.
+//! Time series of the serving broker's metrics over the last hour.
 
 use std::{collections::VecDeque, sync::PoisonError, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The last hour of each group that the serving broker coordinates, as a curve.
+//! Time series of lag over the last hour, for each group that the serving broker coordinates.
 
 use std::{
     collections::{BTreeMap, VecDeque},

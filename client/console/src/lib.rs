@@ -1,10 +1,12 @@
-//! The console: a page that shows a cluster in a browser, and the JSON behind it.
+//! The web console: a browser UI for a cluster, and its JSON API.
 //!
-//! It sees the cluster as any client does, through the client library, so it shows the same whichever broker serves
-//! it. Only the curves are the serving broker's own: it hands its counters over with [`Console::record`]. Without an
-//! open page the console has no connection and does nothing else.
+//! The console accesses the cluster through the client library like any other client, so every
+//! broker serves the same view. Only the charts are specific to the serving broker, which supplies
+//! its counters through [`Console::record`]. While no page is open, the console holds no
+//! connections and does no other work.
 //!
-//! Paths below `/console/` belong to the page and change with it. Programs use the protocol, or `tidemark -o json`.
+//! Paths under `/console/` are internal to the UI and change with it. Programs should use the wire
+//! protocol or `tidemark -o json`.
 
 mod assets;
 mod clients;

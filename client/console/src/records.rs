@@ -1,8 +1,8 @@
-//! Records of a topic, as the page lists them: the newest first, over all partitions.
+//! Lists a topic's records across all partitions, newest first.
 //!
-//! A list is made a page at a time. Its `cursor` says for each partition below which offset the next page begins, so
-//! that the server keeps nothing between two requests. A search reads back for a while, answers with what it has
-//! found, and goes on with the next request.
+//! Lists are paginated. The `cursor` holds, for each partition, the offset below which the next
+//! page starts, so the server keeps no state between requests. A search scans backwards for a
+//! limited time, returns its matches so far, and resumes on the next request.
 
 mod backwards;
 mod range;

@@ -1,4 +1,4 @@
-//! Whom a request is served for, and the client that acts with that user's ACLs.
+//! Identifies the user behind a request, and provides a client restricted to that user's ACLs.
 
 use std::{convert::Infallible, fmt, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! Bytes of records as a page can show them: text where it is text, hexadecimal digits where not, and no more than
-//! asked for.
+//! Renders record bytes for display: as text if they are UTF-8, otherwise as hexadecimal, truncated
+//! to the requested length.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Topics: all of them in short, the figures of those that the page shows, and one in full.
+//! Topics: a summary of all topics, statistics for the visible ones, and the details of one.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What changes something: records that are written or sent again, and offsets of groups that are set.
+//! Mutating endpoints: producing and resending records, and resetting group offsets.
 
 use axum::body::Bytes;
 use futures_util::future::join_all;

@@ -1,4 +1,4 @@
-//! Administration of users, of the rules about what they may do, and of quotas.
+//! Administration of users, ACLs and quotas.
 
 use tidemark_protocol::{
     BrokerId, Failure,

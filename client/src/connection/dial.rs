@@ -1,4 +1,4 @@
-//! Connects to an address by name, and agrees on a protocol version.
+//! Resolves and connects to an address, and negotiates the protocol version.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 

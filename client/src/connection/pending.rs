@@ -1,5 +1,5 @@
-//! The requests in flight and the subscriptions of one connection, and the only place where it is
-//! declared lost.
+//! Tracks a connection's in-flight requests and subscriptions. Only this module marks a connection
+//! as lost.
 
 use std::{
     collections::{HashMap, VecDeque},

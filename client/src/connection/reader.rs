@@ -1,4 +1,4 @@
-//! The reading task of a connection: decodes frames and hands them to the callers.
+//! A connection's reader task: decodes frames and dispatches them to the callers.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The bytes of a connection: as they are on the network, or encrypted there.
+//! A connection's byte stream, either plaintext or TLS.
 
 use std::{
     io::{self, IoSlice},

@@ -1,4 +1,4 @@
-//! The writing task of a connection: writes all queued frames at once, without copying payloads.
+//! A connection's writer task: writes all queued frames at once, without copying payloads.
 
 use std::{collections::VecDeque, io::IoSlice, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Settings of a consumer, and positions.
+//! Consumer configuration and start positions.
 
 use std::time::Duration;
 

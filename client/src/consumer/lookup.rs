@@ -1,6 +1,7 @@
-//! A question to the cluster that outlasts the poll that asks it.
+//! A cluster lookup that outlives the poll that started it.
 //!
-//! A program may poll for less time than a broker takes to answer. If each poll asked anew, none would get the answer.
+//! An application's poll timeout may be shorter than the broker's response time. If every poll sent
+//! a new request, none would ever see the response.
 
 use tokio_util::task::AbortOnDropHandle;
 

@@ -1,5 +1,5 @@
-//! Data read ahead: payloads in order of arrival. A batch is decoded when the program asks for
-//! records.
+//! The prefetch buffer: payloads in arrival order. A batch is decoded only when the application
+//! asks for records.
 
 use std::{collections::VecDeque, sync::Arc};
 

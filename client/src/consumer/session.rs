@@ -1,7 +1,7 @@
 //! A session: a task that reads partitions from one broker until it is stopped or needs a decision.
 //!
-//! Both transports do the same: they return batches in order, as events, within a window of bytes.
-//! A session does not retry: it reports what happened, and the consumer starts another one.
+//! Both transports behave the same: they deliver batches in order, as events, within a byte window.
+//! A session never retries. It reports what happened, and the consumer starts a new one.
 
 mod fetch;
 mod leader_watch;

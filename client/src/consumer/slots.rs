@@ -1,7 +1,6 @@
 //! The assigned partitions, their positions, and the sessions that read them.
 //!
-//! Plain state without I/O. A slot's version changes whenever the data read ahead for it is no
-//! longer valid.
+//! Plain state without I/O. A slot's version changes whenever its prefetched data is invalidated.
 
 use std::{collections::HashMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Limits how many bytes are read ahead of the program.
+//! Limits the number of prefetched bytes.
 
 use std::sync::{
     Arc,

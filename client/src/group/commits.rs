@@ -1,8 +1,9 @@
-//! The commits of a member, in a task of their own and one request at a time. Commits that arrive
-//! meanwhile are merged into the next request; a partition's later offset replaces the earlier one.
+//! Commits a member's offsets from a dedicated task, one request at a time. Commits that arrive in
+//! the meantime are coalesced into the next request, where a partition's later offset replaces the
+//! earlier one.
 //!
-//! A commit belongs to the [`CommitGeneration`] in which it was made. A later one must not send it:
-//! other members may have had the partitions in between and have committed more.
+//! A commit belongs to the [`CommitGeneration`] in which it was made, and must not be sent in a
+//! later one: other members may have owned the partitions in between and committed higher offsets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Settings of a member of a group.
+//! Group consumer configuration.
 
 use std::time::Duration;
 

@@ -1,10 +1,9 @@
-//! Membership in a group: sends heartbeats in a task of its own, whatever the program does with its
-//! records.
+//! Group membership: a dedicated task sends heartbeats, independently of record processing.
 //!
-//! The task tells the consumer which partitions are assigned, and learns from it which ones are
-//! read. It measures the session timeout itself, from the moment it *sent* the last heartbeat that
-//! was answered. After that the member has no partitions, even if no broker could say so. The task
-//! never drops partitions or commits offsets; the consumer does.
+//! The task tells the consumer which partitions are assigned, and the consumer reports which ones
+//! it is reading. The task tracks the session timeout locally, from the moment it *sent* the last
+//! heartbeat that got a response. After the timeout the member owns no partitions, even if no
+//! broker could tell it so. The task never drops partitions or commits offsets; the consumer does.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,5 @@
-//! Notifies the program that another member uses its instance name: once for each wait, not with
-//! every heartbeat.
+//! Notifies the application that another member holds its instance name, once per wait instead of
+//! on every heartbeat.
 
 /// The program's callback.
 type OnWaiting = Box<dyn FnMut(&str) + Send + Sync>;

@@ -1,4 +1,4 @@
-//! Applies changes of the assignment: gives up revoked partitions, and starts to read new ones.
+//! Applies assignment changes: releases revoked partitions and starts reading new ones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,8 +1,9 @@
-//! Looks up where to start new partitions: at the committed offset, or else at one end of the log.
+//! Resolves the start position of newly assigned partitions: the committed offset, or else the
+//! start or end of the log.
 //!
-//! This is a task of its own, so that a poll may end before the result is known and the next poll
-//! finds it. If the start of a partition cannot be found yet (an open transaction has offsets for
-//! it, or it has no leader), the task retries without delaying the others.
+//! This runs in a separate task, so a poll can return before the lookup completes and a later poll
+//! picks up the result. If a partition's position is not available yet (an open transaction has
+//! pending offsets for it, or it has no leader), the task retries without delaying the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

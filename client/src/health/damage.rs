@@ -1,5 +1,5 @@
-//! Finds partitions whose replicas in sync are all damaged. Their metadata looks healthy, but they commit nothing: each
-//! replica hands the leadership on, and none follows another.
+//! Finds partitions whose in-sync replicas are all corrupt. Their metadata looks healthy, but they
+//! commit nothing: each replica hands off leadership, and none follows another.
 
 use std::{
     collections::{BTreeSet, HashSet},

@@ -1,4 +1,4 @@
-//! Settings of a producer.
+//! Producer configuration.
 
 use std::time::Duration;
 

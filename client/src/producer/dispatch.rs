@@ -1,4 +1,5 @@
-//! Whether a request goes to its broker. Its task and the sender decide that between them.
+//! Resolves the race between a request's task, which sends it, and the sender, which may withdraw
+//! it.
 
 use std::sync::OnceLock;
 

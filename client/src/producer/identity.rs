@@ -1,7 +1,6 @@
-//! The producer's identity, and the numbers of its batches. Brokers use both to recognize a batch
-//! that they have already.
+//! The producer id and batch sequence numbers, which brokers use to detect duplicate batches.
 //!
-//! Each partition has a counter and an epoch of its own.
+//! Each partition has its own sequence counter and epoch.
 
 use std::sync::{Mutex, PoisonError};
 

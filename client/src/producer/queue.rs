@@ -1,7 +1,7 @@
-//! The batches of one partition: the open one, the closed ones, and those in flight.
+//! A partition's batch queue: the open batch, the closed batches, and those in flight.
 //!
-//! It decides order and readiness, and knows nothing of leaders, connections and tasks. It has one
-//! lock, held while one record is copied.
+//! It determines ordering and readiness, and is independent of leaders, connections and tasks. Its
+//! single lock is held while one record is copied.
 
 use std::{
     collections::VecDeque,

@@ -1,6 +1,6 @@
-//! One produce request: the batches of many partitions for one broker.
+//! A produce request, which carries the batches of many partitions to one broker.
 //!
-//! It runs as a task of its own, so that compression uses several cores. It does not retry: it
+//! Each request runs in its own task, so that compression uses several cores. It does not retry: it
 //! returns the batches with their outcomes.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

@@ -1,9 +1,9 @@
-//! The sending task of a producer: takes the batches that are ready, forms requests per broker, and
-//! settles the answers.
+//! The producer's sender task: drains ready batches, builds per-broker requests, and handles the
+//! responses.
 //!
-//! It alone decides about retries and order. It owns the tasks of its requests, so they end with
-//! it. Order within a partition is kept because a partition has one request in flight, and the
-//! batches of a failed request return to the front of the queue.
+//! All retry and ordering decisions are made here. The sender owns its request tasks, so they end
+//! when it does. Ordering within a partition is preserved because a partition has one request in
+//! flight at a time, and the batches of a failed request return to the front of the queue.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

@@ -1,9 +1,9 @@
-//! A producer that writes in transactions.
+//! The transactional producer.
 //!
-//! A transaction starts with its first record or offset, at the leaders of the partitions, and its
-//! coordinator ends it. Every transaction has an epoch of its own, in which each partition counts
-//! from 0, so that a late request cannot get into the next transaction. After a failure the
-//! producer refuses everything until the transaction is aborted.
+//! A transaction starts at the partition leaders with its first record or offset, and is ended by
+//! its coordinator. Each transaction has its own epoch, in which every partition's sequence numbers
+//! start at 0, so a delayed request cannot leak into the next transaction. After a failure, the
+//! producer rejects all operations until the transaction is aborted.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

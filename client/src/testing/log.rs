@@ -1,4 +1,4 @@
-//! Topics in memory: the logs that the fake brokers share.
+//! The in-memory topic logs that the fake brokers share.
 
 use std::collections::{BTreeMap, VecDeque};
 

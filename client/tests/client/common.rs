@@ -1,4 +1,4 @@
-//! What several suites share: clusters in memory, and records that are numbers.
+//! Shared test helpers: in-memory clusters and numbered records.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Connections and administration.
+//! Tests of connections and the admin client.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The consumer without a group, over both transports.
+//! Tests of the standalone consumer, over both transports.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Leaders and controllers that move, die or hang: the client soon finds the new ones, loses no
-//! records and keeps their order.
+//! Failover tests: when leaders and controllers move, crash or hang, the client promptly finds
+//! their successors, and neither loses nor reorders records.
 
 use std::time::Duration;
 

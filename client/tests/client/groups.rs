@@ -1,4 +1,4 @@
-//! Members of a group: what they read and commit when something goes wrong with part of the group.
+//! Tests of what group members read and commit when part of the group fails.
 
 use std::{
     sync::{Arc, Mutex},

@@ -1,4 +1,4 @@
-//! The idempotent producer, when answers are lost, leaders move and brokers forget.
+//! Tests of the idempotent producer under lost responses, leader changes and lost producer state.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,4 +1,5 @@
-//! The client against brokers in memory that fail on demand. One binary, so that it links once.
+//! Client tests against in-memory brokers with fault injection. They form one binary, so that it is
+//! linked only once.
 
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 

@@ -1,4 +1,4 @@
-//! The producer.
+//! Producer tests.
 
 use std::{
     sync::{Arc, atomic::Ordering},

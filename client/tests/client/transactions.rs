@@ -1,5 +1,5 @@
-//! Transactions: offsets in transactions when answers are lost, lists when coordinators are
-//! unavailable, and forgotten ids.
+//! Transaction tests: transactional offset commits with lost responses, listing with unavailable
+//! coordinators, and ids that the coordinator has forgotten.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The certificate authority of a cluster, which lives in one file.
+//! The cluster's certificate authority (CA), stored in a single file.
 
 use std::{sync::Arc, time::Duration};
 

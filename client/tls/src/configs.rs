@@ -1,4 +1,4 @@
-//! Settings of both ends of a TLS connection.
+//! Client and server TLS configurations.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! The directory that `security_dir` names: a cluster's secret, and what a node may show to clients instead of its own
-//! certificates.
+//! The `security_dir` directory: the cluster's CA, and an optional certificate that a node presents
+//! to clients instead of the ones it issues itself.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},

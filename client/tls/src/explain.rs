@@ -1,4 +1,4 @@
-//! Words for the mistakes that end a handshake.
+//! Human-readable explanations of TLS handshake failures.
 
 use std::io;
 

@@ -1,8 +1,9 @@
-//! TLS of a cluster: the certificate authority in `cluster.pem`, the certificates that it signs, and the settings of
-//! both ends of a connection.
+//! Cluster TLS: the CA in `cluster.pem`, the certificates that it issues, and client and server
+//! configurations.
 //!
-//! Who has `cluster.pem` makes certificates for itself: as a node, or as the administrator. They exist in memory only.
-//! Time is an argument. Only the check of a certificate's dates asks the system for it.
+//! Any holder of `cluster.pem` issues its own certificates, as a node or as the administrator. They
+//! exist only in memory. Time is passed as an argument; only the check of a certificate's validity
+//! period reads the system clock.
 
 mod authority;
 mod configs;

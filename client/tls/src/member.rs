@@ -1,4 +1,4 @@
-//! Who a certificate of the cluster's authority belongs to.
+//! The identity in a certificate issued by the cluster's CA.
 
 use std::fmt;
 

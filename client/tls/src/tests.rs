@@ -1,4 +1,4 @@
-//! Handshakes between all kinds of ends, in memory.
+//! In-memory handshake tests between all kinds of clients and servers.
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Which servers a client trusts: sets of CA certificates, and verification against them.
+//! Trust stores: the CA certificates that a client trusts, and server verification against them.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a certificate from another CA contains: the name of its holder, and the type of its key.
+//! Reads the subject name and key type of a certificate issued by an external CA.
 
 use rustls::pki_types::{CertificateDer, alg_id};
 use webpki::EndEntityCert;

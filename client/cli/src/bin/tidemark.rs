@@ -1,4 +1,4 @@
-//! `tidemark`: the command line.
+//! Entry point of the `tidemark` command-line tool.
 
 use std::process::ExitCode;
 

@@ -1,8 +1,8 @@
-//! `tidemark bench`: throughput and latency of producing, consuming, and both together.
+//! `tidemark bench`: measures produce, consume and end-to-end throughput and latency.
 //!
-//! With `--rate`, latency counts from when a record was due, not from when it was sent, so that a
-//! stall delays the figures of all records behind it (no coordinated omission). The load runs on
-//! threads of its own, because a runtime's timer is too coarse to pace it.
+//! With `--rate`, latency is measured from a record's scheduled send time instead of its actual
+//! one, so a stall counts against every record it delays (no coordinated omission). The load runs
+//! on dedicated threads because the runtime's timer is too coarse to pace it.
 
 mod consume;
 mod e2e;

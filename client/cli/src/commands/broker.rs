@@ -1,4 +1,4 @@
-//! `tidemark broker`: list, describe, drain and remove brokers. One file per verb.
+//! `tidemark broker`: list, describe, drain and remove brokers. One file per subcommand.
 
 mod describe;
 mod drain;

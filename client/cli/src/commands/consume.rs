@@ -1,4 +1,5 @@
-//! `tidemark consume`: read records from topics and print their values, any format, or JSON lines.
+//! `tidemark consume`: read records from topics and print them as raw values, in a custom format,
+//! or as JSON lines.
 
 mod filter;
 mod group;

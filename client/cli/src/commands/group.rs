@@ -1,4 +1,4 @@
-//! `tidemark group`: consumer groups, their lag and their offsets. One file per verb.
+//! `tidemark group`: consumer groups, their lag and their offsets. One file per subcommand.
 
 mod delete;
 mod describe;

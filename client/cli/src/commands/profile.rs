@@ -1,8 +1,8 @@
-//! Profiles: names for clusters, with their brokers and a colour. One is current.
+//! Profiles: named clusters, each with its brokers and a colour. One profile is the current one.
 //!
-//! They are in `tidemark/profiles.toml` in the user's configuration folder. The weakest source
-//! decides last: `--brokers`, `--profile`, `TIDEMARK_BROKERS`, `TIDEMARK_PROFILE`, the current
-//! profile, and then a broker on this machine.
+//! Profiles are stored in `tidemark/profiles.toml` in the user's configuration directory. In order
+//! of precedence, brokers come from `--brokers`, `--profile`, `TIDEMARK_BROKERS`,
+//! `TIDEMARK_PROFILE` or the current profile. The default is a broker on localhost.
 
 use std::{
     collections::BTreeMap,

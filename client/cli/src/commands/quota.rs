@@ -1,4 +1,4 @@
-//! `tidemark quota`: limits what clients write and read in a second.
+//! `tidemark quota`: limit the rate at which clients produce and fetch.
 
 use clap::{Args, Subcommand};
 use serde::Serialize;

@@ -1,4 +1,5 @@
-//! `tidemark topic`: create, list, describe, change, trim and delete topics. One file per verb.
+//! `tidemark topic`: create, list, describe, alter, trim and delete topics. One file per
+//! subcommand.
 
 mod add_partitions;
 mod alter;

@@ -1,7 +1,7 @@
-//! `tidemark up`: a temporary cluster of `tidemarkd` processes on this machine, to try things out.
+//! `tidemark up`: run a temporary local cluster of `tidemarkd` processes for experiments.
 //!
-//! It starts, watches and stops the processes. It does not restart one that has died: its purpose
-//! is to show how a cluster copes without a node. It is not meant for production.
+//! The command starts, monitors and stops the processes. It does not restart a dead one, because
+//! its purpose is to show how a cluster handles the loss of a node. It is not meant for production.
 
 mod node;
 mod ready;

@@ -1,4 +1,5 @@
-//! `tidemark user`: create, list and delete users, change their passwords and rights. One file per verb.
+//! `tidemark user`: create, list and delete users, and change their passwords and ACLs. One file
+//! per subcommand.
 
 mod can;
 mod create;

@@ -1,4 +1,5 @@
-//! CSV for spreadsheets: rows under names of columns, in which text of users stays text. `produce --csv` reads it back.
+//! CSV output for spreadsheets: a header and rows, written so that user data is treated as text.
+//! `produce --csv` reads it back.
 
 use std::{borrow::Cow, fmt};
 

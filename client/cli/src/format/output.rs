@@ -1,7 +1,7 @@
 //! Prints a report as a table, JSON, YAML or names.
 //!
-//! Standard output carries only the result; notes and questions go to standard error. The JSON form
-//! is an interface: it names its schema and version, and a version only ever gains fields.
+//! Standard output carries only the result; notices and prompts go to standard error. The JSON form
+//! is a stable interface: it names its schema and version, and a version only ever gains fields.
 
 mod columns;
 

@@ -1,5 +1,5 @@
-//! A progress bar on standard error: records, bytes, rate and time left. Hidden if standard error
-//! is no terminal, and for short work.
+//! A progress bar on standard error: records, bytes, rate and time remaining. It is hidden if
+//! standard error is not a terminal, and for short operations.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
-//! Parses and prints sizes, durations, counts and rates for people.
+//! Parses and formats human-readable sizes, durations, counts and rates.
 //!
-//! JSON and YAML do not use this: they have plain numbers, with the unit in the field's name.
+//! JSON and YAML output uses plain numbers instead, with the unit in the field name.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The progress of moves: bytes, rate and time left. Pure arithmetic, with time as an argument.
+//! Computes reassignment progress: bytes, rate and time remaining. Pure arithmetic, with time
+//! passed as an argument.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,7 +1,7 @@
-//! Watches moves until they have ended, and shows the progress on standard error: a bar on a
-//! terminal, otherwise a line now and then.
+//! Watches reassignments until they finish, and shows progress on standard error: a bar on a
+//! terminal, otherwise periodic lines.
 //!
-//! Interrupting it stops the watching, not the moves.
+//! Interrupting the watch does not cancel the reassignments.
 
 use std::{
     io::{self, IsTerminal as _},

@@ -1,8 +1,8 @@
-//! Puts the records of several partitions into one list, the newest first, while it reads each partition backwards.
+//! Merges the records of several partitions, newest first, by scanning each partition backwards.
 //!
-//! Partitions can only be read forwards. So each is read in windows, the newest window first, and the list takes the
-//! newest record that any partition has loaded. When a partition has none left, its next older window is needed before
-//! the list can go on.
+//! Partitions can only be read forwards, so each is read in windows, starting with the newest. The
+//! merge takes the newest record loaded from any partition. When a partition's window is exhausted,
+//! the merge cannot continue until the preceding window is loaded.
 
 use std::collections::VecDeque;
 

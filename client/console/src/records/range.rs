@@ -1,4 +1,4 @@
-//! Reads parts of partitions.
+//! Reads offset ranges of partitions.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A record as the page shows it, and the search for records.
+//! The display form of a record, and record search.
 
 use serde::Serialize;
 use tidemark_client::{ConsumedRecord, RecordHeader};

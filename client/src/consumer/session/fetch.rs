@@ -1,4 +1,4 @@
-//! Reading with fetch requests (long polling).
+//! The fetch transport, which uses long polling.
 
 use bytes::Bytes;
 use tidemark_protocol::{

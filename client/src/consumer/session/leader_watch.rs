@@ -1,8 +1,8 @@
-//! Detects that a silent broker no longer leads the partitions of a session.
+//! Detects that a silent broker no longer leads a session's partitions.
 //!
-//! A leader without new records is silent, and so is one that hangs or is cut off. Other brokers
-//! know who leads. So while a session is silent, this refreshes the metadata, less and less often,
-//! and ends the session if another broker leads.
+//! A leader with no new records is indistinguishable from one that is hung or partitioned away, but
+//! other brokers know the current leader. While a session is silent, this module refreshes the
+//! metadata with backoff, and ends the session if leadership has moved.
 
 use std::{
     sync::{

@@ -1,4 +1,4 @@
-//! Reading with a subscription: the broker pushes, and the client grants it bytes.
+//! The subscription transport: the broker pushes batches, and the client grants it byte credit.
 
 use tidemark_protocol::{
     ErrorCode, Failure,

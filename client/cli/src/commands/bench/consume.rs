@@ -1,4 +1,4 @@
-//! `tidemark bench consume`: how fast a topic can be read from its start.
+//! `tidemark bench consume`: measures read throughput from the start of a topic.
 
 use std::time::{Duration, Instant};
 

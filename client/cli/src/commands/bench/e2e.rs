@@ -1,4 +1,4 @@
-//! `tidemark bench e2e`: how long a record takes from a producer to a consumer.
+//! `tidemark bench e2e`: measures end-to-end latency from producer to consumer.
 
 use std::{
     sync::Arc,

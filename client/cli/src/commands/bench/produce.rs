@@ -1,4 +1,4 @@
-//! `tidemark bench produce`: how fast records are acknowledged.
+//! `tidemark bench produce`: measures how fast records are acknowledged.
 
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -1,4 +1,4 @@
-//! The report of a benchmark, for people and as JSON.
+//! Benchmark reports, in human-readable form and as JSON.
 
 use std::time::Duration;
 

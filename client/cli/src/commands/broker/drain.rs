@@ -1,5 +1,5 @@
-//! `tidemark broker drain` and `undrain`: move all replicas off a broker, or let it have replicas
-//! again.
+//! `tidemark broker drain` and `undrain`: move all replicas off a broker, or make it eligible for
+//! replicas again.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! `tidemark access` and `tidemark cluster enforce-access`: what no rule allows, and whether it is refused.
+//! `tidemark access` and `tidemark cluster enforce-access`: list requests that no ACL allows, and
+//! turn ACL enforcement on or off.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! `tidemark cluster health`: whether the cluster is healthy, and if not, why.
+//! `tidemark cluster health`: report whether the cluster is healthy, and list any problems.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! `tidemark cluster quorum`, `add-controller` and `remove-controller`: the nodes that decide about
-//! metadata.
+//! `tidemark cluster quorum`, `add-controller` and `remove-controller`: show and change the
+//! controller quorum.
 
 use clap::Args;
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! `tidemark cluster secure`: makes the secret of a cluster. It asks no broker.
+//! `tidemark cluster secure`: generate the cluster's CA, without contacting a broker.
 
 use std::{
     path::{self, PathBuf},

@@ -1,4 +1,4 @@
-//! Which records are printed: by key, and by text in their parts.
+//! Filters the records to print, by key and by searching their contents.
 
 use clap::{Args, ValueEnum};
 use memchr::memmem::Finder;

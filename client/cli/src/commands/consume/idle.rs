@@ -1,5 +1,5 @@
-//! Reports why a member of a group reads nothing, or not all of its partitions, and finds out when
-//! such a member is done.
+//! Reports why a group member is reading none or only some of its partitions, and detects when such
+//! a member has finished.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

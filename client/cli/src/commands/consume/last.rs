@@ -1,4 +1,4 @@
-//! `tidemark consume --last`: the newest records of all partitions, in order of time.
+//! `tidemark consume --last`: the newest records across all partitions, in timestamp order.
 
 use std::{
     collections::{BTreeMap, VecDeque},

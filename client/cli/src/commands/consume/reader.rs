@@ -1,7 +1,7 @@
-//! Notices when the reader of standard output closes it.
+//! Detects when the reading end of standard output is closed.
 //!
-//! A write would fail then, but a command that follows an idle topic writes nothing:
-//! `tidemark consume orders | head -1` has to end when `head` does.
+//! A write would fail at that point, but a command that follows an idle topic never writes, and
+//! `tidemark consume orders | head -1` must exit when `head` does.
 
 use std::{io, os::fd::AsFd as _};
 

@@ -1,4 +1,4 @@
-//! `consume -o csv`: the fields of values that are JSON objects, or keys and values.
+//! `consume -o csv`: prints the fields of JSON object values, or plain keys and values, as rows.
 
 use tidemark_protocol::{PartitionIndex, batch::Record};
 

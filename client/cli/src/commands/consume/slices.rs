@@ -1,4 +1,4 @@
-//! The part of each partition to read, and how far reading has come.
+//! The offset range to read from each partition, and the progress through it.
 
 use std::{collections::BTreeMap, sync::Arc};
 

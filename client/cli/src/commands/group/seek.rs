@@ -1,4 +1,4 @@
-//! `tidemark group seek`: set a group's committed offsets.
+//! `tidemark group seek`: reset a group's committed offsets.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! `tidemark partition transfer-leader` and `elect`: choose the leader among the in-sync replicas
-//! or, as a last resort, among the others.
+//! `tidemark partition transfer-leader` and `elect`: choose a leader from the ISR or, as a last
+//! resort, from outside it (unclean election).
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! `tidemark partition move` and `balance`: show a plan, ask for confirmation, start the moves and
-//! watch them.
+//! `tidemark partition move` and `balance`: show a reassignment plan, ask for confirmation, then
+//! start and watch it.
 //!
-//! If moves are under way already, both show their progress.
+//! If reassignments are already in progress, both commands show their progress.
 
 use clap::Args;
 use tidemark_client::{Admin, Reassignment};

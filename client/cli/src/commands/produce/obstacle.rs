@@ -1,5 +1,5 @@
-//! Reports what delays records while it lasts. The producer retries silently, which suits a
-//! program; a person wants to know why nothing happens.
+//! Reports the cause of a delay while records are held up. The producer retries silently, which
+//! suits an application, but an interactive user needs to know why there is no progress.
 
 use std::{convert::Infallible, time::Duration};
 

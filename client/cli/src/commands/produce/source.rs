@@ -1,4 +1,4 @@
-//! Reads files and standard input on a thread of its own into a bounded queue.
+//! Reads files and standard input into a bounded queue, on a dedicated thread.
 
 use std::{
     fs::File,

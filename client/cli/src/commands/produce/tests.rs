@@ -1,4 +1,4 @@
-//! The flags of `produce`.
+//! Tests for the flags of `produce`.
 
 use clap::Parser as _;
 

@@ -1,4 +1,4 @@
-//! `tidemark topic alter`: change settings; all of them or none.
+//! `tidemark topic alter`: change a topic's settings atomically.
 
 use clap::{ArgGroup, Args};
 use serde::Serialize;

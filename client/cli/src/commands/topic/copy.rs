@@ -1,4 +1,4 @@
-//! `tidemark topic copy`: copy a topic to another one, on this cluster or on another.
+//! `tidemark topic copy`: copy a topic within a cluster or between clusters.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! `tidemark topic import`: create a topic from a file of `tidemark topic export`.
+//! `tidemark topic import`: create a topic from a file written by `tidemark topic export`.
 
 use std::{
     fs::File,

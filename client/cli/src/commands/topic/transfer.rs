@@ -1,8 +1,8 @@
-//! Moves whole topics: to another topic or cluster (`copy`), into a file (`export`) and back
-//! (`import`).
+//! Transfers whole topics: to another topic or cluster (`copy`), to a file (`export`) and from a
+//! file (`import`).
 //!
-//! [`origin`] reads a topic up to its end, [`archive`] is the file, and [`fill`] writes into a new
-//! topic. Each goes on where a run was broken off.
+//! [`origin`] reads a topic up to its end offsets, [`archive`] implements the file format, and
+//! [`fill`] writes to a new topic. Each can resume an interrupted run.
 
 pub(super) mod archive;
 pub(super) mod fill;

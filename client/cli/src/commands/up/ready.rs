@@ -1,4 +1,4 @@
-//! Asks nodes over HTTP whether they are ready, with a minimal HTTP client.
+//! Checks the readiness of nodes with a minimal HTTP client.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `tidemark user can`: whether a user may do something.
+//! `tidemark user can`: check whether a user is authorized for an operation.
 
 use clap::Args;
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! `tidemark user create`: a new user with its rights, and settings for its program.
+//! `tidemark user create`: create a user with its ACLs, and generate its client configuration.
 
 use clap::Args;
 use tidemark_client::AccessChanges;

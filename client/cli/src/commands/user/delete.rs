@@ -1,4 +1,4 @@
-//! `tidemark user delete`: removes a user and its rights.
+//! `tidemark user delete`: delete a user and its ACLs.
 
 use clap::Args;
 use serde::Serialize;

@@ -1,8 +1,9 @@
-//! The broker addresses and CA certificates with which a new user's clients can connect.
+//! Determines the broker addresses and CA certificates that a new user's clients need.
 //!
-//! The administrator's connection does not tell: it always gets a certificate from `cluster.pem`, while clients get
-//! `tls.crt` if the broker has one. So this module connects as a client would. It takes CA certificates only from local
-//! files, never from the network.
+//! The administrator's connection cannot reveal them: it is always served a certificate issued from
+//! `cluster.pem`, whereas clients are served `tls.crt` if the broker has one. This module therefore
+//! connects as a client would. It takes CA certificates only from local files, never from the
+//! network.
 
 use std::{fs, sync::Arc, time::Duration};
 

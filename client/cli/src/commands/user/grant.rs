@@ -1,4 +1,4 @@
-//! `tidemark user grant` and `revoke`: changes what a user may do.
+//! `tidemark user grant` and `revoke`: change a user's ACLs.
 
 use std::collections::BTreeSet;
 

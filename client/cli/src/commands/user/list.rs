@@ -1,4 +1,4 @@
-//! `tidemark user list`: all users, and how they can log in.
+//! `tidemark user list`: list all users and their authentication methods.
 
 use clap::Args;
 use serde::Serialize;

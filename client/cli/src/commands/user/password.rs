@@ -1,4 +1,4 @@
-//! `tidemark user password`: a new password for a user.
+//! `tidemark user password`: change a user's password.
 
 use clap::Args;
 use tidemark_client::AccessChanges;

@@ -1,4 +1,4 @@
-//! What a user may do, in the words of the command line.
+//! A user's ACLs, as the command line expresses them.
 
 use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, Rule};
 

@@ -1,4 +1,5 @@
-//! The settings of a user in a directory: a file for each kind of program, readable only for its owner.
+//! Saves a user's client configuration to a directory: one file per kind of client, readable only
+//! by its owner.
 
 use std::{
     fs::DirBuilder,

@@ -1,4 +1,5 @@
-//! Passwords: made here, asked for, or from standard input. Never an argument, which each user of the machine could see.
+//! Generates a password, prompts for it, or reads it from standard input. Passwords are never taken
+//! from arguments, which every local user can see.
 
 use std::io::{self, IsTerminal, Write};
 

@@ -1,4 +1,4 @@
-//! What a program needs to connect as a user, as text that it can take as it is.
+//! Renders ready-to-use client configuration for connecting as a user.
 
 use std::{
     fmt::Write as _,

@@ -1,4 +1,4 @@
-//! Recognizes input that is not UTF-8 text, and gives advice that does not corrupt it.
+//! Detects input that is not UTF-8 text, and suggests how to send it without corrupting it.
 
 /// Bytes at the beginning of the input that decide on its format.
 pub(super) const HEAD_BYTES: usize = 10;

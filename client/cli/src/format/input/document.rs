@@ -1,4 +1,4 @@
-//! JSON that is not one object a line: an array of objects, or objects over several lines.
+//! JSON input other than one object per line: an array of objects, or multi-line objects.
 
 use serde::de::IgnoredAny;
 

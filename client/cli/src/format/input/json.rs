@@ -1,9 +1,9 @@
-//! A record as a JSON object, as `consume -o json` writes it and `produce --json` reads it.
+//! The JSON form of a record, as written by `consume -o json` and read by `produce --json`.
 //!
-//! Bytes that are not UTF-8 are in `key_base64` and `value_base64`. `topic` and `offset` are
-//! ignored on input, because the record gets a new place. The objects that `kcat -J` and `rpk topic
-//! consume` print are read as well. Other fields are errors: with a misspelt `value` a record would
-//! be something else.
+//! Keys and values that are not UTF-8 go in `key_base64` and `value_base64`. `topic` and `offset`
+//! are ignored on input, because the record is written to a new location. The output of `kcat -J`
+//! and `rpk topic consume` is also accepted. Unknown fields are rejected, since a misspelt `value`
+//! would otherwise silently change the record.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Binary records as `kcat -J` prints them. It escapes control characters and copies all other bytes
-//! into its strings, so the line is not UTF-8 and yet has every byte.
+//! Parses binary records as printed by `kcat -J`. kcat escapes control characters and copies all
+//! other bytes into its strings verbatim, so the line is not valid UTF-8 but is lossless.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Notes for the user about how the input was read.
+//! Notices that tell the user how the input was interpreted.
 
 use std::fmt;
 

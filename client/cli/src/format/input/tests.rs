@@ -1,4 +1,4 @@
-//! Splitting input, whatever the sizes of its reads.
+//! Tests that input is split the same way regardless of read sizes.
 
 mod formats;
 

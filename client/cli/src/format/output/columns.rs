@@ -1,4 +1,4 @@
-//! Rows under named columns, and which of them a narrow terminal shows.
+//! Tables with named columns, and the choice of columns for a narrow terminal.
 
 use comfy_table::CellAlignment;
 

@@ -1,10 +1,10 @@
-//! The file of an export: what the topic was, and its batches as the broker stores them.
+//! The export file format: a description of the topic, then its batches as the broker stores them.
 //!
-//! A line of JSON comes first, so that `head -1` shows what the file is. Then each batch follows a
-//! head of 20 bytes: length of the batch, partition, first offset that counts, and a CRC-32C, all
-//! big-endian. The CRC covers these 16 bytes and the first 21 of the batch, which its own CRC leaves
-//! out. A head with length 0 and the number of batches in place of the offset ends the file: without
-//! it the export is incomplete.
+//! The file starts with a line of JSON, so `head -1` identifies it. Each batch is preceded by a
+//! 20-byte header: batch length, partition, first included offset and a CRC-32C, all big-endian.
+//! The CRC covers the other 16 header bytes and the first 21 bytes of the batch, which the batch's
+//! own CRC excludes. The file ends with a header of length 0 whose offset field holds the batch
+//! count. An export without this trailer is incomplete.
 
 use std::{
     io::{self, BufRead, Read, Write},

@@ -1,10 +1,10 @@
-//! Fills a new topic with the records of another one, each once even if the run is broken off.
+//! Writes the records of a source topic to a new topic, exactly once even across interruptions.
 //!
-//! Every partition keeps its records in their order, with their times, keys and headers. How far it
-//! has come is committed as offsets of a group that only exists meanwhile: for each partition the
-//! next offset of the origin, the end of the log that goes with it, and the time of the topic's oldest
-//! record. Records behind that end were written just before the run broke off: the next run compares
-//! them instead of sending them again.
+//! Each partition preserves its records' order, timestamps, keys and headers. Progress is
+//! checkpointed as the offsets of a temporary group. For each partition, the checkpoint holds the
+//! next source offset, the corresponding end offset of the target log, and the timestamp of the
+//! topic's oldest record. Records past that end offset were written just before the interruption,
+//! so the next run compares them instead of resending them.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,4 @@
-//! Reads a topic from given offsets up to the end that it had when the run began.
+//! Reads a topic from given offsets up to its end offsets as of the start of the run.
 
 use std::{collections::BTreeMap, time::Duration};
 

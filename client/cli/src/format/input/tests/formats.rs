@@ -1,4 +1,5 @@
-//! Files as other programs write them are read correctly, or refused before a wrong record is sent.
+//! Tests that files written by other programs are either parsed correctly or rejected before a
+//! wrong record is sent.
 
 use super::*;
 
