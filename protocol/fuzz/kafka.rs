@@ -1,4 +1,5 @@
-//! Kafka's requests and message sets, for the fuzz target `kafka` and the ordinary tests.
+//! Entry points for Kafka requests and message sets, shared by the `kafka` fuzz target and the
+//! regular tests.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tidemark_protocol::{

@@ -1,7 +1,7 @@
-//! Kafka's record batch v2, byte for byte: the unit on the wire and on disk.
+//! Kafka's record batch format v2, byte for byte: the unit of data on the wire and on disk.
 //!
-//! A [`Batch`] is a view of shared bytes: it copies nothing, and decompresses only when records are
-//! read. Older batch formats are errors. A broker changes only bytes outside the CRC, with
+//! A [`Batch`] is a zero-copy view of shared bytes, and is decompressed only when its records are
+//! read. Older batch formats are rejected. A broker changes only bytes outside the CRC, with
 //! [`stamp`].
 
 mod builder;

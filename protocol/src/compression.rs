@@ -1,7 +1,7 @@
-//! The four codecs of record batches, and bounds on what they may expand to.
+//! The four compression codecs of record batches, with limits on the decompressed size.
 //!
-//! A declared size is never trusted: output grows as it is produced and stops at the caller's
-//! limit.
+//! A declared size is never trusted: the output buffer grows as data is produced, up to the
+//! caller's limit.
 
 mod snappy;
 mod zstandard;

@@ -1,6 +1,7 @@
-//! Error codes as they travel, whether trying again can help, and the failure a response carries.
+//! Wire error codes, their retriability, and the failure that a response carries.
 //!
-//! A code says what the caller can do; the message beside it says what happened, for a person.
+//! The code tells the caller what it can do; the accompanying human-readable message says what
+//! happened.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -1,8 +1,8 @@
 //! The preface and the frames of the native protocol, without I/O.
 //!
-//! A length is checked against its bound before memory is reserved for it. Memory is reserved in
-//! steps as bytes arrive, so that a false length costs nothing. After an error the next frame
-//! cannot be found: close the connection.
+//! Lengths are checked against their limits before any allocation. Memory is reserved incrementally
+//! as bytes arrive, so a bogus length costs nothing. After an error the next frame boundary is
+//! unknown, and the connection must be closed.
 
 use bytes::{Buf, Bytes, BytesMut};
 use serde::{Serialize, de::DeserializeOwned};

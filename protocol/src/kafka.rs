@@ -1,10 +1,9 @@
-//! Kafka's wire protocol: requests off the wire, responses onto it, and which versions of which
-//! APIs there are.
+//! Kafka's wire protocol: request decoding, response encoding, and the supported API versions.
 //!
-//! The messages are those of the `kafka-protocol` crate. This module adds framing, headers, a check
-//! of every length before memory is allocated for it ([`layout`]), fetch responses whose records are
-//! not copied ([`fetch`]), a shorter way for [`produce`], and the versions that the crate does not
-//! know: `rewrite`, and [`message_set`] for the records in them.
+//! The message types come from the `kafka-protocol` crate. This module adds framing, headers,
+//! validation of every length before allocation ([`layout`]), zero-copy fetch responses
+//! ([`fetch`]), a fast path for [`produce`], and the versions that the crate does not support:
+//! `rewrite` for their messages, and [`message_set`] for their records.
 
 pub mod apis;
 mod consumer_protocol;

@@ -1,4 +1,4 @@
-//! An API is a request type, its response type and its number. This is the table of all of them.
+//! The table of all native APIs. Each has a number, a request type and a response type.
 
 use serde::{Serialize, de::DeserializeOwned};
 

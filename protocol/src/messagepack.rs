@@ -1,10 +1,11 @@
-//! MessagePack headers: encoding, and decoding that survives newer peers and hostile ones.
+//! Encodes and decodes MessagePack headers. Decoding is forward compatible and safe on malicious
+//! input.
 //!
-//! `rmp-serde` encodes. Decoding has a deserializer of its own, for two reasons. It has other
-//! rules: elements past the end of a known structure are skipped, lists and nesting are bounded,
-//! bytes after the value are an error, errors name the field they are in, and a structure is never
-//! a map. And it is small: with that of `rmp-serde`, and an adapter for the rules, decoding was a
-//! quarter of the broker's code and of the time to compile it.
+//! Encoding uses `rmp-serde`. Decoding uses a custom deserializer, for two reasons. First, its
+//! rules differ: extra trailing elements of a known structure are skipped, list lengths and nesting
+//! are bounded, trailing bytes are an error, errors name their field, and a structure is never a
+//! map. Second, it is small: with the `rmp-serde` deserializer and an adapter for these rules,
+//! decoding accounted for a quarter of the broker's code size and compile time.
 
 use serde::{Serialize, de::DeserializeOwned};
 

@@ -1,7 +1,7 @@
-//! Which partition a key belongs to. The same as Kafka's default partitioner, so that clients of
-//! both protocols agree.
+//! Maps a key to a partition. It matches Kafka's default partitioner, so that clients of both
+//! protocols agree.
 //!
-//! Records without a key have no rule here: the producer chooses.
+//! For records without a key, the producer chooses the partition.
 
 use crate::PartitionIndex;
 

@@ -1,7 +1,7 @@
-//! SCRAM (RFC 5802, RFC 7677): what both ends of a login compute, and how they write it.
+//! SCRAM (RFC 5802, RFC 7677): the computations and message formats shared by client and server.
 //!
-//! A password counts as the bytes of its UTF-8. RFC 5802 wants it normalized first, but Kafka and its clients do not do
-//! that, and a password has to work with all of them.
+//! A password is used as its raw UTF-8 bytes. RFC 5802 requires normalizing it first, but Kafka and
+//! its clients do not, and a password must work with all of them.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use hmac::{Hmac, KeyInit, Mac};

@@ -1,5 +1,5 @@
-//! Bounds on the memory that hostile bytes cost, as the kernel counts it. One test, so that nothing
-//! else runs in the process meanwhile.
+//! Bounds the memory that malicious input can consume, as measured by the kernel. This is a single
+//! test, so that nothing else runs in the process at the same time.
 #![cfg(target_os = "linux")]
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 

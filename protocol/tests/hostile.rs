@@ -1,5 +1,5 @@
-//! Hostile bytes through the entry functions of the fuzz targets: the committed corpora, random
-//! bytes, damaged corpora, and bombs whose cost in memory is measured.
+//! Runs malicious input through the fuzz targets' entry points: the committed corpora, random
+//! bytes, mutated corpora, and bombs whose memory use is measured.
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 #[expect(unreachable_pub, reason = "a library for the fuzz targets")]

@@ -1,4 +1,4 @@
-//! The seeds of the fuzz target `kafka`, as they are and damaged.
+//! Runs the seeds of the `kafka` fuzz target, both unchanged and mutated.
 #![cfg(feature = "kafka")]
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 

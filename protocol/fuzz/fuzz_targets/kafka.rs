@@ -1,4 +1,4 @@
-//! See `kafka.rs` above.
+//! See `kafka.rs` in the parent directory.
 #![no_main]
 
 #[path = "../kafka.rs"]

@@ -1,5 +1,5 @@
-//! The 61 bytes in front of the records. Parsing checks bounds and nothing that needs more than
-//! these bytes.
+//! The 61-byte batch header. Parsing checks bounds, but nothing that requires the rest of the
+//! batch.
 
 use super::BatchError;
 use crate::{Compression, LeaderEpoch, Offset, TimestampMs, limits};

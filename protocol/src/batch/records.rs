@@ -1,7 +1,7 @@
-//! The records inside a batch, one by one, as slices.
+//! Iterates over the records of a batch as slices.
 //!
-//! Decoding stops at the first malformed record. [`super::validate`] checks the rules for appending
-//! a whole batch.
+//! Decoding stops at the first malformed record. [`super::validate`] checks whether a whole batch
+//! may be appended.
 #![expect(
     clippy::inline_always,
     reason = "the broker needs few of the fields that a call would return"

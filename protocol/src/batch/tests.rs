@@ -1,4 +1,4 @@
-//! Batches: against bytes laid out by hand, round trips, and hostile bytes.
+//! Batch tests: handwritten encodings, round trips and malicious input.
 
 use proptest::{collection::vec, option, prelude::*};
 

@@ -1,5 +1,5 @@
-//! The checks before a broker appends a producer's batch. On the hot path: one pass for the CRC,
-//! one over the records' lengths.
+//! Validates a producer's batch before the broker appends it. This is on the hot path: one pass for
+//! the CRC, and one over the record lengths.
 
 use super::{
     Batch, BatchError, Checked, NO_PRODUCER_ID, TimestampType,

@@ -1,7 +1,7 @@
-//! Kafka's variable-length integers: zigzag, then groups of seven bits, lowest first.
+//! Kafka's varints: zigzag encoding, then groups of seven bits, least significant first.
 //!
-//! Reading refuses encodings longer than the type needs, nothing else: like Kafka, it accepts
-//! padding zeros.
+//! Decoding rejects only encodings that exceed the type's maximum length. Like Kafka, it accepts
+//! zero padding.
 #![expect(clippy::inline_always, reason = "as calls, reading takes twice as long")]
 
 /// Longest encoding of an `i64`, in bytes.

@@ -1,4 +1,5 @@
-//! Codecs: round trips, foreign framings, damage and bombs.
+//! Codec tests: round trips, other implementations' framings, corrupt input and decompression
+//! bombs.
 
 use proptest::{collection::vec, prelude::*};
 

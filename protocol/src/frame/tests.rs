@@ -1,4 +1,5 @@
-//! Frames: bytes laid out by hand, arrival in pieces, what a claim may cost, and refusals.
+//! Frame tests: handwritten encodings, partial reads, allocation for declared lengths, and invalid
+//! frames.
 
 use proptest::{collection::vec, prelude::*};
 

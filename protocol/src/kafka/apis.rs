@@ -1,8 +1,9 @@
-//! The APIs of Kafka that the broker supports, their versions, and the layouts of their requests.
+//! The Kafka APIs that the broker supports, with their versions and request layouts.
 //!
-//! Every version down to 0 is served, also those that Kafka 4 has dropped (KIP-896): old clients
-//! send them without asking. The highest are those that Kafka 4.4 announces, since clients that are
-//! configured with a broker version do not ask either. `ApiVersions` answers with these rows.
+//! Every version down to 0 is served, including those that Kafka 4 removed (KIP-896), because old
+//! clients send them without negotiating. The maximum versions are those that Kafka 4.4 advertises,
+//! because clients configured with a broker version do not negotiate either. The `ApiVersions`
+//! response is built from these rows.
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;

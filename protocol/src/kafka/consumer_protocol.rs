@@ -1,5 +1,5 @@
-//! What consumers of a classic group tell each other: subscriptions and assignments. To the classic
-//! protocol they are opaque bytes, which begin with their version.
+//! The consumer protocol embedded in classic groups: subscriptions and assignments. The classic
+//! group protocol treats them as opaque bytes, which start with a version.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::{

@@ -1,23 +1,22 @@
-//! The layouts of requests, to check their lengths before they are decoded.
+//! Request layouts, used to validate lengths before decoding.
 //!
-//! The decoders of `kafka-protocol` allocate as much as the count of an array claims. A count of
-//! two thousand million would end the process, so every count is first compared with the bytes that
-//! follow. A layout is a line of text:
+//! The decoders of `kafka-protocol` allocate according to an array's declared count. A count of two
+//! billion would abort the process, so every count is first checked against the remaining bytes. A
+//! layout is a line of text:
 //!
 //! | Token | Field |
 //! |---|---|
-//! | `4` | so many bytes |
-//! | `S` | a string, or none |
-//! | `N` | the same; older versions without it mean none, not an empty one |
+//! | `4` | that many bytes |
+//! | `S` | a nullable string |
+//! | `N` | the same, but in older versions that lack it, it defaults to null instead of empty |
 //! | `T@..9` | a topic: its name in these versions, its id in others |
-//! | `B` | bytes, or none |
+//! | `B` | nullable bytes |
 //! | `[4]` | an array of such values |
 //! | `{S 4}` | an array of structures |
-//! | `(S 4)` | a structure, or none |
-//! | `S@3..5` | a field in these versions only; either end may be left out |
+//! | `(S 4)` | a nullable structure |
+//! | `S@3..5` | a field present only in these versions; either bound may be omitted |
 //!
-//! In flexible versions (KIP-482) lengths are variable integers, and structures end with tagged
-//! fields.
+//! In flexible versions (KIP-482), lengths are varints and structures end with tagged fields.
 
 use std::ops::RangeInclusive;
 

@@ -1,7 +1,9 @@
-//! Message sets, what there was before record batches: magic 0, and magic 1, which has timestamps.
+//! Message sets, the format that preceded record batches: magic 0, and magic 1, which adds
+//! timestamps.
 //!
-//! Producers that send Produce below version 3 write them, and consumers that send Fetch below
-//! version 4 read nothing else. A log has record batches only, so both are converted here.
+//! Producers write them with Produce below version 3, and consumers that use Fetch below version 4
+//! can read nothing else. Logs store only record batches, so this module converts in both
+//! directions.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use twox_hash::XxHash32;

@@ -1,8 +1,8 @@
-//! Produce requests and responses, straight from and to their bytes.
+//! A direct codec for Produce requests and responses.
 //!
-//! Through the structures of `kafka-protocol`, and the check of their lengths before, a request with one record costs a broker a
-//! sixth more. The fields are those of `ProduceRequest.json` and `ProduceResponse.json`; tests compare every version
-//! with `kafka-protocol`.
+//! Going through the length validation and the structures of `kafka-protocol` makes a single-record
+//! request cost the broker a sixth more. The fields follow `ProduceRequest.json` and
+//! `ProduceResponse.json`; tests compare every version with `kafka-protocol`.
 
 use std::borrow::Cow;
 

@@ -1,12 +1,13 @@
-//! Messages in versions that `kafka-protocol` does not know.
+//! Rewrites messages in versions that `kafka-protocol` does not support.
 //!
-//! Kafka 4 and the crate have dropped the oldest versions (KIP-896), but clients that never ask
-//! which ones there are still send them; of some APIs the crate lacks the newest. Such a request is
-//! rewritten, by the same layout that checks it, to the nearest version that the crate reads, and
-//! the response back to the version that was asked for. Fields that only one of both versions has
-//! are dropped, or get a value that means nothing.
+//! Kafka 4 and the crate have removed the oldest versions (KIP-896), but clients that do not
+//! negotiate versions still send them. For some APIs the crate also lacks the newest. Such a
+//! request is rewritten to the nearest version that the crate supports, using the layout that
+//! validates it, and the response is rewritten back to the requested version. A field that exists
+//! in only one of the two versions is dropped or given a neutral value.
 //!
-//! A string may be any bytes. Like Kafka's own decoder, this replaces what is not UTF-8.
+//! Strings may contain arbitrary bytes. Like Kafka's own decoder, this module replaces invalid
+//! UTF-8.
 
 use std::str;
 

@@ -1,5 +1,5 @@
-//! Every version of every API is read and written as the decoders of `kafka-protocol` have it, and
-//! hostile lengths are refused.
+//! Tests that every version of every API is decoded and encoded consistently with `kafka-protocol`,
+//! and that malicious lengths are rejected.
 
 use std::slice;
 

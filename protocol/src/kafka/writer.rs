@@ -1,4 +1,4 @@
-//! Writes the fields of the responses that are not left to `kafka-protocol`.
+//! A field writer for the responses that are encoded without `kafka-protocol`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -1,9 +1,8 @@
-//! The serde deserializer of headers: one concrete type, and little code for each message that it
-//! decodes.
+//! The serde deserializer for headers: a single concrete type that generates little code per
+//! message.
 //!
-//! Serde compiles a copy of each generic method here for every structure and field type. So these
-//! methods hand over what is specific to the type, and leave the work to functions that are
-//! compiled once.
+//! Each generic method here is monomorphized for every structure and field type. These methods
+//! therefore pass on only the type-specific parts, and delegate the work to non-generic functions.
 
 use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, Error as _, Expected, MapAccess, SeqAccess,

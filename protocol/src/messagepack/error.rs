@@ -1,6 +1,6 @@
-//! What is wrong with a header, in the words of `docs/protocol.md`.
+//! Header decoding errors, in the terms of `docs/protocol.md`.
 //!
-//! An error does not repeat at length what a peer has sent: it fits a log line and a failure.
+//! An error never quotes a peer's input at length, so it fits in a log line and an error response.
 
 use std::fmt::Display;
 

@@ -1,4 +1,5 @@
-//! Old and new versions of a message read each other, and hostile headers are errors.
+//! Tests that old and new message versions are mutually compatible, and that malicious headers are
+//! rejected.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The parts that MessagePack values consist of, cut from the bytes without copying.
+//! A zero-copy tokenizer for MessagePack values.
 
 use serde::de::{Error as _, Expected, Unexpected};
 

@@ -1,4 +1,4 @@
-//! Users and rules: who may do what. The codes are Kafka's.
+//! Messages for users and ACLs. The numeric codes match Kafka's.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Metadata, topics and brokers: the messages of administration.
+//! Admin messages: metadata, topics and brokers.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Between the nodes of a cluster: the quorum of controllers, commands to the active controller,
-//! heartbeats of brokers and committed metadata.
+//! Messages between nodes: the controller quorum, commands to the active controller, broker
+//! heartbeats and committed metadata.
 //!
-//! Commands and answers travel as bytes, in the encoding of the controller's crate.
+//! Commands and their responses are carried as opaque bytes, encoded by the controller crate.
 
 use serde::{Deserialize, Serialize};
 

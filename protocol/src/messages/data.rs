@@ -1,4 +1,4 @@
-//! Produce, fetch and subscribe: the messages that travel with record batches in their payload.
+//! Produce, fetch and subscribe: the messages that carry record batches in their payload.
 
 use serde::{Deserialize, Serialize};
 

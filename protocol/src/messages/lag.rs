@@ -1,5 +1,5 @@
-//! The lag of consumers: a group's coordinator answers for the group, a partition's leader for an
-//! offset.
+//! Consumer lag messages. The coordinator reports the lag of a group, and the partition leader the
+//! lag of an offset.
 
 use serde::{Deserialize, Serialize};
 

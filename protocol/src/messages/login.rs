@@ -1,4 +1,4 @@
-//! Logging in.
+//! Authentication messages.
 
 use std::net::IpAddr;
 

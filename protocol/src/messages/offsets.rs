@@ -1,4 +1,5 @@
-//! Offsets by position and by time, and deleting records from the front.
+//! Messages to look up offsets by position or timestamp, and to delete records from the start of a
+//! log.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! Operating a cluster: the quorum, brokers, moves of replicas, elections of leaders.
+//! Messages for cluster operations: the quorum, brokers, replica reassignments and leader
+//! elections.
 
 use serde::{Deserialize, Serialize};
 

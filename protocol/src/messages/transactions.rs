@@ -1,7 +1,8 @@
-//! Idempotent producers, whose repeated batches the broker recognizes, and their transactions.
+//! Messages for idempotent producers, whose duplicate batches the broker detects, and for
+//! transactions.
 //!
 //! A transaction begins with its first batch or offset and ends with [`EndTransactionRequest`].
-//! Requests with a transactional id, other than produce, are for its coordinator: see
+//! Except for produce, requests with a transactional id go to its coordinator: see
 //! [`super::FindCoordinatorRequest`].
 
 use serde::{Deserialize, Serialize};

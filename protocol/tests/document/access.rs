@@ -1,4 +1,4 @@
-//! Samples of the messages about users and rules.
+//! Sample messages for users and ACLs.
 
 use tidemark_protocol::messages::*;
 

@@ -1,4 +1,4 @@
-//! Samples of the messages that operate a cluster, and of those between its nodes.
+//! Sample messages for cluster operations and for traffic between nodes.
 
 use tidemark_protocol::{DirectoryId, ErrorCode, frame::FrameKind, message::Api, messages::*};
 

@@ -1,4 +1,4 @@
-//! Samples of the messages of groups.
+//! Sample messages for consumer groups.
 
 use tidemark_protocol::messages::*;
 

@@ -1,4 +1,4 @@
-//! One value of every structure on the wire, with the names of its fields.
+//! A sample value of every wire structure, with its field names.
 
 use std::{collections::BTreeMap, fmt::Debug};
 

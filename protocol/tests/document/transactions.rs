@@ -1,5 +1,5 @@
-//! Samples of the messages of idempotent and transactional producers, and of those between nodes
-//! for transactions.
+//! Sample messages for idempotent and transactional producers, and for transaction traffic between
+//! nodes.
 
 use tidemark_protocol::messages::*;
 

@@ -1,4 +1,5 @@
-//! Every version is read and written as `kafka-protocol` does it, with the rewriting of the versions that it lacks.
+//! Tests that every version is decoded and encoded as by `kafka-protocol`, using rewriting for the
+//! versions that it lacks.
 
 use kafka_protocol::messages::{
     ProduceRequest, ProduceResponse,
