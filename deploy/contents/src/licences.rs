@@ -1,4 +1,5 @@
-//! The licences of everything that is linked into the programs. Most of them ask that their text goes along.
+//! Collects the licences of everything linked into the binaries. Most require their text to be
+//! distributed with the software.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

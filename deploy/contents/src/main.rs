@@ -1,5 +1,5 @@
-//! Writes what packages have beside the programs: `tidemark-contents DIR` fills `DIR/share` with manual pages, completions
-//! and licences. `deploy/packages.sh` runs it.
+//! Generates the files that packages ship alongside the binaries: `tidemark-contents DIR` fills
+//! `DIR/share` with manual pages, shell completions and licences. `deploy/packages.sh` runs it.
 
 mod licences;
 
