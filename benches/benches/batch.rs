@@ -1,5 +1,4 @@
-//! Record batches by codec and record size: built, validated for an append, and read record by
-//! record.
+//! Benchmarks building, validating and iterating over record batches, by codec and record size.
 
 use std::hint::black_box;
 

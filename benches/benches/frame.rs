@@ -1,4 +1,5 @@
-//! Native frames: encodes the head of a produce request, and decodes the frame with its batch.
+//! Benchmarks native frames: encoding a produce request's header, and decoding the frame with its
+//! batch.
 
 use std::hint::black_box;
 

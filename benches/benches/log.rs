@@ -1,6 +1,6 @@
-//! One log on the real disk: appends without a flush, and reads of recent batches.
+//! Benchmarks one log on a real disk: appends without fsync, and reads of recent batches.
 //!
-//! The figures include the kernel's writeback. To exclude it, set `TMPDIR` to a folder in memory.
+//! The results include kernel writeback. To exclude it, point `TMPDIR` at an in-memory file system.
 
 use std::{
     hint::black_box,

@@ -1,5 +1,5 @@
-//! A real Apache Kafka of one node on loopback, for the same load as the broker's. Its jars come
-//! from Maven Central, in the version with which the tests compare answers.
+//! Runs a single-node Apache Kafka on loopback, to measure it under the same load as the broker.
+//! Its jars come from Maven Central, in the version that the conformance tests use.
 
 use std::{
     fs::{self, File},

@@ -1,6 +1,6 @@
 //! Clusters of `tidemarkd` on loopback, with functions to kill and restart nodes.
 //!
-//! All settings have their defaults, because the figures should apply to users.
+//! All settings are left at their defaults, so that the results apply to users.
 
 use std::{
     collections::BTreeMap,

@@ -64,7 +64,7 @@ impl Contender {
         if let Self::Replicated(cluster) = self { cluster.pids().len() as u64 } else { 1 }
     }
 
-    /// Processor time of all its processes so far.
+    /// CPU time of all its processes so far.
     ///
     /// # Errors
     /// If one of them has ended.

@@ -1,8 +1,9 @@
-//! The floor: a minimal log server. The broker's speed is given as a ratio to it.
+//! The floor: a minimal log server that serves as the baseline for the broker's performance.
 //!
-//! It receives batches over loopback, checks their CRCs, writes them to a file, flushes it if requested, and acknowledges
-//! them: all that has arrived with one system call each. It sends stored bytes from the page cache back. Each connection has
-//! its own partition, file and thread. It has no offsets, names, limits or recovery.
+//! It receives batches over loopback, checks their CRCs, writes them to a file, fsyncs if
+//! requested, and acknowledges them. Each step handles all pending batches with one system call.
+//! Reads are served from the page cache. Each connection has its own partition, file and thread.
+//! There are no offsets, names, limits or recovery.
 
 mod kafka;
 
@@ -39,7 +40,8 @@ const READ: u8 = b'R';
 const DELETE: u8 = b'D';
 /// Flag: acknowledge a batch only after a flush.
 const FLUSH: u8 = 1;
-/// Bytes that are received at a time, unless a batch is larger. More would not stay in the processor's cache.
+/// Bytes that are received at a time, unless a batch is larger. More would not stay in the CPU
+/// cache.
 const RECEIVE_BYTES: usize = 256 << 10;
 /// Reads whose answers may share a packet.
 const READS_PER_ANSWER_MAX: u32 = 4;

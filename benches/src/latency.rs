@@ -1,8 +1,8 @@
-//! End-to-end latency at a fixed rate: from the scheduled time of a batch until a reader has its
-//! last byte.
+//! End-to-end latency at a fixed rate: from a batch's scheduled send time until a reader has
+//! received its last byte.
 //!
-//! Times count from the schedule, not from the actual send, so that a stall counts for every batch
-//! that it delayed (no coordinated omission).
+//! Latency is measured from the scheduled time instead of the actual send, so a stall counts
+//! against every batch that it delays (no coordinated omission).
 
 use std::{
     io, thread,

@@ -1,7 +1,8 @@
-//! Measurements of Tidemark: the floor program, the load for it and the broker, and statistics.
+//! Tidemark's benchmarks: the floor program, the load generator for it and the broker, and
+//! statistics.
 //!
-//! The programs report figures, which go to `docs/figures.md`. None of them fails because a figure
-//! is low.
+//! The programs report results, which are recorded in `docs/figures.md`. None of them fails because
+//! of a poor result.
 #![expect(clippy::print_stdout, reason = "these programs print their results")]
 
 pub mod apache;

@@ -1,8 +1,8 @@
-//! The load for the floor program and the broker: sends batches through lanes with a limited
-//! window, and reads them back.
+//! The load generator for the floor program and the broker: sends batches over lanes with a bounded
+//! in-flight window, and reads them back.
 //!
-//! A lane is one connection to one partition. All batches of a run are equal, so that the number of
-//! bytes tells which batch has arrived.
+//! A lane is one connection to one partition. All batches in a run are identical, so the byte count
+//! identifies which batch has arrived.
 
 use std::{
     fmt,
@@ -16,7 +16,8 @@ use std::{
 use bytes::Bytes;
 use tidemark_protocol::batch::{BatchBuilder, Compression};
 
-/// Bytes that each reader takes at a time. They stay in the processor's cache, which makes the readers of all servers equally fast.
+/// Bytes that each reader takes at a time. They stay in the CPU cache, which makes the readers of
+/// all servers equally fast.
 pub(crate) const SCRATCH_BYTES: usize = 128 << 10;
 
 /// Encodes the bytes that precede batch number `n`.

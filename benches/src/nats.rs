@@ -1,7 +1,8 @@
-//! A NATS server with `JetStream` on loopback, built from its Go module, for the same load as the broker's.
+//! Runs a NATS server with `JetStream` on loopback, built from its Go module, to measure it under
+//! the same load as the broker.
 //!
-//! A partition is a stream on files, and a whole batch is one message. NATS has no batches of its own, and a message for
-//! each record would cost it far more.
+//! A partition maps to a file-backed stream, and a whole batch to one message. NATS has no batches
+//! of its own, and one message per record would cost it far more.
 
 use std::{
     fs::{self, File},

@@ -1,8 +1,8 @@
-//! Producers of Kafka's clients, each a small program of its own in `clients/` with its settings as
-//! they come. They write a record every 5 ms with `acks=all` and say when one is acknowledged.
+//! Runs producers built on Kafka client libraries, each a small program in `clients/` with default
+//! settings. They produce a record every 5 ms with `acks=all` and report each acknowledgement.
 //!
-//! What they depend on comes from the registries of their languages, into `clients/` beside the
-//! programs of the build.
+//! Their dependencies are installed from each language's package registry into `clients/` next to
+//! the built binaries.
 
 use std::{
     env, fs,

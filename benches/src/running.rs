@@ -1,5 +1,5 @@
-//! A running Kafka cluster on this machine, found by the address of one of its brokers. Its brokers
-//! are killed, stopped, and started again with the command line that they had.
+//! Controls a Kafka cluster that is already running on this machine, located by the address of one
+//! broker. Its brokers can be killed, stopped, and restarted with their original command lines.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! What a process uses of the machine.
+//! Measures a process's resource usage.
 
 use std::{fs, io, io::Write, path::Path};
 
@@ -14,7 +14,7 @@ pub fn cpu_seconds(pid: u32) -> io::Result<f64> {
     Ok(std::time::Duration::from(clock.now()?).as_secs_f64())
 }
 
-/// Resident memory that no file backs, so that the kernel cannot take it back.
+/// Anonymous RSS: resident memory that is not file-backed, so the kernel cannot drop it.
 ///
 /// # Errors
 /// If the process has ended.
@@ -42,8 +42,9 @@ pub fn holds_deleted_segment(pid: u32) -> io::Result<bool> {
 
 /// Writes a file of so many bytes in `dir`, and deletes it before it reaches the disk.
 ///
-/// A virtual machine gives free memory back to its host, and a write to such pages takes four times the processor time. Only a
-/// file warms the pages that the next file gets: a process's own memory comes from others.
+/// A virtual machine returns free memory to its host, and writing to such pages takes four times
+/// the CPU time. Only a file warms the pages that the next file gets: anonymous memory is allocated
+/// from different pages.
 pub fn warm_page_cache(dir: &Path, bytes: u64) -> io::Result<()> {
     let (mut file, piece) = (tempfile::tempfile_in(dir)?, vec![1_u8; 64 << 10]);
     (0..bytes.div_ceil(piece.len() as u64)).try_for_each(|_| file.write_all(&piece))

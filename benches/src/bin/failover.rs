@@ -1,8 +1,8 @@
-//! `failover`: how long producing stops when a broker is killed. Measures the time from `kill -9`
-//! of a partition's leader, or of the active controller, to the next acknowledged durable record.
+//! `failover`: measures the produce outage when a broker is killed, from `kill -9` of a partition
+//! leader or the active controller to the next acknowledged durable record.
 //!
-//! It measures what an application sees, including the retries of the client library. The record
-//! that ends the outage was sent after the kill.
+//! This is the outage that an application sees, including the client library's retries. Only a
+//! record sent after the kill ends the outage.
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 
 use std::{

@@ -1,10 +1,10 @@
-//! `groups`: how fast a large group rebalances, how long its partitions pause, and how many commits
-//! a broker takes.
+//! `groups`: measures how fast a large group rebalances, how long its partitions pause, and a
+//! broker's offset commit throughput.
 //!
-//! By default, a hundred members consume three hundred partitions, into which records are written
-//! at a steady pace. Repeatedly, a member joins, one leaves and one fails. For each change,
-//! measures the time until all members have their new assignment, and the longest pause of every
-//! partition. A period without a change serves as comparison.
+//! By default, 100 members consume 300 partitions that receive records at a steady rate. In each
+//! round, one member joins, one leaves and one fails. For each change, the benchmark measures the
+//! time until all members have their new assignment, and each partition's longest pause. A period
+//! without changes serves as the baseline.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this program prints its results")]
 
 use std::{

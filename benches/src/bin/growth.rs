@@ -1,5 +1,6 @@
-//! `growth`: what ten times as many connections cost, and ten times as much data; and what a consumer of old records does to
-//! those of the newest. `scale` does the same for partitions, and `ids` for groups.
+//! `growth`: measures the cost of ten times as many connections and ten times as much data, and the
+//! effect of a catch-up consumer on tailing consumers. `scale` does the same for partitions, and
+//! `ids` for groups.
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 #![expect(clippy::cast_precision_loss, reason = "rates for people")]
 
@@ -98,7 +99,7 @@ fn connections(dir: &Path, count: u64, rounds: usize) -> Result<()> {
         micros.push((cpu_seconds(broker.pid())? - before) * 1e6 / (each * count) as f64);
     }
     let (micros, mib) = (Spread::of(&micros).context("at least one round")?, own_mib(&broker)?);
-    println!("{count} connections: {micros} µs CPU a request, {mib:.1} MiB own memory");
+    println!("{count} connections: {micros} µs CPU a request, {mib:.1} MiB anon RSS");
     Ok(())
 }
 
@@ -109,7 +110,7 @@ fn data(dir: &Path, load: &Load) -> Result<()> {
         let (rate, mib) = (gigabytes * 1e3 / began.elapsed().as_secs_f64(), own_mib(&broker)?);
         let cpu = cpu_seconds(broker.pid())? / gigabytes;
         println!(
-            "{gigabytes:.1} GB {what}: {rate:.0} MB/s, {cpu:.2} s CPU/GB, {mib:.1} MiB own memory"
+            "{gigabytes:.1} GB {what}: {rate:.0} MB/s, {cpu:.2} s CPU/GB, {mib:.1} MiB anon RSS"
         );
         broker.terminate()
     };

@@ -1,8 +1,9 @@
-//! `ids`: transactional ids that come and go, all of one coordinator, or groups of all coordinators.
+//! `ids`: measures the cost of short-lived transactional ids on one coordinator, or of short-lived
+//! groups across all coordinators.
 //!
-//! Each id is initialized once and never used again, as an exactly-once sink leaves them behind that takes a new id for every
-//! checkpoint. Each group commits one offset, and is never heard of again. Prints the broker's own memory as their number
-//! grows.
+//! Each id is initialized once and then abandoned, as by an exactly-once sink that uses a new id
+//! for every checkpoint. Each group commits one offset and is then abandoned. Prints the broker's
+//! anonymous RSS as their number grows.
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 
 use std::{
@@ -60,7 +61,7 @@ fn main() -> Result<()> {
     let kind = if arguments.groups { CoordinatorKind::Group } else { CoordinatorKind::Transaction };
     find_coordinator(&broker, kind)?;
     let partition = Connection::open(broker.address)?.create_topic("read", 1, false)?[0];
-    println!("{:>10}  {:>9}  {:>10}", "so far", "seconds", "own memory");
+    println!("{:>10}  {:>9}  {:>10}", "so far", "seconds", "anon RSS");
     print_row(0, Duration::ZERO, &broker)?;
     let next = AtomicU64::new(0);
     let mut before = 0;

@@ -1,8 +1,8 @@
-//! `pauses`: the longest time without an acknowledgement that a producer of each of Kafka's clients
-//! sees: while nothing happens, when the leader of its partition is killed, and while all brokers
-//! are restarted one after the other. A real Kafka can be measured beside Tidemark.
+//! `pauses`: measures the longest gap between acknowledgements for each Kafka client's producer: in
+//! steady state, when its partition leader is killed, and during a rolling restart. Apache Kafka
+//! can be measured alongside Tidemark.
 //!
-//! A pause ends with an acknowledgement, whichever record it is for.
+//! A gap ends with the acknowledgement of any record.
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 
 use std::{

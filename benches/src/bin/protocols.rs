@@ -1,7 +1,7 @@
-//! `protocols`: the same load through Tidemark's protocol and Kafka's, and the ratios with their
-//! spread.
+//! `protocols`: runs the same load over the native and Kafka protocols, and reports the ratios with
+//! their spread.
 //!
-//! Each round runs both on one broker, directly one after the other, in alternating order.
+//! Each round runs both back to back on one broker, in alternating order.
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};

@@ -1,9 +1,9 @@
 //! `replication`: the cost of three replicas. Compares one partition with `acks=all` on three
 //! brokers with the same on one broker.
 //!
-//! Each round runs both with the same load, directly one after the other, in alternating order, and
-//! gives one ratio. All brokers and the load share the machine, so three replicas do three times
-//! the work on the same processors.
+//! Each round runs both back to back with the same load, in alternating order, and yields one
+//! ratio. All brokers and the load generator share the machine, so three replicas do three times
+//! the work on the same CPUs.
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 
 use std::{path::PathBuf, time::Duration};

@@ -1,5 +1,5 @@
-//! `restart`: how long a broker with much data takes to start after `kill -9`, and whether it has
-//! every acknowledged batch.
+//! `restart`: measures how long a broker with a large data set takes to start after `kill -9`, and
+//! checks that it has every acknowledged batch.
 //!
 //! Fills a durable topic, then repeatedly kills the broker while it handles durable produce
 //! requests. Fails if a batch is lost.

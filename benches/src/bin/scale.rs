@@ -112,7 +112,7 @@ fn main() -> Result<()> {
     };
     print_head();
     walk.all()?;
-    println!("\nmemory of its own per partition: {}", walk.memory_per_partition());
+    println!("\nanonymous RSS per partition: {}", walk.memory_per_partition());
     if let Some(path) = &arguments.json {
         let report = Report { arguments: &arguments, rows: &walk.rows };
         fs::write(path, serde_json::to_vec_pretty(&report)?)?;
@@ -270,7 +270,7 @@ impl Usage {
 fn print_head() {
     println!(
         "{:<26} {:>9} {:>9} {:>11} {:>11} {:>10}",
-        "step", "time", "CPU", "own memory", "resident", "open files"
+        "step", "time", "CPU", "anon RSS", "resident", "open files"
     );
 }
 

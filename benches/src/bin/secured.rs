@@ -1,7 +1,9 @@
-//! `secured`: what TLS costs the broker, and how long a thousand clients wait that come back at once.
+//! `secured`: measures the broker's TLS overhead, and how long a thousand clients wait when they
+//! all reconnect at once.
 //!
-//! Each round puts the same load on a broker with `security_dir` and on one without, directly one after the other, in
-//! alternating order. Then many producers, each with a login, lose their leader together and find its successor.
+//! Each round runs the same load on a broker with `security_dir` and on one without, back to back
+//! and in alternating order. Then many authenticated producers lose their leader at the same time
+//! and fail over to its successor.
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 
 use std::{
@@ -122,7 +124,7 @@ fn tidemark(programs: &Path, side: &Side, arguments: &[&str], input: &[u8]) -> R
     Ok(())
 }
 
-/// Processor time of the broker for a GB, written and read.
+/// The broker's CPU time per GB, produced and consumed.
 fn costs(programs: &Path, sides: &[Side; 2], arguments: &Arguments) -> Result<Vec<Comparison>> {
     let (records, bytes) = (arguments.records.to_string(), arguments.record_bytes.to_string());
     let produce =
@@ -149,7 +151,7 @@ fn costs(programs: &Path, sides: &[Side; 2], arguments: &Arguments) -> Result<Ve
         }
     }
     let row = |name: &str, [plain, secured]: &[Vec<f64>; 2]| {
-        Comparison::of(format!("{name}, processor time"), "s/GB", plain, secured)
+        Comparison::of(format!("{name}, CPU time"), "s/GB", plain, secured)
     };
     let [produce, consume] = &costs;
     let both =

@@ -1,8 +1,9 @@
-//! `versus`: compares the broker with the floor program, Apache Kafka, NATS and three replicas, or with an earlier build of
-//! itself: throughput, processor time of the server, latency and memory, in one table.
+//! `versus`: compares the broker with the floor program, Apache Kafka, NATS and a three-replica
+//! cluster, or with an earlier build of itself. Reports throughput, server CPU time, latency and
+//! memory in one table.
 //!
-//! Each round puts the same load on all, one after the other and in alternating order, and gives one ratio for each pair. So a
-//! change in the machine's speed affects both sides of a ratio.
+//! Each round runs the same load on every server, back to back and in alternating order, and yields
+//! one ratio per pair. A change in the machine's speed therefore affects both sides of a ratio.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this program prints its results")]
 #![expect(clippy::cast_precision_loss, reason = "rates for people")]
 
@@ -146,7 +147,7 @@ fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let dir = tempfile::tempdir_in(&arguments.dir)?;
     let mut contest = Contest::start(dir.path(), &arguments)?;
-    contest.memory("own memory, idle")?;
+    contest.memory("anonymous RSS, idle")?;
     contest.warm_up()?;
     for shape in shapes(&arguments) {
         contest.throughput(shape)?;
@@ -156,7 +157,7 @@ fn main() -> Result<()> {
             contest.latency(flush)?;
         }
     }
-    contest.memory("own memory after all loads")?;
+    contest.memory("anonymous RSS after all loads")?;
     contest.print();
     if let Some(path) = &arguments.json {
         let of_pair = |&pair| contest.rows.iter().map(move |row| row.compare(pair));
@@ -325,7 +326,7 @@ impl<'a> Contest<'a> {
             ((mib << 20) / u64::from(partitions)).div_ceil(batch.len() as u64)
         };
         let load = Load { batch, batches, window: arguments.window };
-        // Thousands of requests or megabytes. Processor time is given for a thousand of these.
+        // Thousands of requests or megabytes. CPU time is reported per thousand of these.
         let (amount, units) = if single {
             (batches as f64 / 1e3, ["k/s", "µs CPU"])
         } else {

@@ -1,7 +1,9 @@
-//! The floor behind Kafka's protocol: the least that any broker has to do for the requests of [`crate::kafka`].
+//! The floor over the Kafka protocol: the minimum work that any broker must do to serve the
+//! requests of [`crate::kafka`].
 //!
-//! Beyond the plain floor it checks each record, answers each request, and sends only what a fetch asks for. It reads just the
-//! fields that it needs, in the one version that the load uses, and relies on all batches being equal.
+//! Unlike the plain floor, it validates each record, responds to each request, and sends only the
+//! data that a fetch requests. It parses only the fields that it needs, in the one version that the
+//! load uses, and assumes that all batches are identical.
 
 use std::{
     io::{self, IoSlice, Read, Write},
