@@ -1,9 +1,9 @@
-//! The history checker: finds anomalies in what clients did and what they were told.
+//! The history checker: finds anomalies in a history of client operations and their results.
 //!
-//! Pure and deterministic, and the same for real processes and the simulator. Anomalies have
-//! Jepsen's names where it has one. Each has a file with its definition and a test of a similar
-//! history that is fine. The checker excuses nothing: the history says what a client may expect
-//! (see [`crate::history::Send::survives`] and [`crate::history::Repeats`]).
+//! It is pure and deterministic, and shared by real-process tests and the simulator. Anomalies use
+//! Jepsen's names where they exist. Each has a file with its definition and a test of a similar but
+//! valid history. The checker makes no exceptions of its own: the history states which guarantees
+//! apply (see [`crate::history::Send::survives`] and [`crate::history::Repeats`]).
 
 mod aborted_read;
 mod commit_regression;

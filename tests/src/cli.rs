@@ -1,4 +1,5 @@
-//! Runs the command line as a script does: arguments and bytes in, exit code and bytes out.
+//! Runs the command-line tool as a script would: arguments and input bytes in, exit code and output
+//! bytes out.
 
 use std::{
     fmt::Write as _,

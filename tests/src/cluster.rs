@@ -1,8 +1,9 @@
-//! A cluster of real brokers that a test can kill, pause, cut off, fill up, wipe and restart.
+//! A cluster of real brokers that a test can kill, pause, partition, run out of disk, wipe and
+//! restart.
 //!
-//! The calls block, and a test makes them from one thread; clients run on threads of their own (see
-//! [`crate::workload`]). This module decides nothing: [`crate::faults`] or the test chooses the
-//! next fault.
+//! The calls block, and a test makes them from one thread; clients run on separate threads (see
+//! [`crate::workload`]). This module provides only the mechanisms: [`crate::faults`] or the test
+//! chooses the next fault.
 
 pub mod view;
 

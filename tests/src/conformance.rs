@@ -1,16 +1,17 @@
-//! Conformance tests: the same requests to a real Apache Kafka and with Tidemark, and what
-//! differs in the answers.
+//! Conformance tests: send the same requests to Apache Kafka and to Tidemark, and compare the
+//! responses.
 //!
 //! | What | Where |
 //! |---|---|
-//! | What is asked, one file an API | `tests/data/kafka/conversation` |
-//! | What Kafka answered | `tests/data/kafka/answers`; `cargo run -p tidemark-tests --bin judge -- renew` writes it |
-//! | What differs on purpose | the table in `docs/kafka.md`; `tests/data/kafka/differences.yaml` says where answers show it |
-//! | What Kafka's command-line tools say | `tests/data/kafka/tools-1.txt`, `tools-3.txt` |
-//! | Kafka's own description of its messages | `tests/data/kafka/messages.json` |
+//! | The requests, one file per API | `tests/data/kafka/conversation` |
+//! | Kafka's responses | `tests/data/kafka/answers`, written by `cargo run -p tidemark-tests --bin judge -- renew` |
+//! | Intended differences | the table in `docs/kafka.md`; `tests/data/kafka/differences.yaml` maps them to responses |
+//! | Output of Kafka's command-line tools | `tests/data/kafka/tools-1.txt`, `tools-3.txt` |
+//! | Kafka's message schemas | `tests/data/kafka/messages.json` |
 //!
-//! Requests and answers are JSON here, read and written by Kafka's description of its messages. So
-//! a new case needs no code, and nothing that is compared went through the product's decoders.
+//! Requests and responses are represented as JSON, and are encoded and decoded from Kafka's message
+//! schemas. A new case therefore needs no code, and nothing that is compared passes through
+//! Tidemark's own decoders.
 
 pub mod answers;
 pub mod apache;

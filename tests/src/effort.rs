@@ -1,4 +1,5 @@
-//! How hard a suite tries: numbers from the environment, with modest ones for the ordinary run.
+//! Test intensity: fault counts, kill counts and seeds from environment variables, with modest
+//! defaults for regular runs.
 
 use anyhow::{Context, Result};
 

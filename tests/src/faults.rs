@@ -1,7 +1,7 @@
-//! Random faults for a cluster under load, drawn from a seed: one or two at a time, held for a
-//! while, and undone.
+//! Injects seeded random faults into a cluster under load: one or two at a time, each held for a
+//! while and then healed.
 //!
-//! The seed determines the faults; their exact moment depends on the machine.
+//! The seed determines the faults; their exact timing depends on the machine.
 
 use std::{collections::BTreeMap, fmt, thread, time::Duration};
 

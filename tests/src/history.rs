@@ -1,7 +1,8 @@
-//! The history of clients: what they did and what they were told. [`crate::checker`] checks it.
+//! A history of client operations and their results, checked by [`crate::checker`].
 //!
-//! Plain data. Clients on real processes and in the simulator record it. Time is any number of
-//! nanoseconds that only grows. Nothing here knows a clock, a broker or a rule.
+//! Plain data, recorded by clients of both real processes and the simulator. Timestamps are
+//! nanoseconds from any monotonic source. This module has no clock, no broker access and no
+//! checking logic.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 

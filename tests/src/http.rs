@@ -1,4 +1,4 @@
-//! The smallest HTTP client that can scrape metrics and ask for health: one GET per connection.
+//! A minimal HTTP client for scraping metrics and checking health: one GET per connection.
 
 use std::{
     io::{Read, Write},

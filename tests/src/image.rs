@@ -1,9 +1,10 @@
 //! Disks that can lose power: file systems in image files, mounted through a loop device.
 //!
-//! A copy of the image, taken while the broker on it is stopped, is what a disk would hold if the power went away in that
-//! moment: what was flushed is there, what was not is in the page cache of the file system above and nowhere else.
-//! Needs root, `mkfs.ext4`, `losetup` and `mount`. Writeback of the kernel must not get there first: it leaves pages alone
-//! for thirty seconds (`vm.dirty_expire_centisecs`), and the journal is told to do so for longer.
+//! A copy of the image, taken while its broker is stopped, is what a disk would hold after a power
+//! loss at that moment: fsynced data is present, and unsynced data exists only in the mounted file
+//! system's page cache. Requires root, `mkfs.ext4`, `losetup` and `mount`. Kernel writeback must
+//! not persist the data first: it leaves dirty pages alone for thirty seconds
+//! (`vm.dirty_expire_centisecs`), and the journal is configured to wait longer.
 
 use std::{
     fs::{self, File},

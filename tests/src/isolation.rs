@@ -1,4 +1,4 @@
-//! Keeps the environment of the calling shell away from the programs under test.
+//! Isolates the programs under test from the calling shell's environment.
 
 use std::{env, ffi::OsStr, process::Command};
 

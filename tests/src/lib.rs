@@ -1,7 +1,8 @@
-//! The harness of the whole-system suites: real `tidemarkd` processes, started, killed and asked.
+//! The system test harness: starts, kills and queries real `tidemarkd` processes.
 //!
-//! Suites are modules of `tests/tests/main.rs`. Nothing here waits by sleeping: a broker prints when it is ready, and
-//! answers everything else over its ports.
+//! Suites are modules of `tests/tests/main.rs`. The harness waits for conditions instead of fixed
+//! delays: a broker prints a line when it is ready, and all other state is polled through its
+//! ports.
 
 pub mod checker;
 pub mod cli;

@@ -1,9 +1,9 @@
-//! The network between the nodes of a test cluster, and how its links are cut.
+//! The network between the nodes of a test cluster, with support for partitions.
 //!
-//! With root, every node has a network namespace of its own, and links are cut per pair and
-//! direction without notice to either side. Otherwise a proxy stands in front of each node. A proxy
-//! does not know the caller: it can do more to a connection, but nothing to one peer alone. Nothing
-//! here decides what to cut.
+//! With root, every node has its own network namespace, and links are cut silently, per pair and
+//! direction. Otherwise, each node sits behind a proxy. A proxy can inject more kinds of faults
+//! into a connection, but it cannot identify the caller, so it cannot target a single peer. This
+//! module does not decide which links to cut.
 
 pub mod namespaces;
 

@@ -1,9 +1,10 @@
-//! Properties that must hold, one file each, numbered as in `docs/simulator.md` (S1 to S31; L1 to
-//! L12).
+//! The safety and liveness properties, one file each, numbered as in `docs/simulator.md` (S1 to
+//! S31; L1 to L12).
 //!
-//! The oracles see what no node can: every log at once, everything that was ever committed, and who
-//! lost what. After every step they check what the step changed, so that a check costs little, and
-//! report a violation in a sentence. They change nothing.
+//! The oracles have a global view that no node has: all logs at once, everything ever committed,
+//! and which node lost which data. After every step they check only what the step changed, which
+//! keeps checks cheap, and they report a violation in one sentence. They never modify the
+//! simulation.
 
 #![expect(clippy::ref_option, unreachable_pub, reason = "oracles are handed what the ghost has")]
 

@@ -1,4 +1,4 @@
-//! Ports of the loopback address for the programs that tests start.
+//! Allocates loopback ports for the programs that tests start.
 
 use std::{
     io,

@@ -1,5 +1,5 @@
-//! Real broker processes: started on free ports with a data directory of their own, killed, stopped
-//! and started again.
+//! Real broker processes, each with free ports and its own data directory, which tests can kill,
+//! stop and restart.
 
 use std::{
     env,

@@ -1,7 +1,8 @@
-//! A TCP proxy with faults: it drops, delays, throttles and resets, also in the middle of frames.
+//! A fault-injecting TCP proxy: it drops, delays, throttles and resets, even in the middle of a
+//! frame.
 //!
-//! It knows bytes and connections, not the protocol, and never changes a byte: TCP does not either,
-//! and checksums are tested elsewhere. Each proxy runs on a thread of its own.
+//! It works on bytes and connections, and does not know the protocol. Like TCP, it never alters a
+//! byte; checksums are tested elsewhere. Each proxy runs on its own thread.
 
 mod pump;
 

@@ -1,4 +1,4 @@
-//! Randomness from a seed: the same numbers for the same seed, on every machine and in every version.
+//! A seeded random number generator whose output is the same on every machine and in every version.
 
 /// `SplitMix64`: small, good enough to choose faults with, and of no use for secrets.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! A connection that sends any bytes, valid or not, and reads frames.
+//! A raw connection that sends arbitrary bytes, valid or not, and reads frames.
 
 use std::{
     io::{ErrorKind, Read, Write},

@@ -1,4 +1,4 @@
-//! The repository that the tests are part of, for those that judge its files. It reads, and writes nothing.
+//! Read-only access to this repository, for tests that check its files.
 
 use std::{fs, path::PathBuf, process::Command};
 

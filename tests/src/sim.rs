@@ -1,8 +1,9 @@
-//! A cluster in one thread, from one seed: the shipped brokers and controllers, over a simulated network, a
-//! simulated disk and simulated time, while everything that can go wrong does. See `docs/simulator.md`.
+//! Deterministic simulation of a cluster in one thread, from one seed. It runs the production
+//! brokers and controllers on a simulated network, disk and clock, with fault injection throughout.
+//! See `docs/simulator.md`.
 //!
-//! Everything random is drawn from the seed; nothing depends on real time, on addresses in memory or on the order of a
-//! hash table. The same seed is the same run.
+//! All randomness derives from the seed; nothing depends on real time, memory addresses or hash
+//! table iteration order. The same seed always produces the same run.
 
 #![expect(
     clippy::unnecessary_wraps,

@@ -1,6 +1,7 @@
-//! Programs that are not ours and that a suite needs: those of Debian, and scripts in Python with packages of `PyPI`.
+//! Third-party programs that suites need: Debian packages, and Python scripts with `PyPI`
+//! dependencies.
 //!
-//! What is missing is put below the build's target folder, and installed nowhere else.
+//! Missing tools are installed under the build's target directory and nowhere else.
 
 use std::{
     env,

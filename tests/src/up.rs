@@ -1,4 +1,4 @@
-//! A running `tidemark up`: a cluster from one command, as a person starts it.
+//! Runs `tidemark up`, which starts a cluster with one command, as a user would.
 
 use std::{
     io::{BufRead as _, BufReader, Read},

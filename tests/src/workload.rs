@@ -1,8 +1,8 @@
-//! Clients that work while a cluster suffers faults: producers of unique values, and consumers of
-//! everything.
+//! Clients that run while faults are injected into a cluster: producers of unique values, and
+//! consumers that read everything.
 //!
-//! They use the client library as an application would, on a thread of their own, and record a
-//! [`History`]. [`verdict`] has it checked.
+//! They use the client library as an application would, on a dedicated thread, and record a
+//! [`History`]. [`verdict`] passes it to the checker.
 
 mod consuming;
 mod producing;

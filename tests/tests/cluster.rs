@@ -1,5 +1,5 @@
-//! Clusters of real processes under load: nodes are killed, paused, cut off, added and removed, and
-//! no record is lost, duplicated or reordered.
+//! Clusters of real processes under load: nodes are killed, paused, partitioned, added and removed,
+//! and no record is lost, duplicated or reordered.
 #![expect(clippy::print_stdout, reason = "figures for --nocapture")]
 
 use std::{cell::RefCell, time::Duration};

@@ -1,5 +1,5 @@
-//! What ships in `deploy/` and `docker-compose.yml` names only what exists: metrics and their labels, settings, images with a
-//! version. Whether it runs is found out by running it.
+//! Checks that `deploy/` and `docker-compose.yml` refer only to metrics, labels and settings that
+//! exist, and to versioned images. These tests do not run the deployments.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

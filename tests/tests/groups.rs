@@ -1,4 +1,5 @@
-//! Consumer groups on real brokers: members come, go and are killed, coordinators are killed, and what is committed stays.
+//! Consumer groups on real brokers: members join, leave and are killed, coordinators are killed,
+//! and committed offsets survive.
 
 mod commands;
 mod coordinators;

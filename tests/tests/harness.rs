@@ -1,4 +1,4 @@
-//! The tools of the suites themselves, as far as one broker can show that they work.
+//! Tests of the harness itself, as far as a single broker can exercise it.
 
 mod environment;
 

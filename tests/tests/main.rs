@@ -1,4 +1,5 @@
-//! All suites of real brokers, in one program: it is linked once, and while one suite waits another one runs.
+//! All suites that use real brokers, in one binary: it is linked once, and one suite can run while
+//! another waits.
 
 mod cluster;
 mod command_line;

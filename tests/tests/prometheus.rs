@@ -1,4 +1,4 @@
-//! A real Prometheus scrapes a broker and is asked for what it saw.
+//! A real Prometheus scrapes a broker, and the test queries it for the results.
 
 use std::{
     fs,

@@ -1,4 +1,5 @@
-//! A broker that cannot start says why and what to do, with exit code 1, and harms nothing.
+//! A broker that cannot start reports the cause and the remedy, exits with code 1, and damages
+//! nothing.
 
 use std::{fs, net::TcpListener, process::Output};
 

@@ -1,5 +1,5 @@
-//! What the pages in `docs/operations/` tell an operator to do, done on clusters of real processes: a lost disk, a damaged replica, an
-//! upgrade of one node after the other, a broker that is to go.
+//! Runs the procedures in `docs/operations/` on clusters of real processes: a lost disk, a corrupt
+//! replica, a rolling upgrade, and decommissioning a broker.
 
 use std::{
     fs::OpenOptions,

@@ -1,4 +1,5 @@
-//! A thousand partitions on one broker: all usable, all cheap, and all there again after `kill -9`. Producers are cheap, too.
+//! A thousand partitions on one broker are usable, cheap, and recovered after `kill -9`. Producers
+//! are cheap, too.
 
 use std::{
     fs,

@@ -1,5 +1,5 @@
-//! Short runs of the simulator, each with the faults of a long one, and that a seed is a run. The
-//! long ones are not for every test run: see `docs/simulator.md`.
+//! Short simulator runs with the same faults as long ones, and a check that a seed is
+//! deterministic. Long runs are not part of the regular tests: see `docs/simulator.md`.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,4 +1,5 @@
-//! `tidemark up` for real: a cluster from one command, a node that dies, and nothing left behind.
+//! End-to-end tests of `tidemark up`: one command starts a cluster, a node dies, and nothing is
+//! left behind.
 
 use std::{
     io::{ErrorKind, Read as _, Write as _},

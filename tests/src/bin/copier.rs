@@ -1,8 +1,9 @@
-//! `copier`: a member of a group that copies one topic into another, exactly once, for `tests/tests/transactions/pipeline.rs`,
-//! which kills it, stops it and lets it run again.
+//! `copier`: a group member that copies one topic to another with exactly-once semantics.
+//! `tests/tests/transactions/pipeline.rs` kills, pauses and resumes it.
 //!
-//! It says on standard output what it does, a line each: `member`, `commit`, `abort`, `anew` with the reason, `fenced`. When
-//! its standard input ends it leaves the group and ends. It refuses to judge what it has written.
+//! It reports its actions on standard output, one per line: `member`, `commit`, `abort`, `anew`
+//! with the reason, and `fenced`. When its standard input closes, it leaves the group and exits. It
+//! does not verify its own output.
 #![expect(clippy::print_stdout, reason = "its output is how its owner knows what it does")]
 
 use std::{

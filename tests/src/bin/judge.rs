@@ -1,4 +1,5 @@
-//! `judge`: the conformance tool. Sends the same requests to Apache Kafka and to Tidemark, and shows what differs.
+//! `judge`: the conformance tool. Sends the same requests to Apache Kafka and to Tidemark, and
+//! reports the differences.
 #![expect(clippy::print_stdout, reason = "what it finds is its output")]
 
 use anyhow::{Result, ensure};

@@ -1,8 +1,9 @@
-//! `power_loss`: takes the power from brokers in the middle of durable produces, again and again, and looks for what was
-//! acknowledged.
+//! `power_loss`: repeatedly cuts the power to brokers during durable produce requests, and checks
+//! that acknowledged records survive.
 //!
-//! Not part of `cargo test`: it wants root, loop devices and minutes. Every node's data lies on an ext4 file system in an
-//! image; see [`tidemark_tests::image`] for what losing power means. The history checker verifies the result.
+//! Not part of `cargo test`: it needs root and loop devices, and takes minutes. Each node's data is
+//! on an ext4 file system in an image file; [`tidemark_tests::image`] explains how power loss is
+//! modelled. The history checker verifies the result.
 #![expect(clippy::print_stdout, reason = "a program that reports to a person")]
 
 use std::{

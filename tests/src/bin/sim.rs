@@ -1,4 +1,4 @@
-//! `cargo sim`: simulated clusters, one seed after the other, until there are no more or one fails.
+//! `cargo sim`: runs simulated clusters seed by seed, until the seeds run out or one fails.
 
 use std::{
     io::Write,

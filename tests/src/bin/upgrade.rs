@@ -1,9 +1,10 @@
-//! `upgrade`: upgrades a cluster of an earlier release to the present source, node by node and under load, downgrades it, and
-//! upgrades it again. Then it raises the feature level, which must lock the earlier release out, and looks for what was
-//! acknowledged.
+//! `upgrade`: performs a rolling upgrade under load from an earlier release to the current source,
+//! downgrades, and upgrades again. It then raises the feature level, which must lock out the
+//! earlier release, and checks that acknowledged records survived.
 //!
-//! Not part of `cargo test`: it wants the program of that release. After each node the cluster works for a while with both
-//! builds, and suffers faults. The history checker judges what our own clients saw, and `upgrade.py` what librdkafka did.
+//! Not part of `cargo test`: it needs the earlier release's binary. After each node, the
+//! mixed-version cluster runs for a while with injected faults. The history checker verifies what
+//! the native clients observed, and `upgrade.py` does so for librdkafka.
 #![expect(clippy::print_stdout, reason = "a program that reports to a person")]
 
 use std::{

@@ -1,7 +1,8 @@
-//! Commit regressions: a group's committed offset is not the last one that was committed.
+//! Commit regressions: a group's committed offset is not the latest one committed.
 //!
-//! A fetched offset must come from a commit that no later acknowledged commit has certainly
-//! replaced. Commits with an unknown outcome may take effect at any time after they were sent.
+//! A fetched offset must come from a commit that was not definitely superseded by a later
+//! acknowledged commit. Commits with an unknown outcome may take effect at any time after they were
+//! sent.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,7 +1,7 @@
-//! Divergence: replicas hold different records, or not the ones that clients saw.
+//! Divergence: replicas hold records that differ from each other, or from those that clients saw.
 //!
-//! Compares the logs on the disks of stopped nodes. Not for compacted topics, whose replicas may
-//! differ in what they removed.
+//! Compares the on-disk logs of stopped nodes. It does not apply to compacted topics, whose
+//! replicas may have removed different records.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Epoch regressions: along a partition the epochs of leaders never go down, and an offset is written in one epoch only.
+//! Epoch regressions: leader epochs must never decrease along a partition's log, and each offset
+//! must be written in only one epoch.
 
 use super::{Findings, Kind, index::Index};
 

@@ -1,4 +1,5 @@
-//! A history, indexed for the checks: who wrote a value, what is at an offset, who read what.
+//! Indexes a history for the checks: the writer of each value, the values at each offset, and each
+//! consumer's reads.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 

@@ -1,10 +1,11 @@
-//! Offset regressions: the readable end of a partition moves back, or a consumer is told that a
-//! position does not exist which another one had reached.
+//! Offset regressions: a partition's readable end moves backwards, or a consumer is told that an
+//! offset does not exist although another consumer had reached it.
 //!
-//! Records that are readable under one leader are committed, and later leaders have them. So an end
-//! reported in a later epoch is at or past every end and acknowledgement of an earlier epoch,
-//! whenever they were reported. Within one epoch the end grows in real time. An older end from a
-//! leader that was replaced without knowing it yet is no anomaly.
+//! Records that are readable under one leader are committed, so later leaders have them. An end
+//! offset reported in a later epoch is therefore at or past every end offset and acknowledgement of
+//! an earlier epoch, regardless of when they were reported. Within one epoch, the end offset is
+//! monotonic in real time. A stale end offset from a deposed leader that does not know it yet is
+//! not an anomaly.
 
 use std::collections::BTreeMap;
 

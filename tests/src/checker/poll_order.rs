@@ -1,8 +1,8 @@
 //! Skipped and repeated records: a consumer skips a record that must exist, or reads backwards,
 //! within one poll or between polls.
 //!
-//! Only records that other consumers saw or that were acknowledged count as skipped, since offsets
-//! without a record are common. An assignment starts anew at a known position.
+//! Gaps in offsets are common, so a record counts as skipped only if it was acknowledged or another
+//! consumer saw it. Each assignment restarts the check at a known position.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Real-time lag: at each poll of a consumer, how long ago the oldest unread record was
 //! acknowledged.
 //!
-//! This is a figure, not an anomaly: the caller decides how stale a read may be.
+//! This is a measurement, not an anomaly: the caller decides how stale a read may be.
 
 use std::{collections::BTreeMap, fmt};
 

@@ -1,8 +1,9 @@
-//! Sends out of order: values of a process are in another order than it sent them, or a value that
-//! was acknowledged before another was sent comes after it.
+//! Out-of-order sends: a process's values appear in a different order than it sent them, or a value
+//! appears after one that was sent only after its acknowledgement.
 //!
-//! Acknowledged values count with their offset. Others may arrive late, because bytes of an
-//! abandoned connection may still be read, unless they were sent with a sequence number.
+//! Acknowledged values are checked at their acknowledged offset. Unacknowledged values without a
+//! sequence number may arrive late, because the broker may still read bytes from an abandoned
+//! connection.
 
 use std::collections::BTreeMap;
 

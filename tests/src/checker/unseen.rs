@@ -1,7 +1,7 @@
 //! Unseen values: a value must exist, but the final read, after all faults had ended, did not find
 //! it.
 //!
-//! A value that is missing before others is a lost write instead.
+//! If later values were read, the missing one counts as a lost write instead.
 
 use super::{Findings, Kind, index::Index};
 

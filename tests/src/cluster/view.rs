@@ -1,4 +1,4 @@
-//! Asks the nodes of a cluster for its state, and waits for one.
+//! Queries the nodes for the cluster's state, and waits for expected states.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,5 @@
-//! What Kafka answered, as files that a person can read: one for each API. Versions that say the
-//! same stand together, with the fields of all of them.
+//! Kafka's recorded responses, as human-readable golden files, one per API. Versions with
+//! equivalent responses are merged into one entry with the union of their fields.
 
 use std::{collections::BTreeMap, fmt::Write as _, fs};
 

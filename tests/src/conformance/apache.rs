@@ -1,4 +1,4 @@
-//! A real Apache Kafka: a process for each node, on loopback, with its data in a folder that goes away.
+//! Runs Apache Kafka: one process per node, on loopback, with its data in a temporary directory.
 
 use std::{
     fs::{self, File},

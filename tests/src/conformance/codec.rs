@@ -1,5 +1,5 @@
-//! Messages to bytes and back, by Kafka's description of them. Requests may break its rules: a null
-//! goes where none may be.
+//! Encodes and decodes messages from Kafka's schemas. Requests may violate the schema by putting a
+//! null in a non-nullable field.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Map, Value, json};

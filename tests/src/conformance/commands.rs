@@ -1,4 +1,4 @@
-//! Kafka's own command-line tools: what they say, command by command.
+//! Runs Kafka's command-line tools and captures the output of each command.
 
 use std::{net::SocketAddr, path::PathBuf};
 

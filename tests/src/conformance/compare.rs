@@ -1,4 +1,4 @@
-//! Compares answers field by field.
+//! Compares responses field by field.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! What is asked. `tests/data/kafka/conversation/README.md` says how to write a case.
+//! The conformance test cases. `tests/data/kafka/conversation/README.md` explains how to write one.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! What differs, and what is meant to.
+//! Classifies differences between responses as intended or unexpected.
 
 use std::{collections::BTreeMap, fmt, fs, path::Path};
 

@@ -1,5 +1,5 @@
-//! Takes out of the answers what differs from run to run, and only that: an id becomes `id 1`
-//! wherever it stands, so that it still has to be the same id.
+//! Normalizes the parts of responses that vary between runs, and nothing else. An id becomes `id 1`
+//! wherever it appears, so its occurrences must still match.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 

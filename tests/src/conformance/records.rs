@@ -1,7 +1,7 @@
-//! Records in requests and answers.
+//! Records in requests and responses.
 //!
-//! In a request they are a list: of values (`[one, two]`), which make one batch, or of batches, each
-//! with what differs from an ordinary one (`[{values: [one], magic: 1}]`).
+//! In a request, records are a list either of values (`[one, two]`), which form one batch, or of
+//! batches, each with the fields that differ from the defaults (`[{values: [one], magic: 1}]`).
 
 use anyhow::{Context, Result};
 use bytes::Bytes;

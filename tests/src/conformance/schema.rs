@@ -1,4 +1,4 @@
-//! Kafka's own description of its messages, as its jar has it, cut down to what a codec needs.
+//! Kafka's message schemas, taken from its jar and reduced to what the codec needs.
 
 use std::{collections::BTreeMap, fs, path::Path};
 

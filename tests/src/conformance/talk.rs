@@ -1,4 +1,4 @@
-//! A connection that speaks Kafka's protocol by Kafka's description of it.
+//! A Kafka protocol connection that is driven by Kafka's message schemas.
 
 use std::{
     collections::VecDeque,

@@ -1,11 +1,11 @@
-//! Network namespaces: one for each node, and one in between for the test itself.
+//! Network namespaces: one per node, and one between them for the test itself.
 //!
-//! Each namespace is held by a `cat` that ends with its standard input, which closes when the test
-//! ends, however it ends. So nothing is left behind, and no two clusters share an address or a
-//! name. It needs root, `ip`, `nsenter` and `unshare`.
+//! Each namespace is kept alive by a `cat` process that exits when its standard input closes, which
+//! happens however the test ends. Nothing is left behind, and no two clusters share an address or a
+//! name. Requires root, `ip`, `nsenter` and `unshare`.
 //!
-//! A link is cut in one direction by a neighbour entry with a hardware address that no interface
-//! has: packets leave and are lost. The sender learns nothing, unlike with a blackhole route or a
+//! A link is cut in one direction by a neighbour entry with a MAC address that no interface has, so
+//! packets are sent and silently lost. The sender gets no error, unlike with a blackhole route or a
 //! closed socket.
 
 use std::{

@@ -1,6 +1,6 @@
-//! S18, atomicity of transactions: a transaction is decided once. Each of its partitions gets one
-//! marker with that decision, every answer agrees with it, and the transaction completes only when
-//! all markers are committed.
+//! S18, transaction atomicity: a transaction is decided once. Each of its partitions gets one
+//! marker with that decision, every response agrees with it, and the transaction completes only
+//! when all markers are committed.
 
 use tidemark_coordinator::producer_state::Marker;
 use tidemark_protocol::{Offset, TopicPartition, batch::BatchHeader};

@@ -1,6 +1,6 @@
 //! S11, bounds: log start ≤ high watermark ≤ log end, and flushed ≤ log end, on every replica with
-//! a role. Before its first assignment a log has no high watermark and may begin anywhere. A log
-//! whose disk failed while it restarted at another offset has none any more.
+//! a role. Before its first assignment, a log has no high watermark and may start at any offset. A
+//! log whose disk failed while it was being reset to another offset no longer has one either.
 
 use tidemark_protocol::NodeId;
 

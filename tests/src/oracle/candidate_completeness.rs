@@ -1,6 +1,5 @@
-//! S3, candidate completeness: every replica that may be elected without data loss has all
-//! committed records. These are the running, unfenced members of the controller's in-sync and
-//! eligible sets.
+//! S3, candidate completeness: every replica that can win a clean election has all committed
+//! records. These are the running, unfenced members of the controller's ISR and eligible set.
 
 use tidemark_protocol::TopicPartition;
 

@@ -1,7 +1,7 @@
-//! S23, committed offsets are durable: a fetch returns the last offset that was acknowledged before
-//! it, or one whose commit overlaps with it.
+//! S23, committed offsets are durable: an offset fetch returns the last offset acknowledged before
+//! it, or one from a concurrent commit.
 //!
-//! A commit whose answer was lost may take effect at any time, or never.
+//! A commit whose response was lost may take effect at any time, or never.
 
 use std::collections::BTreeMap;
 

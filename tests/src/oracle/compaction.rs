@@ -1,5 +1,6 @@
-//! S24, compaction: a compacted log has the last record of every key, only unchanged records, and
-//! every tombstone for as long as the topic says. No record outlives its tombstone. With S22: replaying it gives the same state.
+//! S24, compaction: a compacted log contains the latest record of every key, only unmodified
+//! records, and every tombstone for as long as the topic's settings require. No record outlives its
+//! tombstone. With S22: replaying the log yields the same state.
 //!
 //! The oracle keeps all committed records. It compares a log after each installed compaction, and
 //! all logs in the final phase.

@@ -1,5 +1,6 @@
-//! S25, for what the CRC of a batch does not cover: each record that a consumer received has the
-//! leader epoch with which it was committed at its offset. Consumers check the CRC themselves.
+//! S25, for the part of a batch that its CRC does not cover: each record delivered to a consumer
+//! has the leader epoch with which it was committed at that offset. Consumers check the CRC
+//! themselves.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Exactly once (S18 and S21 with S20): consumers of committed transactions find in a copier's
-//! output each input record below its group's offset exactly once, in the transaction that moved
-//! the offset past it.
+//! Exactly once (S18 and S21 with S20): for `read_committed` consumers, a copier's output contains
+//! each input record below its group's offset exactly once, in the transaction that advanced the
+//! offset past it.
 //!
-//! Duplicates are reported at once, and missing records in the final comparison.
+//! Duplicates are reported immediately, and missing records in the final comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 

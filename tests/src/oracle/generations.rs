@@ -1,6 +1,6 @@
-//! S21 in classic groups: a generation has one assignment, in which no partition has two members.
-//! Once a member knows its assignment in a generation, no commit of an earlier generation is
-//! accepted that was sent later.
+//! S21 in classic groups: each generation has one assignment, in which no partition has two owners.
+//! Once a member has received its assignment for a generation, any commit sent afterwards for an
+//! earlier generation is rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 

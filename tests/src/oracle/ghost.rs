@@ -1,6 +1,5 @@
-//! The knowledge of the oracles: the content of every replica as it was appended, everything that
-//! was ever committed, and the metadata as it was agreed on. Each step adds what it changed; the
-//! files beside this one check the properties.
+//! The oracles' ghost state: every replica's content as it was appended, everything ever committed,
+//! and the agreed metadata. Each step adds its changes; the sibling modules check the properties.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

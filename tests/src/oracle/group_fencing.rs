@@ -1,9 +1,9 @@
 //! S21, group fencing: at no time do two members of a group consume the same partition, and a
 //! commit is accepted only from the partition's last owner at the time it was sent.
 //!
-//! A member owns a partition from the answer that assigned it until it drops the partition, or its
-//! session ends by its own clock. That is so for members of either protocol, while the coordinator
-//! assigns.
+//! A member owns a partition from the response that assigned it until the member drops it or its
+//! session expires by its own clock. This holds for members of either protocol, as long as the
+//! coordinator computes the assignment.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! S18 and S22, offsets in transactions: all offsets of a transaction share its outcome. Of two
-//! records about an offset the later one in the log counts, whichever transaction ends first; a
-//! deletion is such a record.
+//! S18 and S22, transactional offsets: all offsets in a transaction share its outcome. Of two
+//! records for the same offset key, the later one in the log wins, regardless of which transaction
+//! ends first. A deletion counts as such a record.
 //!
-//! Reads the records of a group coordinator's log in order, without any other knowledge of groups.
+//! Replays a group coordinator's log in order, with no other knowledge of groups.
 
 use std::collections::BTreeMap;
 

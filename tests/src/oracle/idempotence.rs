@@ -1,9 +1,9 @@
-//! S16, idempotence: in each partition the committed sequences of a producer's epoch follow each
-//! other without gaps or repetitions, and acknowledged batches are where the answer says.
+//! S16, idempotence: in each partition, the committed sequence numbers of a producer epoch have no
+//! gaps or duplicates, and acknowledged batches are at the offsets given in their responses.
 //!
-//! An unknown producer may begin with any sequence. With acks=1 its earlier batches may be lost
-//! with the leader; with acks=all they are there, which is checked at the acknowledgement. A
-//! replica that was added after retention had deleted all batches of a producer does not know it.
+//! An unknown producer may start at any sequence number. With acks=1, its earlier batches may be
+//! lost with the leader; with acks=all they must exist, which is checked at acknowledgement time. A
+//! producer is also unknown to a replica that was added after retention deleted all of its batches.
 
 use tidemark_protocol::{TopicPartition, batch::BatchHeader};
 

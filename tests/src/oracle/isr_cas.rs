@@ -1,7 +1,8 @@
-//! S13, changes by compare-and-swap: every committed change of a partition was made on its previous
-//! state. And the change itself is valid: a leader is in sync, is elected among complete replicas,
-//! and gets a new epoch. A read-only broker leads only alone, and only what no other broker could
-//! lead. A reassignment is complete only when all of its target replicas are in sync.
+//! S13, compare-and-swap updates: every committed change to a partition was based on its previous
+//! state. The change itself must also be valid: a leader is in the ISR, is elected from among the
+//! complete replicas, and gets a new epoch. A read-only broker leads only alone, and only
+//! partitions that no other broker could lead. A reassignment completes only when all of its target
+//! replicas are in sync.
 
 use tidemark_controller::{Image, MetadataRecord, Partition, TopicConfig};
 use tidemark_protocol::TopicPartition;

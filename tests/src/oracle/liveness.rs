@@ -1,8 +1,8 @@
-//! L1 to L12: goals that the cluster must reach after all faults have ended. An unmet goal says
-//! what it waits for, and is a failure when the time is over.
+//! L1 to L12, liveness: goals that the cluster must reach after all faults have ended. An unmet
+//! goal reports what it is waiting for, and fails the run at the deadline.
 //!
-//! First the cluster must recover. Then new writes must succeed and be read. Then all clients stop,
-//! and all replicas must become equal.
+//! First the cluster must recover. Then new writes must succeed and be read. Finally all clients
+//! stop, and all replicas must converge.
 
 mod coordination;
 

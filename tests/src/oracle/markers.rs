@@ -1,6 +1,6 @@
-//! S29, transaction markers: whatever compaction has removed and whatever a replica has missed, it
-//! has the marker of every transaction of which it has a batch, a consumer skips exactly the aborted
-//! records, and only a transaction that is really open holds back its last stable offset.
+//! S29, transaction markers: regardless of what compaction removed or a replica missed, the replica
+//! has the marker of every transaction for which it has a batch, consumers skip exactly the aborted
+//! records, and only a transaction that is still open holds back the last stable offset.
 
 use std::{collections::BTreeMap, ops::Range};
 

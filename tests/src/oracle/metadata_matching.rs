@@ -1,5 +1,5 @@
 //! S14, metadata matching: every node applies a prefix of the committed log, entry by entry, and a
-//! broker's image is the one that these entries lead to.
+//! broker's metadata image equals the result of applying those entries.
 
 use tidemark_controller::{Image, quorum::Committed};
 use tidemark_protocol::NodeId;

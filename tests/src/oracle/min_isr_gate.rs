@@ -1,5 +1,5 @@
-//! S12, minimum in-sync replicas: the high watermark does not move while the committed in-sync set
-//! is below the minimum.
+//! S12, minimum ISR: the high watermark does not advance while the committed ISR is below the
+//! minimum size.
 
 use tidemark_protocol::Offset;
 

@@ -1,8 +1,8 @@
-//! S6, no loss: every record acknowledged with acks=all is on at least one replica. For topics that
-//! are durable on disk always; for those durable in memory, while fewer replicas than the minimum
-//! have lost unflushed records.
+//! S6, no loss: every record acknowledged with acks=all exists on at least one replica. This always
+//! holds for topics with disk durability. With memory durability, it holds while fewer replicas
+//! than the minimum ISR size have lost unflushed records.
 //!
-//! At the moment of the acknowledgement more must hold: every electable replica has the record.
+//! At acknowledgement time a stronger property must hold: every electable replica has the record.
 
 use std::collections::BTreeMap;
 

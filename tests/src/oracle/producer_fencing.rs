@@ -1,7 +1,7 @@
-//! S17, producer fencing: after a record or marker of a producer's later epoch, none of an earlier
-//! epoch is committed. A process that another one has replaced under its transactional id does not
-//! continue. For coordinators: after a marker of a later coordinator epoch, an earlier coordinator
-//! ends no transaction, and gets no answer that it did.
+//! S17, producer fencing: after a record or marker with a later producer epoch, none with an
+//! earlier epoch is committed. A process does not continue once another has taken over its
+//! transactional id. For coordinators: after a marker with a later coordinator epoch, an earlier
+//! coordinator ends no transaction, and gets no response saying that it did.
 
 use std::collections::BTreeMap;
 

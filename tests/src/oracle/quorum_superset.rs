@@ -1,6 +1,6 @@
-//! S4, quorum superset: a leader waits for every replica that the controller may elect. The maximal
-//! in-sync set of a current leader contains the controller's in-sync and eligible replicas, as long
-//! as it is large enough to commit. It admits only replicas that follow it.
+//! S4, quorum superset: a leader waits for every replica that the controller may elect. A current
+//! leader's maximal ISR contains the controller's ISR and eligible replicas, as long as it is large
+//! enough to commit. The leader admits only replicas that follow it.
 
 use super::{Ghost, ReplicaKey, Verdict, ghost::Led, require};
 

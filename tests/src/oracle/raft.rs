@@ -1,5 +1,6 @@
-//! S15, the quorum: one leader per term, whose log holds everything committed; the term of a disk
-//! never decreases, and its commit index only when unsynced pages are lost, but never behind a change of voters.
+//! S15, Raft safety: each term has one leader, whose log holds all committed entries. The term
+//! stored on a disk never decreases. Its commit index decreases only when unsynced pages are lost,
+//! and never to before a voter change.
 //!
 //! (S14 checks that all nodes deliver the same entries.)
 

@@ -1,5 +1,5 @@
-//! S26, recovery invents nothing: every record in a log after a restart was appended there with
-//! that offset and epoch, and no durable record is missing, unless the disk was damaged or
+//! S26, recovery invents nothing: after a restart, every record in a log was appended there with
+//! that offset and epoch, and no durable record is missing, unless the disk was corrupted or
 //! replaced.
 
 use std::collections::VecDeque;

@@ -1,7 +1,7 @@
-//! S24, retention: no replica deletes uncommitted records, nor any from the first record of an open
-//! transaction on: consumers may still have to read them, and must learn the outcome.
+//! S24, retention: no replica deletes uncommitted records, or records at or after the start of an
+//! open transaction. Consumers may still need to read them, and must learn the outcome.
 //!
-//! Checked whenever the start of a log moves, on leaders, followers and after restarts.
+//! Checked whenever a log start offset moves: on leaders, on followers and after restarts.
 
 use tidemark_protocol::Offset;
 

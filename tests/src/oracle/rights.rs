@@ -1,8 +1,9 @@
-//! S28, rights: a broker serves no produce or fetch request that the rules forbid, and refuses none
-//! that they allow.
+//! S28, authorization: a broker serves no produce or fetch request that the ACLs deny, and rejects
+//! none that they allow.
 //!
-//! Rules reach the brokers at different times. So those count that the broker had at some time
-//! while it had the request, and they must be no older than the leader epoch in which it served.
+//! ACLs reach brokers at different times. A decision may therefore use any ACLs that the broker had
+//! while it was handling the request, but they must be no older than the leader epoch in which it
+//! served the request.
 
 use std::ops::RangeInclusive;
 

@@ -1,6 +1,6 @@
-//! Reads all committed records once, in order, and keeps what the properties of producers and
-//! transactions need: sequences, open transactions, decisions. The files beside this one check the
-//! properties.
+//! Scans all committed records once, in order, and tracks the state that the producer and
+//! transaction properties need: sequence numbers, open transactions and outcomes. The sibling
+//! modules check the properties.
 
 use std::collections::{BTreeMap, BTreeSet};
 

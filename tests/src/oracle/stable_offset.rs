@@ -1,5 +1,5 @@
 //! S20, last stable offset: it never exceeds the first offset of a transaction whose end is not
-//! committed, and consumers of committed transactions receive no record of an aborted or open one.
+//! committed, and `read_committed` consumers receive no record of an aborted or open transaction.
 
 use tidemark_protocol::{Offset, TopicPartition, batch::BatchHeader};
 

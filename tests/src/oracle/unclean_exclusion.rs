@@ -1,7 +1,8 @@
-//! S10, unclean exclusion: once the controller knows that a broker restarted uncleanly, that broker
-//! is in no in-sync set, not eligible and no leader, until a leader has shown that it caught up.
+//! S10, unclean exclusion: once the controller knows that a broker restarted after an unclean
+//! shutdown, that broker is in no ISR, is not eligible and leads nothing, until a leader confirms
+//! that it has caught up.
 //!
-//! Also tracks for the other oracles which brokers lost data.
+//! Also tracks which brokers lost data, for the other oracles.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! S30, waiting fetches: a broker that has gone idle holds no fetch that it could answer, with
-//! records or with an error. Its timeout would hide a lost wake-up from the client.
+//! S30, waiting fetches: an idle broker holds no fetch that it could complete, with records or with
+//! an error. The fetch timeout would hide such a lost wake-up from the client.
 
 use tidemark_broker::simulation::SimBroker;
 use tidemark_protocol::{LeaderEpoch, NodeId, Offset, TopicPartition, messages::Isolation};

@@ -1,4 +1,4 @@
-//! One direction of one connection of a proxy.
+//! Forwards one direction of a proxied connection.
 
 use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The proxy in front of a server that echoes.
+//! Tests of the proxy against an echo server.
 
 use std::{
     io::{ErrorKind, Read, Write},

@@ -1,4 +1,4 @@
-//! Runs many seeds side by side, and notices one that never ends.
+//! Runs many seeds in parallel, and detects a seed that hangs.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,8 @@
-//! The hunt for known bugs: does the simulator still find what it must find?
+//! Mutation testing: checks that the simulator still finds every known bug.
 //!
-//! Each bug is a patch in `tests/mutants/`, so that the product's source shows the right rule only. The hunt applies all
-//! patches to a copy of the source and builds it once; `TIDEMARK_BUG` then says which bug a process runs with.
+//! Each bug is a patch in `tests/mutants/`, so the production source contains only the correct
+//! logic. The run applies all patches to a copy of the source and builds it once; `TIDEMARK_BUG`
+//! then selects which bug a process enables.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,6 @@
-//! Clients: producers, consumers and an administrator, each a faithful model of what the shipped client does with the
-//! same answers. What is safe to repeat is decided by the shipped client's own rule.
+//! Simulated clients: producers, consumers and an administrator, each a faithful model of how the
+//! real client reacts to the same responses. The real client's own logic decides what is safe to
+//! retry.
 
 pub mod admin;
 pub mod classic;

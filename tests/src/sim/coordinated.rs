@@ -1,5 +1,5 @@
-//! The part of the world that is about producers and coordinators: their clients and topics, and
-//! what the oracles learn of them after each step.
+//! The part of the simulation that covers producers and coordinators: their clients and topics, and
+//! the observations passed to the oracles after each step.
 
 use std::collections::BTreeMap;
 

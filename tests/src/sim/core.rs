@@ -1,6 +1,5 @@
-//! What every part of a simulation acts through: the time, the queue of what is to come, one source
-//! of randomness and the trace. It knows what an event is called and whom it is for, and nothing of
-//! what follows from it.
+//! The simulation core, which all components act through: the clock, the event queue, a single
+//! source of randomness, and the trace. It knows an event's name and target, but not its effects.
 
 use std::{cmp::Ordering, collections::BinaryHeap};
 

@@ -1,6 +1,6 @@
-//! Bytes that arrive otherwise than they were sent: what the checksum of TCP lets through now and then. Only record batches are
-//! changed. The rest of a frame has a checksum of its own, and a frame in which it is wrong ends its connection, which is
-//! another fault.
+//! In-flight corruption, of the kind that occasionally slips past TCP's checksum. Only record
+//! batches are corrupted. The rest of a frame has its own checksum, and a mismatch there closes the
+//! connection, which is a separate fault.
 
 use bytes::{Bytes, BytesMut};
 use tidemark_protocol::{

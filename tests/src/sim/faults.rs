@@ -1,6 +1,6 @@
-//! What goes wrong, one fault at a time, as the seed's plan says; and what mends it. A fault is
-//! skipped where it would cost more than Tidemark promises to survive: a disk is wiped, or rots,
-//! only while another replica has everything.
+//! Injects faults one at a time according to the seed's plan, and heals them. A fault is skipped if
+//! it would exceed Tidemark's guarantees: a disk is wiped or suffers bit rot only while another
+//! replica has all the data.
 
 mod ambushes;
 mod levels;

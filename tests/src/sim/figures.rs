@@ -1,4 +1,4 @@
-//! Counts of what a run consisted of: what the oracles had to look at, and how much of it there was.
+//! Statistics of a run: what the oracles had to check, and how much of it.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The end of a run: every fault is mended, and what is left must come to order within a bound of
-//! simulated time. What is demanded then is in `oracle/liveness`.
+//! The final phase of a run: all faults are healed, and the cluster must converge within a bounded
+//! simulated time. `oracle/liveness` defines the requirements.
 
 use std::collections::BTreeSet;
 

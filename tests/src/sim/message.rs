@@ -1,4 +1,4 @@
-//! What travels over connections, and how faults and oracles recognize it.
+//! The messages on simulated connections, and their classification for faults and oracles.
 
 use bytes::{Bytes, BytesMut};
 use tidemark_protocol::{

@@ -1,6 +1,6 @@
-//! A fault: the leader of a compacted partition is killed during a transaction, and stays away until
-//! the others may have removed its marker. The next leader has not heard from it, and keeps nothing
-//! for it.
+//! A fault that kills the leader of a compacted partition during a transaction, and keeps it down
+//! until the other replicas may have removed the transaction's marker. The next leader has never
+//! heard from it, and retains nothing for it.
 
 use tidemark_protocol::TopicPartition;
 

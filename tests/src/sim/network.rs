@@ -1,11 +1,11 @@
-//! The network: connections that deliver in order or break, between nodes and clients, over links
-//! that are slow or cut.
+//! The simulated network: connections between nodes and clients that deliver in order or break,
+//! over links that can be slow or cut.
 //!
-//! What TCP allows happens here: what was sent before a break may still arrive, and late, long
-//! after a newer connection between the same two has been opened; a cut in one direction holds
-//! everything back and the sender gives up after a while; the other side may not notice for a long
-//! time. What TCP rules out does not: nothing of one connection is reordered, repeated, or missing
-//! in the middle.
+//! Whatever TCP allows can happen. Data sent before a break may still arrive, even long after a
+//! newer connection between the same peers has opened. A one-way cut holds back all data until the
+//! sender times out, and the other side may not notice for a long time. Whatever TCP rules out
+//! cannot happen: data within a connection is never reordered, duplicated, or dropped from the
+//! middle.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

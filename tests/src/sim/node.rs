@@ -1,7 +1,6 @@
-//! A node: a disk, and on it one process after the other.
+//! A simulated node: a disk, and the successive processes that run on it.
 //!
-//! A node that is paused takes nothing in; everything waits for it, and comes in order when it goes
-//! on.
+//! A paused node receives nothing. Its input is queued, and delivered in order when it resumes.
 
 mod process;
 mod served;

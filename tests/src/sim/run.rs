@@ -1,4 +1,4 @@
-//! One seed, from beginning to end, and its report.
+//! Runs one seed from start to finish, and reports the result.
 
 use std::{
     backtrace::Backtrace,

@@ -1,6 +1,6 @@
-//! What a seed draws before anything happens: how large the cluster is, how small its limits are,
-//! what its clients want, and which faults there are. Swarm style: each class of faults is there in
-//! half of all seeds, so that every pair of them is together in a quarter, and each alone in some.
+//! The parameters drawn from a seed before the run starts: cluster size, limits, client workloads
+//! and enabled faults. As in swarm testing, each fault class is enabled in half of all seeds, so
+//! every pair occurs together in a quarter, and each occurs alone in some.
 
 use tidemark_controller::CreateTopic;
 use tidemark_protocol::{NodeId, messages::TopicSettings};

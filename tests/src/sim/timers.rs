@@ -1,7 +1,7 @@
-//! Keeps tokio's clock, by which the brokers' tasks sleep, in step with simulated time.
+//! Keeps tokio's clock, which drives the timers of broker tasks, in step with simulated time.
 //!
-//! The clock is paused, and jumps from one timer to the next. Tokio does not say which timer comes
-//! next, so the simulator lets the clock go until a task is woken.
+//! The clock is paused, and jumps from one timer to the next. Tokio does not expose the next
+//! deadline, so the simulator advances the clock until a task wakes.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,5 @@
-//! What happened, in two forms: a hash, by which two runs of a seed are found to be the same, and
-//! lines for people, which are made only when they are to be printed.
+//! The trace of a run, in two forms: a hash that verifies that two runs of a seed are identical,
+//! and human-readable lines, which are formatted only when they will be printed.
 
 use std::{collections::VecDeque, fmt};
 

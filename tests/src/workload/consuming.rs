@@ -1,4 +1,5 @@
-//! Readers: consumers that follow everything, one that asks where partitions end, and one that reads all at the end.
+//! The workload's readers: consumers that tail all partitions, one that queries end offsets, and
+//! one that performs the final read.
 
 use std::{collections::BTreeMap, time::Duration};
 

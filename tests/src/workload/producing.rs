@@ -1,4 +1,5 @@
-//! A producer: one record after the other at a steady pace, round the partitions, each with a value of its own.
+//! The workload's producer: sends unique values one at a time at a steady rate, round-robin across
+//! partitions.
 
 use std::time::Duration;
 

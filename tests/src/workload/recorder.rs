@@ -1,4 +1,4 @@
-//! Writes a history down while it happens, on the machine's clock.
+//! Records a history as it happens, using the machine's clock.
 
 use std::{
     collections::BTreeMap,

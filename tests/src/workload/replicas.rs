@@ -1,4 +1,5 @@
-//! The logs of nodes that stand still, read from their segment files as any tool could: consecutive batches, nothing else.
+//! Reads the logs of paused or stopped nodes directly from their segment files, as any external
+//! tool could: the files contain only consecutive batches.
 
 use std::{fs, path::Path};
 

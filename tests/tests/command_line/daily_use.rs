@@ -1,4 +1,4 @@
-//! What people do with the command line all day: files as editors save them, the last records, copies,
+//! Everyday command-line use: files as editors save them, the latest records, topic copies and
 //! profiles.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};

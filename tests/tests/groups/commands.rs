@@ -1,4 +1,4 @@
-//! `tidemark group` and `tidemark consume --group`, as a person types them.
+//! Tests of `tidemark group` and `tidemark consume --group`, run as a user would.
 
 use std::{
     io::{BufRead, BufReader},

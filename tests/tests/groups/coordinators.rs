@@ -1,4 +1,4 @@
-//! Coordinators are killed and their logs damaged: no committed offset is lost, and members
+//! Coordinators are killed and their logs corrupted: no committed offset is lost, and members
 //! continue.
 
 use std::{

@@ -1,4 +1,4 @@
-//! Bad input to coordinators: refused with a code that says why, and nothing changes.
+//! Invalid requests to coordinators are rejected with a specific error code, and change nothing.
 
 use std::{
     thread,

@@ -1,4 +1,5 @@
-//! What the tests of groups share: a cluster with short sessions, a topic with records, and members in tasks.
+//! Shared fixtures for group tests: a cluster with short session timeouts, a populated topic, and
+//! members that run in tasks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
-//! Kafka's own clients, of today and of yesterday, work with a broker as they do with Kafka.
+//! Current and older Kafka clients work with Tidemark as they do with Kafka.
 //!
-//! What they do is in the scripts of `tests/python/kafka`, one for each family of clients or theme. Versions are pinned:
-//! another one is tried on purpose.
+//! The scenarios are the scripts in `tests/python/kafka`, one per client family or subject. Client
+//! versions are pinned, so that they change only deliberately.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},

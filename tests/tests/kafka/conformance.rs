@@ -1,4 +1,5 @@
-//! Tidemark answers what Apache Kafka answers: `tests/data/kafka/README.md` has the conversation.
+//! Tidemark's responses match Apache Kafka's. `tests/data/kafka/README.md` describes the test
+//! cases.
 
 use anyhow::{Result, ensure};
 use tidemark_tests::{

@@ -1,5 +1,5 @@
-//! Passwords, rights and users change while clients write and read: nothing is lost or written twice, a refused client soon
-//! hears so, and others do not notice.
+//! Passwords, ACLs and users change while clients produce and consume: nothing is lost or
+//! duplicated, a denied client gets an error promptly, and other clients are unaffected.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

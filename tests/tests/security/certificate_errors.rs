@@ -1,4 +1,5 @@
-//! The usual mistakes with certificates, with Kafka's clients: each client says what is wrong, and the broker's log what to do.
+//! Common certificate mistakes with Kafka clients: each client reports the problem, and the broker
+//! logs the remedy.
 
 mod diagnostics;
 

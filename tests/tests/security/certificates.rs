@@ -1,4 +1,4 @@
-//! Clients that log in with certificates of their company's authority.
+//! Clients that authenticate with certificates from their organization's CA (mutual TLS).
 
 mod key_types;
 mod names;

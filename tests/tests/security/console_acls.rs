@@ -1,4 +1,4 @@
-//! Who may use the HTTP port where ACLs are enforced, and with whose rights the console acts.
+//! Access to the HTTP port when ACLs are enforced, and whose permissions the console uses.
 
 use std::{
     fs,

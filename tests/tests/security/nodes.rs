@@ -1,4 +1,5 @@
-//! Secured nodes and clusters: what one setting does, how a running cluster gets it, and what each mistake is answered.
+//! Secured nodes and clusters: enabling security with one setting, rolling it out to a running
+//! cluster, and the error for each misconfiguration.
 
 use std::{
     fs,

@@ -1,4 +1,5 @@
-//! Clients log in with each mechanism that they have, and say within seconds that they are refused, or what they may not do.
+//! Clients authenticate with every SASL mechanism that they support, and report authentication and
+//! authorization failures within seconds.
 
 use std::{
     fmt::Debug,

@@ -1,4 +1,4 @@
-//! Clients of Kafka log in with tokens of an issuer that the cluster trusts.
+//! Kafka clients authenticate with tokens from an issuer that the cluster trusts.
 
 use std::{
     fs,

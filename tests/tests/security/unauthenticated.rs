@@ -1,4 +1,5 @@
-//! Connections to a secured broker that never log in: they cost bounded memory, and stop no client that does.
+//! Connections to a secured broker that never authenticate use bounded memory, and do not block
+//! clients that do.
 
 use std::{
     io::{self, Read, Write},

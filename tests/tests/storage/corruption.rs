@@ -1,4 +1,5 @@
-//! Files damaged behind the broker's back: reported, kept out of every answer, and never made worse.
+//! Files corrupted without the broker's knowledge: the corruption is reported, never served, and
+//! never made worse.
 
 use std::{
     fs,

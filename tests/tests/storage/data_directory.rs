@@ -1,6 +1,7 @@
-//! Data directories and export files of earlier releases open whole. `tests/data/` has a directory for each feature level,
-//! written by the first release of that level, which was then killed with `kill -9`. That of level 3 is the one of level 2,
-//! after an ACL for a CIDR block was added and a negative offset was committed.
+//! Data directories and export files from earlier releases open without loss. `tests/data/` has a
+//! directory for each feature level, written by the first release of that level, which was then
+//! killed with `kill -9`. The level 3 directory is the level 2 one after adding an ACL for a CIDR
+//! block and committing a negative offset.
 
 mod levels;
 

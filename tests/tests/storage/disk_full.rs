@@ -1,4 +1,5 @@
-//! A full disk refuses produce with an error worth retrying, and nothing else; and it recovers by itself.
+//! On a full disk, produce requests fail with a retriable error, other requests still succeed, and
+//! the broker recovers automatically.
 
 use std::{
     fs,

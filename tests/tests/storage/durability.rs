@@ -1,4 +1,5 @@
-//! `kill -9` in the middle of durable produces: what was acknowledged is there, once, in order, and at once.
+//! `kill -9` during durable produce requests: every acknowledged record is present exactly once, in
+//! order, and available immediately after the restart.
 
 use std::{
     fs,

@@ -1,5 +1,5 @@
-//! Brokers on file systems and under system call filters that lack something: they say what, and
-//! serve records all the same.
+//! Brokers on file systems or under system call filters that lack a feature: they report what is
+//! missing, and still serve records.
 
 use std::{fs, process::Command};
 

@@ -1,4 +1,5 @@
-//! The workers of the pipeline: processes of `copier`, one to a place, which are killed, stopped, replaced and begun anew.
+//! The pipeline's workers: `copier` processes, one per slot, which are killed, paused, replaced and
+//! restarted.
 
 use std::{
     io::{BufRead as _, BufReader},

@@ -1,5 +1,6 @@
-//! A pipeline that reads, processes and writes, exactly once: three brokers, a group of workers in processes of their own, and
-//! everything of it killed, stopped and replaced at random. In the end input and output are compared record by record.
+//! An exactly-once read-process-write pipeline: three brokers and a group of worker processes, all
+//! of which are killed, paused and replaced at random. At the end, input and output are compared
+//! record by record.
 
 use std::{
     collections::BTreeMap,

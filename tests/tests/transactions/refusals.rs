@@ -1,4 +1,5 @@
-//! Bad input to the transactional path: refused with a code that says why, and the transaction goes on as if it had not come.
+//! Invalid transactional requests are rejected with a specific error code, and leave the
+//! transaction unaffected.
 
 use std::{
     thread,

@@ -1,4 +1,4 @@
-//! What the tests of transactions share: a runtime, and reading everything that there is.
+//! Shared fixtures for transaction tests: a runtime, and a helper that reads all records.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Transactions over real brokers, one after the other: committed, aborted, fenced, timed out.
+//! Sequential transactions on real brokers: committed, aborted, fenced and timed out.
 
 use std::{
     fs, thread,

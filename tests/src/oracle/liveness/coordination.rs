@@ -1,5 +1,5 @@
-//! L9: all transactions end, and consumers of committed records read to the end. L10: groups become
-//! stable, and every partition has one member.
+//! L9: all transactions end, and `read_committed` consumers read to the end. L10: groups become
+//! stable, and every partition has one owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 

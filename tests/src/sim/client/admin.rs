@@ -1,4 +1,4 @@
-//! The administrator: has commands carried out, one after the other, by whichever controller is active.
+//! The simulated administrator: submits commands one at a time to the active controller.
 
 use std::collections::VecDeque;
 

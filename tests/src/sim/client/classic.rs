@@ -1,11 +1,14 @@
-//! A member of a classic group: a model of what Kafka's clients do. It joins, waits until all have, assigns if it leads, asks
-//! for its share, sends heartbeats, commits in its generation, and joins anew when it is told to. It leaves, dies, is paused
-//! for longer than its session and goes on with a commit, and its connections break while it waits.
+//! A classic group member, modelled on Kafka's clients. It joins, waits for the other members,
+//! computes the assignment if it is the leader, fetches its own assignment, sends heartbeats,
+//! commits in its generation, and rejoins when told to. It may leave, crash, pause past its session
+//! timeout and then commit, or lose its connections while waiting.
 //!
-//! Only the coordinator counts a member's session: until it hears otherwise, a member consumes what it was given. So two may
-//! consume a partition at a time, and never in one generation.
+//! Only the coordinator tracks the session: a member keeps consuming its assignment until told
+//! otherwise. Two members may therefore consume a partition at the same time, but never in the same
+//! generation.
 //!
-//! Its group may have members of the new protocol, too. Then the coordinator assigns, and gives nothing to two members at once.
+//! The group may also have members that use the new protocol. In that case the coordinator computes
+//! the assignment, and never assigns a partition to two members at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! A consumer: reads every partition from the beginning, one fetch at a time, checks every batch it is given, and writes
-//! down what it has read.
+//! A simulated consumer: reads every partition from the start, one fetch at a time, validates every
+//! batch, and records what it has read.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,11 @@
-//! A copier: reads what is decided in the ledger, writes what it read into another topic, and commits how far it has read with
-//! the same transaction. A model of the shipped `TransactionalProducer` with `send_offsets`, and of an application around it
-//! that dies at any moment, gives up on purpose, and sleeps longer than it may.
+//! A simulated copier: reads committed records from the `ledger` topic, writes them to another
+//! topic, and commits its offsets in the same transaction. It models the real
+//! `TransactionalProducer` with `send_offsets`, inside an application that may crash at any point,
+//! abort deliberately, or stall past its timeout.
 //!
-//! Two copiers share a transactional id and a group without members, so that each is the other's zombie. Where it begins is what
-//! its group has committed, asked for after every beginning and every transaction that did not count.
+//! Two copiers share a transactional id and a group without members, so each is the other's zombie.
+//! A copier resumes from its group's committed offsets, which it fetches after every start and
+//! every transaction that did not commit.
 
 use std::collections::BTreeMap;
 

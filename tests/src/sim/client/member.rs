@@ -1,8 +1,9 @@
-//! A member of a group: a model of the shipped `GroupConsumer`. It joins, sends heartbeats that are numbered, takes what it is
-//! told to have and says what it has, reads and commits how far it is, leaves, dies, and is paused and goes on as if nothing had
-//! happened.
+//! A simulated group member, modelled on the real `GroupConsumer`. It joins, sends numbered
+//! heartbeats, accepts its assignment and reports the partitions it owns, reads, and commits its
+//! offsets. It may leave, crash, or pause and then resume as if nothing had happened.
 //!
-//! Like the shipped one it counts its session itself, from when the last heartbeat that was answered was sent.
+//! Like the real client, it tracks its session timeout locally, from when it sent the last
+//! heartbeat that got a response.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Requests and answers as frames of Tidemark's protocol.
+//! Encodes requests and decodes responses as frames of the native protocol.
 
 use bytes::Bytes;
 use tidemark_protocol::{

@@ -1,5 +1,5 @@
-//! The numbers of a producer's batches, as the shipped client counts them: every partition by itself, in an epoch of its
-//! own.
+//! A producer's batch sequence numbers, assigned as in the real client: per partition, each with
+//! its own epoch.
 
 use std::collections::BTreeMap;
 

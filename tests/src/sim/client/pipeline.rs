@@ -1,8 +1,9 @@
-//! Batches of a transactional producer on their way, several at a time, as Kafka's clients have them.
+//! A transactional producer's in-flight batches, pipelined as in Kafka's clients.
 //!
-//! A batch that was refused is sent again when everything in front of it in its partition is written, and nothing new
-//! goes there before. Requests of one connection are answered in order, so a producer that is told "out of order" knows what
-//! became of the batches in front: when all of them are written, the broker has let others pass, and the transaction is lost.
+//! A rejected batch is resent once all its predecessors in the partition are written, and no new
+//! batch is sent to that partition before then. Responses on a connection arrive in order, so a
+//! producer that gets an out-of-order error knows the outcome of the preceding batches. If they
+//! were all written, the broker reordered the requests, and the transaction is lost.
 
 use bytes::Bytes;
 use tidemark_protocol::{ErrorCode, TopicPartition, messages::Acks};

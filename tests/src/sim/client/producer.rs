@@ -1,6 +1,7 @@
-//! A producer: sends values that no other producer sends, one batch at a time to each of a few partitions, and notes
-//! the answers. One kind never repeats what may have been carried out; another kind does; a third numbers its batches, and has
-//! each written once, however often it is sent.
+//! A simulated producer: sends unique values to a few partitions, one batch at a time per
+//! partition, and records the responses. There are three kinds: one never retries a request that
+//! may have been applied, one does, and one is idempotent, so each batch is written once however
+//! often it is sent.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! A reader of what is decided: follows the ledger from its beginning, leaves out what brokers say was aborted, and writes
-//! down whose batches it has given to its application.
+//! A simulated `read_committed` consumer: follows the `ledger` topic from the start, skips the
+//! transactions that brokers report as aborted, and records whose batches it delivered to the
+//! application.
 
 use std::collections::BTreeMap;
 

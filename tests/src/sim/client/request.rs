@@ -1,4 +1,5 @@
-//! What clients ask and hear. `native.rs` and `kafka.rs` put it on the wire.
+//! Protocol-independent client requests and responses. `native.rs` and `kafka.rs` encode them for
+//! the wire.
 
 use bytes::Bytes;
 use tidemark_controller::Command;

@@ -1,5 +1,5 @@
-//! What members of groups have in common under both protocols: a coordinator that they ask, partitions that they read
-//! from their group's offsets on, and how far they are with them.
+//! Logic shared by group members of both protocols: talking to the coordinator, reading the
+//! assigned partitions from the group's committed offsets, and tracking positions.
 
 use std::collections::BTreeMap;
 

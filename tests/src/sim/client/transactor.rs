@@ -1,6 +1,7 @@
-//! A producer with transactions: a model of the shipped `TransactionalProducer` and of an application that begins, writes,
-//! and ends, dies at any moment, sleeps longer than it may, and comes back. Two of them share a transactional id, so that each
-//! is the other's zombie.
+//! A simulated transactional producer. It models the real `TransactionalProducer`, inside an
+//! application that begins, writes and ends transactions, and that may crash at any point, stall
+//! past its timeout, and come back. Two of them share a transactional id, so each is the other's
+//! zombie.
 
 use tidemark_protocol::{
     ErrorCode, NodeId, Offset, TopicPartition,

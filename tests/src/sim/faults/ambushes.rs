@@ -1,4 +1,4 @@
-//! Faults that wait for their moment: what no random time would hit often enough.
+//! Targeted faults that wait for a specific moment, which random timing would rarely hit.
 
 use tidemark_controller::Command;
 use tidemark_protocol::{frame::FrameKind, message::Api, messages::ControllerCommandRequest};

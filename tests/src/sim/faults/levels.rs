@@ -1,4 +1,4 @@
-//! Upgrades and downgrades of nodes, while brokers ask for a higher feature level.
+//! Node upgrades and downgrades while brokers request a higher feature level.
 
 use tidemark_controller::{Feature, FeatureLevel};
 

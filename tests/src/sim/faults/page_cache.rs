@@ -1,4 +1,4 @@
-//! The kernel evicts the page cache under a running broker, and the disk may return other bytes for
+//! Page cache eviction under a running broker, after which the disk may return corrupt bytes for
 //! the committed records that a consumer reads next.
 
 use std::{ops::Range, path::PathBuf};

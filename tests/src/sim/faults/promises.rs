@@ -1,4 +1,5 @@
-//! What may be lost without breaking a promise, and which promises end when more is lost.
+//! Determines which data may be lost within the durability guarantees, and which guarantees lapse
+//! when more is lost.
 
 use super::{NodeId, TopicPartition, World};
 

@@ -1,4 +1,4 @@
-//! Rules of access that change while leaders do.
+//! ACL changes concurrent with leader changes.
 
 use tidemark_controller::{AccessChange, Command, access::ANY};
 use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, Rule};

@@ -1,5 +1,5 @@
-//! One process of a node: carries the broker's messages, gives it the time, and decides how long
-//! its flushes take and how late its metadata is.
+//! One process of a node: carries the broker's messages, supplies its clock, and decides its fsync
+//! latency and metadata delay.
 
 use std::{collections::BTreeMap, sync::Arc};
 

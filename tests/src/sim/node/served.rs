@@ -1,4 +1,4 @@
-//! Notes how a broker answers produce and fetch requests, for the oracles.
+//! Records how a broker responds to produce and fetch requests, for the oracles.
 
 mod kafka;
 

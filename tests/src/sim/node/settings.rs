@@ -1,4 +1,4 @@
-//! What a simulated broker is configured with.
+//! The configuration of a simulated broker.
 
 use tidemark_broker::{config::Config, simulation::Limits};
 use tidemark_coordinator::{GroupConfig, TransactionConfig};
