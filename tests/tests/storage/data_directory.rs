@@ -5,7 +5,7 @@
 
 mod levels;
 
-use std::{fs, path::Path, process::Command};
+use std::{fmt::Display, fs, path::Path, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
@@ -15,9 +15,9 @@ use tidemark_tests::{
     repository::root,
 };
 
-/// The directory of this feature level, in `dir`.
-fn unpack(level: u32, dir: &Path) -> Result<BrokerConfig> {
-    let archive = root().join(format!("tests/data/data-directory-{level}.tar.gz"));
+/// Unpacks the directory of a feature level, or another one by its name, in `dir`.
+fn unpack(name: impl Display, dir: &Path) -> Result<BrokerConfig> {
+    let archive = root().join(format!("tests/data/data-directory-{name}.tar.gz"));
     let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir).status()?;
     ensure!(status.success(), "tar cannot unpack the directory");
     BrokerConfig::new(&dir.join("data"))
@@ -75,6 +75,24 @@ fn data_directory_1_opens_with_all_that_it_holds() -> Result<()> {
 
         // And it goes on from there.
         cli.pipe(&["produce", "ledger"], b"one more\n").exits(0);
+        broker.terminate()?;
+    }
+    Ok(())
+}
+
+/// The directory has format version 2, and is as after a power loss: the last three records of each
+/// partition are only in the journal.
+#[test]
+fn records_that_only_the_journal_holds_are_restored() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let config = unpack("journal", dir.path())?;
+    // The second start has no journal any more.
+    for _ in 0..2 {
+        let broker = config.start()?;
+        for partition in ["0", "1"] {
+            let found = read(&Cli::new(&broker), &["orders", "-p", partition]);
+            ensure!(found == lines("order ", 1..=5), "partition {partition}: {found:?}");
+        }
         broker.terminate()?;
     }
     Ok(())
