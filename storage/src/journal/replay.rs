@@ -75,7 +75,7 @@ pub(crate) fn replay<D: Disk>(
     if replayed.corrupt_frames > 0 {
         tracing::error!(
             corrupt_frames = replayed.corrupt_frames, kept_in = %root.join(CORRUPT_DIR).display(),
-            "the journal is corrupt; records that the segments lack are repaired from other replicas"
+            "the journal is corrupt; records that the segments lack are repaired from other replicas, or lost if there are none"
         );
     }
     let logs: Vec<_> = by_log.into_iter().collect();
@@ -90,7 +90,7 @@ fn with_cure(error: OpenError) -> OpenError {
     let OpenError::Damaged { path, reason } = error else { return error };
     let reason = format!(
         "{reason}. The journal may hold acknowledged records. Restore it, or delete `{STATE_FILE}` in \
-         the data directory to start without them; other replicas then repair this one"
+         the data directory to start without them. They are then lost unless other replicas have them"
     );
     OpenError::Damaged { path, reason }
 }
