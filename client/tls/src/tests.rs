@@ -74,7 +74,7 @@ fn members_know_each_other() {
         // Another node is at this address than the metadata say.
         let [client_says, _] = shake(client, node_name(4), server()).unwrap_err();
         let client_says = client_says.unwrap();
-        assert!(client_says.contains("not for node-4.tidemark.internal"), "{client_says}");
+        assert!(client_says.contains("not valid for node-4.tidemark.internal"), "{client_says}");
     }
 }
 
@@ -109,7 +109,7 @@ fn clients_reach_a_broker_by_the_names_in_its_certificate() {
     for name in ["other.example", "10.0.0.8", "node-2.tidemark.internal"] {
         let [client_says, server_says] = shake(client(), named(name), server()).unwrap_err();
         let client_says = client_says.unwrap();
-        assert!(client_says.contains(&format!("not for {name}, but for ")), "{client_says}");
+        assert!(client_says.contains(&format!("not valid for {name}, only for ")), "{client_says}");
         assert!(server_says.unwrap().contains("does not trust the local certificate"));
     }
 }

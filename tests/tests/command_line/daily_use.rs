@@ -175,7 +175,7 @@ fn copies_and_exports_keep_everything_and_go_on_where_they_stopped() -> Result<(
     assert!(copied.text().starts_with("copied 30,000 records"), "{}", copied.text());
     assert_eq!(contents(cli, "copy"), expected);
     assert_eq!(settings("copy"), settings("rich"));
-    cli.run(&["topic", "copy", "rich", "copy"]).exits(4).says(&["`copy` exists"]);
+    cli.run(&["topic", "copy", "rich", "copy"]).exits(4).says(&["`copy` already exists"]);
 
     let dir = tempfile::tempdir()?;
     let path = |name: &str| dir.path().join(name).display().to_string();

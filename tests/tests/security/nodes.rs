@@ -154,7 +154,7 @@ fn rights_are_given_and_taken_away() -> Result<()> {
     let log = broker.log();
     for what in [
         "user \"shop\" has a new password for SCRAM-SHA-256",
-        "new rule: allow \"shop\" from \"*\" to write topic \"invoices\"",
+        "added ACL: allow \"shop\" from \"*\" to write topic \"invoices\"",
         "ACLs are not enforced",
     ] {
         let line = log.lines().find(|line| line.contains(&format!("access changed: {what}")));

@@ -72,7 +72,7 @@ fn records_cannot_have_to_be_compacted_before_they_may_be() {
         let written = settings(&[("min.compaction.lag.ms", min), ("max.compaction.lag.ms", max)]);
         check_together(&canonical(&written).unwrap())
     };
-    assert!(lags("10", "5").unwrap_err().message.contains("after 5 ms"));
+    assert!(lags("10", "5").unwrap_err().message.contains("(5 ms) must not be less"));
     assert_eq!(lags("10", "10"), Ok(()));
 }
 
@@ -126,7 +126,7 @@ fn an_invalid_value_is_refused_by_the_name_that_was_written() {
         ("max_batch_bytes", "3GiB", "2147483647"),
         ("min.cleanable.dirty.ratio", "1.5", "from 0 to 1"),
         ("min.cleanable.dirty.ratio", "NaN", "from 0 to 1"),
-        ("remote.storage.enable", "true", "it takes false"),
+        ("remote.storage.enable", "true", "expected false"),
         ("leader.replication.throttled.replicas", "x", "partition:broker"),
     ] {
         let failure = canonical(&settings(&[(name, value)])).expect_err(name);

@@ -69,7 +69,7 @@ fn invalid_topics_are_refused_with_the_reason() {
         cluster.refused(&Command::CreateTopic(command), code, hint);
     };
     let another = CreateTopic { id: TopicId([9; 16]), ..create("orders", 1, 1) };
-    check(another, ErrorCode::TopicExists, "exists already");
+    check(another, ErrorCode::TopicExists, "already exists");
     check(create("or/ders", 1, 1), ErrorCode::InvalidTopicName, "'/'");
     check(create("a", 0, 1), ErrorCode::InvalidPartitions, "1 to 100000");
     check(create("a", TOPIC_PARTITIONS_MAX + 1, 1), ErrorCode::InvalidPartitions, "1 to 100000");

@@ -12,7 +12,6 @@ use super::harness::{Client, PATIENCE, TestBroker, batch, produce_request};
 use crate::{
     disk::{Fault, FaultyDisk},
     process::health::Reason,
-    server::ServerError,
 };
 
 /// For tests that inject a fault into the fsync of a segment: every flush then reaches it.
@@ -90,8 +89,8 @@ async fn a_failed_commit_is_final_and_earlier_records_survive_it() {
     let refused = client.produce(all[3], batch(&["refused"])).await.unwrap_err();
     assert_eq!((refused.code, disk.failures()), (ErrorCode::StorageFailed, 1));
 
-    let stopped = broker.outcome().await;
-    assert!(matches!(stopped, Err(ServerError::Unclean(_))), "{stopped:?}");
+    // The segments can still be synced, so the shutdown is clean.
+    broker.stop().await;
     let broker = TestBroker::start(dir.path()).await;
     assert_eq!(broker.connect().await.read_all(all[1], 0).await, ["first", "journaled"]);
     broker.stop().await;

@@ -8,7 +8,7 @@ use super::Company;
 use crate::security::nodes::await_log;
 
 const P521: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes";
-const SUPPORTED: &str = "supported are RSA with at least 2048 bits, ECDSA with P-256 or P-384";
+const SUPPORTED: &str = "supported types: RSA with at least 2048 bits, ECDSA with P-256 or P-384";
 
 #[test]
 fn an_unsupported_private_key_is_named() -> Result<()> {
