@@ -17,7 +17,6 @@ mod sessions;
 mod streams;
 mod throttle;
 
-use crate::partitions::shard::{Moved, ReplicaPort, Verification};
 use std::sync::Arc;
 
 use tidemark_protocol::{
@@ -36,6 +35,7 @@ pub(crate) use self::{
     sessions::{ReplicaPushes, Session, Sessions},
     streams::Streams,
 };
+use crate::partitions::shard::{Moved, ReplicaPort, Urgency, Verification};
 
 /// The port of a broker, connected to the network.
 #[derive(Debug)]
@@ -73,8 +73,14 @@ impl ReplicaPort for ReplicaNetwork {
         self.sessions.due(partition, ReplicaAnswer::new(to, Due::Refusal(refusal)));
     }
 
-    fn position(&self, leader: BrokerId, partition: TopicPartition, position: Position) {
-        self.streams.position(leader, partition, position);
+    fn position(
+        &self,
+        leader: BrokerId,
+        partition: TopicPartition,
+        position: Position,
+        urgency: Urgency,
+    ) {
+        self.streams.position(leader, partition, position, urgency);
     }
 
     fn alter_isr(&self, partition: TopicPartition, change: IsrChange) {

@@ -3,9 +3,15 @@
 //! Shards queue entries in the journal and ask for a commit. The thread commits one frame at a time,
 //! without a timer: whatever arrives during one fsync forms the next frame. It then wakes each
 //! waiting shard once, however many of its partitions the frame covers.
+//!
+//! It leaves that to a task, the *relay*, while there is one. The shards' results then reach the
+//! connections with one cross-thread wake-up, and leave in one frame per peer.
 
 use std::{
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -15,7 +21,7 @@ use super::flusher::{Completion, FlushedSender};
 use crate::{
     disk::{CommitJob, Journal, watch::DiskWatch},
     metrics::Metrics,
-    process::clock::Clock,
+    process::{clock::Clock, tasks::Shutdown},
 };
 
 /// Pause before a commit that found the file system full is tried again.
@@ -34,6 +40,9 @@ struct Shared {
     state: Mutex<State>,
     requested: Condvar,
     maintenance: Notify,
+    /// Wakes the relay.
+    decided: Notify,
+    has_relay: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -56,8 +65,10 @@ struct Waiter {
 
 impl Committer {
     pub(crate) fn new(journal: Journal, disk_watch: DiskWatch) -> Self {
-        let (state, requested, maintenance) = Default::default();
-        Self { shared: Arc::new(Shared { journal, disk_watch, state, requested, maintenance }) }
+        let (state, requested, maintenance, decided, has_relay) = Default::default();
+        let shared =
+            Shared { journal, disk_watch, state, requested, maintenance, decided, has_relay };
+        Self { shared: Arc::new(shared) }
     }
 
     pub(crate) fn journal(&self) -> &Journal {
@@ -90,11 +101,25 @@ impl Committer {
         self.shared.maintenance.notified().await;
     }
 
+    /// Wakes the shards after each commit, until `shutdown`. The thread does it before and after.
+    pub(crate) async fn relay(self, shutdown: Shutdown) {
+        self.shared.has_relay.store(true, Ordering::SeqCst);
+        let relaying = async {
+            loop {
+                self.shared.decided.notified().await;
+                self.wake_shards();
+            }
+        };
+        shutdown.or_stop(relaying).await;
+        self.shared.has_relay.store(false, Ordering::SeqCst);
+        self.wake_shards();
+    }
+
     /// The thread's work, until [`Self::close`].
     pub(crate) fn serve(&self, clock: &Clock, metrics: &Metrics) {
         while self.wait_for_request() {
             // A shard may have asked for a frame that was committed just before.
-            self.wake_shards();
+            self.announce();
             while let Some(job) = self.journal().commit_job() {
                 if !self.run(job, clock, metrics) && !self.pause() {
                     return;
@@ -117,7 +142,7 @@ impl Committer {
                 return false;
             }
         }
-        self.wake_shards();
+        self.announce();
         self.check_space();
         true
     }
@@ -128,13 +153,31 @@ impl Committer {
         self.shared.requested.notify_one();
     }
 
+    /// Has the shards woken whose frames are committed or have failed.
+    fn announce(&self) {
+        let state = self.lock();
+        let is_due = state.waiters.iter().any(|waiter| self.is_decided(waiter.first));
+        // Under the lock: a relay that ends takes it afterwards, and so sees this commit.
+        let has_relay = self.shared.has_relay.load(Ordering::SeqCst);
+        drop(state);
+        match (is_due, has_relay) {
+            (true, true) => self.shared.decided.notify_one(),
+            (true, false) => self.wake_shards(),
+            (false, _) => {}
+        }
+    }
+
+    fn is_decided(&self, sequence: u64) -> bool {
+        self.journal().is_committed(sequence) || self.journal().has_failed()
+    }
+
     fn wake_shards(&self) {
-        let journal = self.journal();
-        let is_decided = |sequence| journal.is_committed(sequence) || journal.has_failed();
         let mut woken = Vec::new();
         self.lock().waiters.retain(|waiter| {
-            woken.extend(is_decided(waiter.first).then(|| waiter.shard.clone()));
-            !is_decided(waiter.last)
+            // The last first: a commit between the two looks must not remove a waiter unwoken.
+            let is_done = self.is_decided(waiter.last);
+            woken.extend(self.is_decided(waiter.first).then(|| waiter.shard.clone()));
+            !is_done
         });
         for shard in woken {
             shard.send(Completion::Commit);

@@ -8,7 +8,7 @@ use tidemark_protocol::{
 };
 use tidemark_replication::{FetchId, IsrChange};
 
-use crate::partitions::shard::{Moved, ReplicaPort, Verification};
+use crate::partitions::shard::{Moved, ReplicaPort, Urgency, Verification};
 
 /// What a replica has for another node.
 #[derive(Clone, Debug)]
@@ -34,6 +34,7 @@ pub(crate) enum PortEffect {
         leader: BrokerId,
         partition: TopicPartition,
         position: Position,
+        urgency: Urgency,
     },
     AlterIsr {
         partition: TopicPartition,
@@ -87,8 +88,14 @@ impl ReplicaPort for Kept {
         self.lock().push(PortEffect::Refuse { partition, to, refusal });
     }
 
-    fn position(&self, leader: BrokerId, partition: TopicPartition, position: Position) {
-        self.lock().push(PortEffect::Position { leader, partition, position });
+    fn position(
+        &self,
+        leader: BrokerId,
+        partition: TopicPartition,
+        position: Position,
+        urgency: Urgency,
+    ) {
+        self.lock().push(PortEffect::Position { leader, partition, position, urgency });
     }
 
     fn alter_isr(&self, partition: TopicPartition, change: IsrChange) {

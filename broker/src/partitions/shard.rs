@@ -9,6 +9,7 @@ mod closing;
 mod effects;
 mod executor;
 mod group_append;
+mod handle;
 mod journaling;
 mod maintenance;
 mod markers;
@@ -42,9 +43,10 @@ pub use self::snapshot::ReplicaSnapshot;
 pub(crate) use self::{
     closing::Closed,
     executor::{PendingWork, SHARDS_PER_THREAD, ShardExecutor, serve},
+    handle::{ShardBatch, ShardHandle, owner},
     markers::WriteMarker,
     partition::{log_config, storage_durability},
-    port::{Moved, ReplicaPort},
+    port::{Moved, ReplicaPort, Urgency},
     produce::{AppendRequest, Batches, ProduceOutcome},
     replicate::{Assigned, FollowerPosition, LeaderAnswer},
     verification::{Verification, Verified},
@@ -156,69 +158,6 @@ pub(crate) struct Adoption {
     pub(crate) assignment: Option<Assignment>,
 }
 
-/// Sends commands to a shard. Cheap to clone.
-#[derive(Clone, Debug)]
-pub(crate) struct ShardHandle {
-    /// Number of the shard.
-    pub(crate) index: usize,
-    mailbox: mpsc::Sender<Command>,
-    executor: Arc<ShardExecutor>,
-}
-
-impl ShardHandle {
-    /// Waits for room in the mailbox, which slows down the producers of a busy shard. May do the work itself.
-    pub(crate) async fn send(&self, command: Command) -> Result<(), Failure> {
-        let is_quick = command.is_quick();
-        self.put(command).await?;
-        if is_quick {
-            self.executor.work();
-        } else {
-            self.executor.call_thread();
-        }
-        Ok(())
-    }
-
-    /// Like [`Self::send`], but the work may wait until the result is dropped, so that further requests can join this one.
-    pub(crate) async fn enqueue(&self, request: AppendRequest) -> Result<PendingWork, Failure> {
-        self.put(Command::Produce(request)).await?;
-        Ok(self.executor.work_later())
-    }
-
-    async fn put(&self, command: Command) -> Result<(), Failure> {
-        let Err(refused) = self.mailbox.try_send(command) else { return Ok(()) };
-        // All that fills the mailbox may be waiting for this very sender to go on.
-        self.executor.call_thread();
-        self.mailbox.send(refused.into_inner()).await.map_err(|_closed| stopping())
-    }
-
-    /// Like [`Self::send`], for a test that knows that there is room.
-    #[cfg(test)]
-    pub(crate) fn send_now(&self, command: Command) {
-        self.mailbox.try_send(command).expect("there is room");
-        self.executor.call_thread();
-    }
-
-    /// Sends a command with a reply channel, and waits for the reply.
-    pub(crate) async fn ask<T>(
-        &self,
-        command: impl FnOnce(oneshot::Sender<T>) -> Command,
-    ) -> Result<T, Failure> {
-        let (reply, answer) = oneshot::channel();
-        self.send(command(reply)).await?;
-        answer.await.map_err(|_closed| stopping())
-    }
-}
-
-/// The shard that owns a partition, if the partition is here at all. Never another while this process lives.
-pub(crate) fn owner(shards: &[ShardHandle], id: TopicPartition) -> &ShardHandle {
-    let seed: u32 = id.topic_id.0.iter().map(|byte| u32::from(*byte)).sum();
-    &shards[seed.wrapping_add(id.partition) as usize % shards.len()]
-}
-
-fn stopping() -> Failure {
-    Failure::new(ErrorCode::NotReady, "the broker is stopping")
-}
-
 /// The settings of a shard.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardConfig {
@@ -248,6 +187,8 @@ struct ShardContext {
     port: Arc<dyn ReplicaPort>,
     /// The batches of the leader's answer that is being processed.
     incoming: Incoming,
+    /// Of the next position that is reported. An append sets it for the report that follows.
+    position_urgency: Urgency,
     /// Produce requests that wait for their acknowledgements.
     awaiting: HashMap<Token, Awaiting, FixedState>,
     next_token: Token,
@@ -309,6 +250,7 @@ impl Shard {
             journaling: Journaling::default(),
             port,
             incoming: None,
+            position_urgency: Urgency::Now,
             awaiting: HashMap::default(),
             next_token: 0,
             effects: Vec::new(),

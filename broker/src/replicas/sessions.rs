@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     node::Node,
-    partitions::shard::{Command, FollowerPosition},
+    partitions::shard::{Command, FollowerPosition, ShardBatch, Urgency},
     process::tasks::Shutdown,
 };
 
@@ -67,7 +67,9 @@ impl Sessions {
         let follower = answer.follower();
         let session = self.lock().get(&follower.broker_id).cloned();
         if let Some(session) = session.filter(|session| session.follower == follower) {
-            session.due.put(partition, answer, ReplicaAnswer::stays);
+            let is_moved = matches!(answer.due, Due::Moved(_));
+            let urgency = if is_moved { Urgency::Deferred } else { Urgency::Now };
+            session.due.put_with(urgency, partition, answer, ReplicaAnswer::stays);
         }
     }
 
@@ -119,6 +121,7 @@ impl Session {
         if positions.is_empty() {
             self.pinged.notify_one();
         }
+        let mut batch = ShardBatch::default();
         for ReplicaPosition { partition, position } in positions {
             self.lock_partitions().entry(partition).or_default();
             let Some(view) = node.partitions.get(partition) else {
@@ -128,7 +131,7 @@ impl Session {
                 continue;
             };
             let position = FollowerPosition { partition, follower: self.follower, position };
-            if view.shard.send(Command::FollowerPosition(position)).await.is_err() {
+            if batch.add(&view.shard, Command::FollowerPosition(position)).await.is_err() {
                 return;
             }
         }
@@ -147,6 +150,7 @@ impl Session {
                 biased;
                 () = self.push_all(&node, &pushes) => {}
                 () = self.copy_all(&sessions.copying, &node, &pushes) => {}
+                never = self.due.expire_deferrals() => match never {},
             }
         };
         ended.or_stop(pushing).await;

@@ -30,7 +30,7 @@ use super::{
 use crate::{
     cluster::{peer::Peer, peers::pause},
     node::Node,
-    partitions::shard::{Command, LeaderAnswer},
+    partitions::shard::{Command, LeaderAnswer, ShardBatch, Urgency},
 };
 
 /// Positions in one frame.
@@ -81,14 +81,20 @@ impl Streams {
 
     /// Sends a position to its leader, as soon as there is a stream, and room for the answer if the
     /// replica is not in sync.
-    pub(crate) fn position(&self, leader: BrokerId, partition: TopicPartition, position: Position) {
+    pub(crate) fn position(
+        &self,
+        leader: BrokerId,
+        partition: TopicPartition,
+        position: Position,
+        urgency: Urgency,
+    ) {
         let Some(node) = self.node.get().and_then(Weak::upgrade) else { return };
         if self.throttle.budget.is_spent() && !is_in_sync(&node, partition) {
             self.throttle.keep(leader, partition, position);
         } else {
             // An older one must not follow it.
             self.throttle.forget(partition);
-            self.outbox(&node, leader).put(partition, position, |_, _| false);
+            self.outbox(&node, leader).put_with(urgency, partition, position, |_, _| false);
         }
     }
 
@@ -214,6 +220,7 @@ impl Stream {
         ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut heard = Instant::now();
         let mut superseded = pin!(node.registration_ended(connected.broker_epoch));
+        let mut deferrals = pin!(self.outbox.expire_deferrals());
         loop {
             tokio::select! {
                 biased;
@@ -235,6 +242,7 @@ impl Stream {
                         return;
                     }
                 }
+                never = &mut deferrals => match never {},
                 () = connected.peer.closed() => return,
                 // What a broker says in another run than the metadata knows counts for nothing.
                 () = &mut superseded => return,
@@ -245,9 +253,9 @@ impl Stream {
     /// Cuts a push into the partitions' answers and sends each to its shard.
     async fn deal_out(&self, node: &Node, frame: &Frame) -> Result<(), String> {
         let header = frame.message().map_err(|error| error.to_string())?;
-        for answer in
-            Push::answers(header, node.memory.hold_replicated(frame.payload.clone()).await)?
-        {
+        let payload = node.memory.hold_replicated(frame.payload.clone()).await;
+        let mut batch = ShardBatch::default();
+        for answer in Push::answers(header, payload)? {
             let PushedAnswer { push, batches: bytes, headers_crc } = answer;
             node.metrics.cluster().received(bytes.len() as u64);
             // Only replicas that catch up count against the bound on copying.
@@ -259,7 +267,7 @@ impl Stream {
             // question.
             let shard = node.shard_of(push.partition);
             let answer = LeaderAnswer::new(self.leader, push, bytes.into(), headers_crc);
-            if shard.send(Command::LeaderAnswer(Box::new(answer))).await.is_err() {
+            if batch.add(shard, Command::LeaderAnswer(Box::new(answer))).await.is_err() {
                 return Err("the broker is stopping".to_owned());
             }
         }

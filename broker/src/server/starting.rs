@@ -126,6 +126,7 @@ impl Server {
         tasks.spawn("relinquish", leader_handoff::run(node(), shutdown()));
         if let Some(committer) = self.flusher.committer().cloned() {
             let data_dir = Arc::clone(&self.data_dir);
+            tasks.spawn("journal-relay", committer.clone().relay(shutdown()));
             tasks.spawn("journal", journal::run(node(), committer, data_dir, shutdown()));
         }
         tasks.spawn("log-clock", log_clock::run(files, shutdown()));

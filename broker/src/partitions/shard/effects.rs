@@ -41,7 +41,10 @@ pub(super) fn run(partition: &mut Partition, context: &mut ShardContext) -> Opti
                 context.port.share_watermark(id, to, Moved { high_watermark, log_start_offset });
             }
             Effect::Refuse { to, refusal } => context.port.refuse(id, to, refusal),
-            Effect::Fetch { leader, position } => context.port.position(leader, id, position),
+            Effect::Fetch { leader, position } => {
+                let urgency = std::mem::take(&mut context.position_urgency);
+                context.port.position(leader, id, position, urgency);
+            }
             Effect::Append { leader_epoch, removals_end } => {
                 outcome = Some(partition.append_incoming(leader_epoch, removals_end, context));
             }

@@ -57,6 +57,10 @@ pub(super) struct WriteRate {
 }
 
 impl WriteRate {
+    pub(super) fn is_stream(&self) -> bool {
+        self.is_stream
+    }
+
     fn add(&mut self, bytes: u64, now_ms: u64) -> bool {
         let elapsed_ms = now_ms.saturating_sub(self.window_start_ms);
         if elapsed_ms >= RATE_WINDOW_MS {

@@ -21,14 +21,14 @@ pub(crate) trait ReplicaPort: Send + Sync + fmt::Debug {
     fn serve(&self, partition: TopicPartition, to: FetchId, offset: Offset);
 
     /// Tell this follower only the new high watermark and log start. Does not replace an earlier
-    /// [`Self::serve`].
+    /// [`Self::serve`]. No request waits for it, so it may be deferred.
     fn share_watermark(&self, partition: TopicPartition, to: FetchId, moved: Moved);
 
     /// Tell this follower why it gets no records.
     fn refuse(&self, partition: TopicPartition, to: FetchId, refusal: ReplicaRefusal);
 
     /// Report this replica's position to its leader.
-    fn position(&self, leader: BrokerId, partition: TopicPartition, position: Position);
+    fn position(&self, to: BrokerId, partition: TopicPartition, position: Position, when: Urgency);
 
     /// Ask the controller to change the in-sync replicas. Its answer arrives as
     /// [`crate::partitions::shard::Command::IsrAnswered`].
@@ -38,6 +38,15 @@ pub(crate) trait ReplicaPort: Send + Sync + fmt::Debug {
     /// [`crate::partitions::shard::Command::Verified`]. Every call counts; a partition has one
     /// question in progress for each of its producers.
     fn verify(&self, verification: Verification);
+}
+
+/// When a message has to be sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    #[default]
+    Now,
+    /// With the next frame to the same node, or after a short time.
+    Deferred,
 }
 
 /// The offsets of a log that move besides its end.

@@ -10,15 +10,18 @@ use tidemark_protocol::{
 };
 use tidemark_replication::{
     Answer, Assignment, EpochEnd, Event, FetchId, Fetched, FollowerFetch, LogState, Replica,
-    ReplicaId, Settings,
+    ReplicaId, Settings, StorageDurability,
 };
 use tidemark_storage::{AppendError, StorageError, disk::FileSlice};
 
 use super::{
-    Shard, ShardContext,
+    Shard, ShardContext, Urgency,
     partition::{Partition, log_config, replica_settings},
 };
 use crate::disk::{Log, watch::DiskState};
+
+/// After a smaller append the leader is unlikely to have more for the same partition.
+const SMALL_APPEND_BYTES: u64 = 32 << 10;
 
 /// A replica's assignment and settings, from one metadata image.
 #[derive(Debug)]
@@ -269,6 +272,7 @@ impl Partition {
             Ok(appended) => {
                 self.producers_wrote(|producers| producers.followed(&batches));
                 self.dirtied(context);
+                context.position_urgency = self.urgency_after_append();
                 Event::Appended {
                     end_offset: appended.next_offset,
                     last_epoch: appended.leader_epoch,
@@ -284,6 +288,15 @@ impl Partition {
             }
             Err(error) => self.refuse_batches(&error.to_string()),
         }
+    }
+
+    /// A follower reports its position after an append, and again after the flush. With
+    /// `durability=disk` only the second report can commit records. The first lets the leader send
+    /// more during the flush, which is worth a frame only where much data arrives.
+    fn urgency_after_append(&self) -> Urgency {
+        let is_flushed_next = self.replica.config().durability == StorageDurability::Disk;
+        let is_small = self.log.uncovered_bytes() < SMALL_APPEND_BYTES && !self.rate.is_stream();
+        if is_flushed_next && is_small { Urgency::Deferred } else { Urgency::Now }
     }
 
     /// Appends nothing. The replica asks the leader again.

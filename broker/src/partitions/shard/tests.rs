@@ -9,6 +9,7 @@ mod producers;
 mod removals;
 
 use bytes::Bytes;
+use tidemark_controller::TopicDurability;
 use tidemark_protocol::{
     ErrorCode,
     batch::{batches, with_producer},
@@ -17,7 +18,7 @@ use tidemark_protocol::{
 use tidemark_storage::testing::Faults;
 
 use self::pair::{ID, Node, Pair, batch};
-use super::{COMMANDS_PER_WAKE_MAX, Command, LeaderAnswer};
+use super::{COMMANDS_PER_WAKE_MAX, Command, LeaderAnswer, Urgency};
 use crate::partitions::kept::PortEffect;
 
 /// Time in which every follower has asked again.
@@ -398,4 +399,26 @@ fn batches_of_older_epochs_are_taken_with_them() {
     let epochs: Vec<_> = batches(bytes).map(|batch| batch.unwrap().header.leader_epoch).collect();
     assert_eq!(epochs, [1, 4]);
     assert_eq!(pair.bytes(1), pair.bytes(2));
+}
+
+#[test]
+fn only_a_small_append_that_is_flushed_next_defers_its_position() {
+    use Urgency::{Deferred, Now};
+    let reports = |durability, records| {
+        let mut pair = Pair::new();
+        pair.config.durability = durability;
+        pair.lead(1, 1, &[1, 2]);
+        pair.pump();
+        let _outcome = pair.produce(1, records, Acks::All);
+        pair.deliver_from(1);
+        pair[2].work();
+        let urgencies = pair[2].port.take().into_iter().filter_map(|effect| match effect {
+            PortEffect::Position { urgency, .. } => Some(urgency),
+            _ => None,
+        });
+        urgencies.collect::<Vec<_>>()
+    };
+    assert_eq!(reports(TopicDurability::Disk, 3), [Deferred, Now]);
+    assert_eq!(reports(TopicDurability::Disk, 10_000), [Now, Now]);
+    assert_eq!(reports(TopicDurability::Memory, 3), [Now]);
 }

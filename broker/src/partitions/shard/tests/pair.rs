@@ -471,7 +471,7 @@ impl Pair {
 
     fn carry(&mut self, from: BrokerId, effect: &PortEffect) {
         match *effect {
-            PortEffect::Position { leader, partition, position } => {
+            PortEffect::Position { leader, partition, position, .. } => {
                 let follower = self[from].me;
                 let position = FollowerPosition { partition, follower, position };
                 self[leader].tell(Command::FollowerPosition(position));
