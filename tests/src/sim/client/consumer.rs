@@ -1,5 +1,6 @@
 //! A simulated consumer: reads every partition from the start, one fetch at a time, validates every
-//! batch, and records what it has read.
+//! batch, and records what it has read. It fetches one partition per request, or all partitions of a
+//! broker in a fetch session.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use tidemark_protocol::{
 
 use super::{
     Answer, Caller, ClientId, Correlation, Fetched, REFRESH_US, Reach, Request, Response,
-    draw_wait_ms, named,
+    draw_wait_ms, kafka::session::FetchSession, named, request::SessionFetched,
 };
 use crate::{
     history::{Action, History, OpId, Outcome, Poll, Read, Value},
@@ -24,11 +25,14 @@ use crate::{
 const NEXT: u64 = 1;
 /// Pause between two looks.
 const LOOK_US: Micros = 60 * MS;
+/// So many of a thousand consumers use fetch sessions.
+const SESSIONS_PER_MILLE: u64 = 400;
 
 #[derive(Debug)]
 struct Fetching {
     correlation: Correlation,
     op: OpId,
+    leader: NodeId,
     partition: TopicPartition,
     is_list: bool,
 }
@@ -40,6 +44,8 @@ pub struct Consumer {
     max_bytes: usize,
     is_hurried: bool,
     positions: BTreeMap<TopicPartition, Offset>,
+    /// `None`: it uses no sessions.
+    sessions: Option<BTreeMap<NodeId, FetchSession>>,
     fetching: Option<Fetching>,
     refreshing: Option<Correlation>,
     turn: usize,
@@ -53,6 +59,7 @@ impl Consumer {
             max_bytes,
             is_hurried: false,
             positions: BTreeMap::new(),
+            sessions: core.chance(SESSIONS_PER_MILLE).then(BTreeMap::new),
             fetching: None,
             refreshing: None,
             turn: 0,
@@ -117,8 +124,17 @@ impl Consumer {
             self.assign(history, reach);
         }
         let is_list = reach.core.chance(50);
+        let max_wait_ms = if self.is_hurried { 0 } else { draw_wait_ms(reach.core) };
         let request = if is_list {
             Request::LatestOffset(partition)
+        } else if let Some(sessions) = &mut self.sessions {
+            let led = self.positions.iter().filter_map(|(id, offset)| {
+                let (_, epoch) = self.caller.leader(*id).filter(|(node, _)| *node == leader)?;
+                Some((*id, (epoch, *offset)))
+            });
+            let (session, limits) =
+                (sessions.entry(leader).or_default(), (self.max_bytes, max_wait_ms));
+            Request::Kafka(session.request(led.collect(), limits, reach.core))
         } else {
             Request::Fetch {
                 partition,
@@ -126,7 +142,7 @@ impl Consumer {
                 offset: position.unwrap_or(0),
                 max_bytes: self.max_bytes,
                 isolation: Isolation::ReadUncommitted,
-                max_wait_ms: if self.is_hurried { 0 } else { draw_wait_ms(reach.core) },
+                max_wait_ms,
             }
         };
         let action = if is_list {
@@ -136,7 +152,7 @@ impl Consumer {
         };
         let op = history.invoke(self.caller.id, reach.core.now_us() * 1_000, action);
         let correlation = self.caller.ask(leader, request, reach);
-        self.fetching = Some(Fetching { correlation, op, partition, is_list });
+        self.fetching = Some(Fetching { correlation, op, leader, partition, is_list });
     }
 
     fn assign(&self, history: &mut History, reach: &Reach<'_>) {
@@ -166,16 +182,32 @@ impl Consumer {
         };
         let now_ns = reach.core.now_us() * 1_000;
         let partition = fetching.partition;
+        if let Some(sessions) = self.sessions.as_mut().filter(|_| !fetching.is_list) {
+            let session_id = match &answer {
+                Answer::Response(Response::SessionFetch(fetched)) => fetched.session_id,
+                _ => 0,
+            };
+            sessions.entry(fetching.leader).or_default().answered(session_id);
+        }
         match answer {
             Answer::Response(Response::Fetch(fetched)) => {
-                let reads = self.read(partition, &fetched)?;
+                self.poll(fetching.op, partition, &fetched, history)?;
                 reach.core.figures.operation("fetch ok");
-                if let Action::Poll(poll) = &mut history.operations[fetching.op].action
-                    && !reads.is_empty()
-                {
-                    poll.records.push((named(partition), reads));
-                }
                 history.complete(fetching.op, now_ns, Outcome::Ok);
+            }
+            Answer::Response(Response::SessionFetch(SessionFetched { partitions, .. })) => {
+                let mut failures = Vec::new();
+                for (partition, outcome) in partitions {
+                    match outcome {
+                        Ok(fetched) => self.poll(fetching.op, partition, &fetched, history)?,
+                        Err(failure) => failures.push((partition, failure)),
+                    }
+                }
+                reach.core.figures.operation("session fetch ok");
+                history.complete(fetching.op, now_ns, Outcome::Ok);
+                for (partition, failure) in failures {
+                    self.refused(&Fetching { partition, ..fetching }, &failure, history, reach);
+                }
             }
             Answer::Response(Response::LatestOffset { offset, leader_epoch }) => {
                 reach.core.figures.operation("list offsets ok");
@@ -198,6 +230,23 @@ impl Consumer {
         Ok(())
     }
 
+    /// Adds the records of one partition to the poll `op`.
+    fn poll(
+        &mut self,
+        op: OpId,
+        partition: TopicPartition,
+        fetched: &Fetched,
+        history: &mut History,
+    ) -> Verdict {
+        let reads = self.read(partition, fetched)?;
+        if let Action::Poll(poll) = &mut history.operations[op].action
+            && !reads.is_empty()
+        {
+            poll.records.push((named(partition), reads));
+        }
+        Ok(())
+    }
+
     fn refused(
         &mut self,
         fetching: &Fetching,
@@ -213,6 +262,7 @@ impl Consumer {
                 let action = Action::OutOfRange { partition: named(partition), position };
                 history.record(self.caller.id, (now_ns, now_ns), action, Outcome::Ok);
             }
+            _ if self.refreshing.is_some() => {}
             _ => {
                 let client = self.caller.id;
                 reach.core.after(REFRESH_US, Event::Client { client, timer: 0 });

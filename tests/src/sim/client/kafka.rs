@@ -1,6 +1,7 @@
 //! Requests and their answers in Kafka's protocol.
 
 pub(in crate::sim) mod records;
+pub(in crate::sim) mod session;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use kafka_protocol::protocol::Request;
@@ -44,7 +45,9 @@ pub(super) fn encode(client: ClientId, correlation: Correlation, request: &Kafka
         .with_client_id(Some(text(&user_name(client))));
     match request {
         KafkaRequest::Produce(version, produce) => frame(header, *version, produce),
-        KafkaRequest::Fetch(version, fetch) => frame(header, *version, fetch),
+        KafkaRequest::Fetch(version, fetch) | KafkaRequest::SessionFetch(version, fetch) => {
+            frame(header, *version, fetch)
+        }
         KafkaRequest::Join(version, join) => frame(header, *version, join),
         KafkaRequest::Sync(sync) => frame(header, SYNC, sync),
         KafkaRequest::Heartbeat(heartbeat) => frame(header, HEARTBEAT, heartbeat),
@@ -71,6 +74,9 @@ pub(super) fn decode(request: &KafkaRequest, bytes: Bytes) -> Result<Response, F
         }
         KafkaRequest::Fetch(version, fetch) => {
             records::fetched(*version, fetch, bytes).map(Response::Fetch)
+        }
+        KafkaRequest::SessionFetch(version, _) => {
+            session::fetched(*version, bytes).map(Response::SessionFetch)
         }
         KafkaRequest::Join(version, _) => {
             let joined: JoinGroupResponse = response(*version, bytes);

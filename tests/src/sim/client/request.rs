@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use tidemark_controller::Command;
 use tidemark_protocol::{
-    ErrorCode, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition,
+    ErrorCode, Failure, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition,
     batch::batches,
     kafka::messages::{
         FetchRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest,
@@ -66,9 +66,10 @@ pub enum Request {
 /// A request in Kafka's protocol. The offsets of groups are those of the ledger.
 #[derive(Clone, Debug)]
 pub enum KafkaRequest {
-    /// In this version, like the next two.
+    /// In this version, like the next three.
     Produce(i16, ProduceRequest),
     Fetch(i16, FetchRequest),
+    SessionFetch(i16, FetchRequest),
     Join(i16, JoinGroupRequest),
     Sync(SyncGroupRequest),
     Heartbeat(HeartbeatRequest),
@@ -95,6 +96,7 @@ pub enum Response {
         leader_epoch: LeaderEpoch,
     },
     Fetch(Fetched),
+    SessionFetch(SessionFetched),
     LatestOffset {
         offset: Offset,
         leader_epoch: LeaderEpoch,
@@ -137,6 +139,13 @@ impl Fetched {
         let next_offset = last.map_or(offset, |batch| batch.header.next_offset());
         Self { bytes, high_watermark, next_offset, stable }
     }
+}
+
+/// The response in a fetch session. It omits the partitions without news.
+#[derive(Clone, Debug)]
+pub struct SessionFetched {
+    pub session_id: i32,
+    pub partitions: Vec<(TopicPartition, Result<Fetched, Failure>)>,
 }
 
 /// A topic as a client sees it.

@@ -1,6 +1,7 @@
 //! Records how a broker responds to produce and fetch requests, for the oracles.
 
 mod kafka;
+mod session;
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use tidemark_protocol::{
     messages::{Acks, FetchRequest, FetchResponse, Operation, ProduceRequest, ProduceResponse},
 };
 
-use self::kafka::Original;
+use self::{kafka::Original, session::Session};
 use crate::{
     oracle::{
         rights::{Decision, Granted},
@@ -58,6 +59,7 @@ struct Promise {
 pub struct Served {
     /// The unanswered requests of each open connection of a client.
     asked: BTreeMap<ConnectionId, BTreeMap<u64, Asked>>,
+    sessions: BTreeMap<ConnectionId, Session>,
     /// The ends of what all in-sync replicas have acknowledged.
     pub acknowledged: Vec<(TopicPartition, Offset)>,
     /// Last stable offsets that readers got.
@@ -72,6 +74,7 @@ impl Served {
 
     pub(super) fn closed(&mut self, connection: ConnectionId) {
         self.asked.remove(&connection);
+        self.sessions.remove(&connection);
     }
 
     /// Notes the requests in a message. Returns whether one is a produce request.
@@ -84,6 +87,12 @@ impl Served {
     ) -> bool {
         let Some(asked) = self.asked.get_mut(&connection) else { return false };
         let (image, mut is_produce) = (broker.image(), false);
+        if let Some((version, request)) = kafka::session_request(message) {
+            let (metadata_index, may_wait) = (image.metadata_index(), request.max_wait_ms > 0);
+            let asked = session::Asked { client, version, metadata_index, may_wait };
+            self.sessions.entry(connection).or_default().asked(&request, asked);
+            return false;
+        }
         let native = all_frames(message).filter_map(|frame| native_request(&frame));
         for (correlation, request) in native.chain(kafka::request(message, &image)) {
             is_produce |= matches!(request.kind, Kind::Produce { .. });
@@ -96,10 +105,11 @@ impl Served {
     /// The unanswered fetches that may wait for records.
     pub fn waiting(&self) -> impl Iterator<Item = (TopicPartition, Waiting)> {
         let requests = self.asked.values().flat_map(BTreeMap::values).map(|asked| &asked.request);
-        requests.filter_map(|request| match request.kind {
+        let sessionless = requests.filter_map(|request| match request.kind {
             Kind::Fetch(waiting) => Some((request.partition, waiting?)),
             Kind::Produce { .. } => None,
-        })
+        });
+        sessionless.chain(self.sessions.values().flat_map(Session::waiting))
     }
 
     pub(super) fn answered(
@@ -108,6 +118,11 @@ impl Served {
         message: &Message,
         broker: &SimBroker,
     ) {
+        if let Some(session) = self.sessions.get_mut(&connection) {
+            for (_, response) in responses(message.clone()) {
+                self.decisions.extend(session.answered(response, broker.image().metadata_index()));
+            }
+        }
         let Some(asked) = self.asked.get_mut(&connection) else { return };
         let Some((_, first)) = asked.first_key_value() else { return };
         let answers: Vec<_> = if first.request.kafka.is_some() {

@@ -27,7 +27,7 @@ use crate::{
 
 /// The first versions with record batches, and the last ones.
 const PRODUCE: (u64, u64) = (3, 13);
-const FETCH: (u64, u64) = (4, 18);
+pub(super) const FETCH: (u64, u64) = (4, 18);
 /// The first version of both requests that names topics by id.
 pub(in crate::sim) const WITH_TOPIC_IDS: i16 = 13;
 /// The first version of `Produce` in which each transaction has an epoch of its own.
@@ -104,7 +104,7 @@ fn version(
     (version, named.map(|topic| TopicName(text(&topic.name))))
 }
 
-fn uuid<U: TryFrom<Vec<u8>>>(id: TopicId) -> U {
+pub(super) fn uuid<U: TryFrom<Vec<u8>>>(id: TopicId) -> U {
     U::try_from(id.0.to_vec()).ok().expect("sixteen bytes")
 }
 

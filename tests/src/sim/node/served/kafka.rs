@@ -48,12 +48,7 @@ impl Original {
 /// The request in a message, with its correlation id. `None`: it is another request, or names a topic
 /// that the broker does not know.
 pub(super) fn request(message: &Message, image: &Image) -> Option<(u64, Request)> {
-    let mut bytes = message.clone();
-    if bytes.try_get_u32().ok()? as usize != bytes.len() {
-        return None;
-    }
-    let mut start = bytes.clone();
-    let (api, version) = (start.try_get_i16().ok()?, start.try_get_i16().ok()?);
+    let (api, version, bytes) = unframe(message)?;
     let partition = |name: &str, id: [u8; 16], index: i32| {
         let topic_id = if version < WITH_TOPIC_IDS { image.topic(name)?.id } else { TopicId(id) };
         Some(TopicPartition { topic_id, partition: index.cast_unsigned() })
@@ -84,6 +79,23 @@ pub(super) fn request(message: &Message, image: &Image) -> Option<(u64, Request)
     let kind = Kind::Fetch((request.max_wait_ms > 0).then_some(waiting));
     let kafka = Some(Original::Fetch { version, request: Box::new(request) });
     Some((correlation, Request { partition, kind, kafka }))
+}
+
+/// The request in a message and its version, if it is a fetch that begins or continues a session.
+pub(super) fn session_request(message: &Message) -> Option<(i16, FetchRequest)> {
+    let (_, version, bytes) = unframe(message).filter(|(api, ..)| *api == FetchRequest::KEY)?;
+    let (_, request): (_, FetchRequest) = decode(version, bytes);
+    (request.session_epoch >= 0).then_some((version, request))
+}
+
+/// The API key, the version and the whole request.
+fn unframe(message: &Message) -> Option<(i16, i16, Bytes)> {
+    let mut bytes = message.clone();
+    if bytes.try_get_u32().ok()? as usize != bytes.len() {
+        return None;
+    }
+    let mut start = bytes.clone();
+    Some((start.try_get_i16().ok()?, start.try_get_i16().ok()?, bytes))
 }
 
 fn decode<R: Decodable + HeaderVersion>(version: i16, mut bytes: Bytes) -> (u64, R) {
