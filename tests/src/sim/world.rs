@@ -430,7 +430,7 @@ impl World {
             self.core.figures.check(if is_refused { "rights refused" } else { "rights granted" });
             rights::check(&self.ghost.metadata, id, &decision)?;
         }
-        for (partition, fetch) in process.served.waiting() {
+        for (partition, fetch) in process.served.waiting(&process.broker) {
             self.core.figures.check("waiting fetches");
             waiting::check((id, &process.broker), partition, fetch)?;
         }

@@ -103,13 +103,13 @@ impl Served {
     }
 
     /// The unanswered fetches that may wait for records.
-    pub fn waiting(&self) -> impl Iterator<Item = (TopicPartition, Waiting)> {
+    pub fn waiting(&self, broker: &SimBroker) -> impl Iterator<Item = (TopicPartition, Waiting)> {
         let requests = self.asked.values().flat_map(BTreeMap::values).map(|asked| &asked.request);
         let sessionless = requests.filter_map(|request| match request.kind {
             Kind::Fetch(waiting) => Some((request.partition, waiting?)),
             Kind::Produce { .. } => None,
         });
-        sessionless.chain(self.sessions.values().flat_map(Session::waiting))
+        sessionless.chain(self.sessions.values().flat_map(|session| session.waiting(broker)))
     }
 
     pub(super) fn answered(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use tidemark_broker::simulation::SimBroker;
 use tidemark_protocol::{
     ErrorCode, TopicId, TopicPartition,
     kafka::messages::FetchRequest,
@@ -56,8 +57,14 @@ impl Session {
     }
 
     /// All partitions of the session, listed in the request or not, while it may wait for records.
-    pub(super) fn waiting(&self) -> impl Iterator<Item = (TopicPartition, Waiting)> {
-        let waits = self.unanswered.as_ref().is_some_and(|asked| asked.may_wait);
+    /// None while one of them has acknowledged records before their fsync: the whole response waits
+    /// for it.
+    pub(super) fn waiting(
+        &self,
+        broker: &SimBroker,
+    ) -> impl Iterator<Item = (TopicPartition, Waiting)> {
+        let waits = self.unanswered.as_ref().is_some_and(|asked| asked.may_wait)
+            && !self.partitions.keys().any(|id| broker.has_acknowledged_early(*id));
         self.partitions.iter().filter(move |_| waits).map(|(id, waiting)| (*id, *waiting))
     }
 
