@@ -10,8 +10,10 @@
 //! Frames start on page boundaries, so a page that holds acknowledged data is never written again
 //! while it is needed. The format version is that of the state file.
 
+use std::ops::Range;
+
 use bytes::{Buf, BufMut};
-use tidemark_protocol::{Offset, TopicId, TopicPartition};
+use tidemark_protocol::{Offset, TopicId, TopicPartition, batch::BatchHeader};
 
 use crate::{
     config::{APPEND_BYTES_MAX, SEGMENT_BYTES_MAX},
@@ -125,6 +127,12 @@ impl<'a> Entry<'a> {
         *bytes = rest;
         let header = EntryHeader { topic, log, truncations, segment_base, position, end_offset };
         Some(Self { header, batches, encoded })
+    }
+
+    /// The offsets of its batches. `None`: it has no valid one.
+    pub(crate) fn offsets(&self) -> Option<Range<Offset>> {
+        let first = BatchHeader::parse(self.batches).ok()?;
+        Some(first.base_offset..self.header.end_offset)
     }
 
     /// Where the last batch ends in the segment.

@@ -6,6 +6,7 @@
 
 use std::{
     ops::Range,
+    path::Path,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -78,6 +79,21 @@ pub(super) fn clip<D: Disk>(shared: &Shared<D>, kept: &Range<Offset>) -> Result<
     }
     shared.quarantine.store(Arc::new(clipped));
     Ok(())
+}
+
+/// Removes offsets that a journal replay has rewritten from the list of the closed log in `dir`.
+pub(super) fn lift<D: Disk>(
+    disk: &D,
+    dir: &Path,
+    restored: impl Iterator<Item = Range<Offset>>,
+) -> Result<(), DiskError> {
+    let path = dir.join(QUARANTINE_FILE);
+    let stored = state_file::read_cache(disk, &path, Kind::Quarantine, QUARANTINE_BYTES_MAX);
+    let Some(stored): Option<Vec<Range<Offset>>> = stored else { return Ok(()) };
+    let left = restored.fold(stored.clone(), |left, range| {
+        [clipped(&left, &(0..range.start)), clipped(&left, &(range.end..Offset::MAX))].concat()
+    });
+    if left == stored { Ok(()) } else { state_file::write(disk, &path, Kind::Quarantine, &left) }
 }
 
 fn clipped(ranges: &[Range<Offset>], kept: &Range<Offset>) -> Vec<Range<Offset>> {

@@ -16,7 +16,10 @@ use std::path::Path;
 use serde_bytes::{ByteBuf, Bytes};
 use tidemark_protocol::Offset;
 
-use super::compact::{REPLACED_BYTES_MAX, ReplacedSegment};
+use super::{
+    compact::{REPLACED_BYTES_MAX, ReplacedSegment},
+    quarantine,
+};
 use crate::{
     disk::{Disk, DiskError, DiskFile},
     error::OpenError,
@@ -89,6 +92,7 @@ fn restore<'a, D: Disk>(
     for segment in live.chunk_by(|one, next| one.header.segment_base == next.header.segment_base) {
         write_segment(disk, dir, segment)?;
     }
+    quarantine::lift(disk, dir, live.iter().filter_map(Entry::offsets))?;
     Ok(live.last().map(|last| Restored { log, truncations, end_offset: last.header.end_offset }))
 }
 

@@ -5,7 +5,7 @@ mod node;
 mod random;
 
 use tidemark_storage::{
-    Disk, Journaled, OpenError,
+    Disk, Journaled, OpenError, ReadOutcome, Residency,
     testing::{Faults, SimDisk},
 };
 
@@ -133,6 +133,27 @@ fn a_corrupt_frame_is_reported_and_what_the_segments_lack_is_quarantined() {
         }
     }
     assert!(holes > 0, "some power losses take the segment's copy too");
+}
+
+#[test]
+fn a_replay_lifts_the_quarantine_of_what_it_restores_and_of_nothing_else() {
+    let disk = SimDisk::new(1);
+    let mut node = Node::warm(&disk, 1);
+    node.write_checkpoints().unwrap();
+    node.commit(0..1, 1);
+    let read = |node: &Node, offset| node.logs[0].reader().read(offset, 3, 1, Residency::Any);
+    let Ok(ReadOutcome::Batches { bytes, .. }) = read(&node, 0) else { panic!("no batch") };
+    // The last bytes of offset 1, which is synced, and of offset 2, which is in the journal.
+    for end in [2 * bytes.len() as u64, 3 * bytes.len() as u64] {
+        disk.bit_rot(&path("topics/orders/0/00000000000000000000.log"), end - 2, 0);
+    }
+    disk.evict();
+    assert!(read(&node, 1).is_err() && read(&node, 2).is_err());
+    drop(node);
+    disk.crash();
+    let node = Node::start(&disk, 1).unwrap();
+    assert_eq!(*node.logs[0].reader().quarantined(), vec![1..2; 1]);
+    assert!(matches!(read(&node, 2), Ok(ReadOutcome::Batches { next_offset: 3, .. })));
 }
 
 #[test]
