@@ -7,6 +7,7 @@
 
 mod command;
 mod file;
+pub(crate) mod listeners;
 mod memory_limit;
 pub mod settings;
 #[cfg(test)]
@@ -22,7 +23,11 @@ use std::{
 
 use tidemark_protocol::messages::SettingValue;
 
-pub use self::command::{Invocation, UsageError, command};
+pub(crate) use self::command::Repair;
+pub use self::{
+    command::{Invocation, UsageError, command},
+    listeners::NamedAddresses,
+};
 use self::{
     settings::{AddedValues, SETTINGS, Setting, Values},
     value::Kind,
@@ -165,6 +170,9 @@ impl Written {
         let values = Values::resolve(text_of, &mut complain);
         let added = AddedValues::resolve(text_of, &mut complain);
         self.problems.append(&mut complaints);
+        if let Some((values, added)) = values.as_ref().zip(added.as_ref()) {
+            listeners::check(values, added, &mut self.problems);
+        }
         if let Some(values) = &values {
             check_together(values, &mut self.problems);
             let controllers = values.controllers.len();

@@ -430,13 +430,21 @@ impl<D: ProtocolHandler> Connection<D> {
         }
         while self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX {
             match self.pushes.try_recv() {
-                Ok(push) => self.send_queue.push(push),
+                Ok(push) => self.accept_push(push),
                 Err(_empty) => break,
             }
         }
         if !self.timings.is_empty() {
             self.handler.sends(&self.timings);
             self.timings.clear();
+        }
+    }
+
+    fn accept_push(&mut self, reply: Reply) {
+        if reply.closes.is_some() {
+            self.accept(Answered { order: Order::Beside, held_bytes: 0, reply });
+        } else {
+            self.send_queue.push(reply);
         }
     }
 
@@ -487,7 +495,7 @@ impl<D: ProtocolHandler> Connection<D> {
             () = deadline_passes, if deadline.is_some() => self.pass_deadline()?,
             read = self.buffer.read(&mut reader, may_borrow), if reads => self.has_read(read?),
             outcome = self.in_flight.next(), if has_room => self.accept(outcome),
-            Some(push) = self.pushes.recv(), if has_room => self.send_queue.push(push),
+            Some(push) = self.pushes.recv(), if has_room => self.accept_push(push),
             writable = writer.writable(), if owes_bytes => writable?,
         }
         Ok(())

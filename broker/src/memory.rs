@@ -40,7 +40,7 @@ pub(crate) struct Memory {
     pub(crate) requests: Pool,
     /// Unsent responses, without the records, which are sent from the page cache.
     pub(crate) responses: Pool,
-    /// Records converted for consumers from before Kafka 0.11, until they are sent.
+    /// Records converted for consumers from before Kafka 0.11, and relayed responses, until they are sent.
     pub(crate) conversion: Pool,
     decompression: Pool,
     /// The table of keys of the running compaction.

@@ -12,6 +12,7 @@ mod head;
 mod login;
 mod members;
 mod produce;
+mod relay;
 mod replicate;
 mod reply;
 mod starting;
@@ -97,6 +98,8 @@ pub(crate) struct NativeHandler {
     pushes: mpsc::Sender<Reply>,
     /// Set when the peer is a follower that replicates from this broker.
     stream: Option<replicate::Stream>,
+    /// Set once all frames are forwarded to another broker.
+    relay: Option<relay::Relay>,
     /// Identifies this connection within the process.
     connection: u64,
     /// Whether the client has introduced itself as a node of this cluster.
@@ -135,6 +138,7 @@ impl NativeHandler {
             cancellable: HashMap::new(),
             pushes,
             stream: None,
+            relay: None,
             is_introduced: false,
             was_believed: false,
             peer_level: FeatureLevel::V1,
@@ -149,7 +153,7 @@ impl NativeHandler {
         self.settle();
         let received_at = self.broker.clock.now();
         let Some(api) = Api::from_number(frame.api) else {
-            return self.begin_added(&frame);
+            return self.begin_added(&frame).await;
         };
         self.broker.metrics.requests().api(api).received();
         let refused = if members::is_for_nodes(api) {
@@ -255,12 +259,16 @@ impl NativeHandler {
     }
 
     /// Begins a request whose number is not one of [`Api`].
-    fn begin_added(&mut self, frame: &Frame) -> Begun {
-        if AddedApi::from_number(frame.api) == Some(AddedApi::ActFor) {
-            return act_for::begin(self, frame);
+    async fn begin_added(&mut self, frame: &Frame) -> Begun {
+        match AddedApi::from_number(frame.api) {
+            Some(AddedApi::ActFor) => act_for::begin(self, frame),
+            Some(AddedApi::Relay) => Box::pin(relay::begin(self, frame)).await,
+            Some(AddedApi::ProbeAddress) => cluster::probe_address(self, frame),
+            _ => {
+                self.broker.metrics.requests().unsupported(frame.api.to_string());
+                refuse_unknown(frame)
+            }
         }
-        self.broker.metrics.requests().unsupported(frame.api.to_string());
-        refuse_unknown(frame)
     }
 
     /// Makes the client the user of a login that has been decided.
@@ -360,7 +368,12 @@ impl ProtocolHandler for NativeHandler {
     }
 
     fn inspect(&mut self, head: &[u8], frame_bytes: usize) -> Inspection {
-        head::inspect(self, head, frame_bytes)
+        // The other broker applies its quotas.
+        if self.relay.is_some() {
+            Inspection::Plain
+        } else {
+            head::inspect(self, head, frame_bytes)
+        }
     }
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, FramingError> {
@@ -387,6 +400,9 @@ impl ProtocolHandler for NativeHandler {
         {
             self.broker.metrics.connections().over_quota();
             return closing("the client's address exceeds its connection_creation_rate".to_owned());
+        }
+        if let Some(relay) = &self.relay {
+            return relay.forward(frame);
         }
         match frame.kind {
             FrameKind::Credit => self.credit(&frame),
@@ -421,7 +437,7 @@ impl ProtocolHandler for NativeHandler {
     }
 
     fn has_subscriptions(&self) -> bool {
-        !self.subscriptions.is_empty() || self.stream.is_some()
+        !self.subscriptions.is_empty() || self.stream.is_some() || self.relay.is_some()
     }
 
     /// A follower's stream needs no last push: the closed connection says enough.

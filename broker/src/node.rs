@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidemark_controller::{Answer, Command, Feature, Image, IncarnationId};
+use tidemark_controller::{Answer, Command, Feature, Image, IncarnationId, Submission};
 use tidemark_protocol::{
     BrokerEpoch, BrokerId, DirectoryId, ErrorCode, Failure, NodeId, TopicId, TopicPartition,
     frame::Frame, messages::WantedState,
@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::{
     cluster::{controller_client::ControllerClient, peer::Peer},
-    config::Config,
+    config::{Config, listeners::Listener},
     disk::watch::DiskWatch,
     memory::Memory,
     metrics::Metrics,
@@ -60,6 +60,8 @@ pub(crate) struct Node {
     /// Identifies this run of the process.
     pub(crate) incarnation: IncarnationId,
     pub(crate) config: Config,
+    /// Those beside `listen`.
+    pub(crate) listeners: Vec<Listener>,
     pub(crate) clock: Clock,
     pub(crate) metrics: Metrics,
     pub(crate) memory: Arc<Memory>,
@@ -221,7 +223,9 @@ impl Node {
         feature: &Feature,
         timeout_ms: u32,
     ) -> Result<(), Failure> {
-        self.control.raise_feature_level(feature, self.images.clone(), timeout(timeout_ms)).await
+        let submission = Submission::RaiseFeatureLevel(feature.clone());
+        let raised = (self.images.clone(), |image: &Image| image.has_feature(feature));
+        self.control.submit_until(&submission, raised, timeout(timeout_ms)).await
     }
 
     /// Whether this broker should hold partitions of the topic whose logs are not open yet.

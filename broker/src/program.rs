@@ -4,6 +4,8 @@
 //! It makes no decisions about data. Exit codes: 0 after a graceful shutdown, 1 after a failure or
 //! a forced shutdown, 2 for an invalid command line or configuration.
 
+mod offline;
+
 use std::{
     env, future,
     io::{self, IsTerminal, Write},
@@ -45,15 +47,16 @@ const LAST_FLUSH_TIMEOUT: Duration = Duration::from_mins(1);
 pub fn main() -> ExitCode {
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let environment = env::vars_os().map(|(name, value)| (lossy(name), lossy(value)));
-    match Invocation::parse(env::args_os(), environment) {
-        Ok(Invocation { check_config: true, config, .. }) => {
+    match Invocation::parse_with_repair(env::args_os(), environment) {
+        Ok((Invocation { check_config: true, config, .. }, _)) => {
             for warning in &config.warnings {
                 complain(warning);
             }
             say(&config.to_toml());
             ExitCode::SUCCESS
         }
-        Ok(Invocation { config, stop_with_stdin, .. }) => run(&config, stop_with_stdin),
+        Ok((Invocation { config, .. }, Some(repair))) => exit_code(offline::run(&config, repair)),
+        Ok((Invocation { config, stop_with_stdin, .. }, None)) => run(&config, stop_with_stdin),
         Err(UsageError::Flags(error)) => {
             // `--help` and `--version` end here, too, with their own stream and exit code.
             error.print().ok();
@@ -92,6 +95,10 @@ fn run(config: &Config, stop_with_stdin: bool) -> ExitCode {
         }
         Err(error) => Err(error).context("cannot start the network threads"),
     };
+    exit_code(outcome)
+}
+
+fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -15,6 +15,7 @@ pub(crate) mod greeting;
 pub mod http;
 mod identity;
 pub(crate) mod listener;
+pub(crate) mod recovery;
 mod scrape;
 pub(crate) mod starting;
 mod stopping;
@@ -23,7 +24,7 @@ use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use futures_util::FutureExt;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tidemark_controller::{IncarnationId, QuorumError};
+use tidemark_controller::{IncarnationId, QuorumError, Superseded};
 use tidemark_storage::{DataDir, DiskError, OpenError};
 use tidemark_tls::directory::DirectoryError;
 use tokio::net::TcpListener;
@@ -35,7 +36,7 @@ use self::{
 };
 use crate::{
     broker::Broker,
-    config::Config,
+    config::{Config, listeners::Listener},
     disk::Disk,
     metrics::Metrics,
     partitions::{flusher::Flusher, orphans::OrphanedLogs, reads::ColdReads, shard},
@@ -72,7 +73,7 @@ pub enum ServerError {
     Disk(#[from] DiskError),
     #[error(
         "the metadata of this controller is missing from {}; put it back from where it went, or start with an empty \
-         directory and add this node to the controllers again with `tidemark cluster`",
+         data directory",
         dir.display()
     )]
     MetadataGone { dir: PathBuf },
@@ -114,12 +115,16 @@ async fn run_on(
     gate: Gate,
     shutdown: Shutdown,
 ) -> Result<(), ServerError> {
-    let refused = |cause| ListenError::new("listen", &config.listen, cause);
     let locked = identity::lock(disk, &config).await?;
-    let listener = listener::bind(&config.listen).await.map_err(refused)?;
-    let address = listener.local_addr().map_err(refused)?;
+    let (main, address) = bind("listen", &config.listen).await?;
+    let (mut sockets, mut listeners) = (vec![main], Vec::new());
+    for (name, wanted) in &config.added.listeners {
+        let (socket, bound) = bind("listeners", wanted).await?;
+        sockets.push(socket);
+        listeners.push(Listener::new(name, bound, &config));
+    }
     let tls = Tls::open(&config, &Clock::start()).await?;
-    let joining = identity::join(locked, &listener, &config, tls.as_ref(), &health, &shutdown);
+    let joining = identity::join(locked, &sockets, &config, tls.as_ref(), &health, &shutdown);
     let Some(data_dir) = joining.await? else {
         tracing::info!("stopped before this node joined a cluster");
         return Ok(());
@@ -140,12 +145,23 @@ async fn run_on(
         tasks,
         threads,
         tls,
+        listeners,
     };
     let (server, start, workers) = Server::assemble(data_dir, config, environment)?;
     let hosts = server.start_threads(workers)?;
     gate.follow(&server.broker);
-    server.serve(listener, address);
+    server.serve(sockets, address);
     server.run(start, hosts, address, shutdown).await
+}
+
+async fn bind(
+    setting: &'static str,
+    address: &str,
+) -> Result<(TcpListener, SocketAddr), ListenError> {
+    let refused = |cause| ListenError::new(setting, address, cause);
+    let socket = listener::bind(address).await.map_err(refused)?;
+    let bound = socket.local_addr().map_err(refused)?;
+    Ok((socket, bound))
 }
 
 /// A broker from its start to its end.
@@ -167,14 +183,28 @@ impl Server {
         address: SocketAddr,
         shutdown: Shutdown,
     ) -> Result<(), ServerError> {
-        if shutdown.or_stop(Box::pin(self.start(start, hosts, address))).await.is_none() {
-            tracing::info!("stopped during the start; the next start continues the recovery");
-            self.abandon().await;
-            return Ok(());
+        let local = self.broker.control.local();
+        let superseded = local.map_or_else(Shutdown::new, |local| local.superseded.clone());
+        let serving = async {
+            shutdown.or_stop(Box::pin(self.start(start, hosts, address))).await?;
+            shutdown.started().await;
+            Some(())
+        };
+        match superseded.or_stop(serving).await {
+            Some(Some(())) => {
+                self.leave().await;
+                self.stop().await
+            }
+            Some(None) => {
+                tracing::info!("stopped during the start; the next start continues the recovery");
+                self.abandon().await;
+                Ok(())
+            }
+            None => {
+                self.abandon().await;
+                Err(QuorumError::new("continue", Superseded::default()).into())
+            }
         }
-        shutdown.started().await;
-        self.leave().await;
-        self.stop().await
     }
 
     /// Gives the controller, the flusher and the shards their threads.
@@ -205,7 +235,7 @@ impl Server {
     }
 
     /// Accepts connections. Controllers must reach each other before anything else can happen.
-    fn serve(&self, listener: TcpListener, address: SocketAddr) {
+    fn serve(&self, sockets: Vec<TcpListener>, address: SocketAddr) {
         let broker = &self.broker;
         broker.health.raise(Reason::Starting, "recovering logs");
         if let Some(tls) = broker.tls.clone() {
@@ -219,8 +249,13 @@ impl Server {
         broker.tasks.spawn("places", async move {
             following.places.follow(following.images.clone(), stop).await;
         });
-        broker.tasks.spawn("listener", listener::run(listener, Arc::clone(broker)));
+        for socket in sockets {
+            broker.tasks.spawn("listener", listener::run(socket, Arc::clone(broker)));
+        }
         tracing::info!(%address, "listening");
+        for Listener { name, bound, advertised } in &broker.listeners {
+            tracing::info!(listener = name, address = %bound, advertised, "listening");
+        }
     }
 }
 

@@ -24,7 +24,7 @@ use tidemark_protocol::{TimestampMs, TopicPartition};
 use tokio::sync::{mpsc, watch};
 
 pub use self::{
-    connections::{ConnectionId, Dial},
+    connections::{ConnectionId, Dial, FIRST_IP},
     lifecycle::SimBrokerConfig,
     sandbox::{Applied, Output, Reports, ToldEnded},
 };

@@ -93,7 +93,11 @@ impl Tls {
         let Some(dir) = config.security_dir.clone() else { return Ok(None) };
         let (node, clock, is_alone) =
             (config.node_id, clock.clone(), config.controllers.is_empty());
-        let advertised = config.advertised_address.iter().chain(config.controllers.get(&node));
+        let advertised = config
+            .advertised_address
+            .iter()
+            .chain(config.controllers.get(&node))
+            .chain(config.added.advertised_listeners.values());
         let mut hosts = vec!["localhost".to_owned()];
         hosts.extend(advertised.filter_map(|address| Some(host_of(address)?.to_owned())));
         hosts.extend(rustix::system::uname().nodename().to_str().ok().map(str::to_owned));

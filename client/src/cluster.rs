@@ -260,6 +260,7 @@ impl Cluster {
     ) -> Arc<Metadata> {
         self.metadata.send_modify(|metadata| {
             *metadata = Arc::new(metadata.updated(answer, asked, Instant::now()));
+            self.config.routes.learn(metadata);
         });
         self.metadata()
     }

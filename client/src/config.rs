@@ -4,12 +4,13 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 use tidemark_protocol::messages::ActForRequest;
 
-use crate::{login::Login, security::Security};
+use crate::{login::Login, routes::Routes, security::Security};
 
 /// Settings of a [`crate::Client`].
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// Addresses of brokers to connect to first, each `host:port`. One that answers is enough.
+    /// Addresses of brokers to connect to first, each `host:port`. One that answers is enough, also
+    /// behind a forwarded port: it relays to brokers whose advertised addresses are unreachable.
     /// Default: `127.0.0.1:9092`.
     pub bootstrap: Vec<String>,
     /// Name of this program. Members of groups send it to the broker, which shows it in
@@ -63,6 +64,7 @@ pub(crate) struct Settings {
     pub(crate) security: Security,
     pub(crate) login: Option<Arc<Login>>,
     pub(crate) act_for: Option<Arc<ActForRequest>>,
+    pub(crate) routes: Arc<Routes>,
 }
 
 impl Deref for Settings {

@@ -1,16 +1,12 @@
 //! Checks whether a cluster is healthy, and describes any problems.
 
 mod damage;
-
-use std::time::Duration;
+mod quorum;
 
 use futures_util::future::join_all;
 use tidemark_protocol::{
     BrokerId, ErrorCode, is_internal_topic,
-    messages::{
-        DescribeBrokerResponse, DescribeQuorumResponse, LogDirDescription, MetadataResponse,
-        TopicMetadata,
-    },
+    messages::{DescribeBrokerResponse, LogDirDescription, MetadataResponse, TopicMetadata},
 };
 use tokio::time::Instant;
 
@@ -22,8 +18,8 @@ use crate::{
     quantity,
 };
 
-/// Time limit for the quorum's answer: without a majority there is none.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
+/// Most topics that the notes name for one piece of advice.
+const ADVISED_TOPICS_MAX: usize = 5;
 /// Replicas that internal topics should have, if there are as many brokers.
 const INTERNAL_REPLICAS: usize = 3;
 /// Free space on a disk below which there is a warning, in percent.
@@ -61,7 +57,7 @@ impl Admin {
         problems.extend(cluster_problems(&metadata));
         let serving = metadata.brokers.iter().filter(|broker| !broker.fenced);
         let brokers = join_all(serving.map(|broker| broker_state(call, broker.id)));
-        let (brokers, quorum) = tokio::join!(brokers, quorum_state(call, &metadata));
+        let (brokers, quorum) = tokio::join!(brokers, quorum::problems(call, &metadata));
         problems.extend(brokers.into_iter().flatten().chain(quorum));
         // Any other problem may keep followers silent, or their brokers from answering.
         if problems.is_empty() {
@@ -92,7 +88,10 @@ type Kind<'a> = (&'a dyn Fn(&Partition) -> bool, &'static str);
 fn cluster_problems(metadata: &MetadataResponse) -> Vec<String> {
     let mut problems = Vec::new();
     if metadata.controller_id.is_none() {
-        problems.push("no active controller: topics cannot be created or changed".to_owned());
+        problems.push(format!(
+            "no active controller: topics cannot be created or changed; {}",
+            quorum::LOST_MAJORITY_CURE
+        ));
     }
     for broker in metadata.brokers.iter().filter(|broker| broker.fenced) {
         problems.push(format!("broker {} is fenced and serves no requests", broker.id));
@@ -120,6 +119,9 @@ fn cluster_problems(metadata: &MetadataResponse) -> Vec<String> {
     for (says, such) in found.iter().filter(|(_, such)| !such.is_empty()) {
         let counted = quantity::counted(such.len() as u64, "partition");
         problems.push(format!("{counted} {says}: {}", placement::named(such)));
+    }
+    if open_brokers(metadata) >= INTERNAL_REPLICAS {
+        problems.extend(metadata.topics.iter().filter_map(|it| too_few_replicas(metadata, it)));
     }
     problems
 }
@@ -150,61 +152,47 @@ fn notes(metadata: &MetadataResponse) -> Vec<String> {
             "{counted} not led by the preferred leader; `tidemark partition elect` restores it"
         ));
     }
-    notes.extend(metadata.topics.iter().filter_map(|topic| too_few_replicas(metadata, topic)));
+    if open_brokers(metadata) < INTERNAL_REPLICAS {
+        notes.extend(metadata.topics.iter().filter_map(|topic| too_few_replicas(metadata, topic)));
+    }
+    notes.extend(weak_acknowledgements(&metadata.topics));
     notes
 }
 
-/// Advice about an internal topic with too few replicas. It holds the offsets of all groups or all
-/// transactions, was created when there were fewer brokers, and gets no more replicas by itself.
+/// An internal topic that was created when there were fewer brokers. It holds the offsets of all
+/// groups or all transactions. The controller adds replicas once three brokers are open.
 fn too_few_replicas(metadata: &MetadataResponse, topic: &TopicMetadata) -> Option<String> {
     let name = &topic.name;
-    let partitions = placement::partitions_of(topic);
-    let replicas = partitions.iter().map(|it| it.target().len()).min()?;
-    let open = metadata.brokers.iter().filter(|broker| !broker.fenced && !broker.draining).count();
-    let wanted = open.min(INTERNAL_REPLICAS);
-    if !is_internal_topic(name) {
-        None
-    } else if replicas < wanted {
+    let replicas = placement::partitions_of(topic).iter().map(|it| it.target().len()).min()?;
+    let wanted = open_brokers(metadata).min(INTERNAL_REPLICAS);
+    (is_internal_topic(name) && replicas < wanted).then(|| {
         let replicas = quantity::counted(replicas as u64, "replica");
-        Some(format!(
+        format!(
             "{name} has {replicas} and could have {wanted}; \
              `tidemark partition move {name} --replication-factor {wanted}` adds them"
-        ))
-    } else if replicas >= INTERNAL_REPLICAS && partitions.iter().any(|it| it.min_isr() < 2) {
-        Some(format!(
-            "commits to {name} are acknowledged with one replica in sync; `tidemark topic alter \
+        )
+    })
+}
+
+fn open_brokers(metadata: &MetadataResponse) -> usize {
+    metadata.brokers.iter().filter(|broker| !broker.fenced && !broker.draining).count()
+}
+
+/// Advice about topics that were given three replicas later, and kept a minimum ISR of 1.
+fn weak_acknowledgements(topics: &[TopicMetadata]) -> Vec<String> {
+    let is_weak = |it: &Partition| it.target().len() >= INTERNAL_REPLICAS && it.min_isr() < 2;
+    let mut weak = topics.iter().filter(|it| placement::partitions_of(it).iter().any(is_weak));
+    let advice = |TopicMetadata { name, .. }: &TopicMetadata| {
+        format!(
+            "writes to {name} are acknowledged with one replica in sync; `tidemark topic alter \
              {name} --set min_insync_replicas=2` requires two"
-        ))
-    } else {
-        None
+        )
+    };
+    let mut notes: Vec<_> = weak.by_ref().take(ADVISED_TOPICS_MAX).map(advice).collect();
+    if let more @ 1.. = weak.count() {
+        notes.push(format!("the same holds for {}", quantity::counted(more as u64, "more topic")));
     }
-}
-
-async fn quorum_state(admin: &Admin, metadata: &MetadataResponse) -> Vec<String> {
-    match admin.begin_step(QUORUM_TIMEOUT).describe_quorum().await {
-        Ok(quorum) => quorum_problems(&quorum),
-        // A broker from before there were quorums: it is the only controller, and answers.
-        Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => Vec::new(),
-        // The missing controller is reported already.
-        Err(_) if metadata.controller_id.is_none() => Vec::new(),
-        Err(error) => vec![format!("the controllers are not responding: {error}")],
-    }
-}
-
-fn quorum_problems(quorum: &DescribeQuorumResponse) -> Vec<String> {
-    let voters = || quorum.members.iter().filter(|it| it.is_voter);
-    let (all, alive) = (voters().count(), voters().filter(|it| it.is_alive).count());
-    let mut problems = Vec::new();
-    if 2 * alive <= all {
-        problems.push(format!(
-            "no majority of controllers: {alive} of {all} alive; no topic can be changed and no leader elected"
-        ));
-    }
-    for member in voters().filter(|it| !it.is_alive) {
-        problems
-            .push(format!("controller {} ({}) is not responding", member.id.node, member.address));
-    }
-    problems
+    notes
 }
 
 fn broker_problems(broker: &DescribeBrokerResponse, dirs: &[LogDirDescription]) -> Vec<String> {
@@ -232,8 +220,8 @@ fn broker_problems(broker: &DescribeBrokerResponse, dirs: &[LogDirDescription]) 
 #[cfg(test)]
 mod tests {
     use tidemark_protocol::{
-        DirectoryId, TopicId,
-        messages::{BrokerMetadata, PartitionMetadata, QuorumMember, TopicSettings, VoterId},
+        TopicId,
+        messages::{BrokerMetadata, PartitionMetadata, TopicSettings},
     };
 
     use super::*;
@@ -338,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_advice_for_internal_topics_with_too_few_replicas() {
+    fn topics_from_before_the_cluster_grew_are_named_with_their_cure() {
         let mut metadata = metadata(vec![1], Some(1));
         let mut tells = |name: &str, brokers, replicas: &[BrokerId]| {
             let broker = metadata.brokers[0].clone();
@@ -346,43 +334,22 @@ mod tests {
                 (1..=brokers).map(|id| BrokerMetadata { id, ..broker.clone() }).collect();
             metadata.topics[0].name = name.to_owned();
             metadata.topics[0].partitions[0].replicas = replicas.to_vec();
-            notes(&metadata).join("\n")
+            metadata.topics[0].partitions[0].isr = replicas.to_vec();
+            (cluster_problems(&metadata).join("\n"), notes(&metadata).join("\n"))
         };
-        assert_eq!(tells("orders", 3, &[1]), "");
-        assert_eq!(tells("__groups", 1, &[1]), "");
-        let few = tells("__groups", 4, &[1]);
+        assert_eq!(tells("orders", 3, &[1]), Default::default());
+        assert_eq!(tells("__groups", 1, &[1]), Default::default());
+        let (problem, note) = tells("__groups", 2, &[1]);
+        assert!(problem.is_empty() && note.contains("1 replica and could have 2"), "{note}");
+        let (few, _) = tells("__groups", 4, &[1]);
         let command = "tidemark partition move __groups --replication-factor 3";
         assert!(few.contains("1 replica and could have 3") && few.contains(command), "{few}");
-        let weak = tells("__groups", 3, &[1, 2, 3]);
-        let command = "tidemark topic alter __groups --set min_insync_replicas=2";
+        let (_, weak) = tells("orders", 3, &[1, 2, 3]);
+        let command = "tidemark topic alter orders --set min_insync_replicas=2";
         assert!(weak.contains(command), "{weak}");
         let setting = ("min_insync_replicas".to_owned(), "2".to_owned());
         metadata.topics[0].settings.extend([setting]);
         assert_eq!(notes(&metadata), [""; 0]);
-    }
-
-    #[test]
-    fn silent_controllers_are_named_and_a_lost_majority_comes_first() {
-        let member = |node, is_alive| QuorumMember {
-            id: VoterId { node, directory: DirectoryId([0; 16]) },
-            is_voter: true,
-            address: format!("h{node}:1"),
-            log_end_index: 1,
-            is_alive,
-        };
-        let quorum = |alive: [bool; 3]| DescribeQuorumResponse {
-            leader: 1,
-            term: 1,
-            committed_index: 1,
-            log_end_index: 1,
-            members: (1..).zip(alive).map(|(node, alive)| member(node, alive)).collect(),
-        };
-        assert!(quorum_problems(&quorum([true, true, true])).is_empty());
-        let one = quorum_problems(&quorum([true, true, false]));
-        assert_eq!(one, ["controller 3 (h3:1) is not responding"]);
-        let two = quorum_problems(&quorum([true, false, false]));
-        assert!(two[0].starts_with("no majority of controllers: 1 of 3 alive"), "{two:?}");
-        assert_eq!(two.len(), 3);
     }
 
     #[test]

@@ -61,6 +61,7 @@ mod pool;
 mod producer;
 pub mod quantity;
 mod record;
+mod routes;
 mod security;
 mod tasks;
 pub mod testing;

@@ -81,6 +81,10 @@ impl Metadata {
         self.brokers.get(&id)
     }
 
+    pub(crate) fn brokers(&self) -> impl Iterator<Item = (BrokerId, &Arc<str>)> {
+        self.brokers.iter().map(|(id, address)| (*id, address))
+    }
+
     /// Addresses of the brokers that are not fenced.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = &Arc<str>> {
         let serving = self.brokers.iter().filter(|(id, _)| !self.fenced.contains(id));

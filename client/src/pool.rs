@@ -6,14 +6,26 @@
 
 use std::{
     collections::HashMap,
+    io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
-use tokio::time::{Instant, sleep_until};
+use futures_util::future::{Either, select};
+use tidemark_protocol::messages::{MetadataRequest, RelayRequest};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::{
-    act_for::act_for, config::Settings, connection::Connection, error::ConnectError, tasks,
+    act_for::act_for,
+    config::Settings,
+    connection::Connection,
+    error::{ConnectError, RequestError},
+    routes::Expected,
+    tasks,
 };
+
+/// The head start of a direct connection over a relayed one.
+const RELAY_AFTER: Duration = Duration::from_secs(1);
 
 /// Connections for one purpose. Dropping it closes those that are not in use elsewhere.
 #[derive(Debug)]
@@ -81,7 +93,83 @@ impl Pool {
         }
     }
 
+    /// Connects directly. If that fails or takes long, and no advertised address has worked yet, it
+    /// also tries the relay of a bootstrap broker.
     async fn open(&self, address: &Arc<str>) -> Result<Connection, ConnectError> {
+        let routes = &self.config.routes;
+        let is_bootstrap = self.config.bootstrap.iter().any(|given| **given == **address);
+        let Some(expected) = routes.in_doubt(address).filter(|_| !is_bootstrap) else {
+            return self.open_directly(address).await;
+        };
+        let mut direct = Box::pin(async {
+            let connection = self.open_directly(address).await?;
+            self.verify(&connection, address, &expected).await?;
+            routes.reached_directly();
+            Ok(connection)
+        });
+        let early = timeout(RELAY_AFTER, &mut direct).await;
+        let relayed = Box::pin(self.open_relayed(address, &expected));
+        match early {
+            Ok(Ok(connection)) => Ok(connection),
+            Ok(Err(error)) => relayed.await.ok_or(error),
+            Err(_slow) => match select(direct, relayed).await {
+                Either::Left((Ok(connection), _)) | Either::Right((Some(connection), _)) => {
+                    Ok(connection)
+                }
+                Either::Left((Err(error), relayed)) => relayed.await.ok_or(error),
+                Either::Right((None, direct)) => direct.await,
+            },
+        }
+    }
+
+    async fn open_relayed(&self, address: &Arc<str>, expected: &Expected) -> Option<Connection> {
+        let request = RelayRequest::new(expected.broker_id);
+        for bootstrap in &self.config.bootstrap {
+            let Ok(connection) = self.open_directly(&bootstrap.as_str().into()).await else {
+                continue;
+            };
+            let deadline = Instant::now() + self.config.connect_timeout;
+            if let Err(error) = connection.added_request(&request, deadline).await {
+                tracing::debug!(%address, bootstrap, %error, "cannot connect through a relay");
+                return None;
+            }
+            self.verify(&connection, address, expected).await.ok()?;
+            if self.config.routes.relayed() {
+                tracing::info!(%address, bootstrap, "an advertised address is unreachable; relaying through the bootstrap broker");
+            }
+            return Some(connection);
+        }
+        None
+    }
+
+    /// Fails if another broker answers. An address on the far side of a tunnel may exist here too.
+    async fn verify(
+        &self,
+        connection: &Connection,
+        address: &Arc<str>,
+        expected: &Expected,
+    ) -> Result<(), ConnectError> {
+        let (request, deadline) =
+            (MetadataRequest::NO_TOPICS, Instant::now() + self.config.connect_timeout);
+        let problem = match connection.request(&request, Vec::new(), Duration::ZERO, deadline).await
+        {
+            Ok((found, _))
+                if *found.cluster_id != *expected.cluster_id
+                    || found.broker_id != expected.broker_id =>
+            {
+                format!("broker {} of cluster {} answers there", found.broker_id, found.cluster_id)
+            }
+            // A refusal is repeated for the caller's own request.
+            Ok(_) | Err(RequestError::Refused(_)) => return Ok(()),
+            Err(error) => error.to_string(),
+        };
+        Err(ConnectError::Refused {
+            address: address.clone(),
+            source: io::Error::other(problem).into(),
+        })
+    }
+
+    async fn open_directly(&self, address: &Arc<str>) -> Result<Connection, ConnectError> {
         let connection = Connection::open(address, &self.config).await?;
         if let Some(login) = &self.config.login {
             login.log_in(&connection, address, self.config.connect_timeout).await?;

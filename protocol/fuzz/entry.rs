@@ -22,10 +22,10 @@ use tidemark_protocol::{
         FetchRequest, FindCoordinatorRequest, GroupHeartbeatRequest, HeartbeatRequest,
         InitProducerIdRequest, Introduction, JoinTransactionRequest, ListGroupsRequest,
         ListOffsetsRequest, ListOpenTransactionsRequest, ListTransactionsRequest,
-        MeasureLagRequest, MetadataRequest, PlanMovesRequest, ProduceRequest, PushHeader,
-        QuorumHelloRequest, QuorumMessageRequest, QuorumWithLevelsRequest,
-        ReassignPartitionsRequest, RemoveMemberRequest, ReplicaPositionsRequest, ReplicateRequest,
-        SeekGroupRequest, SeekHistoryRequest, SubscribeRequest, UndoSeekRequest,
+        MeasureLagRequest, MetadataRequest, PlanMovesRequest, ProbeAddressRequest, ProduceRequest,
+        PushHeader, QuorumHelloRequest, QuorumMessageRequest, QuorumWithLevelsRequest,
+        ReassignPartitionsRequest, RelayRequest, RemoveMemberRequest, ReplicaPositionsRequest,
+        ReplicateRequest, SeekGroupRequest, SeekHistoryRequest, SubscribeRequest, UndoSeekRequest,
         WriteMarkersRequest,
     },
     quantity::{parse_bytes, parse_duration_ms},
@@ -102,8 +102,13 @@ pub fn message(data: &[u8]) {
 }
 
 fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
-    if AddedApi::from_number(api) == Some(AddedApi::ActFor) {
-        added_request_or_response::<ActForRequest>(kind, header);
+    match AddedApi::from_number(api) {
+        Some(AddedApi::ActFor) => added_request_or_response::<ActForRequest>(kind, header),
+        Some(AddedApi::Relay) => added_request_or_response::<RelayRequest>(kind, header),
+        Some(AddedApi::ProbeAddress) => {
+            added_request_or_response::<ProbeAddressRequest>(kind, header);
+        }
+        _ => {}
     }
     let Some(api) = Api::from_number(api) else { return };
     match kind {

@@ -183,6 +183,20 @@ impl Frame {
         Ok(messagepack::decode(&self.header, self.kind.list_elements_max())?)
     }
 
+    /// Encodes all but the payload again, to pass the frame on.
+    pub fn head(&self) -> Bytes {
+        let as_u32 = |bytes: usize| u32::try_from(bytes).expect("frames are shorter than 4 GiB");
+        let mut head = Vec::with_capacity(FRAME_PREFIX_BYTES + self.header.len());
+        head.extend(as_u32(self.wire_bytes() - LENGTH_FIELD_BYTES).to_be_bytes());
+        head.extend([self.kind.number(), self.flags]);
+        head.extend(self.api.to_be_bytes());
+        head.extend(self.correlation.to_be_bytes());
+        head.extend(as_u32(self.header.len()).to_be_bytes());
+        head.extend(head_crc(&head, &self.header).to_be_bytes());
+        head.extend_from_slice(&self.header);
+        head.into()
+    }
+
     /// Bytes this frame took on the wire.
     pub fn wire_bytes(&self) -> usize {
         FRAME_PREFIX_BYTES + self.header.len() + self.payload.len()

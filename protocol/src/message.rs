@@ -175,6 +175,10 @@ apis! {
 
     /// Make the connection that of a user: [`crate::messages::ActForRequest`].
     ActFor = 90, "act_for";
+    /// Forward the connection to another broker: [`crate::messages::RelayRequest`].
+    Relay = 91, "relay";
+    /// Check that a node is reachable: [`crate::messages::ProbeAddressRequest`].
+    ProbeAddress = 92, "probe_address";
 }
 
 #[cfg(test)]

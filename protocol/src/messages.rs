@@ -4,6 +4,7 @@
 //! end: a reader fills what is missing with the default and skips what it does not know.
 
 mod access;
+mod addresses;
 mod admin;
 mod cluster;
 mod data;
@@ -17,6 +18,7 @@ mod replica;
 mod transactions;
 
 pub use access::*;
+pub use addresses::*;
 pub use admin::*;
 pub use cluster::*;
 pub use data::*;

@@ -270,6 +270,14 @@ impl Cluster {
         BrokerConfig { program: Some(program.to_owned()), ..config }.start_refused()
     }
 
+    /// Runs `tidemarkd` with a node's settings until it exits. Returns whether it succeeded, and its
+    /// output.
+    pub fn run_offline(&mut self, id: NodeId, arguments: &[&str]) -> Result<(bool, String)> {
+        let output = self.node_mut(id)?.config.run(arguments)?;
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        Ok((output.status.success(), text))
+    }
+
     /// Gives a node one more flag, which counts from its next start on.
     pub fn set_flag(&mut self, id: NodeId, name: &str, value: &str) -> Result<()> {
         self.node_mut(id)?.config.flags.push((name.to_owned(), value.to_owned()));

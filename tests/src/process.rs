@@ -246,7 +246,12 @@ impl BrokerConfig {
 
     /// Starts a broker that is expected to refuse, and returns what it said.
     pub fn start_refused(&self) -> Result<Output> {
-        let mut child = self.command().spawn().context("start tidemarkd")?;
+        self.run(&[])
+    }
+
+    /// Runs `tidemarkd` with these settings and further arguments until it exits.
+    pub fn run(&self, arguments: &[&str]) -> Result<Output> {
+        let mut child = self.command().args(arguments).spawn().context("start tidemarkd")?;
         wait(&mut child)?;
         Ok(child.wait_with_output()?)
     }

@@ -22,6 +22,8 @@ mod corruption;
 mod faults;
 pub mod figures;
 pub mod heal;
+pub mod hosts;
+mod lost_quorum;
 pub mod message;
 mod missed_marker;
 pub mod network;

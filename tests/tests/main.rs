@@ -1,6 +1,7 @@
 //! All suites that use real brokers, in one binary: it is linked once, and one suite can run while
 //! another waits.
 
+mod addresses;
 mod cluster;
 mod command_line;
 mod console;
@@ -9,8 +10,10 @@ mod embedded;
 mod foreign_client;
 mod groups;
 mod harness;
+mod healing;
 mod hostile;
 mod kafka;
+mod lost_quorum;
 mod overload;
 mod prometheus;
 mod refusals;

@@ -16,13 +16,14 @@ use tidemark_tests::{
     workload::{Workload, WorkloadConfig, verdict::verify},
 };
 
-const TOPIC: &str = "ledger";
+pub(crate) const TOPIC: &str = "ledger";
 /// Well below `shutdown_timeout`, after which a node ends what has not ended by itself.
 const STOPS_WITHIN: Duration = Duration::from_secs(4);
 const FIRST_SEGMENT: &str = "topics/ledger/0/00000000000000000000.log";
 /// Where in its first segment a replica is damaged: in the middle of a batch.
 const DAMAGE_AT: u64 = 30_000;
 
+/// The manual steps that earlier releases needed, which scripts may still take.
 #[test]
 fn a_lost_disk_costs_a_controller_and_its_node_becomes_one_again() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
@@ -219,7 +220,7 @@ fn damage(file: &Path) -> Result<()> {
 }
 
 /// A topic with three replicas and clients at work on it.
-fn begin(cluster: &Cluster, partitions: u32) -> Result<Workload> {
+pub(crate) fn begin(cluster: &Cluster, partitions: u32) -> Result<Workload> {
     let topic = NewTopic::new(TOPIC).partitions(partitions).replication_factor(3);
     cluster.create_topic(topic)?;
     let config = WorkloadConfig::new(TOPIC, partitions);

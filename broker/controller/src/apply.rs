@@ -35,9 +35,15 @@ impl Image {
             return Err(ApplyError::Gap { expected: self.metadata_index, found: index });
         }
         for record in records {
-            match record.raised_level() {
-                Some(level) => self.apply_level(index, level)?,
-                None => self.apply_record(index, record)?,
+            if let Some(level) = record.raised_level() {
+                self.apply_level(index, level)?;
+            } else if let Some((broker_id, listeners)) = record.listeners() {
+                self.broker(broker_id).ok_or_else(|| unknown_broker(index, broker_id))?;
+                let all = Arc::make_mut(&mut self.listeners);
+                all.insert(broker_id, listeners);
+                all.retain(|_, listeners| !listeners.is_empty());
+            } else {
+                self.apply_record(index, record)?;
             }
             // Level 2 has no record of its own: it begins with the first record that needs it.
             if self.feature_level == FeatureLevel::V1 {
@@ -68,6 +74,7 @@ impl Image {
             MetadataRecord::BrokerUnregistered { broker_id } => {
                 let removed = Arc::make_mut(&mut self.brokers).remove(broker_id);
                 removed.ok_or_else(|| unknown_broker(index, *broker_id))?;
+                Arc::make_mut(&mut self.listeners).remove(broker_id);
             }
             MetadataRecord::TopicCreated { id, name, settings, given } => {
                 self.apply_topic(index, *id, name, (settings, given.as_ref()))?;

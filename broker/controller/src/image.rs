@@ -20,6 +20,7 @@ use crate::{
     access::Access,
     definitions::IncarnationId,
     feature_level::{Feature, FeatureLevel},
+    listeners::Listeners,
     names::{SUGGESTION_CANDIDATES_MAX, did_you_mean, quote},
     settings::TopicConfig,
     shared_map::SharedMap,
@@ -114,6 +115,8 @@ pub struct Image {
     pub(crate) next_producer_id: u64,
     pub(crate) access: Arc<Access>,
     pub(crate) feature_level: FeatureLevel,
+    /// Of the brokers that have additional listeners.
+    pub(crate) listeners: Arc<BTreeMap<BrokerId, Listeners>>,
 }
 
 impl Image {

@@ -20,11 +20,13 @@ mod definitions;
 pub mod feature_level;
 mod first_release;
 pub mod image;
+mod listeners;
 pub mod machine;
 pub mod names;
 pub mod plan;
 pub mod quorum;
 pub mod record;
+mod recovery;
 pub mod settings;
 mod shared_map;
 pub mod snapshot;
@@ -40,6 +42,7 @@ pub use decide::Decision;
 pub use definitions::{CLUSTER_PARTITIONS_MAX, IncarnationId, REPLICAS_MAX};
 pub use feature_level::{Feature, FeatureLevel};
 pub use image::{Broker, Image, Partition, Topic};
+pub use listeners::{LISTENERS_MAX, Listeners, SetListeners};
 pub use machine::{
     ControllerMachine, NodeSupport,
     event::{
@@ -50,9 +53,11 @@ pub use machine::{
 };
 pub use quorum::{
     Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumConfig,
-    QuorumError, QuorumEvent, QuorumStatus, RaftQuorum, VoterChange, VoterStatus,
+    QuorumError, QuorumEvent, QuorumStatus, RaftQuorum, RecoveryPlan, Superseded, VoterChange,
+    VoterStatus,
 };
 pub use record::{MetadataRecord, PartitionChange, RecordError, decode_entry, encode_entry};
+pub use recovery::Survival;
 pub use settings::{CleanupPolicy, TopicConfig, TopicDurability};
 pub use snapshot::SnapshotError;
 

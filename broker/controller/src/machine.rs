@@ -8,10 +8,11 @@
 //! arguments. The only I/O is the quorum's disk access.
 //!
 //! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `levels`,
-//! `maintenance`, [`refusal`].
+//! `maintenance`, `healing`, [`refusal`].
 
 mod audit;
 pub mod event;
+mod healing;
 mod heartbeat;
 mod levels;
 mod maintenance;
@@ -27,6 +28,7 @@ pub use self::levels::NodeSupport;
 use self::{
     audit::unclean_elections,
     event::{CommittedAnswer, ControllerConfig, ControllerEffect, ControllerEvent, Token},
+    healing::Healing,
     levels::ControllerReports,
     maintenance::Maintenance,
     pending::{Pending, PendingAnswer},
@@ -50,6 +52,8 @@ pub struct ControllerMachine<Q> {
     config: ControllerConfig,
     /// The highest feature level that this node supports.
     supported_level: FeatureLevel,
+    /// `None`: replicas stay on dead brokers.
+    dead_broker_timeout_ms: Option<u64>,
     committed: Arc<Image>,
     term: u64,
     leader: Option<NodeId>,
@@ -75,6 +79,7 @@ struct Active {
     sessions: Sessions,
     reports: ControllerReports,
     maintenance: Maintenance,
+    healing: Healing,
 }
 
 /// Commits of one step that are not published yet. Images are published before the answers that
@@ -93,6 +98,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             quorum,
             config,
             supported_level: FeatureLevel::LATEST,
+            dead_broker_timeout_ms: None,
             committed: Arc::new(image),
             term: 0,
             leader: None,
@@ -111,6 +117,12 @@ impl<Q: Quorum> ControllerMachine<Q> {
     #[must_use]
     pub fn with_supported_level(self, level: FeatureLevel) -> Self {
         Self { supported_level: level, ..self }
+    }
+
+    /// Moves the replicas of a broker to others once it has been fenced for this long.
+    #[must_use]
+    pub fn with_dead_broker_timeout_ms(self, timeout_ms: Option<u64>) -> Self {
+        Self { dead_broker_timeout_ms: timeout_ms, ..self }
     }
 
     /// The committed image.
@@ -490,6 +502,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             sessions,
             reports: ControllerReports::new(now_ms),
             maintenance: Maintenance::new(now_ms, &self.config),
+            healing: Healing::default(),
         });
     }
 

@@ -6,6 +6,7 @@ mod moves;
 mod place;
 
 pub use difference::{Difference, LocalPartition, ReplicaBroker, difference, replica_brokers};
+pub(crate) use moves::drain_partitions;
 pub use moves::{Moves, balance, drain};
 pub use place::{evacuate, place};
 

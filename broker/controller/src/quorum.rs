@@ -7,6 +7,7 @@
 
 mod config;
 mod entry;
+mod generation;
 mod membership;
 mod raft;
 mod random;
@@ -22,7 +23,11 @@ use bytes::Bytes;
 use tidemark_protocol::{NodeId, messages::VoterId};
 
 pub use self::{
-    config::QuorumConfig, membership::CONTROLLERS_MAX, raft::RaftQuorum, wal::METADATA_TOPIC_ID,
+    config::QuorumConfig,
+    generation::Superseded,
+    membership::CONTROLLERS_MAX,
+    raft::{RaftQuorum, RecoveryPlan},
+    wal::METADATA_TOPIC_ID,
     wire::MESSAGE_BYTES_MAX,
 };
 use crate::{image::Image, record::MetadataRecord};

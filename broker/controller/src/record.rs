@@ -83,7 +83,8 @@ pub enum MetadataRecord {
     /// Partitions of one topic, after a change.
     PartitionsChanged { topic_id: TopicId, changes: Vec<PartitionChange> },
     /// All settings of a topic that differ from their default, after a change. The metadata log
-    /// itself has one setting: see [`MetadataRecord::raised_level`].
+    /// itself has settings too: the [feature level](MetadataRecord::raised_level) and brokers'
+    /// [listeners](crate::SetListeners).
     TopicSettingsChanged {
         topic_id: TopicId,
         settings: TopicSettings,

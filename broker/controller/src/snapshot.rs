@@ -8,7 +8,7 @@ use std::{borrow::Cow, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
-    Failure, TopicId,
+    BrokerId, Failure, TopicId,
     messagepack::{self, MessageError},
     messages::TopicSettings,
 };
@@ -19,6 +19,7 @@ use crate::{
     definitions::CLUSTER_PARTITIONS_MAX,
     feature_level::FeatureLevel,
     image::{Broker, Image, Partition, Topic},
+    listeners::Listeners,
     settings::{self, TopicConfig},
     shared_map::SharedMap,
 };
@@ -58,6 +59,9 @@ struct Snapshot<'a> {
     /// From version 2 on.
     #[serde(default)]
     access: Option<Cow<'a, Access>>,
+    /// From version 3 on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    listeners: Vec<(BrokerId, Listeners)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,6 +86,7 @@ impl Image {
             replication_throttle: self.replication_throttle,
             next_producer_id: self.next_producer_id,
             access: has_access.then_some(Cow::Borrowed(&*self.access)),
+            listeners: self.listeners.iter().map(|(id, all)| (*id, all.clone())).collect(),
         };
         encode(&snapshot, self.feature_level)
     }
@@ -122,6 +127,7 @@ impl Image {
             next_producer_id: snapshot.next_producer_id,
             access: Arc::new(snapshot.access.unwrap_or_default().into_owned()),
             feature_level,
+            listeners: Arc::new(snapshot.listeners.into_iter().collect()),
         })
     }
 }

@@ -4,7 +4,7 @@
 //! A node is not ready if it gets no response for longer than an election takes, or if it keeps
 //! lagging. Heartbeats alone cannot detect that: only brokers send them, and they succeed even when
 //! new metadata does not arrive or cannot be applied. After a start, the node is also flagged until
-//! its replicas have caught up, which a rolling restart waits for.
+//! its replicas have caught up and its controller votes, which a rolling restart waits for.
 
 use std::{
     sync::Arc,
@@ -60,7 +60,7 @@ async fn watch(node: &Node) {
     let mut target = Target { index: 0, since: answered };
     let mut has_caught_up = false;
     loop {
-        has_caught_up = has_caught_up || look_at_replicas(node);
+        has_caught_up = check_caught_up(node, has_caught_up).await;
         match active_log(node).await {
             Ok(ActiveLog { committed_index: committed, .. }) => {
                 answered = clock.now();
@@ -89,17 +89,27 @@ async fn watch(node: &Node) {
     }
 }
 
-/// Whether the replicas here have caught up since this node started. Asked until they have; later
-/// lag has other causes, which the metrics show.
-pub(crate) fn look_at_replicas(node: &Node) -> bool {
-    let behind = count_behind(&node.image(), node.id);
-    if behind == 0 {
-        node.health.clear(Reason::CatchingUp);
-    } else {
-        let message = format!("replicas not yet in the ISR: {behind}");
+/// Shows whether another node may be stopped. Returns whether the replicas here have caught up since
+/// this node started. They are checked until they have; later lag has other causes, which the metrics
+/// show.
+pub(crate) async fn check_caught_up(node: &Node, has_caught_up: bool) -> bool {
+    let lacks_vote = lacks_vote(node).await;
+    let behind = if has_caught_up { 0 } else { count_behind(&node.image(), node.id) };
+    if behind > 0 {
+        node.health.raise(Reason::CatchingUp, format!("replicas not yet in the ISR: {behind}"));
+    } else if lacks_vote {
+        let message = "this node is in `controllers`, but is not a voter of the quorum";
         node.health.raise(Reason::CatchingUp, message);
+    } else {
+        node.health.clear(Reason::CatchingUp);
     }
     behind == 0
+}
+
+async fn lacks_vote(node: &Node) -> bool {
+    let local = node.control.local().filter(|_| node.config.controllers.contains_key(&node.id));
+    let Some(local) = local else { return false };
+    local.status().await.is_ok_and(|status| status.voters.iter().all(|it| it.id != status.me))
 }
 
 /// Replicas of `me` that are out of sync although they have a leader to copy from. A replica that

@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use tidemark_controller::{
-    Answer, Command, Feature, FeatureLevel, Image, NodeSupport, QuorumStatus, VoterChange,
+    Answer, Command, FeatureLevel, Image, NodeSupport, QuorumStatus, Submission, VoterChange,
 };
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
@@ -25,7 +25,7 @@ use tidemark_protocol::{
 use tokio::sync::{oneshot, watch};
 
 pub(crate) use self::runner::{Runner, RunnerConfig};
-use crate::cluster::metadata_exchange::MetadataNews;
+use crate::{cluster::metadata_exchange::MetadataNews, process::tasks::Shutdown};
 
 /// Most waiting messages. Beyond it commands are refused as overloaded, and quorum messages are
 /// dropped.
@@ -61,8 +61,8 @@ pub(super) enum Message {
         command: Command,
         reply: oneshot::Sender<Result<Committed, Failure>>,
     },
-    RaiseFeatureLevel {
-        feature: Feature,
+    Propose {
+        submission: Submission,
         reply: oneshot::Sender<Result<(), Failure>>,
     },
     Heartbeat {
@@ -112,6 +112,8 @@ pub(crate) struct ControllerHandle {
     leader: watch::Receiver<Option<NodeId>>,
     /// The highest feature level that this node supports.
     pub(crate) level: FeatureLevel,
+    /// Started when the controller learns that a forced recovery has replaced its quorum.
+    pub(crate) superseded: Shutdown,
 }
 
 impl fmt::Debug for ControllerHandle {
@@ -142,9 +144,10 @@ impl ControllerHandle {
         self.ask(|reply| Message::Command { sender, command, reply }).await?
     }
 
-    /// Proposes the level of `feature`, if this is the active controller. Does not wait for the commit.
-    pub(crate) async fn raise_feature_level(&self, feature: Feature) -> Result<(), Failure> {
-        self.ask(|reply| Message::RaiseFeatureLevel { feature, reply }).await?
+    /// Proposes a submission that is not a command, if this is the active controller. Does not wait
+    /// for the commit.
+    pub(crate) async fn propose(&self, submission: Submission) -> Result<(), Failure> {
+        self.ask(|reply| Message::Propose { submission, reply }).await?
     }
 
     /// Handles a broker's heartbeat, which arrived on `connection`.
@@ -255,6 +258,7 @@ pub(crate) mod testing {
     pub(crate) fn controller(leader: watch::Receiver<Option<NodeId>>) -> (ControllerHandle, Inbox) {
         let (inbox, taken) = sync_channel(1);
         let images = watch::channel(Arc::default()).1;
-        (ControllerHandle { inbox, images, leader, level: FeatureLevel::LATEST }, Inbox(taken))
+        let (level, superseded) = (FeatureLevel::LATEST, Shutdown::new());
+        (ControllerHandle { inbox, images, leader, level, superseded }, Inbox(taken))
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use tidemark_controller::{Answer, Command, Feature, Image, Submission};
+use tidemark_controller::{Answer, Command, Image, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     messages::{ControllerCommandRequest, ControllerCommandResponse},
@@ -98,21 +98,24 @@ impl ControllerClient {
         }
     }
 
-    /// Raises the cluster's level to that of `feature`, and waits until `images` has it.
-    pub(crate) async fn raise_feature_level(
+    /// Submits a request that is not a [`Command`], and waits until `images` shows its effect.
+    pub(crate) async fn submit_until(
         &self,
-        feature: &Feature,
-        mut images: watch::Receiver<Arc<Image>>,
+        submission: &Submission,
+        (mut images, is_done): (watch::Receiver<Arc<Image>>, impl Fn(&Image) -> bool),
         wait: Duration,
     ) -> Result<(), Failure> {
         let deadline = Instant::now() + wait;
         let mut failures = 0;
-        while !images.borrow().has_feature(feature) {
+        while !is_done(&images.borrow()) {
             let leader = self.known_leader(deadline).await?;
             let attempt = async {
-                self.propose_level(leader, feature, wait).await?;
-                let raised = images.wait_for(|image| image.has_feature(feature)).await;
-                raised.map(drop).map_err(|_closed| stopping())
+                match self.local.as_ref().filter(|_| leader == self.me) {
+                    Some(local) => local.propose(submission.clone()).await?,
+                    None => drop(self.submit(leader, submission, wait).await?),
+                }
+                let done = images.wait_for(|image| is_done(image)).await;
+                done.map(drop).map_err(|_closed| stopping())
             };
             let limit = deadline.min(Instant::now() + Duration::from_millis(ATTEMPT_TIMEOUT_MS));
             let outcome = timeout_at(limit, attempt).await.unwrap_or_else(|_| Err(undecided()));
@@ -127,18 +130,6 @@ impl ControllerClient {
             }
         }
         Ok(())
-    }
-
-    async fn propose_level(
-        &self,
-        leader: NodeId,
-        feature: &Feature,
-        wait: Duration,
-    ) -> Result<(), Failure> {
-        if let Some(local) = self.local.as_ref().filter(|_| leader == self.me) {
-            return local.raise_feature_level(feature.clone()).await;
-        }
-        self.submit(leader, &Submission::RaiseFeatureLevel(feature.clone()), wait).await.map(drop)
     }
 
     async fn known_leader(&self, deadline: Instant) -> Result<NodeId, Failure> {
@@ -214,7 +205,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        cluster::{controller::testing, peers::Addresses},
+        cluster::{addresses::Addresses, controller::testing},
         process::tasks::{Shutdown, Tasks},
     };
 

@@ -21,9 +21,10 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     cluster::{
+        addresses::Addresses,
         controller::{ControllerHandle, publish},
         metadata_exchange::FetchedMetadata,
-        peers::{Addresses, pause},
+        peers::pause,
     },
     process::tasks::{Shutdown, Tasks},
 };

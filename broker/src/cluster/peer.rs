@@ -2,12 +2,11 @@
 //!
 //! One task reads and one writes; any task that holds the [`Peer`] may send requests. It never
 //! reconnects or retries: a lost connection fails all pending requests, and the caller decides what
-//! to do. Every [`Peer::connect`] resolves the host name again.
+//! to do.
 
 use std::{
     collections::HashMap,
     io,
-    net::SocketAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU32, Ordering},
@@ -16,50 +15,33 @@ use std::{
 };
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use socket2::SockRef;
+use serde::{Serialize, de::DeserializeOwned};
 use tidemark_protocol::{
-    ErrorCode, Failure, NodeId,
-    frame::{Frame, FrameDecoder, FrameError, FrameKind, PREFACE_BYTES, Preface, encode_head},
+    ErrorCode, Failure,
+    frame::{Frame, FrameDecoder, FrameError, FrameKind, encode_head},
     limits::FRAME_BYTES_MAX,
-    message::Request,
+    message::{AddedRequest, Request},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter},
-    net::{TcpStream, lookup_host},
     sync::{mpsc, oneshot},
     time::timeout,
 };
 
 use crate::{
+    cluster::dial::{self, Protection},
     process::{
         sandbox::Sandbox,
         tasks::{Shutdown, Tasks},
     },
-    tls::Tls,
 };
 
-/// How long connecting, the TLS handshake and the exchange of prefaces may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Frames waiting for the socket; beyond it requests wait, and messages without an answer are dropped.
 const SEND_QUEUE_FRAMES: usize = 1024;
 /// Pushes waiting to be taken; beyond it the socket is not read.
 const PUSHES_QUEUED_MAX: usize = 8;
 /// Bytes that are read before the length of their frame is known. They are copied if it does not fit behind them.
 const READ_AHEAD_BYTES: usize = 32 << 10;
-/// Data that is not acknowledged by the peer's kernel for this long ends the connection: after a cut the kernel's own
-/// pauses would grow past the cut.
-const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How a connection to a node is protected.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Protection<'a> {
-    /// Not at all: this node has no certificates.
-    Plain,
-    /// mTLS with certificates of the cluster, so only the intended node can respond. `or_plain`: while the
-    /// nodes of a running cluster get their certificates one after the other, those without are connected to all the
-    /// same.
-    Tls { tls: &'a Tls, node: NodeId, or_plain: bool },
-}
 
 /// Bytes of one frame on their way out.
 struct Outgoing {
@@ -106,26 +88,7 @@ impl Peer {
         address: &str,
         protection: Protection<'_>,
     ) -> io::Result<(Self, mpsc::Receiver<Frame>)> {
-        let Protection::Tls { tls, node, or_plain } = protection else {
-            return Self::connect_plain(tasks, address).await;
-        };
-        let connecting = async {
-            let socket = reach(address).await?;
-            match tls.connect(socket, node).await {
-                Ok(mut stream) => greet(&mut stream).await.map(|()| Some(stream)),
-                // Only a refused handshake: a node that is starting or slow may have certificates.
-                Err(error) if or_plain => {
-                    tracing::debug!(%address, %error, "no secure connection to a node; trying a plain one");
-                    Ok(None)
-                }
-                Err(error) => Err(io::Error::other(tidemark_tls::explain(&error))),
-            }
-        };
-        // A session of TLS is large, and every future that may connect would have room for it.
-        let Some(stream) = within(Box::pin(connecting)).await? else {
-            return Self::connect_plain(tasks, address).await;
-        };
-        let (reader, writer) = tokio::io::split(stream);
+        let ((reader, writer), _is_encrypted) = dial::open(address, protection).await?;
         Ok(Self::start(tasks, address, reader, writer))
     }
 
@@ -133,28 +96,9 @@ impl Peer {
     pub(crate) async fn connect_in(
         sandbox: &dyn Sandbox,
         tasks: &Tasks,
-        node: NodeId,
         address: &str,
     ) -> io::Result<(Self, mpsc::Receiver<Frame>)> {
-        let connecting = async {
-            let (mut reader, mut writer) = sandbox.connect(node).await?;
-            greet(&mut tokio::io::join(&mut reader, &mut writer)).await?;
-            Ok((reader, writer))
-        };
-        let (reader, writer) = within(connecting).await?;
-        Ok(Self::start(tasks, address, reader, writer))
-    }
-
-    async fn connect_plain(
-        tasks: &Tasks,
-        address: &str,
-    ) -> io::Result<(Self, mpsc::Receiver<Frame>)> {
-        let connecting = async {
-            let mut socket = reach(address).await?;
-            greet(&mut socket).await?;
-            Ok(socket)
-        };
-        let (reader, writer) = within(connecting).await?.into_split();
+        let (reader, writer) = dial::open_in(sandbox, address).await?;
         Ok(Self::start(tasks, address, reader, writer))
     }
 
@@ -209,8 +153,26 @@ impl Peer {
         request: &R,
         wait: Duration,
     ) -> Result<(R::Response, Bytes), Failure> {
-        let (correlation, answer) = self.begin(request).await?;
-        let answered = self.finish::<R>(answer, wait).await;
+        self.exchange(R::API.number(), request, wait).await
+    }
+
+    /// Like [`Peer::ask`], for an API that older nodes refuse.
+    pub(crate) async fn ask_added<R: AddedRequest>(
+        &self,
+        request: &R,
+        wait: Duration,
+    ) -> Result<R::Response, Failure> {
+        self.exchange(R::API.number(), request, wait).await.map(|(response, _payload)| response)
+    }
+
+    async fn exchange<T: DeserializeOwned>(
+        &self,
+        api: u16,
+        request: &impl Serialize,
+        wait: Duration,
+    ) -> Result<(T, Bytes), Failure> {
+        let (correlation, answer) = self.send(api, request).await?;
+        let answered = receive(answer, wait).await;
         if answered.is_err() {
             self.waiting.lock().as_mut().map(|answers| answers.remove(&correlation));
         }
@@ -223,13 +185,7 @@ impl Peer {
         answer: oneshot::Receiver<Frame>,
         wait: Duration,
     ) -> Result<(R::Response, Bytes), Failure> {
-        let frame = timeout(wait, answer)
-            .await
-            .map_err(|_elapsed| lost(ErrorCode::Timeout, "a node did not respond in time"))?
-            .map_err(|_dropped| lost(ErrorCode::NotReady, "the connection to a node was lost"))?;
-        let outcome: Result<R::Response, Failure> =
-            frame.message().map_err(|error| undecodable(&error))?;
-        outcome.map(|response| (response, frame.payload))
+        receive(answer, wait).await
     }
 
     /// Asks, and gives the correlation and where the answer will be.
@@ -237,11 +193,19 @@ impl Peer {
         &self,
         request: &R,
     ) -> Result<(u32, oneshot::Receiver<Frame>), Failure> {
+        self.send(R::API.number(), request).await
+    }
+
+    async fn send(
+        &self,
+        api: u16,
+        request: &impl Serialize,
+    ) -> Result<(u32, oneshot::Receiver<Frame>), Failure> {
         let correlation = self.next_correlation.fetch_add(1, Ordering::Relaxed);
         let (reply, answer) = oneshot::channel();
         let gone = || lost(ErrorCode::NotReady, "the connection to a node was lost");
         self.waiting.lock().as_mut().ok_or_else(gone)?.insert(correlation, reply);
-        let head = head(request, correlation, 0)?;
+        let head = head(api, request, correlation, 0)?;
         let sent = self.outgoing.send(Outgoing { head, payload: Bytes::new() }).await;
         sent.map_err(|_closed| gone())?;
         Ok((correlation, answer))
@@ -249,20 +213,37 @@ impl Peer {
 
     /// Sends a message that has no answer, waiting for room in the queue.
     pub(crate) async fn tell<R: Request>(&self, request: &R) -> Result<(), Failure> {
-        let head = head(request, 0, 0)?;
+        let head = head(R::API.number(), request, 0, 0)?;
         let sent = self.outgoing.send(Outgoing { head, payload: Bytes::new() }).await;
         sent.map_err(|_closed| lost(ErrorCode::NotReady, "the connection to a node was lost"))
     }
 
     /// Sends a message that has no answer if there is room in the queue. Says whether it was taken.
     pub(crate) fn post<R: Request>(&self, request: &R, payload: Bytes) -> bool {
-        let Ok(head) = head(request, 0, payload.len()) else { return false };
+        let Ok(head) = head(R::API.number(), request, 0, payload.len()) else { return false };
         self.outgoing.try_send(Outgoing { head, payload }).is_ok()
     }
 }
 
-fn head<R: Request>(request: &R, correlation: u32, payload_bytes: usize) -> Result<Bytes, Failure> {
-    encode_head(FrameKind::Request, R::API.number(), correlation, request, payload_bytes)
+async fn receive<T: DeserializeOwned>(
+    answer: oneshot::Receiver<Frame>,
+    wait: Duration,
+) -> Result<(T, Bytes), Failure> {
+    let frame = timeout(wait, answer)
+        .await
+        .map_err(|_elapsed| lost(ErrorCode::Timeout, "a node did not respond in time"))?
+        .map_err(|_dropped| lost(ErrorCode::NotReady, "the connection to a node was lost"))?;
+    let outcome: Result<T, Failure> = frame.message().map_err(|error| undecodable(&error))?;
+    outcome.map(|response| (response, frame.payload))
+}
+
+fn head(
+    api: u16,
+    request: &impl Serialize,
+    correlation: u32,
+    payload_bytes: usize,
+) -> Result<Bytes, Failure> {
+    encode_head(FrameKind::Request, api, correlation, request, payload_bytes)
         .map_err(|error| Failure::new(error.code(), error.to_string()))
 }
 
@@ -272,44 +253,6 @@ fn lost(code: ErrorCode, message: &str) -> Failure {
 
 fn undecodable(error: &FrameError) -> Failure {
     Failure::new(ErrorCode::Internal, format!("cannot decode a node's response: {error}"))
-}
-
-async fn within<T>(connecting: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let connected = timeout(CONNECT_TIMEOUT, connecting).await;
-    connected.map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))?
-}
-
-async fn reach(address: &str) -> io::Result<TcpStream> {
-    let socket = dial(lookup_host(address).await?.collect()).await?;
-    socket.set_nodelay(true)?;
-    SockRef::from(&socket).set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))?;
-    Ok(socket)
-}
-
-/// Connects to the first of a name's addresses that answers. One that is silent leaves the others their share of the time.
-async fn dial(candidates: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let shares = u32::try_from(candidates.len()).unwrap_or(u32::MAX).max(1);
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
-    for candidate in candidates {
-        match timeout(CONNECT_TIMEOUT / shares, TcpStream::connect(candidate)).await {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => last = error,
-            Err(_elapsed) => last = io::ErrorKind::TimedOut.into(),
-        }
-    }
-    Err(last)
-}
-
-async fn greet(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
-    stream.write_all(&Preface::OURS.encode()).await?;
-    stream.flush().await?;
-    let mut theirs = [0; PREFACE_BYTES];
-    stream.read_exact(&mut theirs).await?;
-    let theirs = Preface::decode(&theirs).map_err(io::Error::other)?;
-    match Preface::OURS.negotiate(theirs) {
-        Some(_version) => Ok(()),
-        None => Err(io::Error::other("the node supports no common protocol version")),
-    }
 }
 
 async fn write(
@@ -395,8 +338,6 @@ fn make_room(received: &mut BytesMut) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::{TcpListener, TcpSocket};
-
     use super::*;
 
     /// Reads a push of 3 MiB. Also returns how many bytes were copied to another place meanwhile.
@@ -429,19 +370,5 @@ mod tests {
         make_room(&mut received);
         drop(frame);
         assert!(received.try_reclaim(3 << 20), "the memory of the push was given up");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_address_that_is_silent_does_not_hide_the_others_of_its_name() {
-        // With its queue full the kernel answers no connection.
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let silent = socket.listen(0).unwrap();
-        let silent_address = silent.local_addr().unwrap();
-        let _queued = TcpStream::connect(silent_address).await.unwrap();
-        let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let node = node.local_addr().unwrap();
-        let dialing = timeout(CONNECT_TIMEOUT, dial(vec![silent_address, node]));
-        assert_eq!(dialing.await.unwrap().unwrap().peer_addr().unwrap(), node);
     }
 }

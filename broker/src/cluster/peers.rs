@@ -8,35 +8,23 @@
 //! connections are reported, because they are the earliest sign that a process has exited.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
-    fmt, io,
-    net::IpAddr,
+    collections::HashMap,
+    fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use tidemark_controller::{FeatureLevel, Image};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
-    frame::Frame,
     message::{Api, Request},
-    messages::{Introduction, MetadataRequest},
+    messages::MetadataRequest,
 };
-use tokio::{
-    net::lookup_host,
-    sync::{mpsc, watch},
-    time::Instant,
-};
+use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
-    cluster::{
-        peer::{Peer, Protection},
-        presence::Presence,
-    },
+    cluster::{addresses::Addresses, peer::Peer, presence::Presence},
     process::tasks::Tasks,
-    tls::Tls,
 };
 
 /// Pause after the first failure to connect to a node, and the longest.
@@ -47,125 +35,6 @@ const PING_INTERVAL: Duration = Duration::from_millis(500);
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lost connections that may wait to be reported.
 const LOST_QUEUED_MAX: usize = 256;
-
-/// Where nodes are: controllers as they are configured, which works before there is any metadata,
-/// and brokers as they have registered. A node that has moved is known by one of them only, so a
-/// failed attempt tries the other next.
-#[derive(Clone)]
-pub(crate) struct Addresses {
-    configured: BTreeMap<NodeId, String>,
-    images: watch::Receiver<Arc<Image>>,
-    /// Where a node could not be connected to, the last time that this failed.
-    dead: Arc<Mutex<HashMap<NodeId, String>>>,
-    /// `None`: connections are plain.
-    tls: Option<Arc<Tls>>,
-    /// Who this node is, for those that it connects to.
-    introduction: Option<Introduction>,
-}
-
-impl Addresses {
-    pub(crate) fn new(
-        configured: BTreeMap<NodeId, String>,
-        images: watch::Receiver<Arc<Image>>,
-    ) -> Self {
-        Self { configured, images, dead: Arc::default(), tls: None, introduction: None }
-    }
-
-    /// Protects connections with the certificates of this node, if it has any.
-    pub(crate) fn protected(self, tls: Option<Arc<Tls>>) -> Self {
-        Self { tls, ..self }
-    }
-
-    /// Has this node introduce itself on each connection.
-    pub(crate) fn introducing(self, node: NodeId, cluster_id: &str, level: FeatureLevel) -> Self {
-        let introduction = Introduction::new(node, cluster_id.to_owned(), level.number());
-        Self { introduction: Some(introduction), ..self }
-    }
-
-    /// `host:port` where a node is to be tried next.
-    pub(crate) fn of(&self, node: NodeId) -> Option<String> {
-        let configured = self.configured.get(&node).cloned();
-        let registered =
-            self.images.borrow().broker(node).map(|broker| join(&broker.host, broker.port));
-        if configured.is_some() && configured.as_ref() == self.dead().get(&node) {
-            return registered.or(configured);
-        }
-        configured.or(registered)
-    }
-
-    /// Where all nodes but `me` are in the network, as far as their names can be looked up.
-    pub(crate) async fn of_others(&self, me: NodeId) -> HashSet<IpAddr> {
-        let mut known: HashMap<NodeId, Vec<String>> = HashMap::new();
-        for (node, address) in &self.configured {
-            known.entry(*node).or_default().push(address.clone());
-        }
-        for broker in self.images.borrow().brokers() {
-            known.entry(broker.id).or_default().push(join(&broker.host, broker.port));
-        }
-        known.remove(&me);
-        let found = join_all(known.into_values().flatten().map(lookup_host)).await;
-        found.into_iter().flatten().flatten().map(|address| address.ip().to_canonical()).collect()
-    }
-
-    /// A new connection to a node, and the pushes that come over it.
-    pub(crate) async fn connect(
-        &self,
-        tasks: &Tasks,
-        node: NodeId,
-    ) -> Result<(Peer, mpsc::Receiver<Frame>), Failure> {
-        let unreachable = |why: String| {
-            Failure::new(ErrorCode::NotReady, format!("node {node} cannot be reached: {why}"))
-        };
-        let address = self.of(node);
-        let address =
-            address.ok_or_else(|| unreachable("its address is not in the metadata".to_owned()))?;
-        self.connect_at(tasks, node, &address).await.map_err(|error| {
-            let failure = unreachable(format!("{address}: {error}"));
-            self.dead().insert(node, address);
-            failure
-        })
-    }
-
-    /// A new connection to a node that is at `address`.
-    pub(crate) async fn connect_at(
-        &self,
-        tasks: &Tasks,
-        node: NodeId,
-        address: &str,
-    ) -> io::Result<(Peer, mpsc::Receiver<Frame>)> {
-        let protection = match &self.tls {
-            None => Protection::Plain,
-            Some(tls) => Protection::Tls { tls, node, or_plain: !tls.is_enforced() },
-        };
-        let (peer, pushes) = match &tasks.sandbox {
-            None => Peer::connect(tasks, address, protection).await?,
-            Some(sandbox) => Peer::connect_in(&**sandbox, tasks, node, address).await?,
-        };
-        if let Some(introduction) = &self.introduction {
-            // Nothing is in front of it, so there is room.
-            peer.post(introduction, Bytes::new());
-        }
-        Ok((peer, pushes))
-    }
-
-    fn dead(&self) -> MutexGuard<'_, HashMap<NodeId, String>> {
-        self.dead.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The configured controllers.
-    pub(crate) fn controllers(&self) -> impl Iterator<Item = NodeId> {
-        self.configured.keys().copied()
-    }
-}
-
-/// A bare IPv6 address needs brackets before a port can follow.
-fn join(host: &str, port: u16) -> String {
-    if host.contains(':') && !host.starts_with('[') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
-}
 
 /// Connections to other nodes, made when they are wanted. Cheap to clone.
 #[derive(Clone)]
@@ -388,9 +257,14 @@ pub(crate) fn pause(failures: u32) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use tidemark_controller::{IncarnationId, MetadataRecord};
+    use std::collections::BTreeMap;
+
+    use tidemark_controller::{Image, IncarnationId, MetadataRecord};
     use tidemark_protocol::DirectoryId;
-    use tokio::net::{TcpListener, TcpStream};
+    use tokio::{
+        net::{TcpListener, TcpStream},
+        sync::watch,
+    };
 
     use super::*;
     use crate::process::tasks::Shutdown;

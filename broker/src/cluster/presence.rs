@@ -149,7 +149,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        cluster::peers::Addresses,
+        cluster::addresses::Addresses,
         process::tasks::{Shutdown, Tasks},
     };
 

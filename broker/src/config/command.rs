@@ -29,6 +29,13 @@ pub struct Invocation {
     pub config: Config,
 }
 
+/// A command for the data directory of a stopped node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Repair {
+    RecoverQuorum { is_confirmed: bool },
+    Rejoin,
+}
+
 /// Why the broker does not run.
 #[derive(Debug, thiserror::Error)]
 pub enum UsageError {
@@ -47,6 +54,14 @@ impl Invocation {
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, UsageError> {
+        Self::parse_with_repair(arguments, environment).map(|(invocation, _)| invocation)
+    }
+
+    /// Like [`Self::parse`]. With a repair, the broker must not be started.
+    pub(crate) fn parse_with_repair(
+        arguments: impl IntoIterator<Item = OsString>,
+        environment: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<(Self, Option<Repair>), UsageError> {
         let matches = command().try_get_matches_from(arguments)?;
         let environment: Vec<(String, String)> = environment.into_iter().collect();
         let from_environment = || {
@@ -67,11 +82,15 @@ impl Invocation {
         written.read_environment(environment);
         read_flags(&mut written, &matches);
         let config = written.resolve()?;
-        Ok(Self {
+        let recovery = Repair::RecoverQuorum { is_confirmed: matches.get_flag("yes") };
+        let repair = matches.get_flag("recover-quorum").then_some(recovery);
+        let repair = repair.or(matches.get_flag("rejoin").then_some(Repair::Rejoin));
+        let invocation = Self {
             check_config: matches.get_flag("check-config"),
             stop_with_stdin: matches.get_flag("stop-with-stdin"),
             config,
-        })
+        };
+        Ok((invocation, repair))
     }
 }
 
@@ -109,8 +128,26 @@ pub fn command() -> Command {
             "Shut down gracefully when standard input closes, so that the broker does \
                      not outlive its parent process",
         ))
+        .args(repair_flags())
         .args(SETTINGS.iter().map(flag))
         .next_line_help(true)
+}
+
+fn repair_flags() -> [Arg; 3] {
+    let switch = |name: &'static str| {
+        Arg::new(name).long(name).action(ArgAction::SetTrue).help_heading("Disaster recovery")
+    };
+    [
+        switch("recover-quorum").conflicts_with_all(["rejoin", "check-config"]).help(
+            "After a majority of the controllers is permanently lost: make this stopped node the \
+             only voter of a new quorum, and exit. Shows what may be lost, and asks for confirmation",
+        ),
+        switch("yes").requires("recover-quorum").help("Do not ask for confirmation"),
+        switch("rejoin").conflicts_with("check-config").help(
+            "Discard the metadata of this stopped controller, which a recovered quorum has \
+             fenced, so that it can start again, and exit",
+        ),
+    ]
 }
 
 fn flag(setting: &'static Setting) -> Arg {

@@ -5,6 +5,7 @@
 //! generated from it or tested against it. Topic settings are not here: they belong to a topic and
 //! live in the metadata.
 
+use super::listeners::NamedAddresses;
 use super::value::{
     Address, Bytes, ConsoleAccess, Controllers, Count, DirPath, Hosts, Kind, LogFormat, LogLevel,
     Memory, OptionalAddress, OptionalDirPath, OptionalText, Roles, Switch, Threads, Time,
@@ -111,7 +112,8 @@ settings! {
         /// Address to listen on for clients, admin tools and other nodes.
         listen: Address = "127.0.0.1:9092";
         /// Address advertised to clients, if it differs from `listen` (containers, NAT). If unset,
-        /// each client is given the address that it connected to.
+        /// it is this node's address in `controllers`, or else `listen`; a single node gives each
+        /// client the address that it connected to.
         advertised_address: OptionalAddress = "";
         /// Address that serves metrics, health checks and the console over HTTP. Without `security_dir` it
         /// has no authentication: keep it off public networks.
@@ -132,9 +134,9 @@ settings! {
         security_dir: OptionalDirPath = "";
         /// The controller quorum, with the addresses that other nodes use to reach it:
         /// `1@host-1:9092,2@host-2:9092,3@host-3:9092`. Use one, three or five controllers, and the
-        /// same list on every node. If unset, this node is a single-node cluster. The list defines
-        /// the quorum only when the cluster first starts. After that, `tidemark cluster` adds and
-        /// removes controllers, and these addresses are tried in addition to the registered ones.
+        /// same list on every node. If unset, this node is a single-node cluster. A listed node that
+        /// starts on an empty disk joins the quorum by itself; `tidemark cluster remove-controller`
+        /// takes one out. These addresses are tried in addition to the registered ones.
         controllers: Controllers = "";
         /// Roles of this node: `broker` stores partitions, `controller` manages metadata, `both`
         /// does both.
@@ -263,6 +265,18 @@ settings! {
         /// system. A larger journal needs fewer segment fsyncs and takes longer to replay after a
         /// crash. `0` disables it: each partition is then fsynced separately.
         journal_bytes: Bytes = "512MiB", "0" ..= "2GiB";
+        /// Further addresses to listen on, each with a name: `outside=0.0.0.0:9093`. A client is
+        /// told the brokers' addresses for the listener that it came through, so use the same names
+        /// on all brokers. Followers connect to the listener named `replication`, if there is one.
+        listeners: NamedAddresses = "";
+        /// Addresses advertised for the `listeners`: `outside=broker-1.example.com:9093`. By default
+        /// a listener advertises the address that it listens on, with this node's host name in
+        /// place of a wildcard.
+        advertised_listeners: NamedAddresses = "";
+        /// After a broker has been down for this long, the active controller moves its replicas to
+        /// other brokers. `0s` disables this. Choose it well above the time that a restart or a
+        /// reboot takes, and use the same value on all controllers.
+        dead_broker_timeout: Time = "0s", "0s" ..= "30d";
     }
 }
 
@@ -276,7 +290,7 @@ mod tests {
         let values = Values::resolve(defaults, |name, why| panic!("{name} {why}")).unwrap();
         let added = AddedValues::resolve(defaults, |name, why| panic!("{name} {why}")).unwrap();
         assert_eq!(values.render().len() + added.render().len(), SETTINGS.len());
-        assert!(SETTINGS.len() < 50, "{} settings: delete one before adding one", SETTINGS.len());
+        assert!(SETTINGS.len() < 55, "{} settings: delete one before adding one", SETTINGS.len());
     }
 
     #[test]

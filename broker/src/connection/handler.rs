@@ -205,6 +205,11 @@ impl Reply {
         Self { closes: Some(Closed::Starting), ..Self::nothing() }
     }
 
+    /// Closes a relayed connection, because the one to the other broker has ended.
+    pub(crate) fn relay_ended() -> Self {
+        Self { closes: Some(Closed::ByPeer), ..Self::nothing() }
+    }
+
     /// Marks the reply as an authentication failure. The connection closes after it, and later
     /// requests get no response.
     pub(crate) fn refusing_login(self) -> Self {

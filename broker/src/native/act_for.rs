@@ -6,15 +6,14 @@ use std::net::IpAddr;
 use tidemark_controller::access::{ANONYMOUS, ANY};
 use tidemark_protocol::{
     ErrorCode, Failure,
-    frame::{Frame, FrameKind, encode_head},
-    message::AddedApi,
+    frame::Frame,
     messages::{ActForRequest, ActForResponse},
 };
 
-use super::{NativeHandler, invalid_header};
+use super::{NativeHandler, invalid_header, reply::encode_added};
 use crate::{
     access::Identity,
-    connection::{Begun, Pending, Reply},
+    connection::{Begun, Pending},
     service::Guarded,
 };
 
@@ -33,10 +32,7 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame) -> Begun {
             Err(failure)
         }
     };
-    let error = outcome.as_ref().err().map(|failure| failure.code);
-    handler.broker.metrics.requests().added(AddedApi::ActFor, error);
-    let head = encode_head(FrameKind::Response, frame.api, frame.correlation, &outcome, 0);
-    let reply = Reply::new(head.expect("the response is far below every limit"), Vec::new());
+    let reply = encode_added::<ActForRequest>(&handler.broker, frame.correlation, &outcome);
     let reply = if outcome.is_ok() { reply } else { reply.refusing_login() };
     Begun::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
 }

@@ -6,12 +6,15 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
     message::Api,
-    messages::{FetchMetadataRequest, HeartbeatRequest, QuorumMessageRequest},
+    messages::{FetchMetadataRequest, HeartbeatRequest, ProbeAddressRequest, QuorumMessageRequest},
 };
 
-use super::{NativeHandler, invalid_header, reply::Replier};
+use super::{
+    NativeHandler, invalid_header,
+    reply::{Replier, encode_added},
+};
 use crate::{
-    connection::{Begun, Pending},
+    connection::{Begun, Pending, ProtocolHandler as _},
     service::cluster::internode,
 };
 
@@ -55,6 +58,22 @@ pub(super) fn heartbeat(handler: &mut NativeHandler, frame: &Frame, received_at:
     let pending = async move {
         let answer = internode::heartbeat(&broker, level, connection, request).await;
         replier.reply::<HeartbeatRequest>(&answer, Vec::new())
+    };
+    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+}
+
+/// Only for nodes: it makes this one connect to an address of the caller's choice.
+pub(super) fn probe_address(handler: &NativeHandler, frame: &Frame) -> Begun {
+    let request = if handler.is_node() {
+        frame.message::<ProbeAddressRequest>().map_err(|error| invalid_header(&error))
+    } else {
+        let message = "only nodes of this cluster may send probe_address";
+        Err(Failure::new(ErrorCode::NotAuthorized, message))
+    };
+    let (broker, correlation) = (handler.broker.clone(), frame.correlation);
+    let pending = async move {
+        let outcome = async { Ok(internode::probe_address(&broker, &request?).await) }.await;
+        encode_added::<ProbeAddressRequest>(&broker, correlation, &outcome)
     };
     Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
 }

@@ -19,7 +19,7 @@ use tidemark_protocol::{
 
 use super::{NativeHandler, reply::Replier};
 use crate::{
-    access::{CLUSTER, Identity},
+    access::{CLUSTER, Caller, Identity},
     connection::{Begun, Pending, Reply},
     node::Node,
 };
@@ -34,6 +34,10 @@ pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Begun {
         Ok(request) if request.cluster_id == handler.broker.cluster_id => {
             (handler.is_introduced, handler.was_believed) =
                 (true, !handler.broker.demands_certificates());
+            let Caller { identity, peer_ip, .. } = handler.broker.caller();
+            if handler.was_believed || *identity == Identity::Node(request.node) {
+                handler.broker.control.peers().addresses().connected_from(request.node, *peer_ip);
+            }
         }
         Ok(request) => {
             let (node, client) = (request.node, handler.broker.caller().peer_ip);

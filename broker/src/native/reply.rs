@@ -6,7 +6,7 @@ use serde::Serialize;
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::{FrameKind, encode_head},
-    message::{Api, Request},
+    message::{AddedRequest, Api, Request},
 };
 use tidemark_storage::disk::FileSlice;
 
@@ -77,6 +77,17 @@ pub(super) fn encode_failure(api: u16, correlation: u32, failure: &Failure) -> R
     let outcome: Result<(), _> = Err(failure);
     let head = encode_head(FrameKind::Response, api, correlation, &outcome, 0);
     Reply::new(head.expect("a failure is far below every limit"), Vec::new())
+}
+
+/// Encodes and counts the response to an added API.
+pub(super) fn encode_added<R: AddedRequest>(
+    broker: &Guarded,
+    correlation: u32,
+    outcome: &Result<R::Response, Failure>,
+) -> Reply {
+    broker.metrics.requests().added(R::API, outcome.as_ref().err().map(|failure| failure.code));
+    let head = encode_head(FrameKind::Response, R::API.number(), correlation, outcome, 0);
+    Reply::new(head.expect("the response is far below every limit"), Vec::new())
 }
 
 /// Encodes a push.

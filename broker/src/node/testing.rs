@@ -11,10 +11,7 @@ use tokio::sync::watch;
 
 use super::{Node, RegistrationState};
 use crate::{
-    cluster::{
-        controller_client::ControllerClient,
-        peers::{Addresses, Peers},
-    },
+    cluster::{addresses::Addresses, controller_client::ControllerClient, peers::Peers},
     config::Config,
     disk::watch::DiskWatch,
     memory::Memory,
@@ -63,6 +60,7 @@ pub(crate) fn node(
         wanted: watch::Sender::new(WantedState::Active),
         connections: AtomicU64::default(),
         tls: None,
+        listeners: Vec::new(),
     };
     (Arc::new(node), (images_in, assigned.0, standing.0))
 }

@@ -30,8 +30,8 @@ pub enum Reason {
     Joining,
     /// The controller has fenced this broker. It leads no partition until it is readmitted.
     Fenced,
-    /// Replicas on this broker still copy what they missed before this start. The broker serves
-    /// traffic, but no other broker should be stopped meanwhile.
+    /// Replicas on this broker still copy what they missed before this start, or its controller has
+    /// no vote yet. The broker serves traffic, but no other broker should be stopped meanwhile.
     CatchingUp,
     /// A file in `security_dir` cannot be used. The broker goes on with what it read before.
     SecurityFiles,

@@ -16,7 +16,7 @@ use std::{fmt::Debug, io, sync::Arc, time::Duration};
 use futures_util::future::BoxFuture;
 use tidemark_controller::{ControllerEffect, FeatureLevel, Image};
 use tidemark_coordinator::{GroupConfig, TransactionConfig};
-use tidemark_protocol::{NodeId, Offset, TopicPartition, messages::WriteMarkersRequest};
+use tidemark_protocol::{Offset, TopicPartition, messages::WriteMarkersRequest};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::{oneshot, watch},
@@ -35,8 +35,8 @@ pub(crate) trait Sandbox: Debug + Send + Sync {
     /// Takes over a task. The seed decides when it runs.
     fn spawn(&self, name: &str, task: BoxFuture<'static, ()>);
 
-    /// Connects to a node over the simulated network.
-    fn connect(&self, node: NodeId) -> BoxFuture<'static, io::Result<Halves>>;
+    /// Connects to `host:port` over the simulated network.
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Halves>>;
 
     /// Takes the node's metadata, and returns it as the broker sees it: later, and not every image.
     fn hold_back(&self, images: watch::Receiver<Arc<Image>>) -> watch::Receiver<Arc<Image>>;

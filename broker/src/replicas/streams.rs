@@ -191,7 +191,8 @@ impl Stream {
 
     async fn connect(&self, node: &Node) -> Result<Connected, Failure> {
         let broker_epoch = node.registered_epoch().await?;
-        let (peer, pushes) = node.connect_to(self.leader).await?;
+        let (peer, pushes) =
+            node.control.peers().addresses().connect_to_leader(&node.tasks, self.leader).await?;
         let request = ReplicateRequest {
             cluster_id: node.cluster_id.clone(),
             broker_id: node.id,

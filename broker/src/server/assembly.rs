@@ -14,7 +14,7 @@ use crate::{
     background::{assignments::AssignmentsTask, journal},
     broker::Broker,
     cluster::controller::{LOCAL_CONNECTION, Runner},
-    config::Config,
+    config::{Config, listeners::Listener},
     connection::BufferPool,
     coordinators::{Coordinators, HostTask},
     disk::{Disk, Journal, SegmentFiles, watch::DiskWatch},
@@ -57,6 +57,7 @@ pub(crate) struct Environment {
     pub(crate) shards: usize,
     pub(crate) shard_queue_max: usize,
     pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) listeners: Vec<Listener>,
 }
 
 /// The parts that the caller runs: on threads and tasks, or turn by turn in the simulator.
@@ -121,6 +122,7 @@ impl Server {
             wanted: watch::Sender::new(WantedState::Active),
             connections: AtomicU64::new(LOCAL_CONNECTION),
             tls: environment.tls,
+            listeners: environment.listeners,
             config,
         });
         streams.start(&node);

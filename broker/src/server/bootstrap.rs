@@ -10,7 +10,10 @@
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
-use futures_util::{FutureExt as _, future::join_all};
+use futures_util::{
+    FutureExt as _,
+    future::{join_all, select_all},
+};
 use tidemark_protocol::{
     DirectoryId, ErrorCode, Failure, NodeId,
     frame::{FRAME_BYTES_MIN, Frame, FrameDecoder, FrameKind, encode_head},
@@ -26,7 +29,7 @@ use tokio::{
 
 use crate::{
     access::{Allowance, Identity, Place},
-    cluster::peer::{Peer, Protection},
+    cluster::{dial::Protection, peer::Peer},
     config::Config,
     connection::{
         Begun, BufferPool, Closed, Connection, FramingError, Limits, Order, PUSHES_QUEUED_MAX,
@@ -92,11 +95,11 @@ impl Newcomer {
     }
 }
 
-/// Finds out which cluster this node belongs to, and answers other nodes on `listener` meanwhile.
+/// Finds out which cluster this node belongs to, and answers other nodes on `listeners` meanwhile.
 /// `None`: the node was told to stop.
 pub(crate) async fn join(
     newcomer: &Newcomer,
-    listener: &TcpListener,
+    listeners: &[TcpListener],
     (config, tls): (&Config, Option<&Arc<Tls>>),
     health: &Health,
     shutdown: &Shutdown,
@@ -115,7 +118,7 @@ pub(crate) async fn join(
     let joining = async {
         tokio::select! {
             membership = ask_around(newcomer, &tasks, tls, health) => membership,
-            never = answer_all(newcomer, listener, (config, tls), &tasks) => never,
+            never = answer_all(newcomer, listeners, (config, tls), &tasks) => never,
         }
     };
     let membership = shutdown.or_stop(joining).await;
@@ -211,14 +214,15 @@ fn conclude(
 
 async fn answer_all<T>(
     newcomer: &Newcomer,
-    listener: &TcpListener,
+    listeners: &[TcpListener],
     (config, tls): (&Config, Option<&Arc<Tls>>),
     tasks: &Tasks,
 ) -> T {
     let newcomer = Arc::new(newcomer.clone());
     let limits = (Limits::of(config), BufferPool::new(Memory::of(config)));
     loop {
-        match listener.accept().await {
+        let (accepted, ..) = select_all(listeners.iter().map(|it| Box::pin(it.accept()))).await;
+        match accepted {
             Ok((stream, _peer)) => {
                 let serve = serve(
                     stream,

@@ -11,10 +11,11 @@ use tokio::sync::watch;
 use super::assembly::Environment;
 use crate::{
     cluster::{
+        addresses::Addresses,
         controller::{ControllerHandle, Runner, RunnerConfig},
         controller_client::ControllerClient,
         metadata_feed::MetadataFeed,
-        peers::{Addresses, Peers},
+        peers::Peers,
     },
     config::Config,
     disk::{Disk, watch::DiskWatch},
@@ -56,6 +57,7 @@ impl ControlPlane {
                 broker_session_timeout: config.broker_session_timeout,
                 election_timeout: config.election_timeout,
                 leader_balance_interval: config.leader_balance_interval,
+                dead_broker_timeout: config.added.dead_broker_timeout,
                 sandbox: tasks.sandbox.clone(),
             };
             let outlets = (images_in.clone(), leader_in.clone(), peers.clone());

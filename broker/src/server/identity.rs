@@ -42,7 +42,7 @@ pub(super) async fn lock(disk: Disk, config: &Config) -> Result<Claimed, ServerE
 /// Opens the directory, once its cluster is known. `None`: the node was told to stop before.
 pub(super) async fn join(
     claimed: Claimed,
-    listener: &TcpListener,
+    listeners: &[TcpListener],
     config: &Config,
     tls: Option<&Arc<Tls>>,
     health: &Health,
@@ -62,7 +62,7 @@ pub(super) async fn join(
         if let Some(tls) = tls {
             tls.enforce().await;
         }
-        let joining = bootstrap::join(&newcomer, listener, (config, tls), health, shutdown);
+        let joining = bootstrap::join(&newcomer, listeners, (config, tls), health, shutdown);
         let Some(membership) = joining.await else { return Ok(None) };
         Some(membership)
     } else {

@@ -12,12 +12,13 @@ use super::Server;
 use crate::{
     background::{
         assignments::AssignmentsTask,
-        compactor, deleted_files, directory_version, journal, leader_handoff, log_clock,
+        compactor, deleted_files, directory_version, journal, leader_handoff, listeners, log_clock,
         maintenance::{self, Maintenance},
-        readiness,
+        quorum_repair, readiness,
         registration::RegistrationTask,
         scrubber,
     },
+    config::listeners::split_address,
     coordinators,
     disk::SegmentFiles,
     lag,
@@ -88,7 +89,7 @@ impl Server {
         self.tell_standing_by().await;
         let shutdown = broker.tasks.shutdown().clone();
         broker.tasks.spawn("currency", readiness::run(Arc::clone(&broker.node), shutdown));
-        readiness::look_at_replicas(broker);
+        readiness::check_caught_up(broker, false).await;
         broker.health.clear(Reason::Joining);
         broker.health.clear(Reason::Starting);
         tracing::info!(%address, "serving");
@@ -129,6 +130,7 @@ impl Server {
             tasks.spawn("journal-relay", committer.clone().relay(shutdown()));
             tasks.spawn("journal", journal::run(node(), committer, data_dir, shutdown()));
         }
+        tasks.spawn("listeners", listeners::run(node(), shutdown()));
         tasks.spawn("log-clock", log_clock::run(files, shutdown()));
         tasks.spawn("member", member.run(shutdown()));
     }
@@ -150,6 +152,7 @@ impl Server {
         tasks.spawn("lag", lag::watch::run(Arc::clone(&broker.lag), coordinators(), shutdown()));
         tasks.spawn("coordinator-watch", coordinators::watch::run(coordinators(), shutdown()));
         tasks.spawn("copying", copying::run(Arc::clone(&broker.sessions), node(), shutdown()));
+        tasks.spawn("quorum-repair", quorum_repair::run(node(), shutdown()));
         tasks.spawn("compactor", compactor::run(node(), shutdown()));
         tasks.spawn("scrubber", scrubber::run(node(), shutdown()));
     }
@@ -226,19 +229,13 @@ impl Server {
         let broker = &self.broker;
         let Some(local) = broker.control.local() else { return };
         let Ok(status) = local.status().await else { return };
-        if status.voters.iter().all(|voter| voter.id != status.me) {
+        let is_configured = broker.config.controllers.contains_key(&broker.id);
+        let is_added_soon = is_configured && status.voters.is_empty();
+        if !is_added_soon && status.voters.iter().all(|voter| voter.id != status.me) {
             tracing::info!(
                 "this node is none of the controllers; `tidemark cluster add-controller {} ADDRESS` makes it one",
                 broker.id
             );
         }
     }
-}
-
-/// Splits `host:port`, with or without brackets around the host. The configuration has been
-/// checked.
-fn split_address(address: &str) -> Option<(String, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    Some((host.to_owned(), port.parse().ok()?))
 }

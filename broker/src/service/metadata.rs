@@ -8,7 +8,7 @@ use tidemark_protocol::messages::{
 };
 
 use super::{Guarded, topic as named};
-use crate::{access::Caller, broker::Broker, cluster::presence::leaders_decided, node::Node};
+use crate::{cluster::presence::leaders_decided, config::listeners::split_address, node::Node};
 
 /// Leaves out the topics that the caller may not describe, as if they did not exist. A client that has to log in first
 /// learns of this broker alone: Kafka's clients give up without one.
@@ -21,9 +21,7 @@ pub(crate) fn metadata(broker: &Guarded, request: &MetadataRequest) -> MetadataR
     if broker.is_unauthenticated() {
         brokers.retain(|known| known.id == broker.id);
     }
-    for metadata in brokers.iter_mut().filter(|metadata| metadata.id == broker.id) {
-        advertise(broker, broker.caller(), metadata);
-    }
+    advertise(broker, &image, &mut brokers);
     MetadataResponse {
         cluster_id: broker.cluster_id.clone(),
         controller_id: broker.control.leader(),
@@ -63,11 +61,24 @@ fn asked_for<'i>(image: &'i Image, request: &MetadataRequest) -> Vec<&'i Arc<Top
     topics
 }
 
-/// Without a configured address, a client is told the address at which it reached this broker. That
-/// works through any container or tunnel.
-fn advertise(broker: &Broker, caller: &Caller, metadata: &mut BrokerMetadata) {
-    if broker.config.advertised_address.is_none() && broker.config.controllers.is_empty() {
-        metadata.host = caller.local_address.ip().to_string();
-        metadata.port = caller.local_address.port();
-    }
+/// Replaces the registered addresses by those of the listener that the client came through. As in
+/// Kafka, a broker without that listener is left out.
+fn advertise(broker: &Guarded, image: &Image, brokers: &mut Vec<BrokerMetadata>) {
+    let (config, reached) = (&broker.config, broker.caller().local_address);
+    let listener = broker.listeners.iter().find(|listener| listener.has_accepted(reached));
+    let is_named = config.advertised_address.is_some() || !config.controllers.is_empty();
+    let is_named = is_named
+        || listener.is_some_and(|it| config.added.advertised_listeners.contains_key(&it.name));
+    brokers.retain_mut(|known| {
+        let address = match listener {
+            // A single node may listen on a wildcard, and has no name for itself.
+            _ if known.id == broker.id && !is_named => {
+                Some((reached.ip().to_string(), reached.port()))
+            }
+            None => return true,
+            Some(listener) if known.id == broker.id => split_address(&listener.advertised),
+            Some(listener) => image.listener(known.id, &listener.name).and_then(split_address),
+        };
+        address.map(|address| (known.host, known.port) = address).is_some()
+    });
 }

@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    net::{Ipv4Addr, SocketAddr},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -29,6 +30,18 @@ use crate::{
 /// Names a connection of the simulated network.
 pub type ConnectionId = u64;
 
+/// [`Output::Dial`] names the host `node-N` as N, and the IP address with number N as this plus N.
+pub const FIRST_IP: u32 = 1 << 16;
+const FIRST_NODE_IP: u32 = Ipv4Addr::new(10, 0, 0, 0).to_bits();
+
+pub(super) fn dial_target(address: &str) -> u32 {
+    let (host, _port) = address.rsplit_once(':').expect("an address has a port");
+    match host.parse::<Ipv4Addr>() {
+        Ok(ip) => FIRST_IP + (ip.to_bits() - FIRST_NODE_IP),
+        Err(_name) => host.trim_start_matches("node-").parse().expect("hosts are named node-N"),
+    }
+}
+
 /// A task that waits for its connection.
 pub struct Dial(pub(super) oneshot::Sender<Halves>);
 
@@ -47,12 +60,18 @@ impl SimBroker {
 
     /// Serves another node, as if its certificate had named it.
     pub fn accept_node(&mut self, connection: ConnectionId, node: NodeId) {
-        self.accept(connection, Identity::Node(node));
+        self.accept_node_from(connection, node, node);
+    }
+
+    /// Like [`Self::accept_node`], for a node at the IP address with this number.
+    pub fn accept_node_from(&mut self, connection: ConnectionId, node: NodeId, ip: u32) {
+        let peer = SocketAddr::new(Ipv4Addr::from(FIRST_NODE_IP + ip).into(), ADDRESS.port());
+        self.accept(connection, Identity::Node(node), peer);
     }
 
     /// Serves a client, as if its certificate had named `user`.
     pub fn accept_client(&mut self, connection: ConnectionId, user: &str) {
-        self.accept(connection, Identity::External(user.into()));
+        self.accept(connection, Identity::External(user.into()), ADDRESS);
     }
 
     pub fn received(&mut self, connection: ConnectionId, bytes: Bytes) {
@@ -65,7 +84,7 @@ impl SimBroker {
         self.connections.remove(&connection);
     }
 
-    fn accept(&mut self, connection: ConnectionId, identity: Identity) {
+    fn accept(&mut self, connection: ConnectionId, identity: Identity, peer: SocketAddr) {
         let ((reader, writer), broker) = (self.add_stream(connection), Arc::clone(&self.broker));
         self.broker.tasks.spawn("connection", async move {
             let (mut stream, leave) = (join(reader, writer), broker.tasks.shutdown().child());
@@ -73,13 +92,8 @@ impl SimBroker {
             if let Some(Ok((spoken, received))) = leave.or_stop(detect(&mut stream)).await {
                 let stream = Stream::Simulated(stream.into_inner());
                 let greeted = Greeted { stream, spoken, received, identity };
-                serve_requests(
-                    &broker,
-                    greeted,
-                    (ADDRESS, ADDRESS, Admitted::Anyone),
-                    (leave, place),
-                )
-                .await;
+                serve_requests(&broker, greeted, (ADDRESS, peer, Admitted::Anyone), (leave, place))
+                    .await;
             }
         });
     }

@@ -101,6 +101,7 @@ impl SimBroker {
             shards: settings.shard_threads as usize,
             shard_queue_max: queue_max,
             tls: None,
+            listeners: Vec::new(),
             clock,
             incarnation,
             health,

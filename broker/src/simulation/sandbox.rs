@@ -18,13 +18,14 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::{ConnectionId, Dial, FlushId};
+use super::{ConnectionId, Dial, FlushId, connections::dial_target};
 use crate::process::sandbox::{Compacted, Halves, Limits, Report, Sandbox};
 
 /// What a broker wants the simulator to do.
 #[derive(Debug)]
 pub enum Output {
-    /// Pass the [`Dial`] to [`super::SimBroker::connected`], or drop it.
+    /// Pass the [`Dial`] to [`super::SimBroker::connected`], or drop it. The target is a node's
+    /// host name or an IP address: see [`super::FIRST_IP`].
     Dial(NodeId, Dial),
     Send(ConnectionId, Bytes),
     Close(ConnectionId),
@@ -108,9 +109,9 @@ impl Sandbox for SimSandbox {
         lock(&self.state).spawned.push(task);
     }
 
-    fn connect(&self, node: NodeId) -> BoxFuture<'static, io::Result<Halves>> {
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Halves>> {
         let (dial, halves) = oneshot::channel();
-        self.output(Output::Dial(node, Dial(dial)));
+        self.output(Output::Dial(dial_target(address), Dial(dial)));
         Box::pin(async { halves.await.map_err(|_dropped| io::ErrorKind::ConnectionRefused.into()) })
     }
 

@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::{
-    cluster::peer::{Peer, Protection},
+    cluster::{dial::Protection, peer::Peer},
     process::{clock::ManualClock, health::HealthState, tasks::Tasks},
 };
 

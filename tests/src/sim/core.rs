@@ -63,6 +63,10 @@ pub enum Mend {
     FastDisk {
         node: NodeId,
     },
+    /// DNS gets the node's current address.
+    Dns {
+        node: NodeId,
+    },
     /// Not the end of a fault but its next step.
     Transfer {
         partition: TopicPartition,

@@ -2,6 +2,7 @@
 //! it would exceed Tidemark's guarantees: a disk is wiped or suffers bit rot only while another
 //! replica has all the data.
 
+mod addresses;
 mod ambushes;
 mod levels;
 mod page_cache;
@@ -11,9 +12,9 @@ mod rules;
 
 use tidemark_controller::{
     AlterTopic, Command, DeleteTopic, ElectLeaders, Election, QuorumStatus, Reassign,
-    ReassignPartition, SetDraining, VoterChange,
+    ReassignPartition, SetDraining,
 };
-use tidemark_protocol::{NodeId, TopicPartition, messages::VoterId};
+use tidemark_protocol::{NodeId, TopicPartition};
 use tidemark_storage::disk::{Disk as _, Faults};
 
 pub(super) use self::quorum::QuorumStep;
@@ -110,6 +111,7 @@ impl World {
             FaultClass::UnseenAbsence => self.hide_absence(),
             FaultClass::LateMarker => self.delay_marker(),
             FaultClass::ForgottenId => self.forget_id(),
+            FaultClass::AddressChange => self.change_address(id),
         }
     }
 
@@ -429,30 +431,21 @@ impl World {
         topics.flat_map(of).collect()
     }
 
+    /// A majority must keep its disks.
     fn may_lose_voter(&self, id: NodeId) -> bool {
-        !self.shape.controllers.contains(&id)
-            || (self.shape.controllers.len() >= 3 && self.wiped.is_empty())
+        let lost = self.wiped.len() + usize::from(!self.wiped.contains(&id));
+        !self.shape.controllers.contains(&id) || 2 * lost < self.shape.controllers.len()
     }
 
-    /// Replaces the vote of a wiped disk by that of the new one, one step at a time, as an operator
-    /// would.
+    /// Notes which wiped controllers the quorum has given a vote again.
     pub(super) fn tend_voters(&mut self) {
-        let Some(id) = self.wiped.first().copied() else { return };
-        let me = self.nodes[&id].voter();
-        let Some((leader, status)) = self.leading_controller() else { return };
-        let voters: Vec<VoterId> = status.voters.iter().map(|voter| voter.id).collect();
-        let old = voters.iter().find(|voter| voter.node == id && **voter != me).copied();
-        let change = match (voters.contains(&me), old) {
-            (true, None) => {
-                self.wiped.remove(&id);
-                return;
-            }
-            (true, Some(old)) => VoterChange::Remove(old),
-            (false, _) if status.learners.iter().any(|it| it.id == me) => return,
-            (false, _) => VoterChange::Add(me),
-        };
-        self.core.note(Who::Node(leader), "voters", [0, 0], || format!("{change:?}"));
-        self.with_process(leader, |process, _| process.broker.change_voters(change));
+        let Some((_, status)) = self.leading_controller() else { return };
+        let (nodes, figures) = (&self.nodes, &mut self.core.figures);
+        self.wiped.retain(|id| {
+            let votes = status.voters.iter().any(|voter| voter.id == nodes[id].voter());
+            figures.happened_times("voters replaced", votes.into());
+            !votes
+        });
     }
 
     /// The controller that leads the quorum, as far as it knows.
@@ -522,6 +515,10 @@ impl World {
             Mend::PowerLoss { node, class } => self.power_loss(node, class),
             Mend::HoldMetadata { node, held_us } => {
                 self.hold_metadata(node, held_us);
+                Ok(())
+            }
+            Mend::Dns { node } => {
+                self.net.hosts.update_dns(node);
                 Ok(())
             }
             Mend::FastDisk { node } => {

@@ -69,6 +69,7 @@ impl World {
         self.net.corrupt(0);
         for id in self.shape.nodes.clone() {
             self.mend_disk(id);
+            self.net.hosts.update_dns(id);
             self.resume(id)?;
             let node = &self.nodes[&id];
             if node.is_up() {

@@ -15,6 +15,7 @@ use super::{
     client::ClientId,
     core::{Core, Event, MS, Mend, Micros, SECOND},
     corruption::corrupt,
+    hosts::Hosts,
     message::{self, Message},
 };
 
@@ -120,6 +121,7 @@ struct Connection {
 /// All connections and links.
 #[derive(Debug)]
 pub struct Network {
+    pub hosts: Hosts,
     delays: Delays,
     next: ConnectionId,
     connections: BTreeMap<ConnectionId, Connection>,
@@ -140,6 +142,7 @@ pub struct Network {
 impl Network {
     pub fn new(delays: Delays) -> Self {
         Self {
+            hosts: Hosts::default(),
             delays,
             next: 1,
             connections: BTreeMap::new(),

@@ -110,7 +110,8 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         let world =
             world.insert(World::new(seed, options.seconds, Trace::new(options.verbosity), timers));
         world.run(options.seconds * SECOND).map_err(Wrong::Safety)?;
-        world.heal()
+        world.heal()?;
+        world.lose_quorum()
     }));
     let failed = match lived {
         Ok(Ok(())) => None,

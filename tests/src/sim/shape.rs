@@ -80,6 +80,8 @@ pub enum FaultClass {
     ForgottenId,
     /// The page cache is evicted under a running broker, often with corruption on a leader's disk.
     Eviction,
+    /// Nodes restart with other IP addresses, and DNS lags behind.
+    AddressChange,
 }
 
 impl FaultClass {
@@ -139,6 +141,7 @@ impl FaultClass {
             Self::UnseenAbsence => "absence that the leader does not see",
             Self::LateMarker => "late marker",
             Self::ForgottenId => "forgotten id",
+            Self::AddressChange => "address change",
             Self::Eviction => "page cache evicted",
         }
     }
@@ -167,6 +170,8 @@ pub struct TopicShape {
 #[derive(Clone, Debug)]
 pub struct Shape {
     pub controllers: Vec<NodeId>,
+    /// After which the replicas of a fenced broker are moved; 0: never.
+    pub dead_broker_ms: u64,
     /// All nodes; every one is a broker.
     pub nodes: Vec<NodeId>,
     pub shards: usize,
@@ -239,6 +244,7 @@ impl Shape {
         let max_us = random.between(300, 3 * MS);
         let mut shape = Self {
             controllers: (1..=controllers).collect(),
+            dead_broker_ms: 0,
             nodes,
             shards: usize::try_from(random.between(1, 3)).expect("a few"),
             queue_max: usize::try_from(random.between(2, 64)).expect("a few"),
@@ -341,6 +347,12 @@ impl Shape {
         if apart.one_in(3) {
             // Twice as often as others: a level rises only after a downgrade and an upgrade.
             self.faults.extend([FaultClass::Release; 2]);
+        }
+        if apart.one_in(3) {
+            self.faults.push(FaultClass::AddressChange);
+        }
+        if apart.one_in(4) {
+            self.dead_broker_ms = apart.between(500, 4_000);
         }
     }
 

@@ -68,6 +68,8 @@ pub struct World {
     /// Nodes whose metadata log may be damaged or gone.
     pub wiped: BTreeSet<NodeId>,
     pub are_faults_on: bool,
+    /// Set in the epilogue with a lost quorum, which has its own checks: the leader of each term.
+    pub(super) quorum_leaders: Option<BTreeMap<u64, NodeId>>,
     /// What waits for the next replica that some leader lets in.
     pub ambush: Option<Ambush>,
     /// The next step of a controller after which the power goes.
@@ -127,6 +129,7 @@ impl World {
             founders,
             disk_faults: BTreeMap::new(),
             wiped: BTreeSet::new(),
+            quorum_leaders: None,
             are_faults_on: true,
             ambush: None,
             fatal_step: None,
@@ -168,6 +171,11 @@ impl World {
 
     fn step(&mut self, event: Event) -> Verdict {
         match event {
+            Event::Client { .. } | Event::Fault | Event::Mend { .. } | Event::Look
+                if self.quorum_leaders.is_some() =>
+            {
+                Ok(())
+            }
             Event::Arrive { connection, lane } => {
                 match self.net.arrive(&mut self.core, connection, lane) {
                     Some(delivery) => self.deliver(delivery),
@@ -201,6 +209,7 @@ impl World {
                 }
                 Ok(())
             }
+            Address::Client(_) if self.quorum_leaders.is_some() => Ok(()),
             Address::Client(client) => {
                 let mut reach = Reach { core: &mut self.core, net: &mut self.net };
                 if let Some(producer) = self.producers.get_mut(&client) {
@@ -325,6 +334,9 @@ impl World {
 
     /// Looks at what a step has made of a node: deaths, commits, logs.
     pub fn after_node(&mut self, id: NodeId) -> Verdict {
+        if self.quorum_leaders.is_some() {
+            return self.after_node_in_epilogue(id);
+        }
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
         if node.count_faults(&mut self.core) {
             self.flush_failed(id);

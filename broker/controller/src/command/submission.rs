@@ -8,7 +8,10 @@ use tidemark_protocol::{
 };
 
 use super::{Command, encode};
-use crate::feature_level::{Feature, FeatureLevel};
+use crate::{
+    feature_level::{Feature, FeatureLevel},
+    listeners::{LISTENERS, SetListeners},
+};
 
 /// A request to the active controller. Requests that are new in level 3 or later are variants here.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +20,8 @@ pub enum Submission {
     Command(Command),
     /// See [`ControllerMachine::raise_feature_level`](crate::ControllerMachine::raise_feature_level).
     RaiseFeatureLevel(Feature),
+    /// See [`ControllerMachine::set_listeners`](crate::ControllerMachine::set_listeners).
+    SetListeners(SetListeners),
 }
 
 /// A submission that needs level 3 or later, on the wire. Controllers of lower levels cannot decode it.
@@ -34,6 +39,7 @@ impl Submission {
                 command.required_feature().filter(|feature| feature.level() > FeatureLevel::V2)
             }
             Self::RaiseFeatureLevel(feature) => Some(feature.clone()),
+            Self::SetListeners(_) => Some(LISTENERS),
         }
     }
 

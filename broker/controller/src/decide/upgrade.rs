@@ -9,6 +9,7 @@ use crate::{
     command::Command,
     feature_level::{Feature, FeatureLevel},
     image::Image,
+    listeners::LISTENERS,
     record::MetadataRecord,
     settings,
 };
@@ -72,6 +73,7 @@ impl MetadataRecord {
             }
             Self::TopicCreated { given: Some(given), .. }
             | Self::TopicSettingsChanged { given: Some(given), .. } => level_of_settings(given),
+            _ if self.listeners().is_some() => LISTENERS.level(),
             _ => FeatureLevel::V1,
         }
     }
@@ -80,7 +82,7 @@ impl MetadataRecord {
 impl Image {
     /// Puts a raise of the level in front of records that need one. It is derived from the records,
     /// so a command that is refused or changes nothing leaves the level alone.
-    pub(super) fn raise_level_for(&self, records: &mut Vec<MetadataRecord>) {
+    pub(crate) fn raise_level_for(&self, records: &mut Vec<MetadataRecord>) {
         let required = records.iter().map(MetadataRecord::required_level).max().unwrap_or_default();
         // Level 2 has no record of its own: its nodes could not read one.
         if required > self.feature_level.max(FeatureLevel::V2) {

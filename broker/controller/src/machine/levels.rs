@@ -14,6 +14,7 @@ use crate::{
     command::RegisterBroker,
     feature_level::{Feature, FeatureLevel},
     image::Broker,
+    listeners::{LISTENERS, SetListeners},
     quorum::{Quorum, VoterStatus},
     record::MetadataRecord,
 };
@@ -142,6 +143,18 @@ impl<Q: Quorum> ControllerMachine<Q> {
         self.check_support(now_ms, feature)?;
         if !self.require_active()?.image.has_feature(feature) {
             self.propose(&[MetadataRecord::raising_level(feature.level())])?;
+        }
+        Ok(())
+    }
+
+    /// Proposes a broker's additional listeners, with the level that they need. They are in effect
+    /// once a committed [`Image`](crate::Image) has them; if leadership changes before that, ask again.
+    pub fn set_listeners(&mut self, now_ms: u64, command: &SetListeners) -> Result<(), Failure> {
+        self.extend_sessions_after_stall(now_ms);
+        let records = self.require_active()?.image.decide_listeners(command)?;
+        if !records.is_empty() {
+            self.check_support(now_ms, &LISTENERS)?;
+            self.propose(&records)?;
         }
         Ok(())
     }

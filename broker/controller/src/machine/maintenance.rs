@@ -38,6 +38,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         self.fence_expired(now_ms);
         self.balance_leaders(now_ms);
         self.drain();
+        self.heal(now_ms);
     }
 
     /// Decides for one broker at a time, so that each decision sees the effect of the previous one.

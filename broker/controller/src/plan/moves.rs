@@ -172,7 +172,7 @@ pub fn drain(image: &Image, moves_max: usize) -> Moves {
 }
 
 /// Like [`drain`], for the given partitions only.
-pub(super) fn drain_partitions<'a>(
+pub(crate) fn drain_partitions<'a>(
     image: &Image,
     partitions: impl Iterator<Item = (TopicPartition, &'a Partition)>,
     moves_max: usize,

@@ -14,6 +14,7 @@ mod elections;
 mod library_log;
 mod open;
 mod receive;
+mod recover;
 #[cfg(test)]
 mod tests;
 mod voters;
@@ -30,11 +31,13 @@ use tidemark_protocol::messages::VoterId;
 use tidemark_storage::Disk;
 
 use self::elections::Elections;
+pub use self::recover::RecoveryPlan;
 use super::{
     Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumError,
     QuorumEvent, QuorumStatus, VoterStatus,
     config::QuorumConfig,
     entry::{self, Content, metadata_index},
+    generation::generation,
     membership::Membership,
     snapshots::{Snapshot, Snapshots},
     store::{SnapshotPosition, Store},
@@ -129,6 +132,12 @@ impl<D: Disk> RaftQuorum<D> {
     /// Whether this node is the only voter.
     fn is_only_voter(&self) -> bool {
         self.membership.voters().len() == 1 && self.membership.is_voter(self.my_id)
+    }
+
+    /// The generation of the log. `None`: it is empty, so this node can join any.
+    fn generation(&self) -> Option<u64> {
+        let store = self.node.store();
+        store.term_at(store.last()).filter(|term| *term > 0).map(generation)
     }
 
     fn voter_id(&self, id: u64) -> Option<VoterId> {

@@ -56,6 +56,15 @@ pub(super) enum Inbound {
     Ack { term: u64, ack: Ack },
 }
 
+impl Inbound {
+    pub(super) fn term(&self) -> u64 {
+        match self {
+            Self::Raft(message) => message.term,
+            Self::Part { term, .. } | Self::Ack { term, .. } => *term,
+        }
+    }
+}
+
 /// A part of a leader's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Part {

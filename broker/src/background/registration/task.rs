@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join;
 use tidemark_controller::{Answer, Command, RegisterBroker};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
@@ -17,7 +18,9 @@ use tokio::{
 
 use super::{ControllerRequest, Registration};
 use crate::{
+    background::reachability::{self, Reachability},
     cluster::{controller::LOCAL_CONNECTION, peer::Peer},
+    config::listeners::join_address,
     node::{Node, RegistrationState},
     process::{health::Reason, tasks::Shutdown},
 };
@@ -32,6 +35,9 @@ pub(crate) struct RegistrationTask {
     state: watch::Sender<RegistrationState>,
     wanted: watch::Receiver<WantedState>,
     link: Option<(NodeId, Peer)>,
+    /// `host:port`, as registered.
+    address: String,
+    reachability: watch::Sender<Reachability>,
     /// Why the registration was last refused, so that each reason is logged once.
     refusal: Option<String>,
 }
@@ -46,21 +52,28 @@ impl RegistrationTask {
     ) -> Self {
         let session_ms = node.config.broker_session_timeout.as_millis();
         let session_ms = u64::try_from(session_ms).unwrap_or(u64::MAX);
+        let address = join_address(&register.host, register.port);
+        let reachability = watch::Sender::new(Reachability::Unknown);
         let registration = Registration::new(register, session_ms, node.clock.monotonic_ms());
-        Self { node, registration, state, wanted, link: None, refusal: None }
+        Self { node, registration, state, wanted, link: None, address, reachability, refusal: None }
     }
 
     /// Registers and sends heartbeats until `shutdown`.
     pub(crate) async fn run(mut self, shutdown: Shutdown) {
-        shutdown.or_stop(self.take_part()).await;
+        let (node, address) = (Arc::clone(&self.node), self.address.clone());
+        let checking = reachability::check(&node, &address, self.reachability.clone());
+        shutdown.or_stop(join(checking, self.take_part())).await;
     }
 
     async fn take_part(&mut self) {
         let mut assigned = self.node.assigned.clone();
         let mut leader = self.node.control.leader_changes();
+        let mut reachability = self.reachability.subscribe();
         loop {
+            let is_reachable = *reachability.borrow() == Reachability::Reachable;
             let (now_ms, index) = (self.now_ms(), *assigned.borrow());
             let wanted = match *self.wanted.borrow() {
+                WantedState::Active if !is_reachable => WantedState::Fenced,
                 WantedState::Active => self.node.disk_watch.wanted(),
                 wanted => wanted,
             };
@@ -86,6 +99,7 @@ impl RegistrationTask {
                 biased;
                 Ok(()) = leader.changed() => self.registration.hurry(),
                 Ok(()) = self.wanted.changed() => self.registration.hurry(),
+                Ok(()) = reachability.changed() => self.registration.hurry(),
                 Ok(()) = assigned.changed() => self.registration.followed(),
                 () = sleep(Duration::from_millis(due_ms.saturating_sub(now_ms))) => {}
             }
@@ -157,7 +171,9 @@ impl RegistrationTask {
     fn heard(&self, is_fenced: bool) {
         let health = &self.node.health;
         health.clear(Reason::Controller);
-        if is_fenced {
+        if let Reachability::Unreachable(problem) = &*self.reachability.borrow() {
+            health.raise(Reason::Fenced, problem.clone());
+        } else if is_fenced {
             health.raise(Reason::Fenced, "the controller has not unfenced this broker");
         } else {
             health.clear(Reason::Fenced);

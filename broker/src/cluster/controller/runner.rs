@@ -15,10 +15,10 @@ use std::{
 use bytes::Bytes;
 use tidemark_controller::{
     ControllerConfig, ControllerEffect, ControllerEvent, ControllerMachine, FeatureLevel, Image,
-    Quorum, QuorumConfig, QuorumError, QuorumEvent, RaftQuorum, UncleanElection,
+    Quorum, QuorumConfig, QuorumError, QuorumEvent, RaftQuorum, Submission, UncleanElection,
 };
 use tidemark_protocol::{
-    Failure, NodeId,
+    ErrorCode, Failure, NodeId,
     messages::{HeartbeatResponse, QuorumMessageRequest, VoterId},
 };
 use tokio::{
@@ -59,6 +59,8 @@ pub(crate) struct RunnerConfig {
     pub(crate) broker_session_timeout: Duration,
     pub(crate) election_timeout: Duration,
     pub(crate) leader_balance_interval: Duration,
+    /// Zero: never.
+    pub(crate) dead_broker_timeout: Duration,
     pub(crate) sandbox: Option<Arc<dyn Sandbox>>,
 }
 
@@ -100,6 +102,7 @@ pub(crate) struct Runner {
     leader: watch::Sender<Option<NodeId>>,
     peers: Peers,
     pulse: Keepalive,
+    superseded: Shutdown,
     /// With the time at which each arrived.
     commands: HashMap<u64, (Instant, oneshot::Sender<Result<Committed, Failure>>)>,
     heartbeats: HashMap<u64, oneshot::Sender<Result<HeartbeatResponse, Failure>>>,
@@ -135,13 +138,18 @@ impl Runner {
         };
         images.send_replace(Arc::new(image.clone()));
         let level = supported_level(config.sandbox.as_deref());
-        let machine = ControllerMachine::new(quorum, image, machine).with_supported_level(level);
+        let machine = ControllerMachine::new(quorum, image, machine)
+            .with_supported_level(level)
+            .with_dead_broker_timeout_ms(
+                Some(millis(config.dead_broker_timeout)).filter(|ms| *ms > 0),
+            );
         let (sender, inbox) = sync_channel(INBOX_MAX);
         let handle = ControllerHandle {
             inbox: sender,
             images: images.subscribe(),
             leader: leader.subscribe(),
             level,
+            superseded: Shutdown::new(),
         };
         let runner = Self {
             next_tick: clock.now() + config.tick(),
@@ -155,6 +163,7 @@ impl Runner {
             leader,
             peers,
             pulse: Keepalive::default(),
+            superseded: handle.superseded.clone(),
             commands: HashMap::new(),
             heartbeats: HashMap::new(),
             next_token: 0,
@@ -247,10 +256,7 @@ impl Runner {
                 self.commands.insert(token, (self.clock.now(), reply));
                 self.step_from(sender, ControllerEvent::Command { token, command });
             }
-            Message::RaiseFeatureLevel { feature, reply } => {
-                let now_ms = self.clock.monotonic_ms();
-                drop(reply.send(self.machine.raise_feature_level(now_ms, &feature)));
-            }
+            Message::Propose { submission, reply } => drop(reply.send(self.propose(&submission))),
             Message::Heartbeat { sender, connection, request, reply } => {
                 let token = self.token();
                 self.heartbeats.insert(token, reply);
@@ -289,6 +295,20 @@ impl Runner {
                 reply.send(()).ok();
             }
             Message::Close => unreachable!("`decide` deals with it"),
+        }
+    }
+
+    fn propose(&mut self, submission: &Submission) -> Result<(), Failure> {
+        let now_ms = self.clock.monotonic_ms();
+        match submission {
+            Submission::RaiseFeatureLevel(feature) => {
+                self.machine.raise_feature_level(now_ms, feature)
+            }
+            Submission::SetListeners(command) => self.machine.set_listeners(now_ms, command),
+            other => {
+                let message = format!("the controller does not handle {other:?}");
+                Err(Failure::new(ErrorCode::InvalidRequest, message))
+            }
         }
     }
 
@@ -350,6 +370,9 @@ impl Runner {
                 // other. A broker that receives no more metadata must leave its partitions to
                 // others.
                 self.disk_watch.fail(&message);
+                if self.machine.quorum().is_superseded() {
+                    self.superseded.start();
+                }
             }
         }
     }

@@ -27,7 +27,7 @@ use super::{
     users::{ROOT, SHOP, all, verifier},
 };
 use crate::{
-    cluster::peer::{Peer, Protection},
+    cluster::{dial::Protection, peer::Peer},
     config::Config,
     process::{
         clock::Clock,

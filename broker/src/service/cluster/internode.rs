@@ -9,8 +9,9 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
         ControllerCommandRequest, ControllerCommandResponse, FetchMetadataRequest,
-        FetchMetadataResponse, HeartbeatRequest, HeartbeatResponse, QuorumHelloRequest,
-        QuorumHelloResponse, QuorumMessageRequest, VoterId,
+        FetchMetadataResponse, HeartbeatRequest, HeartbeatResponse, ProbeAddressRequest,
+        ProbeAddressResponse, QuorumHelloRequest, QuorumHelloResponse, QuorumMessageRequest,
+        VoterId,
     },
 };
 use tokio::time::{Instant, timeout_at};
@@ -65,6 +66,16 @@ pub(crate) async fn quorum_hello(
     })
 }
 
+/// Tells a starting broker whether it is reachable from here.
+pub(crate) async fn probe_address(
+    broker: &Broker,
+    request: &ProbeAddressRequest,
+) -> ProbeAddressResponse {
+    let addresses = broker.control.peers().addresses();
+    let connected = addresses.connect_verified(&broker.tasks, request.node, &request.address).await;
+    ProbeAddressResponse::new(connected.err().map(|error| error.to_string()))
+}
+
 pub(crate) async fn heartbeat(
     broker: &Broker,
     sender: FeatureLevel,
@@ -86,14 +97,10 @@ pub(crate) async fn controller_command(
     let deciding = async {
         match submission {
             Submission::Command(command) => execute(&broker, sender, command).await,
-            Submission::RaiseFeatureLevel(feature) => {
-                local(&broker)?.raise_feature_level(feature).await?;
+            other => {
+                local(&broker)?.propose(other).await?;
                 let metadata_index = broker.image().metadata_index();
                 Ok(ControllerCommandResponse { answer: Vec::new(), metadata_index })
-            }
-            other => {
-                let message = format!("the controller does not handle {other:?}");
-                Err(Failure::new(ErrorCode::InvalidRequest, message))
             }
         }
     };

@@ -69,11 +69,11 @@ impl World {
 
     /// Whether nothing is known to be wrong with a replica. What has rotted under a process that
     /// goes on is found when it is read again; until then it leads, and is in sync.
-    pub(super) fn is_sound(&self, id: NodeId, partition: TopicPartition) -> bool {
+    pub(in crate::sim) fn is_sound(&self, id: NodeId, partition: TopicPartition) -> bool {
         !self.ghost.loss.is_flagged(id, partition) && !self.ghost.damaged.contains(&(id, partition))
     }
 
-    fn is_durable(&self, partition: TopicPartition) -> bool {
+    pub(in crate::sim) fn is_durable(&self, partition: TopicPartition) -> bool {
         let topic = self.ghost.metadata.image.topic_by_id(partition.topic_id);
         let durability = topic.map(|topic| topic.config.durability);
         durability != Some(tidemark_controller::TopicDurability::Memory)

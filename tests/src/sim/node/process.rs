@@ -19,6 +19,7 @@ use super::{
 use crate::sim::{
     client::user_name,
     core::{MS, Micros},
+    hosts::Hosts,
     message::{Message, frames},
     network::{Address, ConnectionId, Delivery, Parcel},
     shape::FaultClass,
@@ -98,7 +99,7 @@ impl Process {
         io.disk.set_time(wall_ms.unsigned_abs());
         match input {
             Input::Delivery(delivery) => {
-                let is_produce = self.deliver(delivery);
+                let is_produce = self.deliver(delivery, &io.net.hosts);
                 if is_produce && io.core.chance(500) {
                     // As when a connection reads several requests at once: the shard appends them
                     // as a group.
@@ -142,10 +143,16 @@ impl Process {
     }
 
     /// Returns whether it is a produce request.
-    fn deliver(&mut self, Delivery { connection, from, parcel, .. }: Delivery) -> bool {
+    fn deliver(
+        &mut self,
+        Delivery { connection, from, parcel, .. }: Delivery,
+        hosts: &Hosts,
+    ) -> bool {
         let mut is_produce = false;
         match (parcel, from) {
-            (Parcel::Open, Address::Node { node, .. }) => self.broker.accept_node(connection, node),
+            (Parcel::Open, Address::Node { node, .. }) => {
+                self.broker.accept_node_from(connection, node, hosts.ip(node))
+            }
             // Its commands come as those of an operator do: through a broker.
             (Parcel::Open, Address::Client(ADMIN)) => self.broker.accept_node(connection, ADMIN),
             (Parcel::Open, Address::Client(id)) => {
@@ -185,7 +192,8 @@ impl Process {
 
     fn carry_out(&mut self, output: Output, io: &mut Io<'_>) {
         match output {
-            Output::Dial(node, dial) => {
+            Output::Dial(target, dial) => {
+                let node = io.net.hosts.resolve(target);
                 self.dialling.insert(io.net.dial(io.core, io.address, node), dial);
             }
             Output::Send(connection, message) => {

@@ -18,6 +18,7 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         ("broker_session_timeout", &format!("{}ms", shape.session_timeout_ms)),
         ("replica_lag_timeout", &format!("{}ms", shape.replica_lag_ms)),
         ("leader_balance_interval", &format!("{}ms", io.core.draw(1_000, 20_000))),
+        ("dead_broker_timeout", &format!("{}ms", shape.dead_broker_ms)),
         ("network_threads", "1"),
         ("shard_threads", &shape.shards.to_string()),
         ("flush_interval", "200ms"),

@@ -21,6 +21,7 @@ use crate::{
     quorum::{
         Boxed, QuorumError,
         config::QuorumConfig,
+        generation::Superseded,
         membership::{CONTROLLERS_MAX, Membership, MembershipChange, raft_id},
         snapshots::{Snapshot, Snapshots},
         store::Store,
@@ -219,6 +220,9 @@ fn open<D: Disk>(
         disk_state: DiskState::Working,
         now_ms: 0,
     };
+    if quorum.is_superseded() {
+        return Err(Superseded.into());
+    }
     quorum.elections.override_timeout(&mut quorum.node);
     if quorum.is_only_voter() {
         quorum.elections.stand_at_once();

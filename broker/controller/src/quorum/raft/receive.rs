@@ -13,9 +13,11 @@ use tidemark_storage::Disk;
 use super::RaftQuorum;
 use crate::quorum::{
     QuorumAction,
+    generation::{Superseded, generation},
     membership::raft_id,
     snapshots::Snapshot,
-    wire::{self, Inbound, Part, Received},
+    vote_file::Vote,
+    wire::{self, Ack, Inbound, Part, Received},
 };
 
 /// Most controllers outside the configuration that are remembered for answers.
@@ -47,6 +49,9 @@ impl<D: Disk> RaftQuorum<D> {
                 return;
             }
         };
+        if !self.admit_generation(from, inbound.term(), actions) {
+            return;
+        }
         self.note_sender(id, from);
         if supports_access || self.membership.get(id).is_none() {
             self.of_first_release.remove(&id);
@@ -69,6 +74,35 @@ impl<D: Disk> RaftQuorum<D> {
                 }
             }
         }
+    }
+
+    /// Whether a message belongs to this node's generation. If not, the older side has to stop.
+    fn admit_generation(
+        &mut self,
+        from: VoterId,
+        term: u64,
+        actions: &mut Vec<QuorumAction>,
+    ) -> bool {
+        let Some(own) = self.generation().filter(|own| *own != generation(term)) else {
+            return true;
+        };
+        if generation(term) < own {
+            self.log_refusal(from, "it belongs to the quorum from before a forced recovery");
+            // Releases that know no generations ignore this message, instead of adopting its term.
+            let ack = Ack { end: 0, bytes: 0 };
+            let message = wire::encode_ack(raft_id(&from), self.node.raft.term, ack);
+            actions.push(QuorumAction::Send { to: from, message, is_sign_of_life: false });
+        } else if term <= TERM_MAX && self.membership.get(raft_id(&from)).is_some() {
+            // A stored term of a later generation than the log also refuses the next start.
+            let cause = match self.disk.votes.store(Vote { term, for_id: 0 }) {
+                Ok(()) => Superseded.into(),
+                Err(error) => error.into(),
+            };
+            self.fail("use the metadata", cause);
+        } else {
+            self.log_refusal(from, "its term is out of range");
+        }
+        false
     }
 
     /// Logs a repeated reason once, since heartbeats arrive many times a second.

@@ -1,0 +1,120 @@
+//! Forced recovery: makes one stopped controller the only voter of a new generation, and lets the
+//! other controllers return to it. See `docs/design/forced-recovery.md`.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use tidemark_protocol::{NodeId, PartitionIndex, messages::VoterId};
+use tidemark_storage::Disk;
+
+use super::{Content, RaftQuorum, entry};
+use crate::{
+    quorum::{
+        Boxed, QuorumConfig, QuorumError,
+        generation::{Superseded, next_generation},
+        membership::Membership,
+        snapshots::{Snapshot, Snapshots},
+    },
+    recovery::Survival,
+};
+
+/// What a forced recovery from one controller would keep.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RecoveryPlan {
+    /// The term of the last entry, and the exclusive end of the log. The best survivor has the
+    /// highest term and, among those, the longest log.
+    pub last_term: u64,
+    pub log_end_index: u64,
+    /// The other voters and learners. They lose their place in the quorum.
+    pub lost: Vec<NodeId>,
+    /// Every partition, by topic name and index.
+    pub partitions: Vec<(Arc<str>, PartitionIndex, Survival)>,
+    snapshot: Snapshot,
+}
+
+impl<D: Disk> RaftQuorum<D> {
+    /// Plans a forced recovery. It changes no more in `dir` than a start does.
+    pub fn plan_recovery(disk: D, dir: &Path, me: VoterId) -> Result<RecoveryPlan, QuorumError> {
+        let (quorum, mut image) = Self::open(disk, dir, me, QuorumConfig::default())?;
+        let mut plan = || -> Result<RecoveryPlan, Boxed> {
+            let store = quorum.node.store();
+            if store.last() == 0 {
+                return Err("this node has never received the metadata; choose a controller that \
+                            was a voter"
+                    .into());
+            }
+            // The lost leader may have committed and acted on any entry that this node has stored.
+            for index in quorum.applied + 1..=store.last() {
+                let records = match entry::content(store.get(index).expect("it is in the log"))? {
+                    Content::Records(records) => records,
+                    Content::Change(_) => Vec::new(),
+                };
+                image.apply(entry::metadata_index(index), &records)?;
+            }
+            let members = quorum.membership.voters().chain(quorum.membership.learners());
+            let mut lost: Vec<_> = members.map(|(_, voter)| voter.node).collect();
+            lost.retain(|node| *node != me.node);
+            lost.sort_unstable();
+            lost.dedup();
+            let term = next_generation(quorum.node.raft.term)
+                .ok_or("the quorum has been recovered too often; export the topics instead")?;
+            let alone = Membership::new(&[me], &[]).expect("one voter is a quorum");
+            Ok(RecoveryPlan {
+                last_term: store.term_at(store.last()).expect("the last entry has a term"),
+                log_end_index: store.last(),
+                partitions: image.survivals(me.node, &lost),
+                snapshot: Snapshot::of(&image.recovered(me.node, &lost), term, &alone),
+                lost,
+            })
+        };
+        plan().map_err(|source| QuorumError::new(format!("recover from {}", dir.display()), source))
+    }
+
+    /// Carries out a plan that was made for `dir`, atomically: the next start installs the new
+    /// generation like a leader's snapshot.
+    pub fn recover(disk: &D, dir: &Path, plan: &RecoveryPlan) -> Result<(), QuorumError> {
+        Snapshots::new(disk, dir).store_received(&plan.snapshot).map_err(|source| {
+            QuorumError::new(format!("store the new quorum in {}", dir.display()), source)
+        })
+    }
+
+    /// Lets a [`Superseded`] controller start again without a vote. Its metadata is moved aside, to
+    /// the returned directory. Any other controller is refused, because it would forget its votes.
+    pub fn rejoin(disk: &D, dir: &Path, me: VoterId) -> Result<PathBuf, QuorumError> {
+        let aside = |number: u32| dir.with_file_name(format!("metadata-superseded-{number}"));
+        let rejoin = || -> Result<PathBuf, Boxed> {
+            let mut earlier = 0;
+            while disk.exists(&aside(earlier + 1))? {
+                earlier += 1;
+            }
+            if earlier > 0 && Self::is_empty(disk, dir)? {
+                // An interrupted attempt has moved it already.
+                return Ok(aside(earlier));
+            }
+            match Self::open(disk.clone(), dir, me, QuorumConfig::default()) {
+                Err(error) if error.source.is::<Superseded>() => {}
+                Err(error) => return Err(error.into()),
+                Ok(_) => {
+                    return Err(
+                        "no recovered quorum has rejected this node; start it as usual".into()
+                    );
+                }
+            }
+            disk.rename(dir, &aside(earlier + 1))?;
+            disk.sync_dir(dir.parent().ok_or("it has no parent directory")?)?;
+            Ok(aside(earlier + 1))
+        };
+        let attempt = format!("discard the metadata in {}", dir.display());
+        let moved = rejoin().map_err(|source| QuorumError::new(attempt, source))?;
+        Self::bootstrap(disk.clone(), dir, me, &[])?;
+        Ok(moved)
+    }
+
+    /// Whether this controller has failed because it is [`Superseded`].
+    pub fn is_superseded(&self) -> bool {
+        self.generation().is_some_and(|own| own < super::generation(self.disk.votes.vote().term))
+    }
+}

@@ -1,0 +1,134 @@
+//! Brings the quorum to its configured members, and replaces a voter whose disk was lost.
+//!
+//! Only the active controller acts, and only through Raft's membership changes, which need a
+//! majority. A node is added only if its directory has never been in the quorum, so a controller
+//! that an operator has removed stays out. See `docs/design/voters.md`.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use tidemark_controller::{QuorumStatus, VoterChange};
+use tidemark_protocol::{
+    NodeId,
+    messages::{QuorumHelloRequest, VoterId},
+};
+use tokio::time::sleep;
+
+use crate::{cluster::controller::ControllerHandle, node::Node, process::tasks::Shutdown};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Runs until `shutdown`.
+pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
+    if let Some(local) = node.control.local() {
+        shutdown.or_stop(repair(&node, local)).await;
+    }
+}
+
+async fn repair(node: &Node, local: &ControllerHandle) {
+    // Members whose old directory was removed. They may be missing from the configuration.
+    let mut replaced = BTreeSet::new();
+    let mut leader = node.control.leader_changes();
+    while leader.wait_for(|leader| *leader == Some(node.id)).await.is_ok() {
+        sleep(CHECK_INTERVAL).await;
+        let Ok(status) = local.status().await else { continue };
+        let members = || status.voters.iter().chain(&status.learners);
+        let is_alive = |id: &NodeId| members().any(|it| it.id.node == *id && it.is_alive);
+        replaced.retain(|id| !is_alive(id));
+        let mut absent: BTreeSet<_> = node.config.controllers.keys().copied().collect();
+        absent.extend(members().map(|it| it.id.node).chain(replaced.iter().copied()));
+        absent.retain(|id| status.is_leader && !is_alive(id));
+        let newcomers = join_all(absent.into_iter().map(|id| newcomer(node, id))).await;
+        // The questions took time.
+        let Ok(status) = local.status().await else { continue };
+        let Some(change) = newcomers.into_iter().flatten().find_map(|it| step(&status, it)) else {
+            continue;
+        };
+        match change {
+            VoterChange::Remove(old) => {
+                replaced.insert(old.node);
+                tracing::warn!(node = old.node, "a controller has a new disk; replacing its vote");
+            }
+            VoterChange::Add(new) => {
+                tracing::info!(node = new.node, "adding a controller to the quorum");
+            }
+        }
+        // A refused change is found again.
+        drop(local.change_voters(change).await);
+    }
+}
+
+/// The identity of a node with the controller role whose directory has never been in the quorum.
+async fn newcomer(node: &Node, id: NodeId) -> Option<VoterId> {
+    let (peer, _pushes) = node.connect_to(id).await.ok()?;
+    let request = QuorumHelloRequest {
+        node: node.id,
+        directory: node.directory,
+        cluster_id: node.cluster_id.clone(),
+        controllers: node.config.controllers.keys().copied().collect(),
+    };
+    let (hello, _payload) = peer.ask(&request, HELLO_TIMEOUT).await.ok()?;
+    let is_ours = hello.node == id && hello.cluster_id == node.cluster_id;
+    (is_ours && hello.voters?.is_empty())
+        .then_some(VoterId { node: id, directory: hello.directory })
+}
+
+/// The next change that brings `newcomer` into the quorum.
+///
+/// The old directory goes first. With both as voters, the loss of the new disk too would cost two
+/// votes of four.
+fn step(status: &QuorumStatus, newcomer: VoterId) -> Option<VoterChange> {
+    let alive = status.voters.iter().filter(|voter| voter.is_alive).count();
+    if !status.is_leader || 2 * alive <= status.voters.len() {
+        return None;
+    }
+    let mut members = status.voters.iter().chain(&status.learners);
+    match members.find(|member| member.id.node == newcomer.node) {
+        None => Some(VoterChange::Add(newcomer)),
+        // If it is alive, two processes have the same node id.
+        Some(old) => (old.id != newcomer && !old.is_alive).then_some(VoterChange::Remove(old.id)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_controller::VoterStatus;
+    use tidemark_protocol::DirectoryId;
+
+    use super::*;
+
+    fn voter(node: NodeId, directory: u8) -> VoterId {
+        VoterId { node, directory: DirectoryId([directory; 16]) }
+    }
+
+    fn led_by_first(alive: &[bool]) -> QuorumStatus {
+        let status = |(node, is_alive): (NodeId, &bool)| VoterStatus {
+            id: voter(node, 0),
+            log_end_index: None,
+            is_alive: *is_alive,
+            supports_access: true,
+        };
+        QuorumStatus {
+            me: voter(1, 0),
+            term: 1,
+            leader: Some(1),
+            is_leader: true,
+            has_failed: false,
+            committed_index: 1,
+            log_end_index: 1,
+            voters: (1..).zip(alive).map(status).collect(),
+            learners: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_vote_is_replaced_only_if_it_is_silent_and_a_majority_is_alive() {
+        let (old, new) = (voter(3, 0), voter(3, 9));
+        assert_eq!(step(&led_by_first(&[true, true, false]), new), Some(VoterChange::Remove(old)));
+        assert_eq!(step(&led_by_first(&[true, true]), new), Some(VoterChange::Add(new)));
+        assert_eq!(step(&led_by_first(&[true, true, true]), new), None, "a duplicate node id");
+        assert_eq!(step(&led_by_first(&[true, false, false]), new), None, "no majority");
+        assert_eq!(step(&led_by_first(&[true, true, false]), old), None, "a member already");
+    }
+}

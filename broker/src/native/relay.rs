@@ -1,0 +1,191 @@
+//! `relay`: forwards a client's connection to another broker, so that one reachable address, such as
+//! a forwarded port, is enough for a whole cluster.
+//!
+//! The other broker authorizes every request for the client's own user and IP address. Frames are
+//! not interpreted here, but count against this broker's memory budget.
+
+use std::{io, sync::Arc, time::Duration};
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use tidemark_protocol::{
+    BrokerId, ErrorCode, Failure,
+    frame::{Frame, FrameDecoder, FrameKind, encode_head},
+    limits::FRAME_BYTES_MAX,
+    message::AddedApi,
+    messages::{ActForRequest, ActForResponse, Operation, RelayRequest, RelayResponse},
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
+
+use super::{NativeHandler, invalid_header, reply::encode_added};
+use crate::{
+    access::{CLUSTER, Identity},
+    cluster::dial::{self, Protection},
+    connection::{Begun, Pending, Reply},
+    memory::Memory,
+    process::{sandbox::Halves, tasks::Shutdown},
+    service::Guarded,
+};
+
+const ACT_FOR_TIMEOUT: Duration = Duration::from_secs(2);
+/// A response of up to this size is read without waiting for memory, as for any connection.
+const SMALL_FRAME_BYTES: usize = 16 << 10;
+
+/// A connection that is forwarded. Dropping it closes the one to the other broker.
+pub(super) struct Relay {
+    /// Bounded by the connection's requests in flight.
+    frames: mpsc::UnboundedSender<(Frame, oneshot::Sender<()>)>,
+    ended: Shutdown,
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.ended.start();
+    }
+}
+
+impl Relay {
+    /// The frame counts as in flight until it is written. Its response arrives as a push.
+    pub(super) fn forward(&self, frame: Frame) -> Begun {
+        let (held_bytes, (written, is_written)) = (frame.wire_bytes(), oneshot::channel());
+        drop(self.frames.send((frame, written)));
+        let pending = async move {
+            is_written.await.map_or_else(|_| Reply::relay_ended(), |()| Reply::nothing())
+        };
+        Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
+    }
+}
+
+pub(super) async fn begin(handler: &mut NativeHandler, frame: &Frame) -> Begun {
+    let outcome = open(&handler.broker, frame).await.map(|halves| {
+        handler.relay = halves.map(|halves| start(handler, halves));
+        RelayResponse::default()
+    });
+    let reply = encode_added::<RelayRequest>(&handler.broker, frame.correlation, &outcome);
+    Begun::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
+}
+
+/// Connects to the wanted broker as the client's user. `None`: it is this one.
+async fn open(broker: &Guarded, frame: &Frame) -> Result<Option<Halves>, Failure> {
+    let RelayRequest { broker_id, .. } = frame.message().map_err(|error| invalid_header(&error))?;
+    if broker_id == broker.id {
+        return Ok(None);
+    }
+    let caller = broker.caller();
+    broker.require_rules(&caller.identity)?;
+    let user = match &caller.identity {
+        Identity::User(name, _) => Some(ActForRequest::user(&**name, caller.peer_ip)),
+        Identity::External(name) => Some(ActForRequest::external(&**name, caller.peer_ip)),
+        Identity::Anonymous if broker.demands_certificates() => {
+            // The other broker would apply the ACLs for this broker's address.
+            return Err(caller.refusal(Operation::Describe, CLUSTER));
+        }
+        Identity::Anonymous | Identity::Administrator | Identity::Node(_) => None,
+    };
+    broker.image().require_broker(broker_id)?;
+    let addresses = broker.control.peers().addresses();
+    let address = addresses.of(broker_id).unwrap_or_default();
+    let is_anonymous = caller.identity == Identity::Anonymous;
+    let protection = if is_anonymous { Protection::Plain } else { addresses.protection(broker_id) };
+    let opened = dial::open(&address, protection).await;
+    let (mut halves, is_encrypted) = opened.map_err(|error| unreachable(broker_id, &error))?;
+    // Without TLS the connection is anonymous, like all others of a cluster that has no certificates.
+    if let Some(user) = user.filter(|_| is_encrypted) {
+        let acting = timeout(ACT_FOR_TIMEOUT, act_for(&mut halves, &user)).await;
+        let acting = acting.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        acting.map_err(|error| unreachable(broker_id, &error))??;
+    }
+    Ok(Some(halves))
+}
+
+fn unreachable(broker_id: BrokerId, error: &io::Error) -> Failure {
+    Failure::new(ErrorCode::NotReady, format!("cannot relay to broker {broker_id}: {error}"))
+}
+
+async fn act_for(
+    (reader, writer): &mut Halves,
+    user: &ActForRequest,
+) -> io::Result<Result<ActForResponse, Failure>> {
+    let head = encode_head(FrameKind::Request, AddedApi::ActFor.number(), 0, user, 0);
+    writer.write_all(&head.map_err(io::Error::other)?).await?;
+    writer.flush().await?;
+    let length = read_length(reader, SMALL_FRAME_BYTES).await?;
+    let mut bytes = read_frame(reader, length).await?;
+    let frame =
+        FrameDecoder::new(SMALL_FRAME_BYTES).decode(&mut bytes).map_err(io::Error::other)?;
+    frame.ok_or(io::ErrorKind::UnexpectedEof)?.message().map_err(io::Error::other)
+}
+
+fn start(handler: &NativeHandler, (reader, writer): Halves) -> Relay {
+    let (frames, queue) = mpsc::unbounded_channel();
+    let (tasks, pushes) = (&handler.broker.tasks, handler.pushes.clone());
+    let (ended, memory) = (tasks.shutdown().child(), Arc::clone(&handler.broker.memory));
+    let relay = Relay { frames, ended: ended.clone() };
+    tasks.spawn("relay", async move {
+        let relaying = async {
+            let ended = tokio::select! {
+                biased;
+                ended = send_requests(queue, writer) => ended,
+                ended = return_responses(reader, &pushes, &memory) => ended,
+            };
+            if let Err(error) = ended {
+                tracing::debug!(%error, "lost a relayed connection");
+                drop(pushes.send(Reply::relay_ended()).await);
+            }
+        };
+        ended.or_stop(relaying).await;
+    });
+    relay
+}
+
+async fn send_requests(
+    mut queue: mpsc::UnboundedReceiver<(Frame, oneshot::Sender<()>)>,
+    mut writer: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    while let Some((frame, written)) = queue.recv().await {
+        writer.write_all(&frame.head()).await?;
+        writer.write_all(&frame.payload).await?;
+        writer.flush().await?;
+        written.send(()).ok();
+    }
+    Ok(())
+}
+
+async fn return_responses(
+    mut reader: impl AsyncRead + Unpin,
+    pushes: &mpsc::Sender<Reply>,
+    memory: &Memory,
+) -> io::Result<()> {
+    while let Ok(place) = pushes.reserve().await {
+        let length = read_length(&mut reader, FRAME_BYTES_MAX).await?;
+        let lease = if length as usize > SMALL_FRAME_BYTES {
+            Some(memory.conversion.claim(length as usize).await)
+        } else {
+            None
+        };
+        let frame: Bytes = read_frame(&mut reader, length).await?.freeze();
+        let heap_bytes = if lease.is_some() { 0 } else { frame.len() };
+        place.send(Reply::new(frame, Vec::new()).holding(heap_bytes, lease));
+    }
+    Ok(())
+}
+
+async fn read_length(reader: &mut (impl AsyncRead + Unpin), max: usize) -> io::Result<u32> {
+    let length = reader.read_u32().await?;
+    if length as usize > max {
+        return Err(io::Error::other(format!("a frame of {length} bytes is too large")));
+    }
+    Ok(length)
+}
+
+/// The whole frame, whose length field has been read.
+async fn read_frame(reader: &mut (impl AsyncRead + Unpin), length: u32) -> io::Result<BytesMut> {
+    let mut frame = BytesMut::with_capacity(size_of::<u32>() + length as usize);
+    frame.put_u32(length);
+    frame.resize(size_of::<u32>() + length as usize, 0);
+    reader.read_exact(&mut frame[size_of::<u32>()..]).await?;
+    Ok(frame)
+}

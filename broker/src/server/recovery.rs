@@ -1,0 +1,152 @@
+//! The offline commands `tidemarkd --recover-quorum` and `--rejoin`. See
+//! `docs/operations/problems/controllers-lost.md`.
+
+use std::{fmt::Write as _, process, sync::Arc, time::Duration};
+
+use anyhow::{Context as _, bail};
+use futures_util::future::join_all;
+use tidemark_controller::{RaftQuorum, RecoveryPlan, Survival};
+use tidemark_protocol::{
+    DirectoryId, NodeId,
+    messages::{MetadataRequest, MetadataResponse, VoterId},
+};
+use tidemark_storage::{DataDirIdentity, LockedDataDir};
+use tokio::sync::watch;
+
+use crate::{
+    cluster::addresses::Addresses,
+    config::Config,
+    disk::Disk,
+    process::{
+        clock::Clock,
+        tasks::{Shutdown, Tasks},
+    },
+    tls::Tls,
+};
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Most partitions that are named in one line of the report.
+const NAMED_MAX: usize = 20;
+
+/// The locked data directory of a stopped controller.
+pub(crate) struct StoppedController {
+    dir: LockedDataDir<Disk>,
+    me: VoterId,
+    cluster_id: String,
+}
+
+impl StoppedController {
+    pub(crate) fn lock(config: &Config) -> anyhow::Result<Self> {
+        let (root, disk) = (&config.data_dir, Disk::default());
+        if !root.join("format").exists() {
+            bail!("{} is not a data directory; pass this node's settings", root.display());
+        }
+        let dir = LockedDataDir::lock(disk, root, &format!("process {}", process::id()))
+            .context("cannot lock the data directory; stop the node first")?;
+        let unused = DataDirIdentity {
+            cluster_id: String::new(),
+            node_id: config.node_id,
+            directory_id: [0; 16],
+        };
+        let DataDirIdentity { cluster_id, node_id, directory_id } = dir.claim(unused)?;
+        if !dir.was_controller()? && RaftQuorum::is_empty(dir.disk(), &dir.metadata_dir())? {
+            bail!("node {node_id} is not a controller, so it stores no metadata");
+        }
+        let me = VoterId { node: node_id, directory: DirectoryId(directory_id) };
+        Ok(Self { dir, me, cluster_id })
+    }
+
+    /// Plans the recovery, and describes it. Fails if another controller still has a quorum.
+    pub(crate) async fn plan(&self, config: &Config) -> anyhow::Result<(RecoveryPlan, String)> {
+        let (disk, dir) = (self.dir.disk().clone(), self.dir.metadata_dir());
+        let plan = RaftQuorum::plan_recovery(disk, &dir, self.me)?;
+        let others = self.running_controllers(config).await?;
+        if let Some(other) = others.iter().find(|other| other.controller_id.is_some()) {
+            bail!(
+                "node {} is running and knows an active controller, so the quorum is not lost; \
+                 start this node as usual",
+                other.broker_id
+            );
+        }
+        let report = report(self.me.node, &plan, &others);
+        Ok((plan, report))
+    }
+
+    async fn running_controllers(&self, config: &Config) -> anyhow::Result<Vec<MetadataResponse>> {
+        let (tasks, (_images, images)) =
+            (Tasks::new(Shutdown::new()), watch::channel(Arc::default()));
+        let tls = Tls::open(config, &Clock::start()).await?;
+        let addresses = Addresses::new(config.controllers.clone(), images).protected(tls);
+        let ask = async |node| {
+            let (peer, _pushes) = addresses.connect(&tasks, node).await.ok()?;
+            let (answer, _) = peer.ask(&MetadataRequest::NO_TOPICS, ANSWER_TIMEOUT).await.ok()?;
+            (answer.cluster_id == self.cluster_id).then_some(answer)
+        };
+        let others = addresses.controllers().filter(|node| *node != self.me.node);
+        Ok(join_all(others.map(ask)).await.into_iter().flatten().collect())
+    }
+
+    pub(crate) fn recover(&self, plan: &RecoveryPlan) -> anyhow::Result<String> {
+        RaftQuorum::recover(self.dir.disk(), &self.dir.metadata_dir(), plan)?;
+        Ok(format!(
+            "Node {} is now the only voter. Start it, and start the other controllers on empty \
+             disks: they become voters by themselves.\n`tidemark cluster health --wait 10m` shows \
+             when the cluster has recovered.\n",
+            self.me.node
+        ))
+    }
+
+    pub(crate) fn rejoin(&self) -> anyhow::Result<String> {
+        let moved = RaftQuorum::rejoin(self.dir.disk(), &self.dir.metadata_dir(), self.me)?;
+        Ok(format!(
+            "Moved the obsolete metadata to {}. Start this node: it keeps the records that the \
+             cluster has, and deletes all others.\n",
+            moved.display()
+        ))
+    }
+}
+
+/// What the operator has to know before the recovery.
+fn report(me: NodeId, plan: &RecoveryPlan, running: &[MetadataResponse]) -> String {
+    let RecoveryPlan { last_term, log_end_index, lost, .. } = plan;
+    let mut text = format!(
+        "The metadata log of node {me} ends at term {last_term}, index {log_end_index}. If several \
+         controllers have survived, recover only the one with the highest term, and then index.\n"
+    );
+    let mut line = |line: String| writeln!(text, "{line}").expect("a string has room");
+    for other in running.iter().filter(|other| other.metadata_index > *log_end_index) {
+        let (node, index) = (other.broker_id, other.metadata_index);
+        line(format!(
+            "WARNING: node {node} is running and has metadata up to index {index}. Recover from that node instead."
+        ));
+    }
+    line(format!(
+        "\nNode {me} becomes the only voter. The other controllers ({lost:?}) are fenced: they stop \
+         when they reach it. Until then keep them off, or they could serve clients as a second cluster.\n"
+    ));
+    for (survival, what) in [
+        (Survival::Here, "in sync on this node"),
+        (Survival::OnOtherBroker, "in sync on a broker that is not a controller"),
+        (
+            Survival::OutOfSync,
+            "NOT in sync on any remaining node; offline until `tidemark partition elect --unclean`, which loses records",
+        ),
+        (
+            Survival::OnlyOnOtherControllers,
+            "stored ONLY on the other controllers; lost with their disks",
+        ),
+    ] {
+        let such: Vec<_> = plan.partitions.iter().filter(|it| it.2 == survival).collect();
+        line(format!("{:>7} partitions are {what}", such.len()));
+        if survival > Survival::OnOtherBroker && !such.is_empty() {
+            let named =
+                such.iter().take(NAMED_MAX).map(|(topic, index, _)| format!("{topic}/{index}"));
+            let more = if such.len() > NAMED_MAX { ", ..." } else { "" };
+            line(format!("        {}{more}", named.collect::<Vec<_>>().join(", ")));
+        }
+    }
+    line("\nAlso lost: whatever the old quorum decided after this node last heard from it. That includes \
+          new topics, changes to users and ACLs, and records that were acknowledged after a \
+          replica that is listed as in sync had fallen behind.".to_owned());
+    text
+}

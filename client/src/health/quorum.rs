@@ -1,0 +1,120 @@
+//! Judges the controller quorum against the `controllers` setting.
+
+use std::time::Duration;
+
+use tidemark_protocol::{
+    ErrorCode, NodeId,
+    messages::{DescribeQuorumResponse, MetadataResponse},
+};
+
+use crate::admin::Admin;
+
+/// Time limit for the quorum's response: without a majority there is none.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) const LOST_MAJORITY_CURE: &str = "start a majority of the controllers; if their disks \
+    are lost, stop all nodes and run `tidemarkd --recover-quorum` on a surviving controller";
+
+pub(super) async fn problems(admin: &Admin, metadata: &MetadataResponse) -> Vec<String> {
+    let step = admin.begin_step(QUORUM_TIMEOUT);
+    let (quorum, configured) = tokio::join!(step.describe_quorum(), configured(&step));
+    match quorum {
+        Ok(quorum) => judge(&quorum, &configured),
+        // A broker from before there were quorums: it is the only controller, and answers.
+        Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => Vec::new(),
+        // The missing controller is reported already.
+        Err(_) if metadata.controller_id.is_none() => Vec::new(),
+        Err(error) => vec![format!("the controllers are not responding: {error}")],
+    }
+}
+
+/// A broker's `controllers` setting. Empty for a user who may not read settings.
+async fn configured(admin: &Admin) -> Vec<(NodeId, String)> {
+    let settings = admin.describe_broker(None, true).await.map(|it| it.settings);
+    let setting = settings.into_iter().flatten().find(|it| it.name == "controllers");
+    let parse = |entry: &str| {
+        let (node, address) = entry.trim().split_once('@')?;
+        Some((node.parse().ok()?, address.to_owned()))
+    };
+    setting.iter().flat_map(|it| it.value.split(',')).filter_map(parse).collect()
+}
+
+fn judge(quorum: &DescribeQuorumResponse, configured: &[(NodeId, String)]) -> Vec<String> {
+    let voters = || quorum.members.iter().filter(|it| it.is_voter);
+    let (all, alive) = (voters().count(), voters().filter(|it| it.is_alive).count());
+    let mut problems = Vec::new();
+    if 2 * alive <= all {
+        problems.push(format!(
+            "no majority of controllers: {alive} of {all} alive; no topic can be changed and no \
+             leader elected; {LOST_MAJORITY_CURE}"
+        ));
+    }
+    for member in voters().filter(|it| !it.is_alive) {
+        let (node, address) = (member.id.node, &member.address);
+        problems.push(format!(
+            "controller {node} ({address}) is not responding; start it, with an empty data \
+             directory if its disk is lost"
+        ));
+    }
+    // With as many voters as configured, an operator has exchanged one, and the setting lags.
+    if all < configured.len() {
+        let absent = configured.iter().filter(|(id, _)| voters().all(|it| it.id.node != *id));
+        problems.extend(absent.map(|(node, address)| {
+            format!(
+                "controller {node} is configured but has no vote, so the quorum has {all} of {} \
+                 voters; a new node joins when it starts, and one that was removed needs \
+                 `tidemark cluster add-controller {node} {address}` or must be taken out of \
+                 `controllers`",
+                configured.len()
+            )
+        }));
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::{
+        DirectoryId,
+        messages::{QuorumMember, VoterId},
+    };
+
+    use super::*;
+
+    fn judged(alive: &[bool], configured: NodeId) -> Vec<String> {
+        let member = |(node, is_alive): (NodeId, &bool)| QuorumMember {
+            id: VoterId { node, directory: DirectoryId([0; 16]) },
+            is_voter: true,
+            address: format!("h{node}:1"),
+            log_end_index: 1,
+            is_alive: *is_alive,
+        };
+        let quorum = DescribeQuorumResponse {
+            leader: 1,
+            term: 1,
+            committed_index: 1,
+            log_end_index: 1,
+            members: (1..).zip(alive).map(member).collect(),
+        };
+        judge(&quorum, &(1..=configured).map(|id| (id, format!("h{id}:1"))).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn silent_controllers_are_named_and_a_lost_majority_comes_first() {
+        assert_eq!(judged(&[true, true, true], 3), [""; 0]);
+        let one = judged(&[true, true, false], 3);
+        assert!(one.len() == 1 && one[0].starts_with("controller 3 (h3:1) is not responding"));
+        let two = judged(&[true, false, false], 3);
+        assert!(two[0].starts_with("no majority of controllers: 1 of 3 alive"), "{two:?}");
+        assert!(two[0].contains("`tidemarkd --recover-quorum`") && two.len() == 3, "{two:?}");
+    }
+
+    #[test]
+    fn a_quorum_below_its_configured_size_is_a_problem() {
+        assert_eq!(judged(&[true], 0), [""; 0]);
+        assert_eq!(judged(&[true], 1), [""; 0]);
+        let short = judged(&[true, true], 3);
+        assert!(short.len() == 1 && short[0].contains("2 of 3 voters"), "{short:?}");
+        assert!(short[0].contains("`tidemark cluster add-controller 3 h3:1`"), "{short:?}");
+    }
+}

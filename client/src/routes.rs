@@ -1,0 +1,66 @@
+//! Decides whether a broker is reached directly, or through the bootstrap broker's relay.
+//!
+//! Behind a forwarded port, the advertised addresses are unreachable or belong to something else.
+//! Until one of them has proved to work, each connection may therefore fall back to a relay.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use tidemark_protocol::BrokerId;
+
+use crate::metadata::Metadata;
+
+/// Shared by all connection pools of a client.
+#[derive(Debug, Default)]
+pub(crate) struct Routes(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    cluster_id: Arc<str>,
+    /// By advertised address.
+    brokers: HashMap<Arc<str>, BrokerId>,
+    /// An advertised address that is no bootstrap address has worked.
+    is_direct: bool,
+    has_relayed: bool,
+}
+
+/// Who has to answer at an address.
+#[derive(Debug)]
+pub(crate) struct Expected {
+    pub(crate) cluster_id: Arc<str>,
+    pub(crate) broker_id: BrokerId,
+}
+
+impl Routes {
+    pub(crate) fn learn(&self, metadata: &Metadata) {
+        let mut state = self.lock();
+        if !state.is_direct {
+            state.cluster_id = metadata.cluster_id.clone();
+            state.brokers = metadata.brokers().map(|(id, address)| (address.clone(), id)).collect();
+        }
+    }
+
+    /// The broker that advertises `address`, while it is unknown whether such addresses work.
+    pub(crate) fn in_doubt(&self, address: &str) -> Option<Expected> {
+        let state = self.lock();
+        let broker_id = *state.brokers.get(address).filter(|_| !state.is_direct)?;
+        Some(Expected { cluster_id: state.cluster_id.clone(), broker_id })
+    }
+
+    pub(crate) fn reached_directly(&self) {
+        let mut state = self.lock();
+        // A client that has needed the relay for one broker may need it again.
+        state.is_direct = !state.has_relayed;
+    }
+
+    /// Returns whether it is the first time.
+    pub(crate) fn relayed(&self) -> bool {
+        !std::mem::replace(&mut self.lock().has_relayed, true)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,64 @@
+//! Requests about reaching a node: relaying to it, and checking its address.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    BrokerId, NodeId,
+    message::{AddedApi, AddedRequest},
+};
+
+/// Turns the connection into one to another broker, for a client that cannot reach it. The user who
+/// is logged in stays so. Send nothing else until the response has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RelayRequest {
+    pub broker_id: BrokerId,
+}
+
+impl RelayRequest {
+    pub fn new(broker_id: BrokerId) -> Self {
+        Self { broker_id }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RelayResponse {}
+
+impl AddedRequest for RelayRequest {
+    const API: AddedApi = AddedApi::Relay;
+    type Response = RelayResponse;
+}
+
+/// Asks another node whether it finds `node` at `address`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ProbeAddressRequest {
+    pub node: NodeId,
+    /// `host:port`.
+    pub address: String,
+}
+
+impl ProbeAddressRequest {
+    pub fn new(node: NodeId, address: String) -> Self {
+        Self { node, address }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ProbeAddressResponse {
+    /// Why the node was not reached. `None`: it was.
+    pub problem: Option<String>,
+}
+
+impl ProbeAddressResponse {
+    pub fn new(problem: Option<String>) -> Self {
+        Self { problem }
+    }
+}
+
+impl AddedRequest for ProbeAddressRequest {
+    const API: AddedApi = AddedApi::ProbeAddress;
+    type Response = ProbeAddressResponse;
+}

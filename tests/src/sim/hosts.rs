@@ -1,0 +1,48 @@
+//! The IP addresses of nodes, and a DNS that may be out of date. Clients need neither.
+
+use std::collections::BTreeMap;
+
+use tidemark_broker::simulation::FIRST_IP;
+use tidemark_protocol::NodeId;
+
+/// Nothing listens there.
+const NOBODY: NodeId = 0;
+/// Above all node ids.
+const FIRST_FRESH: u32 = 100;
+
+/// An IP address is a number. At first it is the node's id, and DNS has it.
+#[derive(Debug, Default)]
+pub struct Hosts {
+    moved: BTreeMap<NodeId, u32>,
+    dns: BTreeMap<NodeId, u32>,
+    fresh: u32,
+}
+
+impl Hosts {
+    pub fn ip(&self, node: NodeId) -> u32 {
+        self.moved.get(&node).copied().unwrap_or(node)
+    }
+
+    /// The node that answers at the target of `Output::Dial`.
+    pub fn resolve(&self, target: u32) -> NodeId {
+        let by_name = || self.dns.get(&target).copied().unwrap_or(target);
+        let ip = target.checked_sub(FIRST_IP).unwrap_or_else(by_name);
+        match self.moved.iter().find(|(_, at)| **at == ip) {
+            Some((node, _)) => *node,
+            None if ip < FIRST_FRESH && !self.moved.contains_key(&ip) => ip,
+            None => NOBODY,
+        }
+    }
+
+    /// Gives a node an unused address, or that of `other` in exchange for its own.
+    pub fn renumber(&mut self, node: NodeId, other: Option<NodeId>) {
+        self.fresh += 1;
+        let (old, new) = (self.ip(node), other.map_or(FIRST_FRESH + self.fresh, |it| self.ip(it)));
+        self.moved.insert(node, new);
+        self.moved.extend(other.map(|other| (other, old)));
+    }
+
+    pub fn update_dns(&mut self, node: NodeId) {
+        self.dns.insert(node, self.ip(node));
+    }
+}

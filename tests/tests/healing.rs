@@ -1,0 +1,95 @@
+//! What a cluster repairs by itself: a voter that lost its disk, a quorum and internal topics from
+//! before it grew, and the replicas of a broker that stays dead.
+
+use anyhow::{Result, ensure};
+use tidemark_protocol::messages::MetadataResponse;
+use tidemark_tests::{
+    cli::Cli,
+    cluster::{self, ClusterConfig, PATIENCE},
+    http,
+    workload::verdict::verify,
+};
+
+use crate::{
+    addresses::{start_together, three_nodes},
+    runbooks::{TOPIC, begin},
+};
+
+#[test]
+fn voters_that_lose_their_disks_one_after_the_other_are_replaced() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(3), |cluster| {
+        let workload = begin(cluster, 3)?;
+        for id in cluster.ids() {
+            cluster.kill(id)?;
+            cluster.wipe(id)?;
+            cluster.start_all()?;
+            // All that a rolling restart waits for.
+            cluster.await_caught_up(id)?;
+            cluster.await_in_sync(TOPIC)?;
+            workload.await_progress(PATIENCE)?;
+        }
+        ensure!(cluster.voters()? == cluster.ids(), "only {:?} vote", cluster.voters()?);
+        verify(cluster, workload, TOPIC).map(drop)
+    })
+}
+
+#[test]
+fn a_controller_without_its_vote_is_ready_but_not_caught_up() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(3), |cluster| {
+        cluster.cli().done(&["cluster", "remove-controller", "3", "--yes"]);
+        cluster.terminate(3)?;
+        cluster.start_all()?;
+        cluster.await_health(3, None)?;
+        let probe = http::get(cluster.broker(3)?.http_address(), "/health/caught-up")?;
+        ensure!(probe.status == 503 && probe.body.contains("vote"), "{}", probe.body);
+        let address = cluster.place(3)?.advertised.to_string();
+        let health = cluster.cli().run(&["cluster", "health"]);
+        let cure = format!("`tidemark cluster add-controller 3 {address}`");
+        ensure!(health.exits(6).text().contains(&cure), "{}", health.text());
+        cluster.cli().done(&["cluster", "add-controller", "3", &address]);
+        cluster.await_caught_up(3)
+    })
+}
+
+#[test]
+fn a_single_node_that_grows_to_three_can_then_be_lost() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let configs = three_nodes(dir.path())?;
+    let mut alone = configs[0].clone();
+    alone.flags.retain(|(name, _)| name != "controllers");
+    let alone = alone.start()?;
+    let cli = Cli::new(&alone);
+    cli.done(&["topic", "create", "orders"]);
+    cli.pipe(&["produce", "orders"], b"first\n").exits(0);
+    let read = ["consume", "orders", "--group", "shop", "--exit-at-end"];
+    assert_eq!(cli.done(&read).text(), "first\n");
+    cli.done(&["cluster", "health"]);
+    alone.stop()?;
+
+    let mut brokers = start_together(&configs)?;
+    cli.done(&["partition", "move", "orders", "--replication-factor", "3", "--yes"]);
+    let health = cli.done(&["cluster", "health", "--wait", "40s"]);
+    let advice = "`tidemark topic alter orders --set min_insync_replicas=2`";
+    ensure!(health.text().contains(advice), "{}", health.text());
+    brokers.remove(0).kill()?;
+    let cli = Cli::new(&brokers[0]);
+    cli.pipe(&["produce", "orders"], b"second\n").exits(0);
+    assert_eq!(cli.done(&read).text(), "second\n", "the group's offset has survived");
+    Ok(())
+}
+
+#[test]
+fn the_replicas_of_a_dead_broker_move_to_a_new_one() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(3).flag("dead-broker-timeout", "2s"), |cluster| {
+        let workload = begin(cluster, 3)?;
+        cluster.kill(3)?;
+        let fourth = cluster.add_node()?;
+        let has_moved = |metadata: &MetadataResponse| {
+            let mut partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
+            partitions.all(|it| !it.replicas.contains(&3) && it.isr.contains(&fourth))
+        };
+        cluster.await_metadata("all replicas of node 3 on the new broker", has_moved)?;
+        workload.await_progress(PATIENCE)?;
+        verify(cluster, workload, TOPIC).map(drop)
+    })
+}
