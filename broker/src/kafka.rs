@@ -61,7 +61,7 @@ use crate::{
     broker::Broker,
     connection::{Begun, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply},
     metrics::Timing,
-    service::{self, Guarded, HIDDEN, throttle::Reservation},
+    service::{self, Guarded, HIDDEN, fetch::Redirects, throttle::Reservation},
 };
 
 /// Time limit for requests that carry none. It is the default of Kafka's clients.
@@ -79,6 +79,7 @@ pub(crate) struct KafkaHandler {
     /// The quota that is reserved for the next request.
     reservation: Option<Reservation>,
     fetch_session: fetch::SessionSlot,
+    redirects: Redirects,
 }
 
 /// What a handler receives besides its request.
@@ -103,6 +104,7 @@ impl KafkaHandler {
             request_bytes_max,
             reservation: None,
             fetch_session: fetch::SessionSlot::default(),
+            redirects: Redirects::default(),
         }
     }
 
@@ -324,6 +326,7 @@ impl ProtocolHandler for KafkaHandler {
 
     fn tick(&mut self) {
         self.fetch_session.expire(&self.broker);
+        self.redirects.expire(self.broker.clock.now());
     }
 
     fn has_subscriptions(&self) -> bool {

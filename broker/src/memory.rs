@@ -45,7 +45,8 @@ pub(crate) struct Memory {
     decompression: Pool,
     /// The table of keys of the running compaction.
     pub(crate) compaction: Pool,
-    /// Fetch sessions. Nothing waits for it: a consumer without a session lists all its partitions.
+    /// Fetch sessions and recent redirects to followers. Nothing waits for it: a consumer without a
+    /// session lists all its partitions.
     pub(crate) fetch_sessions: Pool,
     /// What other nodes have sent. No client can use it.
     pub(crate) replication: Pool,

@@ -14,6 +14,7 @@ mod levels;
 mod login;
 mod offsets;
 mod operations;
+mod racks;
 mod replica;
 mod transactions;
 
@@ -28,5 +29,6 @@ pub use levels::*;
 pub use login::*;
 pub use offsets::*;
 pub use operations::*;
+pub use racks::*;
 pub use replica::*;
 pub use transactions::*;

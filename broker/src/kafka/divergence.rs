@@ -15,11 +15,14 @@ use tidemark_protocol::{
 use tidemark_storage::EpochEnd;
 
 use super::signed;
-use crate::service::{Guarded, offset_for_epoch::offset_for_epoch};
+use crate::{
+    partitions::{reads::in_sync, shard::Command},
+    service::Guarded,
+};
 
 enum Mismatch {
     Diverges(EpochEnd),
-    UnknownEpoch,
+    OutOfRange,
 }
 
 /// The epochs that the request has, each with the index of its partition among those of all topics.
@@ -47,7 +50,7 @@ pub(super) async fn find(
     for ((place, _), mismatch) in last_epochs.into_iter().zip(mismatches) {
         match mismatch {
             None => {}
-            Some(Mismatch::UnknownEpoch) => wanted.partitions[place].offset = Offset::MAX,
+            Some(Mismatch::OutOfRange) => wanted.partitions[place].offset = Offset::MAX,
             Some(Mismatch::Diverges(EpochEnd { epoch, end_offset })) => {
                 wanted.partitions[place].offset = end_offset;
                 wanted.max_wait_ms = 0;
@@ -64,13 +67,16 @@ pub(super) async fn find(
 /// `None` also if the partition cannot be read at that offset: the fetch then returns the error.
 async fn check(broker: &Guarded, asked: &FetchPartition, epoch: LeaderEpoch) -> Option<Mismatch> {
     let view = broker.find_partition(&broker.image(), Operation::Read, asked.partition).ok()?;
-    let is_current = view.leader_epoch(asked.leader_epoch).ok()? == epoch;
+    let is_current = in_sync::epoch(&view, asked.leader_epoch).ok()? == epoch;
     let is_in_log = asked.offset <= view.reader.log_end_offset();
     if (is_current && is_in_log) || asked.offset < view.reader.log_start_offset() {
         return None;
     }
-    match offset_for_epoch(broker, asked.partition, asked.leader_epoch, epoch).await.ok()? {
-        None => Some(Mismatch::UnknownEpoch),
-        Some(end) => (end.end_offset < asked.offset).then_some(Mismatch::Diverges(end)),
+    let partition = asked.partition;
+    match view.shard.ask(|reply| Command::EpochEnd { partition, epoch, reply }).await.ok()? {
+        Some(end) if end.end_offset >= asked.offset => None,
+        Some(end) if view.leader_epoch(asked.leader_epoch).is_ok() => Some(Mismatch::Diverges(end)),
+        // A follower may only be behind. It refuses an offset that is out of range as `NotLeader`.
+        _ => Some(Mismatch::OutOfRange),
     }
 }

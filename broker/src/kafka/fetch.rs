@@ -28,7 +28,9 @@ use self::{
 use super::{
     Context, KafkaHandler, code_by_id, divergence,
     leaders::Leaders,
-    message_sets, milliseconds,
+    message_sets,
+    metadata::number,
+    milliseconds,
     reply::{Replier, refused},
     signed,
 };
@@ -38,7 +40,7 @@ use crate::{
     metrics::Protocol,
     partitions::reads::FetchSet,
     service::{
-        fetch::{Fetch, Fetched},
+        fetch::{Fetch, Fetched, ReadFrom},
         throttle::FetchThrottle,
     },
 };
@@ -72,7 +74,8 @@ pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Begun {
         }
     };
     header.session_id = scope.session_id();
-    let from = request::source(&request);
+    let (is_debugging, rack) = (request::is_debugging(&request), request.rack_id.to_string());
+    let redirects = handler.redirects.clone();
     let mut wanted = request::wanted(version, &request, partitions);
     if header.session_id == NO_SESSION && wanted.partitions.is_empty() {
         // There is nothing to wait for. Java's consumer closes its session with such a request.
@@ -89,11 +92,17 @@ pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Begun {
         } else {
             let mut listed = FetchSet::default();
             let set = scope.set(&wanted, &mut listed);
+            let from = if is_debugging {
+                ReadFrom::AnyReplica
+            } else {
+                ReadFrom::of_rack(&rack, Some(&redirects))
+            };
             let fetch = Fetch { broker, request: &wanted, from, protocol: Protocol::Kafka };
             (fetch.run(set, &mut throttle).await, None)
         };
         for place in diverging.keys() {
             fetched.payload[*place] = FileSlice::default();
+            fetched.redirects.remove(place);
         }
         let read_bytes = fetched.payload.iter().map(|slice| slice.len()).sum();
         let pause = throttle.wait(broker, read_bytes).await;
@@ -169,6 +178,8 @@ fn encode(
         Ok(found) => served(index(id), found, &fetched.payload[place], is_committed),
         Err(failure) => failed((context, &image), id, failure, &mut leaders),
     };
+    let redirects = fetched.redirects.iter();
+    let mut preferred = redirects.map(|(place, id)| (*place, number(Some(*id)))).collect();
     let topics = match scope {
         Scope::Listed(topics) => {
             let listed = wanted.partitions.iter().enumerate();
@@ -181,22 +192,26 @@ fn encode(
             topics.into_iter().map(topic).collect()
         }
         Scope::Session(mut session, slot) => {
-            let topics = changed_topics(&mut session, fetched, &mut diverging, respond);
+            let topics =
+                changed_topics(&mut session, fetched, &mut diverging, &mut preferred, respond);
             slot.end(session, broker.clock.now());
             topics
         }
     };
-    encode_fetch_response(header, &topics, &leaders.endpoints(), &diverging)
+    encode_fetch_response(header, &topics, &leaders.endpoints(), &diverging, &preferred)
 }
 
-/// The partitions of a session that the client has to hear about. Renumbers `diverging` to match.
+/// The partitions of a session that the client has to hear about. Renumbers `diverging` and
+/// `preferred` to match.
 fn changed_topics(
     session: &mut Session,
     fetched: &Fetched,
     diverging: &mut Diverging,
+    preferred: &mut BTreeMap<usize, i32>,
     mut respond: impl FnMut(usize, TopicPartition) -> FetchedPartition,
 ) -> Vec<FetchedTopic> {
     let mut by_place = std::mem::take(diverging);
+    let mut preferred_by_place = std::mem::take(preferred);
     let mut topics: Vec<FetchedTopic> = Vec::new();
     let (mut included, mut count) = (vec![false; fetched.payload.len()], 0);
     for (place, is_included) in included.iter_mut().enumerate() {
@@ -206,6 +221,7 @@ fn changed_topics(
             continue;
         }
         diverging.extend(end.map(|end| (count, end)));
+        preferred.extend(preferred_by_place.remove(&place).map(|replica| (count, replica)));
         count += 1;
         let partition = respond(place, session.set.wanted(session.set.queue()[place]).partition);
         let TopicKey { name, id } = session.topic(place);

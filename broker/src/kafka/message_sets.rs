@@ -17,7 +17,7 @@ use crate::{
     metrics::Protocol,
     service::{
         Guarded,
-        fetch::{self, Fetched},
+        fetch::{self, Fetched, ReadFrom},
         produce::PartitionData,
         throttle::FetchThrottle,
         validate::Expansion,
@@ -80,7 +80,8 @@ pub(super) async fn fetch(
 ) -> (Fetched, Option<Lease>) {
     let until = broker.clock.now() + Duration::from_millis(request.max_wait_ms.into());
     let mut wanted = request.clone();
-    let mut fetched = fetch::fetch(broker, &wanted, Protocol::Kafka, throttle).await;
+    let mut fetched =
+        fetch::fetch(broker, &wanted, ReadFrom::Leader, Protocol::Kafka, throttle).await;
     // The places in the request of what `found` answers.
     let mut places: Vec<usize> = (0..request.partitions.len()).collect();
     let mut found = fetched.clone();
@@ -116,6 +117,6 @@ pub(super) async fn fetch(
         // Once there is something to answer, nothing more is waited for.
         let rest = if answers { Duration::ZERO } else { until.duration_since(broker.clock.now()) };
         wanted.max_wait_ms = u32::try_from(rest.as_millis()).unwrap_or(u32::MAX);
-        found = fetch::fetch(broker, &wanted, Protocol::Kafka, throttle).await;
+        found = fetch::fetch(broker, &wanted, ReadFrom::Leader, Protocol::Kafka, throttle).await;
     }
 }

@@ -17,6 +17,8 @@ use super::{histogram::Histogram, registry::Registry, scrape::Scrape, table};
 pub struct ClusterMetrics {
     received_bytes: Counter,
     sent_bytes: Counter,
+    /// By whether this broker leads, and whether the consumer is in its rack.
+    rack_bytes: [[Counter; 2]; 2],
     isr_shrinks: Counter,
     isr_expands: Counter,
     leader_changes: Counter,
@@ -72,9 +74,14 @@ impl ClusterMetrics {
     pub(super) fn new(registry: &Registry) -> Self {
         let counter = |metric| registry.counter(metric, &[]);
         let bytes = |direction| registry.counter(&table::REPLICATION_BYTES, &[direction]);
+        let rack_bytes = |role| {
+            ["remote", "local"]
+                .map(|locality| registry.counter(&table::RACK_BYTES_OUT, &[role, locality]))
+        };
         Self {
             received_bytes: bytes("in"),
             sent_bytes: bytes("out"),
+            rack_bytes: ["follower", "leader"].map(rack_bytes),
             isr_shrinks: counter(&table::ISR_SHRINKS),
             isr_expands: counter(&table::ISR_EXPANDS),
             leader_changes: counter(&table::LEADER_CHANGES),
@@ -107,6 +114,11 @@ impl ClusterMetrics {
     /// Counts bytes of batches to a follower.
     pub fn sent(&self, bytes: u64) {
         self.sent_bytes.increment(bytes);
+    }
+
+    /// Counts bytes of batches to a consumer that names its rack.
+    pub(crate) fn sent_to_rack(&self, is_leader: bool, is_local: bool, bytes: u64) {
+        self.rack_bytes[usize::from(is_leader)][usize::from(is_local)].increment(bytes);
     }
 
     /// Counts a change in the size of an in-sync set of a partition led here.

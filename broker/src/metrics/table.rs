@@ -136,6 +136,8 @@ metrics! {
         "Record batches appended.";
     BYTES_OUT = Kind::Counter, "tidemark_bytes_out_total" ["topic", "protocol"]
         "Bytes of record batches sent to consumers.";
+    RACK_BYTES_OUT = Kind::Counter, "tidemark_rack_bytes_out_total" ["role", "locality"]
+        "The part of tidemark_bytes_out_total sent to consumers that name their rack, by this broker's role (leader, follower) and by locality: local (the consumer is in this broker's rack), remote.";
     RECORDS_OUT = Kind::Counter, "tidemark_records_out_total" ["topic", "protocol"]
         "Records sent to consumers, counted in whole batches.";
     BATCHES_OUT = Kind::Counter, "tidemark_batches_out_total" ["topic", "protocol"]

@@ -2,19 +2,27 @@
 
 use std::time::Instant;
 
-use tidemark_protocol::{ErrorCode, Failure, frame::Frame, message::Api, messages::FetchRequest};
+use tidemark_protocol::{
+    ErrorCode, Failure,
+    frame::Frame,
+    message::Api,
+    messages::{FetchRequest, RackFetchRequest},
+};
 
 use super::{NativeHandler, invalid_header, reply::Replier};
 use crate::{
     connection::{Begun, Pending},
     metrics::Protocol,
-    service::{fetch, throttle::FetchThrottle},
+    service::{
+        fetch::{self, ReadFrom},
+        throttle::FetchThrottle,
+    },
 };
 
 pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Begun {
     let replier = Replier::new(&handler.broker, Api::Fetch, frame.correlation, received_at);
-    let mut request: FetchRequest = match frame.message() {
-        Ok(request) => request,
+    let (mut request, rack) = match frame.message::<RackFetchRequest>() {
+        Ok(request) => request.into_parts(),
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
     let broker = handler.broker.clone();
@@ -22,11 +30,12 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Ins
     request.max_bytes = throttle.limit(request.max_bytes);
     let cancelled = (request.max_wait_ms > 0).then(|| handler.make_cancellable(frame.correlation));
     let pending = async move {
+        let from = ReadFrom::of_rack(rack.as_deref().unwrap_or_default(), None);
         let fetched = match cancelled {
-            None => fetch::fetch(&broker, &request, Protocol::Native, &mut throttle).await,
+            None => fetch::fetch(&broker, &request, from, Protocol::Native, &mut throttle).await,
             Some(cancelled) => tokio::select! {
                 biased;
-                fetched = fetch::fetch(&broker, &request, Protocol::Native, &mut throttle) => fetched,
+                fetched = fetch::fetch(&broker, &request, from, Protocol::Native, &mut throttle) => fetched,
                 Ok(()) = cancelled => {
                     let failure = Failure::new(ErrorCode::Cancelled, "the fetch was cancelled");
                     return replier.reply::<FetchRequest>(&Err(failure), Vec::new());

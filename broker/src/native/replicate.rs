@@ -6,7 +6,7 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
     message::Api,
-    messages::{ReplicaPositionsRequest, ReplicateRequest, ReplicateResponse},
+    messages::{AwaitedPositionsRequest, ReplicateRequest, ReplicateResponse},
 };
 use tidemark_replication::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
@@ -79,7 +79,7 @@ fn check(handler: &NativeHandler, request: &ReplicateRequest) -> Result<(), Fail
 
 /// Positions get no reply and take effect in order.
 pub(super) async fn positions(handler: &mut NativeHandler, frame: Frame) -> Begun {
-    let request: ReplicaPositionsRequest = match frame.message() {
+    let request: AwaitedPositionsRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => {
             tracing::warn!(%error, "positions of a follower cannot be decoded");
@@ -90,7 +90,7 @@ pub(super) async fn positions(handler: &mut NativeHandler, frame: Frame) -> Begu
     if let Some(stream) = &handler.stream
         && stream.correlation == request.stream
     {
-        stream.session.positions(&handler.broker, request.positions).await;
+        stream.session.positions(&handler.broker, request).await;
     }
     Begun::Silent
 }

@@ -13,7 +13,7 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
     message::Api,
-    messages::{PushHeader, SubscribeRequest, SubscribeResponse},
+    messages::{PushHeader, RackSubscribeRequest, SubscribeRequest, SubscribeResponse},
 };
 use tidemark_storage::disk::FileSlice;
 use tokio::sync::{mpsc, oneshot};
@@ -90,8 +90,8 @@ impl Drop for Subscriptions {
 
 pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Begun {
     let replier = Replier::new(&handler.broker, Api::Subscribe, frame.correlation, received_at);
-    let request: SubscribeRequest = match frame.message() {
-        Ok(request) => request,
+    let (request, rack) = match frame.message::<RackSubscribeRequest>() {
+        Ok(request) => request.into_parts(),
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
     let correlation = frame.correlation;
@@ -101,7 +101,7 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Ins
     }
     let credit = Arc::new(Credit::default());
     let (partitions, subscription) =
-        subscribe::subscribe(&handler.broker, &request, Arc::clone(&credit));
+        subscribe::subscribe(&handler.broker, &request, rack.as_deref(), Arc::clone(&credit));
     let response =
         replier.reply::<SubscribeRequest>(&Ok(SubscribeResponse { partitions }), Vec::new());
 

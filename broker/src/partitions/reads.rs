@@ -3,6 +3,7 @@
 //! reader delays no other request.
 
 mod fetch_set;
+pub(crate) mod in_sync;
 
 use std::{ops::Range, sync::Arc};
 

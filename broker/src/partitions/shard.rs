@@ -92,7 +92,7 @@ pub(crate) enum Command {
     FollowerLost { partition: TopicPartition, follower: ReplicaId },
     /// The leader answered a position.
     LeaderAnswer(Box<LeaderAnswer>),
-    /// There is a new stream to this leader.
+    /// The stream to this leader has ended, or there is a new one.
     LeaderConnected { leader: BrokerId },
     /// The controller answered a change of the in-sync set that was based on this epoch.
     IsrAnswered {

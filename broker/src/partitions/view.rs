@@ -23,6 +23,8 @@ use crate::{disk::Reader, metrics::TopicMetrics, partitions::shard::ShardHandle}
 
 /// Value of `PartitionView::leadership` while this broker does not lead the partition.
 const NOT_LEADING: u64 = 0;
+/// Value of `PartitionView::followership` while this broker serves no consumers as a follower.
+const NOT_SERVING: u64 = 0;
 /// Maximum time that a request waits for the fsync of acknowledged records.
 const ACKNOWLEDGED_WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -47,6 +49,8 @@ pub(crate) struct PartitionView {
     aborted_version: AtomicU64,
     /// The epoch in which this broker leads, plus one.
     leadership: AtomicU64,
+    /// The leader epoch in which this broker may serve consumers as a follower, plus one.
+    followership: AtomicU64,
     /// Whether the high watermark covers everything that consumers may have seen under earlier
     /// leaders.
     watermark_known: AtomicBool,
@@ -79,6 +83,7 @@ impl PartitionView {
             has_aborted: AtomicBool::new(false),
             aborted_version: AtomicU64::new(0),
             leadership: AtomicU64::new(NOT_LEADING),
+            followership: AtomicU64::new(NOT_SERVING),
             watermark_known: AtomicBool::new(false),
             followers: Mutex::default(),
             in_sync: Mutex::default(),
@@ -162,6 +167,17 @@ impl PartitionView {
         let led = self.leadership.load(Ordering::Acquire).checked_sub(1);
         let led = led.map(|epoch| LeaderEpoch::try_from(epoch).expect("stored from an epoch"));
         check_epoch(&self.name(), led, expected)
+    }
+
+    /// The leader epoch, if this broker is an in-sync follower that hears from its leader.
+    pub(crate) fn follower_epoch(&self) -> Option<LeaderEpoch> {
+        let followed = self.followership.load(Ordering::Acquire).checked_sub(1);
+        followed.map(|epoch| LeaderEpoch::try_from(epoch).expect("stored from an epoch"))
+    }
+
+    /// Whether a fetch, a fetch session or a subscription watches the partition.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.waiters.any.load(Ordering::Relaxed)
     }
 
     /// The follower's lag in bytes, estimated.
@@ -287,6 +303,16 @@ impl PartitionView {
             self.acknowledged.store(0, Ordering::Release);
         }
         self.waiters.wake();
+    }
+
+    /// Sets [`Self::follower_epoch`], and wakes waiting readers if it changes. Called only by the
+    /// shard.
+    pub(crate) fn set_follower_epoch(&self, epoch: Option<LeaderEpoch>) {
+        let followership = epoch.map_or(NOT_SERVING, |epoch| u64::from(epoch) + 1);
+        if self.followership.load(Ordering::Relaxed) != followership {
+            self.followership.store(followership, Ordering::Release);
+            self.waiters.wake();
+        }
     }
 
     /// Marks the partition as deleted and wakes waiting readers. Called only by the shard.

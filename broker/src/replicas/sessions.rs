@@ -3,12 +3,15 @@
 //! read from the logs and pushed.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     mem::take,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use tidemark_protocol::{BrokerId, Offset, TopicPartition, messages::ReplicaPosition};
+use tidemark_protocol::{
+    BrokerId, Offset, TopicPartition,
+    messages::{AwaitedPositionsRequest, ReplicaPosition},
+};
 use tidemark_replication::{FetchId, FollowerStatus, ReplicaId};
 use tokio::sync::Notify;
 
@@ -49,6 +52,8 @@ pub(crate) struct Session {
     copies: Outbox<ReplicaAnswer>,
     /// Partitions it has asked for, each with the offset from which it was last sent batches.
     partitions: Mutex<BTreeMap<TopicPartition, Option<Offset>>>,
+    /// Partitions in which consumers wait at the follower, as of its last position in each.
+    awaited: Mutex<BTreeSet<TopicPartition>>,
     /// The follower wants a sign of life.
     pinged: Notify,
     ended: Shutdown,
@@ -68,7 +73,8 @@ impl Sessions {
         let session = self.lock().get(&follower.broker_id).cloned();
         if let Some(session) = session.filter(|session| session.follower == follower) {
             let is_moved = matches!(answer.due, Due::Moved(_));
-            let urgency = if is_moved { Urgency::Deferred } else { Urgency::Now };
+            let may_wait = is_moved && !session.lock_awaited().contains(&partition);
+            let urgency = if may_wait { Urgency::Deferred } else { Urgency::Now };
             session.due.put_with(urgency, partition, answer, ReplicaAnswer::stays);
         }
     }
@@ -86,6 +92,7 @@ impl Sessions {
             due: Outbox::default(),
             copies: Outbox::default(),
             partitions: Mutex::default(),
+            awaited: Mutex::default(),
             pinged: Notify::new(),
             ended,
         });
@@ -117,7 +124,9 @@ impl Session {
     }
 
     /// Takes in the follower's new positions; none at all asks for a sign of life.
-    pub(crate) async fn positions(&self, node: &Node, positions: Vec<ReplicaPosition>) {
+    pub(crate) async fn positions(&self, node: &Node, request: AwaitedPositionsRequest) {
+        self.note_awaited(&request);
+        let positions = request.positions;
         if positions.is_empty() {
             self.pinged.notify_one();
         }
@@ -133,6 +142,17 @@ impl Session {
             let position = FollowerPosition { partition, follower: self.follower, position };
             if batch.add(&view.shard, Command::FollowerPosition(position)).await.is_err() {
                 return;
+            }
+        }
+    }
+
+    fn note_awaited(&self, request: &AwaitedPositionsRequest) {
+        let mut awaited = self.lock_awaited();
+        for (index, position) in request.positions.iter().enumerate() {
+            if request.awaited.get(index) == Some(&true) {
+                awaited.insert(position.partition);
+            } else {
+                awaited.remove(&position.partition);
             }
         }
     }
@@ -240,6 +260,10 @@ impl Session {
         answer.read(partition, source, partition_bytes_max(node)).await
     }
 
+    fn lock_awaited(&self) -> MutexGuard<'_, BTreeSet<TopicPartition>> {
+        self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn lock_partitions(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Option<Offset>>> {
         self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -247,4 +271,36 @@ impl Session {
 
 fn partition_bytes_max(node: &Node) -> usize {
     node.tasks.sandbox.as_ref().map_or(PARTITION_BYTES_MAX, |sandbox| sandbox.push_bytes_max())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tidemark_protocol::{TopicId, messages::Position};
+
+    use super::*;
+    use crate::partitions::shard::Moved;
+
+    #[test]
+    fn a_high_watermark_is_deferred_unless_a_consumer_waits_for_it() {
+        let (sessions, follower) =
+            (Sessions::default(), ReplicaId { broker_id: 2, broker_epoch: 7 });
+        let session = sessions.begin(follower, true, Shutdown::new());
+        let partition = TopicPartition { topic_id: TopicId([7; 16]), partition: 0 };
+        let position = Position {
+            leader_epoch: 1,
+            round: 1,
+            fetch_offset: 1,
+            flushed_offset: 1,
+            last_fetched_epoch: None,
+            log_start_offset: 0,
+        };
+        let moved = Due::Moved(Moved { high_watermark: 1, log_start_offset: 0 });
+        for is_awaited in [false, true, false] {
+            let positions = vec![ReplicaPosition { partition, position }];
+            session.note_awaited(&AwaitedPositionsRequest::new(1, positions, vec![is_awaited]));
+            sessions.due(partition, ReplicaAnswer::new(FetchId::new(follower, &position), moved));
+            assert_eq!(session.due.take(1).now_or_never().is_some(), is_awaited);
+        }
+    }
 }

@@ -14,7 +14,7 @@ use tidemark_protocol::{
     BrokerEpoch, BrokerId, Failure, TopicPartition,
     frame::Frame,
     messages::{
-        Position, ReplicaPosition, ReplicaPositionsRequest, ReplicateRequest, ReplicateResponse,
+        AwaitedPositionsRequest, Position, ReplicaPosition, ReplicateRequest, ReplicateResponse,
     },
 };
 use tokio::{
@@ -226,7 +226,7 @@ impl Stream {
             tokio::select! {
                 biased;
                 positions = self.outbox.take(POSITIONS_PER_FRAME_MAX) => {
-                    if connected.send(positions).await.is_err() {
+                    if connected.send(node, positions).await.is_err() {
                         return;
                     }
                 }
@@ -239,7 +239,7 @@ impl Stream {
                     }
                 }
                 _ = ping.tick() => {
-                    if heard.elapsed() > SILENCE_MAX || connected.send(Vec::new()).await.is_err() {
+                    if heard.elapsed() > SILENCE_MAX || connected.send(node, Vec::new()).await.is_err() {
                         return;
                     }
                 }
@@ -277,11 +277,21 @@ impl Stream {
 }
 
 impl Connected {
-    async fn send(&self, positions: Vec<(TopicPartition, Position)>) -> Result<(), Failure> {
+    async fn send(
+        &self,
+        node: &Node,
+        positions: Vec<(TopicPartition, Position)>,
+    ) -> Result<(), Failure> {
+        let is_awaited = |id| node.partitions.get(id).is_some_and(|view| view.is_watched());
+        // No consumer is sent to a follower without a rack.
+        let awaited = match node.config.rack {
+            Some(_) => positions.iter().map(|(id, _)| is_awaited(*id)).collect(),
+            None => Vec::new(),
+        };
         let positions = positions
             .into_iter()
             .map(|(partition, position)| ReplicaPosition { partition, position })
             .collect();
-        self.peer.tell(&ReplicaPositionsRequest { stream: self.correlation, positions }).await
+        self.peer.tell(&AwaitedPositionsRequest::new(self.correlation, positions, awaited)).await
     }
 }

@@ -1,30 +1,65 @@
 //! Fetch: reads committed records, and waits for more if there are too few.
 
 mod collector;
+mod redirects;
 
-use std::pin::pin;
+use std::{collections::BTreeMap, pin::pin};
 
-use tidemark_protocol::messages::{FetchRequest, FetchResponse, Isolation};
+use tidemark_protocol::{
+    BrokerId,
+    messages::{FetchRequest, FetchResponse, Isolation},
+};
 use tidemark_storage::disk::FileSlice;
 use tokio::time::{Instant, sleep_until};
 
 use self::collector::Collector;
+pub(crate) use self::redirects::Redirects;
 use super::{Guarded, throttle::FetchThrottle, timeout};
-use crate::{metrics::Protocol, partitions::reads::FetchSet};
+use crate::{
+    metrics::Protocol,
+    node::Node,
+    partitions::{reads::FetchSet, view::PartitionView},
+};
 
 /// A response and its payload: the batches of each partition, in order.
 #[derive(Clone, Debug)]
 pub(crate) struct Fetched {
     pub(crate) response: FetchResponse,
     pub(crate) payload: Vec<FileSlice>,
+    /// The followers that the consumer should read from instead, by the index of the partition.
+    pub(crate) redirects: BTreeMap<usize, BrokerId>,
 }
 
 /// Which replica may serve the fetch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadFrom {
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ReadFrom<'a> {
     Leader,
+    /// For a consumer that names its rack (KIP-392). With `redirects`, the leader sends it to a
+    /// follower in that rack; without, the consumer chooses the replica itself.
+    InSyncReplica {
+        rack: &'a str,
+        redirects: Option<&'a Redirects>,
+    },
     /// For tools that compare replicas.
     AnyReplica,
+}
+
+impl<'a> ReadFrom<'a> {
+    /// For a consumer in this rack. An empty name means none.
+    pub(crate) fn of_rack(rack: &'a str, redirects: Option<&'a Redirects>) -> Self {
+        if rack.is_empty() { Self::Leader } else { Self::InSyncReplica { rack, redirects } }
+    }
+}
+
+/// Whether this broker is in the rack.
+pub(super) fn is_local(node: &Node, rack: &str) -> bool {
+    node.config.rack.as_deref() == Some(rack)
+}
+
+/// Counts batches that are sent to a consumer that names its rack.
+pub(super) fn count_for_rack(node: &Node, view: &PartitionView, is_local: bool, bytes: &FileSlice) {
+    let is_leader = view.follower_epoch().is_none();
+    node.metrics.cluster().sent_to_rack(is_leader, is_local, bytes.len() as u64);
 }
 
 /// One fetch request.
@@ -32,18 +67,19 @@ pub(crate) enum ReadFrom {
 pub(crate) struct Fetch<'a> {
     pub(crate) broker: &'a Guarded,
     pub(crate) request: &'a FetchRequest,
-    pub(crate) from: ReadFrom,
+    pub(crate) from: ReadFrom<'a>,
     pub(crate) protocol: Protocol,
 }
 
-/// A sessionless fetch from the leader. Only `ReadCommitted` gets the last stable offset.
+/// A sessionless fetch. Only `ReadCommitted` gets the last stable offset.
 pub(crate) async fn fetch(
     broker: &Guarded,
     request: &FetchRequest,
+    from: ReadFrom<'_>,
     protocol: Protocol,
     throttle: &mut FetchThrottle,
 ) -> Fetched {
-    let fetch = Fetch { broker, request, from: ReadFrom::Leader, protocol };
+    let fetch = Fetch { broker, request, from, protocol };
     let mut fetched = fetch.run(&mut FetchSet::of(&request.partitions), throttle).await;
     if request.isolation == Isolation::ReadUncommitted {
         for partition in fetched.response.partitions.iter_mut().flatten() {
@@ -54,8 +90,8 @@ pub(crate) async fn fetch(
 }
 
 impl Fetch<'_> {
-    /// Returns when `min_bytes` are read, a partition fails, `max_wait_ms` is over, or the broker
-    /// shuts down.
+    /// Returns when `min_bytes` are read, a partition fails or is redirected, `max_wait_ms` is
+    /// over, or the broker shuts down.
     ///
     /// The request lists the partitions that are queued in `set`, in that order. Other partitions
     /// of the set are queued if they change meanwhile. The result has an entry for each place in

@@ -27,11 +27,15 @@ use tokio::{
     time::sleep,
 };
 
-use super::{Guarded, throttle::FetchThrottle};
+use super::{
+    Guarded,
+    fetch::{count_for_rack, is_local},
+    throttle::FetchThrottle,
+};
 use crate::{
     metrics::Protocol,
     partitions::{
-        reads::{self, Read, Wanted},
+        reads::{self, Read, Wanted, in_sync},
         view::{PartitionView, Waiter, Watching},
     },
     process::tasks::Shutdown,
@@ -97,6 +101,9 @@ pub(crate) struct Subscription {
     credit: Arc<Credit>,
     max_push_bytes: u32,
     isolation: Isolation,
+    /// Whether the subscriber is in this broker's rack. `None`: it names no rack, and reads only
+    /// from leaders.
+    is_local: Option<bool>,
     waiter: Arc<Waiter>,
     /// By slot; `None` after an error.
     members: Vec<Option<Member>>,
@@ -109,20 +116,23 @@ struct Member {
     _watching: Watching,
 }
 
-/// Checks each partition. Those without an error become members of the subscription.
+/// Checks each partition. Those without an error become members of the subscription. With a `rack`,
+/// in-sync followers serve it too.
 pub(crate) fn subscribe(
     broker: &Guarded,
     request: &SubscribeRequest,
+    rack: Option<&str>,
     credit: Arc<Credit>,
 ) -> (Vec<Result<SubscribedPartition, Failure>>, Subscription) {
     let mut images = broker.images.clone();
     let image = Arc::clone(&images.borrow_and_update());
     credit.add(request.credit_bytes);
+    let is_local = rack.filter(|rack| !rack.is_empty()).map(|rack| is_local(broker, rack));
     let waiter = Arc::new(Waiter::default());
     let mut outcomes = Vec::with_capacity(request.partitions.len());
     let mut members = Vec::with_capacity(request.partitions.len());
     for (wanted, slot) in request.partitions.iter().zip(0..) {
-        let admitted = admit(broker, &image, wanted, &waiter, slot);
+        let admitted = admit(broker, &image, wanted, is_local.is_some(), &waiter, slot);
         let (outcome, member) = match admitted {
             Ok((subscribed, member)) => (Ok(subscribed), Some(member)),
             Err(failure) => (Err(failure), None),
@@ -134,8 +144,17 @@ pub(crate) fn subscribe(
     let max_push_bytes = request.max_push_bytes.clamp(1, push_bytes_max);
     let (broker, isolation) = (broker.clone(), request.isolation);
     let rules = Arc::clone(image.access());
-    let subscription =
-        Subscription { broker, images, rules, credit, max_push_bytes, isolation, waiter, members };
+    let subscription = Subscription {
+        broker,
+        images,
+        rules,
+        credit,
+        max_push_bytes,
+        isolation,
+        is_local,
+        waiter,
+        members,
+    };
     (outcomes, subscription)
 }
 
@@ -143,12 +162,14 @@ fn admit(
     broker: &Guarded,
     image: &Image,
     wanted: &SubscribePartition,
+    has_rack: bool,
     waiter: &Arc<Waiter>,
     slot: u32,
 ) -> Result<(SubscribedPartition, Member), Failure> {
     let view = broker.find_partition(image, Operation::Read, wanted.partition)?;
     let watching = view.watch(waiter, slot);
-    let leader_epoch = view.leader_epoch(wanted.leader_epoch)?;
+    let epoch = if has_rack { in_sync::epoch } else { PartitionView::leader_epoch };
+    let leader_epoch = epoch(&view, wanted.leader_epoch)?;
     let (high_watermark, offset) = (view.high_watermark(), wanted.offset);
     let log_start_offset = view.reader.log_start_offset();
     // As in a fetch, an offset between the high watermark and the log end is valid.
@@ -156,7 +177,8 @@ fn admit(
         let name = view.name();
         let message =
             format!("{name} has offsets {log_start_offset} to {high_watermark}, not {offset}");
-        return Err(Failure::new(ErrorCode::OffsetOutOfRange, message));
+        let failure = Failure::new(ErrorCode::OffsetOutOfRange, message);
+        return in_sync::confirm(&view, leader_epoch, Err(failure));
     }
     let subscribed = SubscribedPartition { high_watermark, log_start_offset, leader_epoch };
     Ok((subscribed, Member { view, leader_epoch, offset, _watching: watching }))
@@ -245,18 +267,19 @@ impl Subscription {
     ) -> Result<bool, Gone> {
         let Some(member) = &mut self.members[slot as usize] else { return Ok(false) };
         let id = member.view.id;
-        let read = reads::read(
-            &self.broker.cold_reads,
-            &member.view,
-            Wanted {
-                leader_epoch: Some(member.leader_epoch),
-                offset: member.offset,
-                max_bytes: max_bytes as usize,
-                isolation: self.isolation,
-            },
-            &self.broker.metrics,
-        );
-        let read = match read.await.and_then(check_aborted) {
+        let wanted = Wanted {
+            leader_epoch: Some(member.leader_epoch),
+            offset: member.offset,
+            max_bytes: max_bytes as usize,
+            isolation: self.isolation,
+        };
+        let (pool, metrics) = (&self.broker.cold_reads, &self.broker.metrics);
+        let read = if self.is_local.is_some() {
+            in_sync::read(pool, &member.view, wanted, metrics).await
+        } else {
+            reads::read(pool, &member.view, wanted, metrics).await
+        };
+        let read = match read.and_then(check_aborted) {
             Ok(read) => read,
             Err(failure) => {
                 self.members[slot as usize] = None;
@@ -277,6 +300,9 @@ impl Subscription {
         let more = !read.unread().is_empty();
         self.credit.spend(read.bytes.len());
         reads::count(&member.view, &read.bytes, Protocol::Native);
+        if let Some(is_local) = self.is_local {
+            count_for_rack(&self.broker, &member.view, is_local, &read.bytes);
+        }
         let pushed = FetchedPartition {
             high_watermark: read.high_watermark,
             log_start_offset: read.log_start_offset,

@@ -90,7 +90,7 @@ impl FetchHeader {
     }
 }
 
-/// [`encode_fetch_response`] without a session.
+/// [`encode_fetch_response`] without a session and without preferred replicas.
 pub fn encode_diverging_fetch(
     (version, correlation): (i16, i32),
     throttle_time_ms: i32,
@@ -99,18 +99,20 @@ pub fn encode_diverging_fetch(
     diverging: &BTreeMap<usize, EpochEndOffset>,
 ) -> Result<Vec<Bytes>, String> {
     let header = FetchHeader { throttle_time_ms, ..FetchHeader::new(version, correlation) };
-    encode_fetch_response(header, topics, endpoints, diverging)
+    encode_fetch_response(header, topics, endpoints, diverging, &BTreeMap::new())
 }
 
 /// Encodes a response as slices, in the order in which they are sent.
 ///
-/// `endpoints` are the addresses of the leaders that partitions name. The keys of `diverging` are
-/// indexes among the partitions of all topics; a partition with an error gets no diverging epoch.
+/// `endpoints` are the addresses of the leaders that partitions name. The keys of `diverging` and
+/// `preferred_replicas` are indexes among the partitions of all topics; a partition with an error
+/// gets no diverging epoch.
 pub fn encode_fetch_response(
     header: FetchHeader,
     topics: &[FetchedTopic],
     endpoints: &[Endpoint],
     diverging: &BTreeMap<usize, EpochEndOffset>,
+    preferred_replicas: &BTreeMap<usize, i32>,
 ) -> Result<Vec<Bytes>, String> {
     let FetchHeader { version, correlation, throttle_time_ms, session_id } = header;
     let mut writer = Writer::new(correlation, version >= FLEXIBLE);
@@ -134,7 +136,7 @@ pub fn encode_fetch_response(
         }
         writer.count(topic.partitions.len());
         for partition in &topic.partitions {
-            write_fields(&mut writer, version, partition);
+            write_fields(&mut writer, version, partition, preferred_replicas.get(&place).copied());
             if !partition.records.is_empty() {
                 done.extend([writer.out.split().freeze(), partition.records.clone()]);
             }
@@ -166,7 +168,12 @@ fn write_diverging_epoch(writer: &mut Writer, end: &EpochEndOffset) {
 }
 
 /// Writes a partition up to the length of its records.
-fn write_fields(writer: &mut Writer, version: i16, partition: &FetchedPartition) {
+fn write_fields(
+    writer: &mut Writer,
+    version: i16,
+    partition: &FetchedPartition,
+    preferred_replica: Option<i32>,
+) {
     writer.out.put_i32(partition.index);
     writer.out.put_i16(partition.error);
     writer.out.put_i64(partition.high_watermark);
@@ -190,7 +197,7 @@ fn write_fields(writer: &mut Writer, version: i16, partition: &FetchedPartition)
         }
     }
     if version >= WITH_PREFERRED_REPLICA {
-        writer.out.put_i32(NONE.into());
+        writer.out.put_i32(preferred_replica.unwrap_or(NONE.into()));
     }
     writer.count(partition.records.len());
 }

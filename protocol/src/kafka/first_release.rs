@@ -26,7 +26,7 @@ pub fn encode_fetch(
     encode_throttled_fetch((version, correlation), 0, topics, &[])
 }
 
-/// [`encode_fetch_response`] without a session and without diverging epochs.
+/// [`encode_fetch_response`] without a session, diverging epochs and preferred replicas.
 pub fn encode_throttled_fetch(
     (version, correlation): (i16, i32),
     throttle_time_ms: i32,
@@ -34,5 +34,5 @@ pub fn encode_throttled_fetch(
     endpoints: &[Endpoint],
 ) -> Result<Vec<Bytes>, String> {
     let header = FetchHeader { throttle_time_ms, ..FetchHeader::new(version, correlation) };
-    encode_fetch_response(header, topics, endpoints, &BTreeMap::new())
+    encode_fetch_response(header, topics, endpoints, &BTreeMap::new(), &BTreeMap::new())
 }

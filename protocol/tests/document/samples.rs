@@ -151,6 +151,8 @@ fn data(all: &mut Vec<Sample>) {
     };
     let answer = FetchResponse { partitions: vec![Ok(fetched.clone()), Err(failure())] };
     api(all, &fetch, answer);
+    let rack = Some("a".to_owned());
+    header(all, Api::Fetch, FrameKind::Request, &RackFetchRequest::new(fetch, rack.clone()));
 
     let share = SubscribePartition { partition: PARTITION, leader_epoch: Some(3), offset: 9 };
     let begun = SubscribedPartition { high_watermark: 10, log_start_offset: 0, leader_epoch: 3 };
@@ -163,6 +165,7 @@ fn data(all: &mut Vec<Sample>) {
         isolation: Isolation::ReadCommitted,
     };
     api(all, &subscribe, SubscribeResponse { partitions: vec![Ok(begun), Err(failure())] });
+    header(all, Api::Subscribe, FrameKind::Request, &RackSubscribeRequest::new(subscribe, rack));
     let push = PushHeader { partition: Some(PARTITION), outcome: Ok(fetched) };
     header(all, Api::Subscribe, FrameKind::Push, &push);
     header(all, Api::Subscribe, FrameKind::Credit, &CreditHeader { bytes: 1 << 20 });

@@ -12,7 +12,7 @@ use tidemark_protocol::{
 
 use crate::{
     kafka::{isolation, partition, topic_id, unsigned},
-    service::{Guarded, fetch::ReadFrom},
+    service::Guarded,
 };
 
 /// The first version that identifies topics by id.
@@ -40,10 +40,11 @@ impl TopicKey {
     }
 }
 
-pub(super) fn source(request: &FetchRequest) -> ReadFrom {
+/// Whether the request is from a tool that compares replicas.
+pub(super) fn is_debugging(request: &FetchRequest) -> bool {
     // The field moved in version 15.
     let ids = [*request.replica_id, *request.replica_state.replica_id];
-    if ids.contains(&DEBUGGING_CONSUMER) { ReadFrom::AnyReplica } else { ReadFrom::Leader }
+    ids.contains(&DEBUGGING_CONSUMER)
 }
 
 pub(super) fn wanted_partition(

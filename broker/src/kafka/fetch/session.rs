@@ -45,7 +45,7 @@ pub(super) struct Session {
 struct Entry {
     topic: TopicKey,
     last_fetched_epoch: Option<LeaderEpoch>,
-    /// What the client was last told. `None` at first and after an error.
+    /// What the client was last told. `None` at first, and after an error or a redirect.
     reported: Option<Reported>,
 }
 
@@ -189,6 +189,7 @@ impl Session {
     /// Whether the response has to include the partition at `place`. Assumes that it then does.
     pub(super) fn report(&mut self, place: usize, fetched: &Fetched) -> bool {
         let found = fetched.response.partitions[place].as_ref().ok().map(Reported::of);
+        let found = found.filter(|_| !fetched.redirects.contains_key(&place));
         let entry = self.entry_mut(self.set.queue()[place]);
         let before = std::mem::replace(&mut entry.reported, found);
         found.is_none() || found != before || !fetched.payload[place].is_empty()

@@ -12,13 +12,10 @@ use std::{
 use tidemark_protocol::kafka::{ResponseError, messages::FetchRequest};
 
 use super::{
-    request::{WITH_TOPIC_IDS, source},
+    request::{WITH_TOPIC_IDS, is_debugging},
     session::Session,
 };
-use crate::{
-    broker::Broker,
-    service::{Guarded, fetch::ReadFrom},
-};
+use crate::{broker::Broker, service::Guarded};
 
 /// The id in a request or response without a session.
 pub(super) const NO_SESSION: i32 = 0;
@@ -55,7 +52,7 @@ impl SessionSlot {
         let mut state = self.lock();
         let uses_topic_ids = version >= WITH_TOPIC_IDS;
         let is_incremental = request.session_id != NO_SESSION && request.session_epoch > 0;
-        let is_consumer = source(request) == ReadFrom::Leader;
+        let is_consumer = !is_debugging(request);
         let session = if is_incremental {
             let mut session = state.take(broker, request, uses_topic_ids)?;
             if !is_consumer || !session.apply(broker, request) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidemark_controller::{TopicConfig, TopicDurability};
-use tidemark_protocol::{ErrorCode, Failure, Offset, is_internal_topic};
+use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, is_internal_topic};
 use tidemark_replication::{Event, Replica, Settings, StorageDurability};
 use tidemark_storage::{Checkpoint, Cleanup, FlushError, FlushOutcome, LogConfig, StorageError};
 
@@ -51,6 +51,11 @@ pub(super) struct Partition {
     pub(super) is_sync_scheduled: bool,
     /// Number of in-sync replicas in the last assignment; 0 before the first.
     pub(super) isr_size: usize,
+    /// Whether the last assignment has this replica in the ISR.
+    pub(super) is_in_isr: bool,
+    /// The epoch of the leader's last answer on the current stream, if that was no refusal and this
+    /// log reaches its high watermark.
+    pub(super) keeps_up_in: Option<LeaderEpoch>,
     /// Answers of a leader with damaged batches, since the last with sound ones.
     pub(super) damaged_answers: u64,
     /// Exclusive end of the records in the log that consumers may have been given. It is above the
@@ -79,6 +84,8 @@ impl Partition {
             rate: WriteRate::default(),
             is_sync_scheduled: false,
             isr_size: 0,
+            is_in_isr: false,
+            keeps_up_in: None,
             damaged_answers: 0,
             exposed_end: 0,
         }
@@ -100,9 +107,18 @@ impl Partition {
         if !self.replica.has_ended() {
             self.view.set_watermark_known(self.replica.is_watermark_known());
         }
+        self.publish_follower_epoch();
         if let Some(deadline_ms) = self.replica.next_deadline_ms() {
             context.next_expiry_ms = context.next_expiry_ms.min(deadline_ms);
         }
+    }
+
+    /// Tells readers whether this replica serves consumers as a follower. Its metadata may be
+    /// stale, so being in the ISR is not enough.
+    pub(super) fn publish_follower_epoch(&self) {
+        let followed = self.replica.following().map(|(_, epoch)| epoch);
+        let serves = self.is_in_isr && followed == self.keeps_up_in;
+        self.view.set_follower_epoch(followed.filter(|_| serves));
     }
 
     /// Updates the producers' state after an append, before any of it is committed.

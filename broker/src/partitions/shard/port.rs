@@ -21,7 +21,7 @@ pub(crate) trait ReplicaPort: Send + Sync + fmt::Debug {
     fn serve(&self, partition: TopicPartition, to: FetchId, offset: Offset);
 
     /// Tell this follower only the new high watermark and log start. Does not replace an earlier
-    /// [`Self::serve`]. No request waits for it, so it may be deferred.
+    /// [`Self::serve`]. It may be deferred unless a consumer waits for it at the follower.
     fn share_watermark(&self, partition: TopicPartition, to: FetchId, moved: Moved);
 
     /// Tell this follower why it gets no records.

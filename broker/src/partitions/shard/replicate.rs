@@ -121,9 +121,12 @@ impl Shard {
         }
     }
 
-    /// Notifies every partition that follows this leader.
+    /// Notifies every partition that follows this leader that its stream has ended or is new.
     pub(super) fn leader_connected(&mut self, leader: BrokerId) {
         for partition in self.partitions.values_mut() {
+            if partition.replica.following().is_some_and(|(followed, _)| followed == leader) {
+                partition.keeps_up_in = None;
+            }
             partition.step(Event::LeaderConnected { leader }, &mut self.context);
         }
     }
@@ -149,6 +152,10 @@ impl Partition {
             // Cleared before anything changes that only a leader may publish.
             self.view.set_leader_epoch(None);
         }
+        self.is_in_isr = assignment.isr.contains(&self.replica.config().broker_id);
+        self.keeps_up_in = self.keeps_up_in.filter(|known| *known == epoch);
+        // Before the step, which may truncate.
+        self.publish_follower_epoch();
         let log = self.log_state();
         let role = |replica: &Replica| (replica.leader_epoch(), replica.following());
         let (before, led_before) = (role(&self.replica), self.replica.in_sync().is_some());
@@ -204,9 +211,8 @@ impl Partition {
 
     fn leader_answer(&mut self, answer: LeaderAnswer, context: &mut ShardContext) {
         let LeaderAnswer { leader, push, batches } = answer;
-        if self.replica.following().is_none_or(|(followed, _)| followed != leader) {
-            return;
-        }
+        let followed = self.replica.following().filter(|(followed, _)| *followed == leader);
+        let Some((_, epoch)) = followed else { return };
         let answer = match push.refusal {
             _ if !is_possible(&push) => {
                 tracing::warn!(topic = %self.view.topic, partition = self.view.id.partition, leader, ?push, "the leader speaks of offsets that no log has");
@@ -234,9 +240,21 @@ impl Partition {
             removals_end: push.removals_end,
             answer,
         };
+        let is_of_epoch = push.leader_epoch == epoch;
+        let is_refusal = !matches!(answer, Answer::Batches | Answer::Watermark);
+        if is_of_epoch && is_refusal {
+            // Before the step, which may truncate.
+            self.keeps_up_in = None;
+            self.publish_follower_epoch();
+        }
         context.incoming = Some(batches);
         self.step(Event::Fetched(fetched), context);
         context.incoming = None;
+        if is_of_epoch && !is_refusal {
+            // The high watermark waits for the ISR, so a log that ends below it has left the ISR.
+            self.keeps_up_in = (push.high_watermark <= self.log.log_end_offset()).then_some(epoch);
+            self.publish_follower_epoch();
+        }
     }
 
     /// Appends the batches of the leader's answer, and returns the outcome.
@@ -353,6 +371,10 @@ impl Partition {
                     return Event::StorageFailed;
                 }
                 self.view.set_aborted(self.producers.aborted());
+                // A transaction whose marker was cut off is open again.
+                let high_watermark = self.view.high_watermark().min(self.log.log_end_offset());
+                let last_stable = self.producers.last_stable_offset(high_watermark);
+                self.view.set_high_watermark(high_watermark, last_stable);
                 self.flush_wanted = self.flush_wanted.min(self.log.log_end_offset());
                 Event::Truncated { log: self.log_state() }
             }
@@ -367,7 +389,10 @@ impl Partition {
         context: &mut ShardContext,
     ) -> Option<Event> {
         match self.log.trim(offset) {
-            Ok(offset) => Some(Event::LogStartMoved { offset }),
+            Ok(offset) => {
+                self.view.log_start_moved();
+                Some(Event::LogStartMoved { offset })
+            }
             Err(error) => self.cannot("deleting records", &error, context),
         }
     }

@@ -2,6 +2,7 @@
 //! check the bytes.
 
 mod blocking;
+mod follower_reads;
 mod marker_removal;
 mod markers;
 mod pair;

@@ -129,6 +129,7 @@ impl TestBroker {
     }
 
     /// Three nodes of one cluster, controllers and brokers, with ids from 1. They take the ports behind `port`: no two tests the same.
+    /// `{id}` in a setting stands for the node's id.
     pub(super) async fn start_cluster(
         disks: &[(TempDir, FaultyDisk); 3],
         port: usize,
@@ -144,7 +145,10 @@ impl TestBroker {
             let (id, listen) = (node.to_string(), address(node));
             let of_cluster =
                 [("node_id", &*id), ("listen", &*listen), ("controllers", &*controllers)];
-            let settings = [&of_cluster, settings].concat();
+            let own = settings.iter().map(|(name, value)| (*name, value.replace("{id}", &id)));
+            let own: Vec<_> = own.collect();
+            let own = own.iter().map(|(name, value)| (*name, value.as_str()));
+            let settings: Vec<_> = of_cluster.into_iter().chain(own).collect();
             Starting::begin(disk.clone(), dir.path(), &settings).ready()
         };
         join_all((1..).zip(disks).map(start)).await

@@ -3,6 +3,7 @@
 mod cold_reads;
 mod denials;
 mod fetch_sessions;
+mod follower_reads;
 mod heartbeats;
 mod read_your_writes;
 mod timeouts;

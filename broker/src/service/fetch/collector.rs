@@ -4,12 +4,12 @@
 //! and with a deadline. Results enter the response in queue order whichever read finishes first, so
 //! the first partition with records always gets at least one batch.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use tidemark_controller::Image;
 use tidemark_protocol::{
-    ErrorCode, Failure, TopicId,
+    BrokerId, ErrorCode, Failure, LeaderEpoch, TopicId,
     messages::{FetchPartition, FetchResponse, FetchedPartition, Operation, StablePart},
 };
 use tidemark_storage::disk::FileSlice;
@@ -18,10 +18,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Fetch, Fetched, ReadFrom};
+use super::{Fetch, Fetched, ReadFrom, count_for_rack, is_local};
 use crate::{
     partitions::{
-        reads::{self, FetchSet, Read, Wanted},
+        reads::{self, FetchSet, Read, Wanted, in_sync},
         view::{PartitionView, unknown_partition},
     },
     service::throttle::FetchThrottle,
@@ -86,6 +86,8 @@ struct Entry {
     /// Only the partition's offsets while the read is running.
     outcome: Outcome,
     is_running: bool,
+    /// The leader epoch in which a cold read began. `None` for other entries.
+    began_in: Option<LeaderEpoch>,
 }
 
 /// A read that has to go to the disk.
@@ -98,6 +100,8 @@ struct ColdRead {
 enum Attempt {
     Done(Read),
     Cold(ColdRead),
+    /// Only the offsets: the consumer should read from this follower.
+    Redirected(Read, BrokerId),
 }
 
 impl<'a> Collector<'a> {
@@ -111,6 +115,7 @@ impl<'a> Collector<'a> {
             fetched: Fetched {
                 response: FetchResponse { partitions: Vec::with_capacity(count) },
                 payload: Vec::with_capacity(count),
+                redirects: BTreeMap::new(),
             },
             bytes: 0,
             is_full: false,
@@ -123,7 +128,8 @@ impl<'a> Collector<'a> {
     /// Whether the response should be sent without waiting for more records.
     pub(super) fn is_complete(&self) -> bool {
         let min_bytes = (self.fetch.request.min_bytes as usize).min(self.max_bytes);
-        self.bytes >= min_bytes || self.is_full || self.has_error || self.is_overdue
+        let is_urgent = self.has_error || !self.fetched.redirects.is_empty();
+        self.bytes >= min_bytes || self.is_full || is_urgent || self.is_overdue
     }
 
     /// Reads every queued partition, including the records that were acknowledged before their
@@ -176,10 +182,25 @@ impl<'a> Collector<'a> {
                 partition.batch_bytes = 0;
             }
         }
+        let Fetch { broker, from, .. } = self.fetch;
         let records = self.set.queue().iter().zip(&self.fetched.payload);
         for (&slot, records) in records.filter(|(_, records)| !records.is_empty()) {
             if let Some(view) = self.set.view(slot) {
                 reads::count(view, records, self.fetch.protocol);
+                if let ReadFrom::InSyncReplica { rack, .. } = from {
+                    count_for_rack(broker, view, is_local(broker, rack), records);
+                }
+            }
+        }
+        if let ReadFrom::InSyncReplica { redirects: Some(redirects), .. } = from {
+            for &place in self.fetched.redirects.keys() {
+                let &FetchPartition { partition, offset, .. } = self.wanted(place);
+                redirects.record(
+                    partition,
+                    offset,
+                    broker.clock.now(),
+                    &broker.memory.fetch_sessions,
+                );
             }
         }
         self.fetched
@@ -212,12 +233,17 @@ impl<'a> Collector<'a> {
             cold: None,
         };
         for place in places {
+            self.fetched.redirects.remove(&place);
             let outcome = match self.attempt(place, &mut pass) {
                 Ok(Attempt::Cold(cold)) if !self.is_overdue => {
                     pass.cold.get_or_insert_with(ColdBatch::new).start(self.fetch, place, cold);
                     None
                 }
                 Ok(Attempt::Done(read) | Attempt::Cold(ColdRead { read, .. })) => Some(Ok(read)),
+                Ok(Attempt::Redirected(read, follower)) => {
+                    self.fetched.redirects.insert(place, follower);
+                    Some(Ok(read))
+                }
                 Err(failure) => Some(Err(failure)),
             };
             match (outcome, &mut pass.cold) {
@@ -242,24 +268,57 @@ impl<'a> Collector<'a> {
     fn attempt(&mut self, place: usize, pass: &mut Pass<'_>) -> Result<Attempt, Failure> {
         self.look_up(place, pass)?;
         let view = self.set.view(self.set.queue()[place]).expect("it was just looked up");
-        let &FetchPartition { leader_epoch, offset, .. } = self.wanted(place);
+        let leader_epoch = self.wanted(place).leader_epoch;
         let current_epoch = match self.fetch.from {
             ReadFrom::Leader => view.leader_epoch(leader_epoch)?,
+            ReadFrom::InSyncReplica { .. } => in_sync::epoch(view, leader_epoch)?,
             ReadFrom::AnyReplica => {
                 let partition = pass.image.partition(view.id);
                 partition.ok_or_else(|| unknown_partition(view.id))?.leader_epoch
             }
         };
+        self.confirm(place, current_epoch, self.attempt_in(current_epoch, place, view, pass))
+    }
+
+    /// The rest of [`Self::attempt`], for a partition that this broker may serve.
+    fn attempt_in(
+        &self,
+        current_epoch: LeaderEpoch,
+        place: usize,
+        view: &Arc<PartitionView>,
+        pass: &Pass<'_>,
+    ) -> Result<Attempt, Failure> {
+        let &FetchPartition { leader_epoch, offset, .. } = self.wanted(place);
         let max_bytes = self.room(place, pass.cold.as_ref().map_or(0, |it| it.reserved_bytes));
         let isolation = self.fetch.request.isolation;
         let wanted = Wanted { leader_epoch, offset, max_bytes, isolation };
         let mut read = Read::offsets(view, current_epoch, wanted)?;
+        if let ReadFrom::InSyncReplica { rack, redirects: Some(redirects) } = self.fetch.from
+            && !is_local(self.fetch.broker, rack)
+            && let now = self.fetch.broker.clock.now()
+            && let Some(follower) = redirects.choose((pass.image, view), rack, offset, now)
+        {
+            return Ok(Attempt::Redirected(read, follower));
+        }
         let has_no_room =
             self.bytes > 0 && self.held_bytes(place) == 0 && (self.is_full || max_bytes == 0);
         if has_no_room || read.load_hot(view, max_bytes, &self.fetch.broker.metrics)? {
             return Ok(Attempt::Done(read));
         }
         Ok(Attempt::Cold(ColdRead { view: Arc::clone(view), read, max_bytes }))
+    }
+
+    /// See [`in_sync::confirm`].
+    fn confirm<T>(
+        &self,
+        place: usize,
+        epoch: LeaderEpoch,
+        outcome: Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        match (self.fetch.from, self.set.view(self.set.queue()[place])) {
+            (ReadFrom::InSyncReplica { .. }, Some(view)) => in_sync::confirm(view, epoch, outcome),
+            _ => outcome,
+        }
     }
 
     /// Authorizes and finds a partition, unless the set has a live view of it.
@@ -294,11 +353,14 @@ impl<'a> Collector<'a> {
             batch.running -= 1;
             pass.has_finished_cold_read = true;
         }
-        for Entry { place, mut outcome, is_running } in batch.entries {
+        for Entry { place, mut outcome, is_running, began_in } in batch.entries {
             if is_running && !pass.has_finished_cold_read {
                 let (id, seconds) = (self.wanted(place).partition, COLD_READ_TIMEOUT.as_secs());
                 let message = format!("reading {id} from disk took more than {seconds} s");
                 outcome = Err(Failure::new(ErrorCode::Timeout, message));
+            }
+            if let Some(epoch) = began_in {
+                outcome = self.confirm(place, epoch, outcome);
             }
             self.admit(place, outcome);
         }
@@ -344,7 +406,7 @@ impl<'a> Collector<'a> {
             }
         };
         self.bytes = other_bytes + records.len();
-        let Fetched { response, payload } = &mut self.fetched;
+        let Fetched { response, payload, .. } = &mut self.fetched;
         if place == payload.len() {
             response.partitions.push(partition);
             payload.push(records);
@@ -362,7 +424,7 @@ impl ColdBatch {
 
     fn push(&mut self, place: usize, outcome: Outcome) {
         self.reserved_bytes += outcome.as_ref().map_or(0, |read| read.bytes.len());
-        self.entries.push(Entry { place, outcome, is_running: false });
+        self.entries.push(Entry { place, outcome, is_running: false, began_in: None });
     }
 
     /// The read gets its own task: a stalled connection does not poll its requests, and would
@@ -373,7 +435,8 @@ impl ColdBatch {
         self.reserved_bytes += max_bytes.min(available);
         self.running += 1;
         let (index, sender) = (self.entries.len(), self.sender.clone());
-        self.entries.push(Entry { place, outcome: Ok(read.clone()), is_running: true });
+        let began_in = Some(read.leader_epoch);
+        self.entries.push(Entry { place, outcome: Ok(read.clone()), is_running: true, began_in });
         let node = Arc::clone(&fetch.broker.node);
         fetch.broker.tasks.spawn("cold-read", async move {
             tokio::select! {
@@ -393,5 +456,5 @@ fn is_current(view: &PartitionView, found: &FetchedPartition) -> bool {
     view.high_watermark() == found.high_watermark
         && Some(view.last_stable_offset()) == last_stable_offset
         && view.reader.log_start_offset() == found.log_start_offset
-        && view.leader_epoch(Some(found.leader_epoch)).is_ok()
+        && in_sync::epoch(view, Some(found.leader_epoch)).is_ok()
 }

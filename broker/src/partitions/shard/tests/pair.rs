@@ -417,9 +417,14 @@ impl Pair {
     pub(super) fn rot(&mut self, id: BrokerId, position: u64) {
         let noted = self[id].ask(|reply| Command::Checkpoints { partitions: vec![ID], reply });
         let checkpoint = noted.checkpoints.into_iter().next().map(|(_, checkpoint)| checkpoint);
+        self.flip_bit(id, position);
+        self.restart(id, checkpoint);
+    }
+
+    /// Corrupts its first segment on disk.
+    pub(super) fn flip_bit(&self, id: BrokerId, position: u64) {
         let segment = Path::new(LOG_DIR).join(format!("{:020}.log", 0));
         self[id].disk.bit_rot(&segment, position, 0);
-        self.restart(id, checkpoint);
     }
 
     pub(super) fn ends(&self, id: BrokerId) -> LogEnds {

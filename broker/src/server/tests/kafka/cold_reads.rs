@@ -16,7 +16,7 @@ use crate::{
     server::tests::harness::{PATIENCE, TestBroker, batch, values},
     service::{
         Guarded,
-        fetch::{Fetched, fetch},
+        fetch::{Fetched, ReadFrom, fetch},
         throttle::FetchThrottle,
     },
 };
@@ -72,7 +72,14 @@ impl Rig {
         let caller = Caller { local_address, peer_ip: local_address.ip(), identity };
         let broker = Guarded::new(self.broker.inner(), caller);
         async move {
-            fetch(&broker, &request, Protocol::Kafka, &mut FetchThrottle::new(&broker, "")).await
+            fetch(
+                &broker,
+                &request,
+                ReadFrom::Leader,
+                Protocol::Kafka,
+                &mut FetchThrottle::new(&broker, ""),
+            )
+            .await
         }
     }
 
