@@ -1,7 +1,7 @@
 //! The standalone consumer: the application assigns partitions and positions, without a group.
 //!
 //! One session task per broker prefetches records, up to a byte window. All decisions are made
-//! here, while the application polls: which leader to read from, where to resume after a failure,
+//! here, while the application polls: which replica to read from, where to resume after a failure,
 //! and how to handle an out-of-range offset.
 
 mod attach;
@@ -10,6 +10,7 @@ mod lookup;
 mod read_ahead;
 mod session;
 mod slots;
+mod source;
 mod window;
 
 use std::{
@@ -100,6 +101,7 @@ impl Consumer {
             cluster: cluster.clone(),
             pool: Arc::new(Pool::new(cluster.config().clone())),
             config: config.clone(),
+            rack: None,
             events: to_consumer,
         };
         Self {
@@ -118,6 +120,19 @@ impl Consumer {
             cluster,
             config,
         }
+    }
+
+    /// Reads from replicas in this rack, such as an availability zone, where there are any: Kafka's
+    /// `client.rack`. It is compared with the brokers' `rack` setting. An empty name means none.
+    ///
+    /// The consumer reads from the leader while no in-sync replica in the rack can serve it.
+    #[must_use]
+    pub fn with_rack(mut self, rack: &str) -> Self {
+        self.starter.rack = (!rack.is_empty()).then(|| rack.into());
+        for (_, session) in std::mem::take(&mut self.sessions) {
+            self.slots.detach_all(session.id);
+        }
+        self
     }
 
     /// Reads these partitions, and no others, from now on. A position other than an offset is

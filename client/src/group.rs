@@ -174,10 +174,11 @@ impl GroupConsumer {
             StartAt::Error => OutOfRange::Error,
         };
         let reads = ConsumerConfig { out_of_range, ..config.consumer.clone() };
+        let rack = config.rack.as_deref().unwrap_or_default();
         Self {
             finder: Arc::new(Finder { config: config.clone(), coordinator: coordinator() }),
             search: None,
-            consumer: Consumer::new(cluster.clone(), reads),
+            consumer: Consumer::new(cluster.clone(), reads).with_rack(rack),
             owned: BTreeMap::new(),
             membership,
             read_set,

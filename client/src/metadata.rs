@@ -22,6 +22,8 @@ pub(crate) struct Metadata {
     brokers: BTreeMap<BrokerId, Arc<str>>,
     /// Brokers that are fenced: they serve no requests for now.
     fenced: BTreeSet<BrokerId>,
+    /// The racks of the brokers that have one and are fit to serve consumers as followers.
+    racks: BTreeMap<BrokerId, Arc<str>>,
     topics: HashMap<Arc<str>, Arc<Topic>>,
 }
 
@@ -63,12 +65,15 @@ impl Metadata {
             topics.insert(topic.name.clone(), Arc::new(topic));
         }
         let fenced = answer.brokers.iter().filter(|broker| broker.fenced);
+        let fit =
+            answer.brokers.iter().filter(|it| !(it.fenced || it.shutting_down || it.read_only));
         Self {
             cluster_id: answer.cluster_id.into(),
             controller: answer.controller_id,
             index: answer.metadata_index,
             brokers: answer.brokers.iter().map(located).collect(),
             fenced: fenced.map(|broker| broker.id).collect(),
+            racks: fit.filter_map(|it| Some((it.id, it.rack.as_deref()?.into()))).collect(),
             topics,
         }
     }
@@ -97,6 +102,26 @@ impl Metadata {
         let leader = partition.leader.filter(|leader| !self.fenced.contains(leader))?;
         let address = self.broker(leader)?.clone();
         Some(Leader { address, epoch: partition.leader_epoch })
+    }
+
+    /// The address of an in-sync follower in `rack`. `None` also if the leader is in that rack. If
+    /// there are several, the partitions of a topic are spread over them.
+    pub(crate) fn follower_in(
+        &self,
+        rack: &str,
+        topic: &str,
+        index: PartitionIndex,
+    ) -> Option<&Arc<str>> {
+        let partition = self.topic(topic)?.partitions.get(index as usize)?;
+        let is_near = |id: &BrokerId| {
+            self.racks.get(id).is_some_and(|its| **its == *rack) && partition.isr.contains(id)
+        };
+        // In the order of the replicas, which changes less often than that of the ISR.
+        let near: Vec<_> = partition.replicas.iter().copied().filter(is_near).collect();
+        if near.contains(&partition.leader?) {
+            return None;
+        }
+        self.broker(near[(index as usize).checked_rem(near.len())?])
     }
 
     /// Whether the partition has a leader of a later epoch than this one.

@@ -1,4 +1,4 @@
-//! Assigns partitions to sessions with their leaders, and handles the sessions' events.
+//! Assigns partitions to sessions with their replicas, and handles the sessions' events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,11 +17,12 @@ use super::{
     lookup::Lookup,
     session::{Event, Reading, SessionId},
     slots::Slot,
+    source::{Hold, Source},
     to_consume_error,
 };
 use crate::{
     error::{AdminError, ConsumeError, RequestError},
-    metadata::{Leader, Metadata},
+    metadata::Metadata,
     partitions::{self, OffsetSpec},
 };
 
@@ -60,14 +61,14 @@ impl Consumer {
             }
             self.leaders_stale = false;
         }
-        let mut by_leader: BTreeMap<Arc<str>, Vec<Reading>> = BTreeMap::new();
+        let mut by_broker: BTreeMap<Arc<str>, Vec<Reading>> = BTreeMap::new();
         let mut refused = None;
         for at in self.slots.unread() {
             let slot = self.slots.get(at);
             if slot.reset.is_some() {
                 continue;
             }
-            let (partition, leader) = match find(&metadata, slot) {
+            let (partition, source) = match find(&metadata, slot, self.starter.rack.as_deref()) {
                 Ok(found) => found,
                 Err(error) => {
                     self.leaders_stale = true;
@@ -83,11 +84,10 @@ impl Consumer {
                 refused = self.on_failure(at, failure).err().or(refused);
                 continue;
             }
-            let (epoch, offset) = (leader.epoch, slot.position);
-            let reading = Reading { slot: at, partition, epoch, offset };
-            by_leader.entry(leader.address).or_default().push(reading);
+            let reading = new_reading((at, slot), partition, &source, slot.position);
+            by_broker.entry(source.address).or_default().push(reading);
         }
-        self.start_sessions(by_leader);
+        self.start_sessions(by_broker);
         // Last, because the new sessions read meanwhile.
         self.reset_positions().await?;
         match refused {
@@ -168,36 +168,33 @@ impl Consumer {
 
     /// Starts one session per broker. A new session also continues the partitions of the broker's
     /// old one, after the data that has arrived.
-    fn start_sessions(&mut self, mut by_leader: BTreeMap<Arc<str>, Vec<Reading>>) {
+    fn start_sessions(&mut self, mut by_broker: BTreeMap<Arc<str>, Vec<Reading>>) {
         let outdated = std::mem::take(&mut self.outdated);
         let outdated = self.sessions.iter().filter(|(_, session)| outdated.contains(&session.id));
         for address in outdated.map(|(address, _)| address.clone()) {
-            by_leader.entry(address).or_default();
+            by_broker.entry(address).or_default();
         }
-        for reading in by_leader.values().flatten() {
+        for reading in by_broker.values().flatten() {
             self.slots.get_mut(reading.slot).received = reading.offset;
         }
         let mut brokers: BTreeSet<&Arc<str>> = self.sessions.keys().collect();
-        brokers.extend(by_leader.keys());
+        brokers.extend(by_broker.keys());
         let brokers = u32::try_from(brokers.len()).unwrap_or(u32::MAX).max(1);
         let window_bytes = (self.config.prefetch_bytes / brokers).max(1);
-        for (address, mut readings) in by_leader {
+        for (address, mut readings) in by_broker {
             if let Some(old) = self.sessions.remove(&address) {
                 let metadata = self.cluster.metadata();
                 let kept: Vec<usize> = self.slots.of(old.id).collect();
                 for at in kept {
                     let slot = self.slots.get_mut(at);
-                    let leader = metadata.leader(&slot.topic, slot.partition);
-                    // The next attempt finds the new leader of a partition that has moved.
-                    if let (Some(leader), Some(topic)) = (leader, metadata.topic(&slot.topic))
-                        && leader.address == address
-                        && slot.position_of == Some(topic.id)
+                    // The next attempt finds the new source of a partition that has moved.
+                    if let Ok((partition, source)) =
+                        find(&metadata, slot, self.starter.rack.as_deref())
+                        && source.address == address
+                        && slot.position_of == Some(partition.topic_id)
                     {
-                        let partition =
-                            TopicPartition { topic_id: topic.id, partition: slot.partition };
                         let offset = slot.received.max(slot.position);
-                        let epoch = leader.epoch;
-                        readings.push(Reading { slot: at, partition, epoch, offset });
+                        readings.push(new_reading((at, slot), partition, &source, offset));
                     } else {
                         slot.detach();
                     }
@@ -211,6 +208,7 @@ impl Consumer {
             for reading in &readings {
                 let slot = self.slots.get_mut(reading.slot);
                 (slot.reader, slot.position_of) = (Some(id), Some(reading.partition.topic_id));
+                slot.reads_follower = reading.is_follower;
             }
             let session = self.starter.start(id, &address, window_bytes, readings);
             self.sessions.insert(address, session);
@@ -243,6 +241,9 @@ impl Consumer {
                 if slot.reader == Some(id) {
                     slot.high_watermark = Some(batches.high_watermark);
                     slot.received = slot.received.max(end_of(&batches.payload));
+                    if slot.reads_follower && !batches.payload.is_empty() {
+                        slot.hold = Hold::default();
+                    }
                     let version = slot.version;
                     if std::mem::take(&mut slot.failing) {
                         self.backoff.reset();
@@ -256,21 +257,37 @@ impl Consumer {
                     let slot = self.slots.get_mut(at);
                     slot.detach();
                     slot.failing = true;
-                    return self.on_failure(at, failure);
+                    if !slot.reads_follower {
+                        return self.on_failure(at, failure);
+                    }
+                    // Only the leader's errors reach the program.
+                    tracing::debug!(%failure, "returning to the leader");
+                    slot.hold.follower_failed();
+                    self.leaders_stale = true;
                 }
                 Ok(())
             }
             Event::Ended(error) => {
                 let read: Vec<usize> = self.slots.of(id).collect();
                 self.end_session(id);
+                let mut only_followed = !read.is_empty();
                 for at in read {
-                    self.slots.get_mut(at).failing = true;
+                    let slot = self.slots.get_mut(at);
+                    slot.failing = true;
+                    only_followed &= slot.reads_follower;
+                    if slot.reads_follower {
+                        slot.hold.follower_failed();
+                    }
                 }
-                if !error.is_retriable() {
+                if !error.is_retriable() && !only_followed {
                     return Err(error.into());
                 }
                 self.leaders_stale = true;
                 self.pause_attempts(&error);
+                Ok(())
+            }
+            Event::Outdated => {
+                self.outdated.insert(id);
                 Ok(())
             }
         }
@@ -317,14 +334,28 @@ impl Consumer {
     }
 }
 
-/// Finds the leader of a slot's partition.
-fn find(metadata: &Metadata, slot: &Slot) -> Result<(TopicPartition, Leader), ConsumeError> {
+fn new_reading(
+    (at, slot): (usize, &Slot),
+    partition: TopicPartition,
+    source: &Source,
+    offset: Offset,
+) -> Reading {
+    let &Source { epoch, is_follower, .. } = source;
+    Reading { slot: at, partition, epoch, offset, is_follower, hold: slot.hold }
+}
+
+/// Finds the broker to read a slot's partition from.
+fn find(
+    metadata: &Metadata,
+    slot: &Slot,
+    rack: Option<&str>,
+) -> Result<(TopicPartition, Source), ConsumeError> {
     let (name, partition) = (&slot.topic, slot.partition);
     let Some(topic) = metadata.topic(name).filter(|topic| slot.is_of(topic.id)) else {
         return Err(ConsumeError::UnknownTopic { topic: name.clone() });
     };
-    match metadata.leader(name, partition) {
-        Some(leader) => Ok((TopicPartition { topic_id: topic.id, partition }, leader)),
+    match Source::choose(metadata, (name, partition), rack, slot.hold) {
+        Some(source) => Ok((TopicPartition { topic_id: topic.id, partition }, source)),
         None if partition < topic.partition_count() => {
             Err(ConsumeError::NoLeader { topic: name.clone(), partition })
         }

@@ -6,6 +6,7 @@
 mod fetch;
 mod leader_watch;
 mod push;
+mod rack_watch;
 
 use std::{
     collections::HashMap,
@@ -24,10 +25,12 @@ use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{
     config::{ConsumerConfig, Transport},
+    source::Hold,
     window::{Window, WindowShare},
 };
 use crate::{cluster::Cluster, error::RequestError, pool::Pool, tasks};
 use leader_watch::LeaderWatch;
+use rack_watch::RackWatch;
 
 /// Events that may wait for the consumer. Each holds at most one partition's share of one response.
 pub(super) const EVENTS_QUEUED_MAX: usize = 64;
@@ -43,6 +46,9 @@ pub(super) struct Reading {
     pub(super) partition: TopicPartition,
     pub(super) epoch: LeaderEpoch,
     pub(super) offset: Offset,
+    /// Whether the session's broker is a follower of the partition.
+    pub(super) is_follower: bool,
+    pub(super) hold: Hold,
 }
 
 /// One partition's share of one response.
@@ -63,6 +69,8 @@ pub(super) enum Event {
     PartitionFailed { slot: usize, failure: Failure },
     /// The session has ended.
     Ended(RequestError),
+    /// One of its partitions should be read from another broker. The session continues.
+    Outdated,
 }
 
 /// Handle of a running session. Dropping it ends the session.
@@ -79,6 +87,7 @@ struct Worker {
     cluster: Arc<Cluster>,
     pool: Arc<Pool>,
     config: Arc<ConsumerConfig>,
+    rack: Option<Arc<str>>,
     window: Arc<Window>,
     window_bytes: u32,
     events: mpsc::Sender<(SessionId, Event)>,
@@ -102,6 +111,7 @@ pub(super) struct Starter {
     pub(super) cluster: Arc<Cluster>,
     pub(super) pool: Arc<Pool>,
     pub(super) config: Arc<ConsumerConfig>,
+    pub(super) rack: Option<Arc<str>>,
     pub(super) events: mpsc::Sender<(SessionId, Event)>,
 }
 
@@ -120,6 +130,7 @@ impl Starter {
             cluster: self.cluster.clone(),
             pool: self.pool.clone(),
             config: self.config.clone(),
+            rack: self.rack.clone(),
             window: Arc::new(Window::new(window_bytes as usize)),
             window_bytes,
             events: self.events.clone(),
@@ -139,6 +150,7 @@ impl Drop for Session {
 impl Worker {
     async fn run(mut self) {
         let leader_watch = LeaderWatch::new(&self);
+        let rack_watch = RackWatch::new(&self);
         let reading = async {
             match self.config.transport {
                 Transport::Push => self.push().await,
@@ -149,6 +161,7 @@ impl Worker {
             biased;
             end = reading => end,
             error = leader_watch.leaders_moved() => Err(End::Error(error)),
+            never = rack_watch.run() => match never {},
         };
         if let Err(End::Error(error)) = end {
             // If the consumer no longer listens, it does not need the error.

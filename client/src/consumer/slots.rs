@@ -6,11 +6,12 @@ use std::{collections::HashMap, sync::Arc};
 
 use tidemark_protocol::{Offset, PartitionIndex, TopicId};
 
-use super::session::SessionId;
+use super::{session::SessionId, source::Hold};
 use crate::partitions::OffsetSpec;
 
 /// One assigned partition.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Slot {
     pub(super) topic: Arc<str>,
     pub(super) partition: PartitionIndex,
@@ -34,6 +35,9 @@ pub(super) struct Slot {
     pub(super) reset: Option<OffsetSpec>,
     /// The session that reads it; `None`: it needs one.
     pub(super) reader: Option<SessionId>,
+    /// Whether that session's broker is a follower of the partition.
+    pub(super) reads_follower: bool,
+    pub(super) hold: Hold,
     /// Version of the data read ahead.
     pub(super) version: u64,
     /// Whether the slot is in use.
@@ -85,6 +89,8 @@ impl Slots {
             failing: false,
             reset: None,
             reader: None,
+            reads_follower: false,
+            hold: Hold::default(),
             // Invalidates the data read ahead for the slot's previous partition.
             version: free.map_or(0, |at| self.all[at].version + 1),
             assigned: true,

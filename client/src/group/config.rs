@@ -32,7 +32,8 @@ pub struct GroupConfig {
     /// Makes this a static member with this name: it keeps its partitions during a restart that
     /// takes no longer than the broker's session timeout. Each member needs a name of its own.
     pub instance: Option<String>,
-    /// Rack of this process, such as an availability zone.
+    /// Rack of this process, such as an availability zone. The group prefers to assign it partitions
+    /// with a replica there, and it reads from that replica: see [`crate::Consumer::with_rack`].
     pub rack: Option<String>,
     /// The assignor that this member votes for: `sticky`, `uniform` or `range`. The majority of the
     /// members decides.

@@ -137,6 +137,10 @@ pub(crate) struct ConsumeArgs {
     #[arg(long)]
     read_committed: bool,
 
+    /// Read from replicas in this rack or availability zone, where there are any (`client.rack`)
+    #[arg(long, value_name = "RACK")]
+    rack: Option<String>,
+
     #[command(flatten)]
     filter: FilterArgs,
 }
@@ -182,6 +186,11 @@ impl ConsumeArgs {
     fn isolation(&self) -> Isolation {
         if self.read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted }
     }
+
+    fn consumer(&self, client: &Client) -> Consumer {
+        let config = ConsumerConfig { isolation: self.isolation(), ..ConsumerConfig::default() };
+        client.consumer(config).with_rack(self.rack.as_deref().unwrap_or_default())
+    }
 }
 
 pub(crate) async fn run(session: &Session, mut args: ConsumeArgs) -> Result<Exit, CliError> {
@@ -209,7 +218,7 @@ pub(crate) async fn run(session: &Session, mut args: ConsumeArgs) -> Result<Exit
         return Ok(Exit::Success);
     }
     client.check_advertised().await?;
-    let consumer = assigned(&client, &slices, args.isolation()).await?;
+    let consumer = assigned(args.consumer(&client), &slices).await?;
     read(consumer, slices, &args, printer).await
 }
 
@@ -295,12 +304,7 @@ fn printer(session: &Session, args: &ConsumeArgs) -> Result<Printer, CliError> {
     Ok(Printer::new(style, Filter::new(&args.filter)?, args.null))
 }
 
-async fn assigned(
-    client: &Client,
-    slices: &Slices,
-    isolation: Isolation,
-) -> Result<Consumer, CliError> {
-    let mut consumer = client.consumer(ConsumerConfig { isolation, ..ConsumerConfig::default() });
+async fn assigned(mut consumer: Consumer, slices: &Slices) -> Result<Consumer, CliError> {
     let partitions = slices
         .open()
         .map(|(topic, partition, offset)| (topic, partition, Position::Offset(offset)));

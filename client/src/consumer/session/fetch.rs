@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tidemark_protocol::{
     batch::batches,
-    messages::{FetchPartition, FetchRequest, FetchResponse},
+    messages::{FetchPartition, FetchRequest, FetchResponse, RackFetchRequest},
 };
 use tokio::time::Instant;
 
@@ -24,6 +24,7 @@ impl Worker {
                 partitions: self.readings.iter().map(|r| fetch_partition(r, max_bytes)).collect(),
                 isolation: self.config.isolation,
             };
+            let request = RackFetchRequest::new(request, self.rack.as_deref().map(str::to_owned));
             let deadline = Instant::now() + wait + self.cluster.config().request_timeout;
             let asked = connection.request(&request, Vec::new(), wait, deadline).await;
             let (answer, payload) = asked?;

@@ -3,7 +3,9 @@
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
-    messages::{FetchedPartition, PushHeader, SubscribePartition, SubscribeRequest},
+    messages::{
+        FetchedPartition, PushHeader, RackSubscribeRequest, SubscribePartition, SubscribeRequest,
+    },
 };
 
 use super::{End, Worker};
@@ -20,6 +22,7 @@ impl Worker {
             partitions: self.readings.iter().map(subscribe_partition).collect(),
             isolation: self.config.isolation,
         };
+        let request = RackSubscribeRequest::new(request, self.rack.as_deref().map(str::to_owned));
         let (answer, mut subscription) = connection.subscribe(&request, deadline).await?;
         if answer.partitions.len() != self.readings.len() {
             return Err(

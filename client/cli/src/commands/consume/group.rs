@@ -129,6 +129,7 @@ fn config(args: &ConsumeArgs, group: &str, range: Range) -> Result<GroupConfig, 
     let mut config = GroupConfig::new(group);
     config.start_at = start_at;
     config.instance.clone_from(&args.instance);
+    config.rack.clone_from(&args.rack);
     // Only printed records are committed.
     config.auto_commit = None;
     config.consumer.isolation = args.isolation();

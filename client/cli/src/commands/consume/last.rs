@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use tidemark_client::{Client, ConsumedRecord, Consumer, ConsumerConfig, Isolation, Position};
+use tidemark_client::{Client, ConsumedRecord, Consumer, Position};
 use tidemark_protocol::{Offset, PartitionIndex, TimestampMs};
 
 use super::{ConsumeArgs, POLL_WAIT, print::Printer, slices::Extents};
@@ -31,8 +31,7 @@ pub(super) async fn print(
 ) -> Result<(), CliError> {
     let mut span = count;
     let last = loop {
-        let (mut newest, reached) =
-            read(client, args.isolation(), extents, (span, count), printer).await?;
+        let (mut newest, reached) = read(client, args, extents, (span, count), printer).await?;
         let last = merge(&mut newest, count);
         let oldest_ms = last.front().map(|record| record.timestamp_ms);
         // Further back a partition may have records that are newer than those of another.
@@ -55,7 +54,7 @@ pub(super) async fn print(
 /// Reads the last `span` offsets of each partition, and keeps the last `count` records.
 async fn read(
     client: &Client,
-    isolation: Isolation,
+    args: &ConsumeArgs,
     extents: &Extents,
     (span, count): (u64, u64),
     printer: &Printer,
@@ -72,7 +71,7 @@ async fn read(
     if open.is_empty() {
         return Ok((newest, reached));
     }
-    let mut consumer = client.consumer(ConsumerConfig { isolation, ..ConsumerConfig::default() });
+    let mut consumer = args.consumer(client);
     consumer.assign(open).await?;
     while !is_read(&consumer, extents) {
         for record in consumer.poll(POLL_WAIT).await? {
