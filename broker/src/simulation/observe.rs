@@ -93,15 +93,19 @@ impl SimBroker {
         self.broker.partitions.get(id).is_some() || self.broker.partitions.is_unopened(id)
     }
 
-    /// How far a consumer can read. `None`: the broker does not lead the partition in this epoch.
+    /// How far a consumer can read. `None`: the broker does not serve it the partition in this epoch.
     pub fn readable_end(
         &self,
         id: TopicPartition,
         leader_epoch: Option<LeaderEpoch>,
         isolation: Isolation,
+        has_rack: bool,
     ) -> Option<Offset> {
         let view = self.broker.partitions.get(id)?;
-        view.leader_epoch(leader_epoch).ok()?;
+        let is_expected = |epoch| leader_epoch.is_none_or(|expected| expected == epoch);
+        if !(has_rack && view.follower_epoch().is_some_and(is_expected)) {
+            view.leader_epoch(leader_epoch).ok()?;
+        }
         Some(match isolation {
             Isolation::ReadUncommitted => view.high_watermark(),
             Isolation::ReadCommitted => view.last_stable_offset(),

@@ -12,6 +12,8 @@ pub struct Waiting {
     pub leader_epoch: Option<LeaderEpoch>,
     pub offset: Offset,
     pub isolation: Isolation,
+    /// Whether a follower may serve it.
+    pub has_rack: bool,
 }
 
 pub fn check(
@@ -19,13 +21,13 @@ pub fn check(
     partition: TopicPartition,
     fetch: Waiting,
 ) -> Verdict {
-    let end = broker.readable_end(partition, fetch.leader_epoch, fetch.isolation);
+    let end = broker.readable_end(partition, fetch.leader_epoch, fetch.isolation, fetch.has_rack);
     let may_wait = end.is_some_and(|end| end <= fetch.offset)
         || broker.has_acknowledged_early(partition)
         // It reads no more requests.
         || broker.is_terminated();
     require(may_wait, "S30", || match end {
         Some(end) => format!("node {node} can read {partition} to {end}, but {fetch:?} waits"),
-        None => format!("node {node} does not lead {partition} as asked, but {fetch:?} waits"),
+        None => format!("node {node} does not serve {partition} as asked, but {fetch:?} waits"),
     })
 }

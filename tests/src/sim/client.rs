@@ -12,6 +12,7 @@ mod native;
 mod numbers;
 mod pipeline;
 pub mod producer;
+mod rack;
 pub mod reader;
 mod request;
 mod share;
@@ -25,8 +26,11 @@ use tidemark_protocol::{
     partitioner::partition_for_key,
 };
 
-pub use self::numbers::Written;
-use self::request::{Correlation, Fetched, Protocol, Request, Response, TopicView};
+pub use self::{numbers::Written, rack::rack_name};
+use self::{
+    rack::Rack,
+    request::{Correlation, Fetched, Protocol, Request, Response, TopicView},
+};
 use super::{
     core::{Core, Event, MS, Micros},
     message::{Message, all_frames},
@@ -118,6 +122,7 @@ pub struct Caller {
     nodes: Vec<NodeId>,
     /// Whether it produces and fetches in Kafka's protocol. Drawn with its first request.
     speaks_kafka: Option<bool>,
+    rack: Rack,
 }
 
 /// What a client acts through.
@@ -138,7 +143,13 @@ impl Caller {
             learned_index: 0,
             nodes,
             speaks_kafka: None,
+            rack: Rack::default(),
         }
+    }
+
+    /// A consumer that may name a rack in its fetches.
+    fn in_any_rack(id: ClientId, nodes: Vec<NodeId>, core: &mut Core) -> Self {
+        Self { rack: Rack::draw(&nodes, core), ..Self::new(id, nodes) }
     }
 
     /// Asks a node. The answer, or that there is none, comes under the number given back.
@@ -159,8 +170,8 @@ impl Caller {
         let from = Address::Client(self.id);
         let Reach { core, net } = reach;
         let speaks_kafka = *self.speaks_kafka.get_or_insert_with(|| core.chance(KAFKA_PER_MILLE));
-        let translated =
-            speaks_kafka.then(|| kafka::records::translate(&request, &self.topics, core));
+        let translated = speaks_kafka
+            .then(|| kafka::records::translate(&request, &self.topics, self.rack.name(), core));
         let request = translated.flatten().map_or(request, Request::Kafka);
         let link = self.links.entry((to, request.protocol())).or_insert_with(|| Link {
             connection: net.dial(core, from, to),
@@ -169,7 +180,7 @@ impl Caller {
         });
         let message = match &request {
             Request::Kafka(request) => kafka::encode(self.id, correlation, request),
-            request => native::encode(correlation, request),
+            request => native::encode(correlation, request, self.rack.name()),
         };
         let (connection, deadline_us) = (link.connection, core.now_us() + patience_us);
         self.asked.insert(correlation, Question { request, connection, deadline_us });

@@ -1,6 +1,6 @@
 //! A simulated consumer: reads every partition from the start, one fetch at a time, validates every
 //! batch, and records what it has read. It fetches one partition per request, or all partitions of a
-//! broker in a fetch session.
+//! broker in a fetch session, from leaders or from the follower in its rack.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ const SESSIONS_PER_MILLE: u64 = 400;
 struct Fetching {
     correlation: Correlation,
     op: OpId,
-    leader: NodeId,
+    node: NodeId,
     partition: TopicPartition,
     is_list: bool,
 }
@@ -55,7 +55,7 @@ impl Consumer {
     pub fn new(id: ClientId, nodes: Vec<NodeId>, max_bytes: usize, core: &mut Core) -> Self {
         core.after(core.now_us().max(MS), Event::Client { client: id, timer: NEXT });
         Self {
-            caller: Caller::new(id, nodes),
+            caller: Caller::in_any_rack(id, nodes, core),
             max_bytes,
             is_hurried: false,
             positions: BTreeMap::new(),
@@ -125,16 +125,23 @@ impl Consumer {
         }
         let is_list = reach.core.chance(50);
         let max_wait_ms = if self.is_hurried { 0 } else { draw_wait_ms(reach.core) };
+        let node =
+            if is_list { leader } else { self.caller.rack.choose(partition, leader, reach.core) };
         let request = if is_list {
             Request::LatestOffset(partition)
         } else if let Some(sessions) = &mut self.sessions {
-            let led = self.positions.iter().filter_map(|(id, offset)| {
-                let (_, epoch) = self.caller.leader(*id).filter(|(node, _)| *node == leader)?;
-                Some((*id, (epoch, *offset)))
+            let served = self.positions.iter().filter_map(|(id, offset)| {
+                let (leader, epoch) = self.caller.leader(*id)?;
+                (self.caller.rack.source(*id, leader) == node).then_some((*id, (epoch, *offset)))
             });
             let (session, limits) =
-                (sessions.entry(leader).or_default(), (self.max_bytes, max_wait_ms));
-            Request::Kafka(session.request(led.collect(), limits, reach.core))
+                (sessions.entry(node).or_default(), (self.max_bytes, max_wait_ms));
+            Request::Kafka(session.request(
+                served.collect(),
+                limits,
+                self.caller.rack.name(),
+                reach.core,
+            ))
         } else {
             Request::Fetch {
                 partition,
@@ -151,8 +158,8 @@ impl Consumer {
             Action::Poll(Poll::default())
         };
         let op = history.invoke(self.caller.id, reach.core.now_us() * 1_000, action);
-        let correlation = self.caller.ask(leader, request, reach);
-        self.fetching = Some(Fetching { correlation, op, leader, partition, is_list });
+        let correlation = self.caller.ask(node, request, reach);
+        self.fetching = Some(Fetching { correlation, op, node, partition, is_list });
     }
 
     fn assign(&self, history: &mut History, reach: &Reach<'_>) {
@@ -187,7 +194,7 @@ impl Consumer {
                 Answer::Response(Response::SessionFetch(fetched)) => fetched.session_id,
                 _ => 0,
             };
-            sessions.entry(fetching.leader).or_default().answered(session_id);
+            sessions.entry(fetching.node).or_default().answered(session_id);
         }
         match answer {
             Answer::Response(Response::Fetch(fetched)) => {
@@ -223,6 +230,7 @@ impl Consumer {
             }
             Answer::Lost | Answer::Response(_) => {
                 reach.core.figures.operation("fetch unknown");
+                self.caller.rack.failed(partition);
                 history.complete(fetching.op, now_ns, Outcome::Info);
                 self.refreshing = Some(self.caller.refresh(reach));
             }
@@ -238,6 +246,7 @@ impl Consumer {
         fetched: &Fetched,
         history: &mut History,
     ) -> Verdict {
+        self.caller.rack.redirect(partition, fetched.preferred);
         let reads = self.read(partition, fetched)?;
         if let Action::Poll(poll) = &mut history.operations[op].action
             && !reads.is_empty()
@@ -255,6 +264,7 @@ impl Consumer {
         reach: &mut Reach<'_>,
     ) {
         let partition = fetching.partition;
+        self.caller.rack.failed(partition);
         match failure.code {
             ErrorCode::OffsetOutOfRange if !fetching.is_list => {
                 let position = self.positions.get(&partition).copied().unwrap_or(0);
@@ -289,7 +299,7 @@ impl Consumer {
                 return Err(violation("S25", format!("{partition}: served damaged: {error}")));
             }
             let header = &batch.header;
-            if header.base_offset > fetched.high_watermark {
+            if header.next_offset() > fetched.high_watermark {
                 let text = format!("{partition}: {} is above the watermark", header.base_offset);
                 return Err(violation("S9", text));
             }

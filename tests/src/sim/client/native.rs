@@ -11,7 +11,7 @@ use tidemark_protocol::{
         FetchPartition, FetchRequest, FetchedOffset, FetchedPartition, GroupHeartbeatRequest,
         InitProducerIdRequest, Isolation, ListOffsetsPartition, ListOffsetsRequest, ListedOffset,
         MetadataRequest, OffsetQuery, ProducePartition, ProduceReceipt, ProduceRequest,
-        TopicMetadata,
+        RackFetchRequest, TopicMetadata,
     },
 };
 
@@ -20,7 +20,7 @@ use super::{
     request::{Correlation, Fetched, GroupOffset, Request, Response, TopicView},
 };
 
-pub(super) fn encode(correlation: Correlation, request: &Request) -> Bytes {
+pub(super) fn encode(correlation: Correlation, request: &Request, rack: Option<String>) -> Bytes {
     let timeout_ms = BROKER_TIMEOUT_MS;
     match request.clone() {
         Request::Command(command) => {
@@ -48,7 +48,7 @@ pub(super) fn encode(correlation: Correlation, request: &Request) -> Bytes {
             let partitions = vec![FetchPartition { partition, leader_epoch, offset, max_bytes }];
             let fetch =
                 FetchRequest { max_wait_ms, min_bytes: 1, max_bytes, partitions, isolation };
-            frame(correlation, &fetch, &[])
+            frame(correlation, &RackFetchRequest::new(fetch, rack), &[])
         }
         Request::LatestOffset(partition) => {
             let (query, isolation) = (OffsetQuery::Latest, Isolation::ReadUncommitted);

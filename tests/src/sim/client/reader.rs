@@ -43,7 +43,7 @@ impl Reader {
     pub fn new(id: ClientId, nodes: Vec<NodeId>, max_bytes: usize, core: &mut Core) -> Self {
         core.after(core.now_us().max(MS), Event::Client { client: id, timer: NEXT });
         Self {
-            caller: Caller::new(id, nodes),
+            caller: Caller::in_any_rack(id, nodes, core),
             max_bytes,
             positions: BTreeMap::new(),
             fetching: None,
@@ -100,7 +100,8 @@ impl Reader {
             isolation: Isolation::ReadCommitted,
             max_wait_ms: draw_wait_ms(reach.core),
         };
-        self.fetching = Some((self.caller.ask(leader, request, reach), partition));
+        let node = self.caller.rack.choose(partition, leader, reach.core);
+        self.fetching = Some((self.caller.ask(node, request, reach), partition));
     }
 
     fn answered(
@@ -119,10 +120,12 @@ impl Reader {
             return Ok(());
         };
         let Answer::Response(Response::Fetch(fetched)) = answer else {
+            self.caller.rack.failed(partition);
             self.refreshing = Some(self.caller.refresh(reach));
             return Ok(());
         };
         reach.core.figures.operation("fetch of decided ok");
+        self.caller.rack.redirect(partition, fetched.preferred);
         self.take(partition, &fetched)
     }
 

@@ -125,6 +125,8 @@ pub struct Fetched {
     pub high_watermark: Offset,
     pub next_offset: Offset,
     pub stable: Option<StablePart>,
+    /// The follower to read from instead.
+    pub preferred: Option<NodeId>,
 }
 
 impl Fetched {
@@ -137,7 +139,7 @@ impl Fetched {
     ) -> Self {
         let last = batches(bytes.clone()).map_while(Result::ok).last();
         let next_offset = last.map_or(offset, |batch| batch.header.next_offset());
-        Self { bytes, high_watermark, next_offset, stable }
+        Self { bytes, high_watermark, next_offset, stable, preferred: None }
     }
 }
 

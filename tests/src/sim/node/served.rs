@@ -10,7 +10,7 @@ use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
     frame::Frame,
     message::Api,
-    messages::{Acks, FetchRequest, FetchResponse, Operation, ProduceRequest, ProduceResponse},
+    messages::{Acks, FetchResponse, Operation, ProduceRequest, ProduceResponse, RackFetchRequest},
 };
 
 use self::{kafka::Original, session::Session};
@@ -178,10 +178,14 @@ fn native_request(frame: &Frame) -> Option<(u64, Request)> {
             (request.partitions[0].partition, Kind::Produce { is_for_all })
         }
         Api::Fetch => {
-            let request: FetchRequest = frame.message().expect("a client has encoded it");
+            let request: RackFetchRequest = frame.message().expect("a client has encoded it");
             let (wanted, isolation) = (&request.partitions[0], request.isolation);
-            let waiting =
-                Waiting { leader_epoch: wanted.leader_epoch, offset: wanted.offset, isolation };
+            let waiting = Waiting {
+                leader_epoch: wanted.leader_epoch,
+                offset: wanted.offset,
+                isolation,
+                has_rack: request.rack.is_some(),
+            };
             (wanted.partition, Kind::Fetch((request.max_wait_ms > 0).then_some(waiting)))
         }
         _ => return None,

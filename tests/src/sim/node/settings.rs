@@ -4,7 +4,7 @@ use tidemark_broker::{config::Config, simulation::Limits};
 use tidemark_coordinator::{GroupConfig, TransactionConfig};
 
 use super::{Io, Node, ROOT};
-use crate::sim::shape::Shape;
+use crate::sim::{client::rack_name, shape::Shape};
 
 pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
     let shape = io.shape;
@@ -19,6 +19,7 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         ("replica_lag_timeout", &format!("{}ms", shape.replica_lag_ms)),
         ("leader_balance_interval", &format!("{}ms", io.core.draw(1_000, 20_000))),
         ("dead_broker_timeout", &format!("{}ms", shape.dead_broker_ms)),
+        ("rack", &rack_name(node.id)),
         ("network_threads", "1"),
         ("shard_threads", &shape.shards.to_string()),
         ("flush_interval", "200ms"),

@@ -34,6 +34,8 @@ pub(in crate::sim) const WITH_TOPIC_IDS: i16 = 13;
 const WITH_EPOCH_PER_TRANSACTION: u64 = 12;
 /// The first version of `Fetch` with the leader epoch.
 const WITH_LEADER_EPOCH: i16 = 9;
+/// The first version of `Fetch` with the rack.
+const WITH_RACK: u64 = 11;
 pub(in crate::sim) const ACKS_ALL: i16 = -1;
 pub(in crate::sim) const READ_COMMITTED: i8 = 1;
 
@@ -41,6 +43,7 @@ pub(in crate::sim) const READ_COMMITTED: i8 = 1;
 pub(in crate::sim::client) fn translate(
     request: &Request,
     topics: &[TopicView],
+    rack: Option<String>,
     core: &mut Core,
 ) -> Option<KafkaRequest> {
     match request {
@@ -62,7 +65,8 @@ pub(in crate::sim::client) fn translate(
             Some(KafkaRequest::Produce(version, produce))
         }
         Request::Fetch { partition, leader_epoch, offset, max_bytes, isolation, max_wait_ms } => {
-            let (version, name) = version(FETCH, partition.topic_id, topics, core);
+            let first = if rack.is_some() { WITH_RACK } else { FETCH.0 };
+            let (version, name) = version((first, FETCH.1), partition.topic_id, topics, core);
             let mut topic = FetchTopic::default();
             match name {
                 Some(name) => topic.topic = name,
@@ -79,6 +83,7 @@ pub(in crate::sim::client) fn translate(
             let is_committed = *isolation == Isolation::ReadCommitted;
             let fetch = FetchRequest::default()
                 .with_max_wait_ms(max_wait_ms.cast_signed())
+                .with_rack_id(text(&rack.unwrap_or_default()))
                 .with_min_bytes(1)
                 .with_max_bytes(max_bytes)
                 .with_isolation_level(if is_committed { READ_COMMITTED } else { 0 })
@@ -137,5 +142,6 @@ pub(in crate::sim) fn fetched(
         StablePart { last_stable_offset: partition.last_stable_offset.cast_unsigned(), aborted }
     });
     let offset = request.topics[0].partitions[0].fetch_offset.cast_unsigned();
-    Ok(Fetched::new(offset, bytes, partition.high_watermark.cast_unsigned(), stable))
+    let fetched = Fetched::new(offset, bytes, partition.high_watermark.cast_unsigned(), stable);
+    Ok(Fetched { preferred: (*partition.preferred_read_replica).try_into().ok(), ..fetched })
 }

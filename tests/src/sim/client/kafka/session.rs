@@ -17,7 +17,7 @@ use tidemark_protocol::{
 use super::{
     check, index,
     records::{FETCH, WITH_TOPIC_IDS, uuid},
-    response,
+    response, text,
 };
 use crate::sim::{
     client::request::{Fetched, KafkaRequest, SessionFetched},
@@ -42,6 +42,7 @@ impl FetchSession {
         &mut self,
         wanted: Wanted,
         (max_bytes, max_wait_ms): (usize, u32),
+        rack: Option<String>,
         core: &mut Core,
     ) -> KafkaRequest {
         let max_bytes = i32::try_from(max_bytes).unwrap_or(i32::MAX);
@@ -62,6 +63,7 @@ impl FetchSession {
             .with_session_id(self.id)
             .with_session_epoch(self.epoch)
             .with_max_wait_ms(max_wait_ms.cast_signed())
+            .with_rack_id(text(&rack.unwrap_or_default()))
             .with_min_bytes(1)
             .with_max_bytes(max_bytes)
             .with_topics(topics.collect())
@@ -92,7 +94,8 @@ pub(in crate::sim) fn fetched(version: i16, bytes: Bytes) -> Result<SessionFetch
             let topic_id = TopicId(topic.topic_id.into_bytes());
             let fetched = check(found.error_code).map(|()| {
                 let bytes = found.records.clone().unwrap_or_default();
-                Fetched::new(0, bytes, found.high_watermark.cast_unsigned(), None)
+                let fetched = Fetched::new(0, bytes, found.high_watermark.cast_unsigned(), None);
+                Fetched { preferred: (*found.preferred_read_replica).try_into().ok(), ..fetched }
             });
             (TopicPartition { topic_id, partition: found.partition_index.cast_unsigned() }, fetched)
         })

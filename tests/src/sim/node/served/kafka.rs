@@ -75,6 +75,7 @@ pub(super) fn request(message: &Message, image: &Image) -> Option<(u64, Request)
         leader_epoch: u32::try_from(wanted.current_leader_epoch).ok(),
         offset: wanted.fetch_offset.cast_unsigned(),
         isolation: if is_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted },
+        has_rack: !request.rack_id.is_empty(),
     };
     let kind = Kind::Fetch((request.max_wait_ms > 0).then_some(waiting));
     let kafka = Some(Original::Fetch { version, request: Box::new(request) });

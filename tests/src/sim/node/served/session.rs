@@ -44,6 +44,7 @@ impl Session {
                     leader_epoch: u32::try_from(wanted.current_leader_epoch).ok(),
                     offset: wanted.fetch_offset.cast_unsigned(),
                     isolation: Isolation::ReadUncommitted,
+                    has_rack: !request.rack_id.is_empty(),
                 };
                 self.partitions.insert(id(topic.topic_id.into_bytes(), wanted.partition), waiting);
             }
