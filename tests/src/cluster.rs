@@ -84,7 +84,7 @@ impl ClusterConfig {
         }
     }
 
-    /// Adds a flag for every broker.
+    /// Adds a flag for every broker. `{id}` in the value stands for the node's id.
     #[must_use]
     pub fn flag(mut self, name: &str, value: &str) -> Self {
         self.flags.push((name.to_owned(), value.to_owned()));
@@ -180,6 +180,9 @@ impl Cluster {
         let data_dir = self.dir.path().join(format!("node-{id}"));
         fs::create_dir_all(&data_dir)?;
         let mut flags = self.config.flags.clone();
+        for (_, value) in &mut flags {
+            *value = value.replace("{id}", &id.to_string());
+        }
         let mut flag = |name: &str, value: String| flags.push((name.to_owned(), value));
         flag("node-id", id.to_string());
         flag("advertised-address", place.advertised.to_string());

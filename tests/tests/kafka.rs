@@ -2,3 +2,4 @@
 
 pub(crate) mod clients;
 mod conformance;
+mod follower_reads;

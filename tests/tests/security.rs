@@ -5,7 +5,7 @@ mod certificate_errors;
 mod certificates;
 mod console_acls;
 pub(crate) mod nodes;
-mod sasl;
+pub(crate) mod sasl;
 mod secured_cluster;
 mod tokens;
 mod unauthenticated;
