@@ -1,10 +1,32 @@
-# Alerts for a Tidemark cluster, most severe first. `page` needs immediate attention; `ticket` can wait for working hours.
-# docs/operations/monitoring.md says what to do about each alert. A test checks that every metric here exists.
+# Alerts for Tidemark clusters, most severe first. `page` needs immediate attention; `ticket` can wait for working hours.
+# docs/operations/monitoring.md says what to do about each alert. They work under any job name, and with several clusters in one job.
 groups:
   - name: tidemark-cluster
     rules:
+      # 1 for each scrape target that is a Tidemark node, with its cluster_id. The other rules join with it.
+      # A node keeps its series while it is down or starting. One that has never reported a cluster has no cluster_id.
+      - record: tidemark:node
+        expr: >-
+          topk by (job, namespace, instance) (1, group by (job, namespace, instance, cluster_id) (tidemark_node_info))
+          or on (job, namespace, instance) (tidemark:node and on (job, namespace, instance) (up == 0 or tidemark_build_info))
+          or on (job, namespace, instance) group by (job, namespace, instance) (tidemark_build_info)
+
+      - alert: TidemarkClusterAbsent
+        # Targets that leave service discovery have no `up` series, so no other rule notices them.
+        expr: >-
+          group by (job, namespace, cluster_id) (last_over_time(tidemark_node_info[1d]))
+          unless on (cluster_id) (tidemark:node and on (job, namespace, instance) tidemark_build_info)
+          or on () absent(tidemark_build_info)
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "No node of {{ with $labels.cluster_id }}cluster {{ . }}{{ else }}any Tidemark cluster{{ end }} can be scraped"
+          description: The cluster is down, or Prometheus cannot discover it, reach it or log in. If you deleted the cluster, silence this alert for a day.
+
       - alert: TidemarkPartitionsOffline
-        expr: max by (job) (tidemark_offline_partitions) > 0
+        expr: >-
+          max by (job, namespace, cluster_id)
+          (tidemark_offline_partitions * on (job, namespace, instance) group_left (cluster_id) tidemark:node) > 0
         for: 10s
         labels: {severity: page}
         annotations:
@@ -12,7 +34,9 @@ groups:
           description: These partitions have no leader, or their leader's disk has failed and they are read-only. `tidemark cluster health` lists them.
 
       - alert: TidemarkPartitionsBelowMinIsr
-        expr: sum by (job) (tidemark_under_min_isr_partitions) > 0
+        expr: >-
+          sum by (job, namespace, cluster_id)
+          (tidemark_under_min_isr_partitions * on (job, namespace, instance) group_left (cluster_id) tidemark:node) > 0
         for: 1m
         labels: {severity: page}
         annotations:
@@ -20,7 +44,11 @@ groups:
           description: The ISR is smaller than min_insync_replicas. `tidemark partition list --under-min-isr` lists the partitions.
 
       - alert: TidemarkNoActiveController
-        expr: sum by (job) (tidemark_controller_is_leader) < 1
+        # During an upgrade, nodes of older releases report no cluster_id. The `unless` clauses accept a leader on either side.
+        expr: >-
+          sum by (job, namespace, cluster_id) (tidemark_controller_is_leader * on (job, namespace, instance) group_left (cluster_id) tidemark:node) < 1
+          unless on (job, namespace) (tidemark_controller_is_leader == 1 unless on (job, namespace, instance) tidemark_node_info)
+          unless on (job, namespace, cluster_id) max by (job, namespace) (tidemark_controller_is_leader) == 1
         for: 15s
         labels: {severity: page}
         annotations:
@@ -28,7 +56,9 @@ groups:
           description: Leader elections and configuration changes are blocked. A majority of the controllers must be reachable; see `tidemark cluster quorum`.
 
       - alert: TidemarkSeveralActiveControllers
-        expr: sum by (job) (tidemark_controller_is_leader) > 1
+        expr: >-
+          sum by (job, namespace, cluster_id)
+          (tidemark_controller_is_leader * on (job, namespace, instance) group_left (cluster_id) tidemark:node) > 1
         for: 1m
         labels: {severity: page}
         annotations:
@@ -43,7 +73,8 @@ groups:
           description: Acknowledged records may have been lost. The active controller's log names the partition.
 
       - alert: TidemarkBrokerDown
-        expr: up{job=~".*tidemark.*"} == 0
+        # Only the job's name can identify a target that has never responded.
+        expr: (up == 0 and on (job, namespace, instance) tidemark:node) or up{job=~".*tidemark.*"} == 0
         for: 1m
         labels: {severity: page}
         annotations:
@@ -58,8 +89,30 @@ groups:
           summary: "{{ $labels.instance }} is not ready"
           description: See tidemark_health_reason, or /health/ready on its HTTP port, for the reason.
 
+      - alert: TidemarkVoterSilent
+        expr: >-
+          max by (job, namespace, cluster_id, voter)
+          (tidemark_quorum_voter_silent * on (job, namespace, instance) group_left (cluster_id) tidemark:node) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "Controller {{ $labels.voter }} does not respond to the active controller"
+          description: The node is down or unreachable, or has lost its disk. Stopping another controller may cost the quorum its majority. `tidemark cluster health` names the cause.
+
+      - alert: TidemarkVoterMissing
+        expr: >-
+          max by (job, namespace, cluster_id, voter)
+          (tidemark_quorum_voter_missing * on (job, namespace, instance) group_left (cluster_id) tidemark:node) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Node {{ $labels.voter }} is listed in `controllers` but has no vote"
+          description: The quorum is smaller than configured, so it tolerates fewer failures. `tidemark cluster health` names the cause.
+
       - alert: TidemarkBrokersFenced
-        expr: max by (job) (tidemark_cluster_brokers{state="fenced"}) > 0
+        expr: >-
+          max by (job, namespace, cluster_id)
+          (tidemark_cluster_brokers{state="fenced"} * on (job, namespace, instance) group_left (cluster_id) tidemark:node) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -67,7 +120,9 @@ groups:
           description: A fenced broker leads no partitions and stays out of every ISR until it rejoins. `tidemark broker list` shows which brokers are fenced.
 
       - alert: TidemarkUnderReplicated
-        expr: sum by (job) (tidemark_under_replicated_partitions) > 0
+        expr: >-
+          sum by (job, namespace, cluster_id)
+          (tidemark_under_replicated_partitions * on (job, namespace, instance) group_left (cluster_id) tidemark:node) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -75,7 +130,7 @@ groups:
           description: One more replica failure may block writes or take these partitions offline. `tidemark partition list --under-replicated` lists them.
 
       - alert: TidemarkReplicaLag
-        expr: max by (instance) (tidemark_replica_lag_max_seconds) > 30
+        expr: max by (job, namespace, instance) (tidemark_replica_lag_max_seconds) > 30
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -83,7 +138,9 @@ groups:
           description: The follower, its disk or the network cannot keep up with the produce rate. `tidemark topic describe` shows which follower lags.
 
       - alert: TidemarkLeadersKeepChanging
-        expr: sum by (job) (increase(tidemark_leader_changes_total[10m])) > 3 * sum by (job) (tidemark_partitions{role="leader"})
+        expr: >-
+          sum by (job, namespace, cluster_id) (increase(tidemark_leader_changes_total[10m]) * on (job, namespace, instance) group_left (cluster_id) tidemark:node)
+          > 3 * sum by (job, namespace, cluster_id) (tidemark_partitions{role="leader"} * on (job, namespace, instance) group_left (cluster_id) tidemark:node)
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -91,7 +148,9 @@ groups:
           description: Brokers keep losing contact with the controller or each other. Look for long pauses, overloaded hosts and a flapping network before you raise timeouts.
 
       - alert: TidemarkControllersKeepChanging
-        expr: max by (job) (increase(tidemark_quorum_elections_total[10m])) > 5
+        expr: >-
+          max by (job, namespace, cluster_id)
+          (increase(tidemark_quorum_elections_total[10m]) * on (job, namespace, instance) group_left (cluster_id) tidemark:node) > 5
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -99,7 +158,7 @@ groups:
           description: Controllers keep losing contact with each other. Look for long pauses, overloaded hosts and a flapping network before you raise election_timeout.
 
       - alert: TidemarkIsrKeepsShrinking
-        expr: sum by (instance) (increase(tidemark_isr_shrinks_total[10m])) > 20
+        expr: sum by (job, namespace, instance) (increase(tidemark_isr_shrinks_total[10m])) > 20
         for: 10m
         labels: {severity: ticket}
         annotations:
@@ -115,7 +174,9 @@ groups:
           description: The broker is slow to open and close the partitions that the controller assigns, and may still serve partitions that have moved.
 
       - alert: TidemarkLeadersUnbalanced
-        expr: max by (job) (tidemark_preferred_leader_imbalance) > 0
+        expr: >-
+          max by (job, namespace, cluster_id)
+          (tidemark_preferred_leader_imbalance * on (job, namespace, instance) group_left (cluster_id) tidemark:node) > 0
         for: 30m
         labels: {severity: ticket}
         annotations:
@@ -156,14 +217,17 @@ groups:
           description: Produce requests are rejected when free space falls below disk_reserve_bytes.
 
       - alert: TidemarkDataDamaged
-        expr: increase(tidemark_checksum_failures_total[1h]) > 0
+        # `increase` misses what recovery finds before the first scrape.
+        expr: >-
+          increase(tidemark_checksum_failures_total[1h]) > 0
+          or (tidemark_checksum_failures_total > 0 and tidemark_uptime_seconds < 3600)
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} found corrupt data on disk"
           description: The corrupt range is quarantined; other replicas have intact copies. Check the disk and replace it.
 
       - alert: TidemarkSlowFlush
-        expr: histogram_quantile(0.99, sum by (instance, le) (rate(tidemark_fsync_seconds_bucket[5m]))) > 0.1
+        expr: histogram_quantile(0.99, sum by (job, namespace, instance, le) (rate(tidemark_fsync_seconds_bucket[5m]))) > 0.1
         for: 15m
         labels: {severity: ticket}
         annotations:
@@ -173,7 +237,7 @@ groups:
   - name: tidemark-traffic
     rules:
       - alert: TidemarkProduceRefused
-        expr: sum by (instance, reason) (rate(tidemark_records_rejected_total[5m])) > 1
+        expr: sum by (job, namespace, instance, reason) (rate(tidemark_records_rejected_total[5m])) > 1
         for: 10m
         labels: {severity: ticket}
         annotations:
@@ -181,7 +245,7 @@ groups:
           description: The reason is the error code that producers receive; docs/protocol.md explains each.
 
       - alert: TidemarkSlowProduce
-        expr: histogram_quantile(0.99, sum by (instance, le) (rate(tidemark_request_seconds_bucket{api="produce", stage="total"}[5m]))) > 0.5
+        expr: histogram_quantile(0.99, sum by (job, namespace, instance, le) (rate(tidemark_request_seconds_bucket{api="produce", stage="total"}[5m]))) > 0.5
         for: 15m
         labels: {severity: ticket}
         annotations:
@@ -217,9 +281,10 @@ groups:
       - alert: TidemarkUnreadRecordsDeletedSoon
         # With a short retention every record expires soon, so also require that the time lag exceeds the time left.
         expr: >-
-          min by (group, topic) (tidemark_group_unread_deleted_in_seconds) < 3600
-          and min by (group, topic) (tidemark_group_unread_deleted_in_seconds)
-          < max by (group, topic) (tidemark_group_lag_seconds)
+          min by (job, namespace, cluster_id, group, topic)
+          ((tidemark_group_unread_deleted_in_seconds < 3600) * on (job, namespace, instance) group_left (cluster_id) tidemark:node)
+          < max by (job, namespace, cluster_id, group, topic)
+          (tidemark_group_lag_seconds * on (job, namespace, instance) group_left (cluster_id) tidemark:node)
         for: 5m
         labels: {severity: page}
         annotations:
@@ -227,14 +292,16 @@ groups:
           description: Raise retention_ms or retention_bytes of the topic, or add consumers. `tidemark group lag` shows how fast it catches up.
 
       - alert: TidemarkGroupLostRecords
-        expr: max by (group, topic) (tidemark_group_lost_records) > 0
+        expr: >-
+          max by (job, namespace, cluster_id, group, topic)
+          (tidemark_group_lost_records * on (job, namespace, instance) group_left (cluster_id) tidemark:node) > 0
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.group }} has missed {{ $value }} records of {{ $labels.topic }}"
           description: Retention or a trim deleted the records before the group consumed them. They cannot be recovered; the consumers resume at the log start offset.
 
       - alert: TidemarkCoordinatorBroken
-        expr: sum by (instance, kind) (tidemark_coordinators{state="broken"}) > 0
+        expr: sum by (job, namespace, instance, kind) (tidemark_coordinators{state="broken"}) > 0
         for: 1m
         labels: {severity: page}
         annotations:
@@ -242,7 +309,7 @@ groups:
           description: The groups or transactions of these coordinators are unavailable. The broker's log names the partition and the record.
 
       - alert: TidemarkTransactionHangs
-        expr: max by (instance) (tidemark_transaction_oldest_open_seconds) > 1800
+        expr: max by (job, namespace, instance) (tidemark_transaction_oldest_open_seconds) > 1800
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -250,7 +317,7 @@ groups:
           description: This exceeds every transaction timeout unless transaction_timeout_max was raised, so its coordinator on {{ $labels.instance }} is stuck. It blocks read_committed consumers; `tidemark txn list` shows it and `tidemark txn abort` ends it.
 
       - alert: TidemarkMarkersStuck
-        expr: min by (instance) (min_over_time(tidemark_transactions{state="ending"}[5m])) > 0 and sum by (instance) (increase(tidemark_transactions_ended_total[5m])) == 0
+        expr: min by (job, namespace, instance) (min_over_time(tidemark_transactions{state="ending"}[5m])) > 0 and sum by (job, namespace, instance) (increase(tidemark_transactions_ended_total[5m])) == 0
         for: 10m
         labels: {severity: ticket}
         annotations:
@@ -260,7 +327,7 @@ groups:
   - name: tidemark-process
     rules:
       - alert: TidemarkFewFileDescriptorsLeft
-        expr: process_open_fds{job=~".*tidemark.*"} / process_max_fds > 0.8
+        expr: process_open_fds / process_max_fds > 0.8 and on (job, namespace, instance) tidemark:node
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -284,7 +351,7 @@ groups:
           description: This is close to the kernel's default vm.max_map_count of 65530.
 
       - alert: TidemarkRestartsOften
-        expr: changes(process_start_time_seconds{job=~".*tidemark.*"}[15m]) > 2
+        expr: changes(process_start_time_seconds[15m]) > 2 and on (job, namespace, instance) tidemark:node
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} keeps restarting"

@@ -1,4 +1,4 @@
-# For the containers of docker-compose.yml. Elsewhere, copy the scrape job and change its targets. The alerts need the job's name.
+# For the containers of docker-compose.yml. Elsewhere, copy the scrape job and change its targets. kubernetes.yml has a job for pods.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s
