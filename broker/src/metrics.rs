@@ -24,7 +24,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 
-use tidemark_protocol::message::Api;
+use tidemark_protocol::{message::Api, messages::DescribeHistoryResponse};
 
 pub(crate) use self::requests::Timing;
 use self::{
@@ -50,6 +50,9 @@ pub struct Metrics {
     inner: Arc<Inner>,
 }
 
+/// Returns the samples of a group's lag, or else of the traffic.
+type History = Arc<dyn Fn(Option<&str>) -> DescribeHistoryResponse + Send + Sync>;
+
 struct Inner {
     clock: Clock,
     health: Health,
@@ -64,6 +67,7 @@ struct Inner {
     transactions: TransactionMetrics,
     topics: Topics,
     sources: Mutex<Vec<Weak<dyn ScrapeSource>>>,
+    history: Mutex<Option<History>>,
 }
 
 impl fmt::Debug for Inner {
@@ -89,6 +93,7 @@ impl Metrics {
             transactions: TransactionMetrics::new(&registry),
             topics: Topics::default(),
             sources: Mutex::default(),
+            history: Mutex::default(),
             registry,
         };
         Self { inner: Arc::new(inner) }
@@ -159,6 +164,17 @@ impl Metrics {
         self.sources().into_iter().flat_map(|source| source.group_lags())
     }
 
+    /// Registers the keeper of the last hour's samples.
+    pub(crate) fn set_history(&self, history: History) {
+        *self.inner.history.lock().unwrap_or_else(PoisonError::into_inner) = Some(history);
+    }
+
+    /// The samples of a group's lag, or else of the traffic. An embedded broker keeps none.
+    pub(crate) fn history(&self, group: Option<&str>) -> DescribeHistoryResponse {
+        let history = self.inner.history.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        history.map(|history| history(group)).unwrap_or_default()
+    }
+
     fn sources(&self) -> Vec<Arc<dyn ScrapeSource>> {
         let mut sources = self.inner.sources.lock().unwrap_or_else(PoisonError::into_inner);
         sources.retain(|source| source.strong_count() > 0);
@@ -175,7 +191,8 @@ impl Metrics {
             source.scrape(&scrape);
         }
 
-        let text = self.inner.registry.render() + &scrape.render();
+        let cpu = process::render_cpu().unwrap_or_default();
+        let text = self.inner.registry.render() + &scrape.render() + &cpu;
         let mut families: Vec<&str> =
             text.split("\n\n").filter(|family| !family.trim().is_empty()).collect();
         families.sort_unstable();
@@ -229,6 +246,10 @@ mod tests {
             "# TYPE tidemark_requests_total counter",
             "tidemark_requests_total{api=\"produce\"} 1",
             "tidemark_request_errors_total{api=\"produce\",error=\"NotLeader\"} 1",
+            "tidemark_error_responses_total{error=\"NotLeader\"} 1",
+            "tidemark_error_responses_total{error=\"DiskFull\"} 0",
+            "tidemark_records_rejected_total{reason=\"DiskFull\"} 0",
+            "# TYPE process_cpu_seconds_total counter",
             "tidemark_request_seconds_bucket{api=\"produce\",stage=\"total\",le=\"0.0025\"} 0",
             "tidemark_request_seconds_bucket{api=\"produce\",stage=\"total\",le=\"0.005\"} 1",
             "tidemark_records_in_total{topic=\"orders\",protocol=\"native\"} 20",

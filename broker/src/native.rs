@@ -9,6 +9,7 @@ mod fetch;
 mod groups;
 mod handshake;
 mod head;
+mod history;
 mod login;
 mod members;
 mod produce;
@@ -264,6 +265,7 @@ impl NativeHandler {
             Some(AddedApi::ActFor) => act_for::begin(self, frame),
             Some(AddedApi::Relay) => Box::pin(relay::begin(self, frame)).await,
             Some(AddedApi::ProbeAddress) => cluster::probe_address(self, frame),
+            Some(AddedApi::DescribeHistory) => history::begin(self, frame),
             _ => {
                 self.broker.metrics.requests().unsupported(frame.api.to_string());
                 refuse_unknown(frame)

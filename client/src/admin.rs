@@ -4,6 +4,7 @@
 
 mod access;
 mod groups;
+mod history;
 mod operations;
 mod transactions;
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tidemark_protocol::{
     BrokerId, ErrorCode,
-    message::Request,
+    message::{AddedRequest, Request},
     messages::{DescribeTopicRequest, MetadataRequest, MetadataResponse},
 };
 use tokio::{
@@ -380,6 +380,16 @@ impl Cluster {
         let connection = self.control.get(&address, deadline).await?;
         let asked = connection.request(request, Vec::new(), Duration::ZERO, deadline);
         asked.await.map(|(answer, _): (_, Bytes)| answer)
+    }
+
+    /// Sends a request of an added API to one address, once.
+    pub(crate) async fn ask_added_at<R: AddedRequest>(
+        &self,
+        address: &Arc<str>,
+        request: &R,
+        deadline: Instant,
+    ) -> Result<R::Response, RequestError> {
+        self.control.get(address, deadline).await?.added_request(request, deadline).await
     }
 
     /// The addresses to try, in order.

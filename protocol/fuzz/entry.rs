@@ -17,16 +17,16 @@ use tidemark_protocol::{
         CommitTransactionalOffsetsRequest, ControllerCommandRequest, CreateTopicRequest,
         CreditHeader, DeleteGroupRequest, DeleteOffsetsRequest, DeleteRecordsRequest,
         DeleteTopicRequest, DescribeAccessRequest, DescribeBrokerRequest, DescribeGroupRequest,
-        DescribeLagRequest, DescribeLogDirsRequest, DescribeReplicasRequest, DescribeTopicRequest,
-        DescribeTransactionRequest, ElectLeadersRequest, EndTransactionRequest,
-        FetchMetadataRequest, FetchOffsetsRequest, FindCoordinatorRequest, GroupHeartbeatRequest,
-        HeartbeatRequest, InitProducerIdRequest, Introduction, JoinTransactionRequest,
-        ListGroupsRequest, ListOffsetsRequest, ListOpenTransactionsRequest,
-        ListTransactionsRequest, MeasureLagRequest, MetadataRequest, PlanMovesRequest,
-        ProbeAddressRequest, ProduceRequest, PushHeader, QuorumHelloRequest, QuorumMessageRequest,
-        QuorumWithLevelsRequest, RackFetchRequest, RackSubscribeRequest, ReassignPartitionsRequest,
-        RelayRequest, RemoveMemberRequest, ReplicateRequest, SeekGroupRequest, SeekHistoryRequest,
-        UndoSeekRequest, WriteMarkersRequest,
+        DescribeHistoryRequest, DescribeLagRequest, DescribeLogDirsRequest,
+        DescribeReplicasRequest, DescribeTopicRequest, DescribeTransactionRequest,
+        ElectLeadersRequest, EndTransactionRequest, FetchMetadataRequest, FetchOffsetsRequest,
+        FindCoordinatorRequest, GroupHeartbeatRequest, HeartbeatRequest, InitProducerIdRequest,
+        Introduction, JoinTransactionRequest, ListGroupsRequest, ListOffsetsRequest,
+        ListOpenTransactionsRequest, ListTransactionsRequest, MeasureLagRequest, MetadataRequest,
+        PlanMovesRequest, ProbeAddressRequest, ProduceRequest, PushHeader, QuorumHelloRequest,
+        QuorumMessageRequest, QuorumWithLevelsRequest, RackFetchRequest, RackSubscribeRequest,
+        ReassignPartitionsRequest, RelayRequest, RemoveMemberRequest, ReplicateRequest,
+        SeekGroupRequest, SeekHistoryRequest, UndoSeekRequest, WriteMarkersRequest,
     },
     quantity::{parse_bytes, parse_duration_ms},
 };
@@ -109,6 +109,9 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
             added_request_or_response::<ProbeAddressRequest>(kind, header);
         }
         _ => {}
+    }
+    if AddedApi::from_number(api) == Some(AddedApi::DescribeHistory) {
+        added_request_or_response::<DescribeHistoryRequest>(kind, header);
     }
     let Some(api) = Api::from_number(api) else { return };
     match kind {

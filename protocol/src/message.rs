@@ -179,6 +179,8 @@ apis! {
     Relay = 91, "relay";
     /// Check that a node is reachable: [`crate::messages::ProbeAddressRequest`].
     ProbeAddress = 92, "probe_address";
+    /// A broker's recent traffic, or a group's lag: [`crate::messages::DescribeHistoryRequest`].
+    DescribeHistory = 93, "describe_history";
 }
 
 #[cfg(test)]

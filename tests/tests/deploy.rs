@@ -97,7 +97,7 @@ fn every_metric_that_the_documents_mention_exists() {
 #[test]
 fn every_alert_says_how_bad_it_is_what_has_happened_and_what_it_means() {
     let mut names = BTreeSet::new();
-    for rule in rules() {
+    for rule in rules().into_iter().filter(|rule| rule["record"].is_null()) {
         let name = rule["alert"].as_str().expect("a name").to_owned();
         let text = |of: &str, key: &str| rule[of][key].as_str().unwrap_or_default().to_owned();
         assert!(["page", "ticket"].contains(&text("labels", "severity").as_str()), "{name}");
@@ -247,11 +247,11 @@ fn uses(expression: &str) -> Vec<Use> {
 }
 
 /// Every query of alerts and dashboard, and where it is.
-fn expressions() -> Vec<(String, String)> {
+pub(crate) fn expressions() -> Vec<(String, String)> {
     let mut found = Vec::new();
     for rule in rules() {
-        let text = |key: &str| rule[key].as_str().expect("text").to_owned();
-        found.push((format!("alert {}", text("alert")), text("expr")));
+        let name = rule["alert"].as_str().or(rule["record"].as_str()).expect("a name");
+        found.push((format!("rule {name}"), rule["expr"].as_str().expect("text").to_owned()));
     }
     let dashboard = dashboard();
     let mut take = |place: &str, query: &Value| {
@@ -273,7 +273,7 @@ fn expressions() -> Vec<(String, String)> {
     found
 }
 
-fn rules() -> Vec<Value> {
+pub(crate) fn rules() -> Vec<Value> {
     let text = read("deploy/prometheus/alerts.yml");
     let alerts: Value = serde_yaml_ng::from_str(&text).expect("alerts.yml is YAML");
     let groups = alerts["groups"].as_array().expect("groups");

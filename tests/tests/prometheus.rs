@@ -1,5 +1,8 @@
 //! A real Prometheus scrapes a broker, and the test queries it for the results.
 
+mod alerts;
+mod dashboard;
+
 use std::{
     fs,
     net::SocketAddr,
@@ -9,7 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tidemark_client::{
     AccessChanges, Client, ClientConfig, NewTopic, ProducerRecord, Security, TransactionalConfig,
 };
@@ -19,6 +22,7 @@ use tidemark_tests::{
     port::Port,
     process::BrokerConfig,
     raw::{Raw, batch},
+    repository::{read, root},
     tools::{debian_program, python},
 };
 
@@ -40,19 +44,25 @@ impl Drop for Prometheus {
 }
 
 impl Prometheus {
-    /// `settings`: of its job, in YAML.
-    fn start(target: SocketAddr, settings: &str) -> Result<Self> {
+    /// Scrapes these targets, under the job name that annotated pods usually get.
+    fn start(targets: &[SocketAddr]) -> Result<Self> {
+        let targets: Vec<_> = targets.iter().map(ToString::to_string).collect();
+        let job = json!({"job_name": "kubernetes-pods", "static_configs": [{"targets": targets}]});
+        Self::with_job(&job)
+    }
+
+    fn with_job(job: &Value) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let port = Port::reserve()?;
         let address = port.address;
         let config = dir.path().join("prometheus.yml");
-        fs::write(
-            &config,
-            format!(
-                "global:\n  scrape_interval: 1s\n  scrape_timeout: 1s\n\
-                 scrape_configs:\n- job_name: tidemark\n{settings}  static_configs:\n  - targets: ['{target}']\n"
-            ),
-        )?;
+        // JSON is YAML, too.
+        let settings = json!({
+            "global": {"scrape_interval": "1s", "scrape_timeout": "1s", "evaluation_interval": "1s"},
+            "rule_files": [root().join("deploy/prometheus/alerts.yml")],
+            "scrape_configs": [job],
+        });
+        fs::write(&config, settings.to_string())?;
         let child = debian_program(&["prometheus"], "prometheus")?
             .command()
             .arg(format!("--config.file={}", config.display()))
@@ -99,8 +109,8 @@ fn prometheus_reads_what_was_produced() -> Result<()> {
     for _ in 0..7 {
         raw.produce(partition, &batch(&[b"one", b"two", b"three"]))??;
     }
-    let prometheus = Prometheus::start(broker.http_address(), "")?;
-    prometheus.wait_for("up{job=\"tidemark\"}", 1.0)?;
+    let prometheus = Prometheus::start(&[broker.http_address()])?;
+    prometheus.wait_for("up", 1.0)?;
     prometheus.wait_for("sum(tidemark_records_in_total{topic=\"scraped\"})", 21.0)?;
     prometheus.wait_for("sum(tidemark_batches_in_total{topic=\"scraped\"})", 7.0)?;
     prometheus
@@ -113,7 +123,7 @@ fn prometheus_reads_what_was_produced() -> Result<()> {
 fn a_transaction_shows_while_it_is_open_and_once_it_has_ended() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = BrokerConfig::new(dir.path())?.start()?;
-    let prometheus = Prometheus::start(broker.http_address(), "")?;
+    let prometheus = Prometheus::start(&[broker.http_address()])?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let client = Client::connect(ClientConfig::new(broker.address())).await?;
@@ -182,13 +192,32 @@ fn prometheus_logs_in() -> Result<()> {
         ensure!(status(&["prometheus", "wrong"])? == "401", "a wrong password");
         ensure!(status(&["prometheus", "password of prometheus"])? == "403", "no right");
         cli.done(&["user", "grant", "prometheus", "--allow", "describe cluster"]);
-        let prometheus = Prometheus::start(
-            target,
-            &format!(
-                "  scheme: https\n  tls_config: {{ca_file: {ca}}}\n  \
-                 basic_auth: {{username: prometheus, password_file: {password}}}\n"
-            ),
-        )?;
-        prometheus.wait_for("up{job=\"tidemark\"}", 1.0)
+        let prometheus = Prometheus::with_job(&kubernetes_job(target, &ca, &password)?)?;
+        let node = r#"tidemark:node{namespace="shop", instance="shop/tidemark-0", cluster_id!=""}"#;
+        prometheus.wait_for(node, 1.0)?;
+        prometheus.wait_for("count(up)", 1.0)
     })
+}
+
+/// The shipped job for Kubernetes. In place of service discovery, it is given the labels of Tidemark's
+/// two ports and of another program's pod.
+fn kubernetes_job(target: SocketAddr, ca: &str, password: &str) -> Result<Value> {
+    let mut shipped: Value = serde_yaml_ng::from_str(&read("deploy/prometheus/kubernetes.yml"))?;
+    let mut job = shipped["scrape_configs"][0].take();
+    job["tls_config"]["ca_file"] = ca.into();
+    job["basic_auth"]["password_file"] = password.into();
+    let discovery = job.as_object_mut().and_then(|job| job.remove("kubernetes_sd_configs"));
+    ensure!(discovery == Some(json!([{"role": "pod"}])));
+    let pods = [("tidemark", 0, "http"), ("tidemark", 1, "data"), ("web", 0, "http")];
+    let discovered = pods.map(|(name, ordinal, port)| {
+        let labels = json!({
+            "__meta_kubernetes_namespace": "shop",
+            "__meta_kubernetes_pod_name": format!("{name}-{ordinal}"),
+            "__meta_kubernetes_pod_label_app_kubernetes_io_name": name,
+            "__meta_kubernetes_pod_container_port_name": port,
+        });
+        json!({"targets": [target.to_string()], "labels": labels})
+    });
+    job["static_configs"] = json!(discovered);
+    Ok(job)
 }

@@ -323,6 +323,20 @@ pub struct FollowerStatus {
     pub caught_up_ms: Option<u64>,
 }
 
+/// The point from which a follower's lag is measured. It is for monitoring, and decides nothing.
+///
+/// A leader knows nothing from before its epoch, so the lag of a follower that was already behind
+/// or down then is a lower bound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LagOrigin {
+    /// The follower's last reported log end, or else the leader's when it began to track the
+    /// follower.
+    pub offset: Offset,
+    /// When the follower last had the whole log, or else when the leader began to track it.
+    pub at_ms: u64,
+}
+
 // Its name in the first release.
 #[doc(hidden)]
 pub use FetchId as AnswerTo;

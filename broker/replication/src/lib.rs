@@ -21,8 +21,8 @@ pub mod replica;
 
 pub use event::{
     Answer, Assignment, Config, Effect, EpochEnd, Event, FetchId, Fetched, FollowerFetch,
-    FollowerStatus, IsrChange, LogState, ProduceOutcome, Produced, Receipt, ReplicaBroker,
-    ReplicaId, Settings, StorageDurability, Token,
+    FollowerStatus, IsrChange, LagOrigin, LogState, ProduceOutcome, Produced, Receipt,
+    ReplicaBroker, ReplicaId, Settings, StorageDurability, Token,
 };
 pub use parked::PARKED_PRODUCES_MAX;
 pub use replica::Replica;

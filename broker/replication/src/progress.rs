@@ -2,11 +2,11 @@
 //! up.
 //!
 //! This module does not decide ISR membership. All its state is dropped when the leader epoch
-//! changes. When the follower restarts, only its log end is kept.
+//! changes. When the follower restarts, only its log end and its lag are kept.
 
 use tidemark_protocol::{Offset, messages::Position};
 
-use crate::event::{FollowerStatus, ReplicaBroker, StorageDurability};
+use crate::event::{FollowerStatus, LagOrigin, ReplicaBroker, StorageDurability};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
@@ -28,6 +28,8 @@ pub(crate) struct Progress {
     /// that offset, that time becomes its new `caught_up_ms`. This measures the lag in time of a
     /// follower that is always a little behind, as under steady load.
     mark: Option<(Offset, u64)>,
+    /// Stands in for `reported_end` and `caught_up_ms` in the reported lag while they are unknown.
+    assumed: LagOrigin,
 }
 
 /// Whether a follower is in sync.
@@ -78,13 +80,18 @@ impl Progress {
             // first.
             caught_up_ms: in_isr.then_some(now_ms),
             mark: in_isr.then_some((log_end, now_ms)),
+            assumed: LagOrigin { offset: log_end, at_ms: now_ms },
         }
     }
 
     /// Keeps what is still valid after the follower restarted in the same leader epoch: its log may
     /// continue from where it ended.
     pub(crate) fn after_restart(self, former: Option<&Self>) -> Self {
-        Self { reported_end: former.and_then(|former| former.reported_end), ..self }
+        let Some(former) = former else { return self };
+        // A follower that had the whole log until its restart has not been behind before.
+        let was_caught_up = former.is_known && former.log_end >= self.assumed.offset;
+        let assumed = if was_caught_up { self.assumed } else { former.lag_origin() };
+        Self { reported_end: former.reported_end, assumed, ..self }
     }
 
     /// Applies the committed in-sync set, which may be unchanged.
@@ -214,6 +221,7 @@ impl Progress {
     /// more.
     pub(crate) fn disconnected(&mut self) {
         if !self.is_in_sync() {
+            self.assumed = self.lag_origin();
             (self.caught_up_ms, self.mark) = (None, None);
         }
     }
@@ -276,6 +284,13 @@ impl Progress {
 
     pub(crate) fn log_end(&self) -> Offset {
         self.log_end
+    }
+
+    pub(crate) fn lag_origin(&self) -> LagOrigin {
+        LagOrigin {
+            offset: self.reported_end.unwrap_or(self.assumed.offset),
+            at_ms: self.caught_up_ms.unwrap_or(self.assumed.at_ms),
+        }
     }
 
     pub(crate) fn status(&self) -> FollowerStatus {

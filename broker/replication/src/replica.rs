@@ -8,7 +8,7 @@ use tidemark_protocol::{
 
 use crate::{
     core::Core,
-    event::{Assignment, Config, Effect, Event, FetchId, FollowerStatus, LogState},
+    event::{Assignment, Config, Effect, Event, FetchId, FollowerStatus, LagOrigin, LogState},
     follower::{Follower, Membership},
     leader::{Leader, reply_error},
     progress::Progress,
@@ -144,6 +144,12 @@ impl Replica {
     pub fn followers(&self) -> impl Iterator<Item = FollowerStatus> {
         let followers = self.leader().map_or(&[][..], |leader| &leader.followers);
         followers.iter().map(Progress::status)
+    }
+
+    /// Like [`Self::followers`], with the origin of each one's lag.
+    pub fn followers_with_lag(&self) -> impl Iterator<Item = (FollowerStatus, LagOrigin)> {
+        let followers = self.leader().map_or(&[][..], |leader| &leader.followers);
+        followers.iter().map(|follower| (follower.status(), follower.lag_origin()))
     }
 
     /// Compaction may drop tombstones below this offset. A follower that is copying this log has

@@ -1,6 +1,7 @@
 //! Replication and quorum metrics: inter-broker traffic, leader and ISR changes, and elections.
 
 use std::{
+    collections::BTreeSet,
     fmt,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -44,6 +45,8 @@ struct QuorumGauges {
     log_end_index: AtomicU64,
     /// `None`: there is no snapshot.
     snapshot_age: Mutex<Option<Duration>>,
+    /// Each voter's node id, and whether it responds. Only the leader knows.
+    voters: Mutex<Vec<(u32, bool)>>,
 }
 
 /// The state of the quorum.
@@ -59,6 +62,10 @@ pub struct QuorumState {
 }
 
 impl QuorumGauges {
+    fn voters(&self) -> MutexGuard<'_, Vec<(u32, bool)>> {
+        self.voters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn snapshot_age(&self) -> MutexGuard<'_, Option<Duration>> {
         self.snapshot_age.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -162,6 +169,30 @@ impl ClusterMetrics {
         *self.quorum.snapshot_age() = state.snapshot_age;
     }
 
+    /// Sets each voter's node id, and whether it responds.
+    pub(crate) fn set_voters(&self, voters: impl Iterator<Item = (u32, bool)>) {
+        let mut known = self.quorum.voters();
+        known.clear();
+        known.extend(voters);
+    }
+
+    /// On the active controller, compares the voters with the `configured` controllers.
+    pub(crate) fn scrape_voters(&self, scrape: &Scrape, configured: impl Iterator<Item = u32>) {
+        if self.quorum.is_leader.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        let voters = self.quorum.voters().clone();
+        let voting: BTreeSet<_> = voters.iter().map(|(node, _)| *node).collect();
+        for node in &voting {
+            let is_silent = voters.contains(&(*node, false));
+            scrape.gauge(&table::QUORUM_VOTER_SILENT, &[&node.to_string()], is_silent.into());
+        }
+        for node in configured.chain(voting.iter().copied()) {
+            let is_missing = !voting.contains(&node);
+            scrape.gauge(&table::QUORUM_VOTER_MISSING, &[&node.to_string()], is_missing.into());
+        }
+    }
+
     pub(super) fn scrape(&self, scrape: &Scrape) {
         let get = |gauge: &AtomicU64| gauge.load(Ordering::Relaxed);
         let quorum = &self.quorum;
@@ -176,5 +207,34 @@ impl ClusterMetrics {
         if let Some(age) = *quorum.snapshot_age() {
             scrape.gauge_f64(&table::QUORUM_SNAPSHOT_AGE, &[], age.as_secs_f64());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::ScrapeDetail;
+
+    #[test]
+    fn only_the_active_controller_reports_silent_and_missing_voters() {
+        let metrics = ClusterMetrics::new(&Registry::new());
+        metrics.set_voters([(1, true), (2, false)].into_iter());
+        let series = |is_leader: bool| {
+            metrics.quorum.is_leader.store(is_leader.into(), Ordering::Relaxed);
+            let scrape = Scrape::new(ScrapeDetail::default());
+            metrics.scrape_voters(&scrape, 1..=3);
+            let text = scrape.render();
+            let lines = text.lines().filter_map(|line| line.strip_prefix("tidemark_quorum_voter_"));
+            lines.map(str::to_owned).collect::<BTreeSet<_>>()
+        };
+        let expected = [
+            r#"missing{voter="1"} 0"#,
+            r#"missing{voter="2"} 0"#,
+            r#"missing{voter="3"} 1"#,
+            r#"silent{voter="1"} 0"#,
+            r#"silent{voter="2"} 1"#,
+        ];
+        assert_eq!(series(true), expected.map(str::to_owned).into());
+        assert!(series(false).is_empty());
     }
 }

@@ -113,9 +113,13 @@ impl ApiMetrics {
 
     /// Counts an error that was sent to the client.
     pub fn failed(&self, error: ErrorCode) {
-        let labels = [self.api.name(), error.name()];
-        self.registry.counter(&table::REQUEST_ERRORS, &labels).increment(1);
+        count_error(&self.registry, self.api.name(), error);
     }
+}
+
+fn count_error(registry: &Registry, api: &str, error: ErrorCode) {
+    registry.counter(&table::ERROR_RESPONSES, &[error.name()]).increment(1);
+    registry.counter(&table::REQUEST_ERRORS, &[api, error.name()]).increment(1);
 }
 
 /// Handles of all APIs, and of requests that could not be decoded.
@@ -128,7 +132,12 @@ pub struct RequestMetrics {
 
 impl RequestMetrics {
     pub(super) fn new(registry: &Arc<Registry>) -> Self {
-        // So that the first refusal is seen as a rise.
+        // `rate` misses the first increment of a series that does not start at zero. Errors by API
+        // would take thousands of series, so only their sums by code start there.
+        for error in ErrorCode::ALL {
+            registry.counter(&table::ERROR_RESPONSES, &[error.name()]).increment(0);
+            registry.counter(&table::RECORDS_REJECTED, &[error.name()]).increment(0);
+        }
         for enforced in ["true", "false"] {
             registry.counter(&table::ACCESS_REFUSALS, &[enforced]).increment(0);
         }
@@ -149,7 +158,7 @@ impl RequestMetrics {
     pub(crate) fn added(&self, api: AddedApi, error: Option<ErrorCode>) {
         self.registry.counter(&table::REQUESTS, &[api.name()]).increment(1);
         if let Some(error) = error {
-            self.registry.counter(&table::REQUEST_ERRORS, &[api.name(), error.name()]).increment(1);
+            count_error(&self.registry, api.name(), error);
         }
     }
 

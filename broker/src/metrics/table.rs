@@ -65,6 +65,8 @@ macro_rules! metrics {
 metrics! {
     BUILD_INFO = Kind::Gauge, "tidemark_build_info" ["version"]
         "Always 1; the version is in the label.";
+    NODE_INFO = Kind::Gauge, "tidemark_node_info" ["cluster_id", "node_id"]
+        "Always 1; the labels identify the node and its cluster. Absent until the node knows its cluster and has replayed its journal.";
     UPTIME = Kind::Gauge, "tidemark_uptime_seconds" []
         "Time since the process started.";
     READY = Kind::Gauge, "tidemark_ready" []
@@ -74,12 +76,18 @@ metrics! {
 
     CLUSTER_BROKERS = Kind::Gauge, "tidemark_cluster_brokers" ["state"]
         "Brokers in the cluster as seen by this node, by state: active, read_only (failed disk), fenced.";
+    CLUSTER_NODES = Kind::Gauge, "tidemark_cluster_nodes" []
+        "Nodes that the cluster should have, as seen by this node: registered brokers and the nodes in `controllers`.";
     CONTROLLER_IS_LEADER = Kind::Gauge, "tidemark_controller_is_leader" []
         "1 on the active controller, 0 on the others.";
     QUORUM_TERM = Kind::Gauge, "tidemark_quorum_term" []
         "Raft term of the controller quorum.";
     QUORUM_LEADER_ID = Kind::Gauge, "tidemark_quorum_leader_id" []
         "Node id of the active controller, 0 when there is none.";
+    QUORUM_VOTER_SILENT = Kind::Gauge, "tidemark_quorum_voter_silent" ["voter"]
+        "For each voter, by node id: 1 if it has not responded within an election timeout, otherwise 0. Reported by the active controller.";
+    QUORUM_VOTER_MISSING = Kind::Gauge, "tidemark_quorum_voter_missing" ["voter"]
+        "For each voter and each node in `controllers`, by node id: 1 if it has no vote, otherwise 0. Reported by the active controller.";
     QUORUM_COMMITTED_INDEX = Kind::Gauge, "tidemark_quorum_committed_index" []
         "End of the committed metadata log, as seen by this controller.";
     QUORUM_LOG_END_INDEX = Kind::Gauge, "tidemark_quorum_log_end_index" []
@@ -124,7 +132,7 @@ metrics! {
     REPLICA_LAG_BYTES = Kind::Gauge, "tidemark_replica_lag_max_bytes" []
         "Approximate maximum follower lag, in bytes, over the partitions led by this broker.";
     REPLICA_LAG_SECONDS = Kind::Gauge, "tidemark_replica_lag_max_seconds" []
-        "Maximum follower lag, in seconds, over the partitions led by this broker.";
+        "Maximum follower lag, in seconds, over the partitions led by this broker. These three metrics count at most from the last leader change for a follower that has not reported since.";
     REPLICATION_BYTES = Kind::Counter, "tidemark_replication_bytes_total" ["direction"]
         "Bytes of record batches replicated between brokers: in (from leaders), out (to followers).";
 
@@ -147,8 +155,10 @@ metrics! {
 
     REQUESTS = Kind::Counter, "tidemark_requests_total" ["api"]
         "Requests received.";
+    ERROR_RESPONSES = Kind::Counter, "tidemark_error_responses_total" ["error"]
+        "Error responses, per request or per partition, by error code. Every code starts at 0, so `rate` sees its first error.";
     REQUEST_ERRORS = Kind::Counter, "tidemark_request_errors_total" ["api", "error"]
-        "Error responses, per request or per partition, by error code.";
+        "The same error responses, by API and error code. A series appears with its first error.";
     REQUEST_SECONDS = Kind::Histogram(SECONDS), "tidemark_request_seconds" ["api", "stage"]
         "Request latency by stage: queue, append, flush, send, and total (including any wait that the client requested).";
     KAFKA_REQUESTS = Kind::Counter, "tidemark_kafka_requests_total" ["api", "version"]
@@ -284,7 +294,7 @@ metrics! {
         "Memory mappings of the process; the kernel's limit is vm.max_map_count.";
 
     PROCESS_CPU = Kind::Counter, "process_cpu_seconds_total" []
-        "User and system CPU time, in whole seconds.";
+        "User and system CPU time.";
     PROCESS_RESIDENT = Kind::Gauge, "process_resident_memory_bytes" []
         "Resident set size (RSS), including mapped log data, which the kernel reclaims under \
          memory pressure.";

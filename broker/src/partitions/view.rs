@@ -16,7 +16,7 @@ use std::{
 
 use tidemark_coordinator::producer_state::AbortedTransaction;
 use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition};
-use tidemark_replication::FollowerStatus;
+use tidemark_replication::{FollowerStatus, LagOrigin};
 use tokio::sync::Notify;
 
 use crate::{disk::Reader, metrics::TopicMetrics, partitions::shard::ShardHandle};
@@ -54,12 +54,21 @@ pub(crate) struct PartitionView {
     /// Whether the high watermark covers everything that consumers may have seen under earlier
     /// leaders.
     watermark_known: AtomicBool,
-    /// The state of the followers, as of their last reports.
-    followers: Mutex<Vec<FollowerStatus>>,
+    /// The state of the followers, as of the last report or append.
+    followers: Mutex<Vec<(FollowerStatus, LagOrigin)>>,
     /// The ISR size and `min_insync_replicas`. `None` if this broker is not the leader.
     in_sync: Mutex<Option<(usize, usize)>>,
     deleted: AtomicBool,
     waiters: Waiters,
+}
+
+/// How far a follower is behind its leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FollowerLag {
+    pub(crate) records: u64,
+    /// An estimate.
+    pub(crate) bytes: u64,
+    pub(crate) ms: u64,
 }
 
 impl PartitionView {
@@ -180,7 +189,7 @@ impl PartitionView {
         self.waiters.any.load(Ordering::Relaxed)
     }
 
-    /// The follower's lag in bytes, estimated.
+    /// The bytes that a follower has yet to copy, estimated. All of them until it reports.
     pub(crate) fn lag_bytes(&self, follower: &FollowerStatus) -> u64 {
         self.bytes_from(follower.log_end_offset)
     }
@@ -196,13 +205,19 @@ impl PartitionView {
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// Milliseconds since the follower was last caught up, or since the process started if it never
-    /// was. 0 while it is caught up.
-    pub(crate) fn lag_ms(&self, follower: &FollowerStatus, now_ms: u64) -> u64 {
-        if follower.is_known && follower.log_end_offset >= self.reader.log_end_offset() {
-            return 0;
-        }
-        now_ms.saturating_sub(follower.caught_up_ms.unwrap_or(0))
+    /// The followers and their lags. Empty if this broker is not the leader.
+    pub(crate) fn follower_lags(&self, now_ms: u64) -> Vec<(FollowerStatus, FollowerLag)> {
+        let end = self.reader.log_end_offset();
+        let measure = |(follower, origin): (FollowerStatus, LagOrigin)| {
+            let records = end.saturating_sub(origin.offset);
+            if follower.is_known && records == 0 {
+                return (follower, FollowerLag::default());
+            }
+            let (bytes, ms) = (self.bytes_from(origin.offset), now_ms.saturating_sub(origin.at_ms));
+            (follower, FollowerLag { records, bytes, ms })
+        };
+        let followers = lock(&self.followers).clone();
+        followers.into_iter().map(measure).collect()
     }
 
     pub(crate) fn is_deleted(&self) -> bool {
@@ -222,7 +237,7 @@ impl PartitionView {
 
     /// The state of the followers. Empty if this broker is not the leader.
     pub(crate) fn followers(&self) -> Vec<FollowerStatus> {
-        lock(&self.followers).clone()
+        lock(&self.followers).iter().map(|(follower, _)| *follower).collect()
     }
 
     /// An explanation if the ISR is below `min_insync_replicas`, so that the leader rejects writes.
@@ -284,7 +299,10 @@ impl PartitionView {
     }
 
     /// Called only by the shard.
-    pub(crate) fn set_followers(&self, followers: impl Iterator<Item = FollowerStatus>) {
+    pub(crate) fn set_followers(
+        &self,
+        followers: impl Iterator<Item = (FollowerStatus, LagOrigin)>,
+    ) {
         let mut known = lock(&self.followers);
         known.clear();
         known.extend(followers);

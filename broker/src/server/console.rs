@@ -1,7 +1,10 @@
 //! Sets up the embedded console: its permissions, the broker that it connects to, and the counters
 //! for its charts.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+};
 
 use tidemark_console::{Access, Console, Totals};
 use tokio::time::MissedTickBehavior;
@@ -62,8 +65,10 @@ pub(super) fn local(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, address.port())
 }
 
-/// Gives the console this broker's counters from time to time.
+/// Gives the console this broker's counters from time to time, and lets other consoles read them.
 pub async fn keep_history(console: Console, metrics: Metrics, shutdown: Shutdown) {
+    let keeper = console.clone();
+    metrics.set_history(Arc::new(move |group| keeper.samples(group)));
     let mut ticks = tokio::time::interval(Console::record_interval());
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while shutdown.or_stop(ticks.tick()).await.is_some() {

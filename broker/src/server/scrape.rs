@@ -1,7 +1,7 @@
 //! Values for a scrape that come from partitions, metadata and coordinators, read at that moment.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -79,11 +79,10 @@ impl Broker {
         let now_ms = self.clock.monotonic_ms();
         let (mut records, mut bytes, mut ms) = (0, 0, 0);
         for view in views.iter().filter(|view| view.leader_epoch(None).is_ok()) {
-            for follower in view.followers() {
-                let lacking = view.reader.log_end_offset().saturating_sub(follower.log_end_offset);
-                records = records.max(lacking);
-                bytes = bytes.max(view.lag_bytes(&follower));
-                ms = ms.max(view.lag_ms(&follower, now_ms));
+            for (_, lag) in view.follower_lags(now_ms) {
+                records = records.max(lag.records);
+                bytes = bytes.max(lag.bytes);
+                ms = ms.max(lag.ms);
             }
         }
         scrape.gauge(&table::REPLICA_LAG_RECORDS, &[], records);
@@ -128,6 +127,12 @@ impl Broker {
     /// Brokers, and partitions that are led here or nowhere, as the metadata has them.
     fn scrape_cluster(&self, scrape: &Scrape) {
         let image = self.image();
+        scrape.gauge(&table::NODE_INFO, &[&self.cluster_id, &self.id.to_string()], 1);
+        let controllers = self.config.controllers.keys().copied();
+        self.metrics.cluster().scrape_voters(scrape, controllers.clone());
+        let brokers = image.brokers().map(|broker| broker.id);
+        let nodes: BTreeSet<_> = brokers.chain(controllers).chain([self.id]).collect();
+        scrape.gauge(&table::CLUSTER_NODES, &[], nodes.len() as u64);
         let fenced = image.brokers().filter(|broker| broker.fenced).count();
         let read_only = image.brokers().filter(|it| it.read_only && !it.fenced).count();
         let active = image.brokers().len() - fenced - read_only;

@@ -1,18 +1,16 @@
-//! Time series of lag over the last hour, for each group that the serving broker coordinates.
+//! Lag over the last hour: samples of the groups that the serving broker coordinates, and the chart
+//! of a group across all its coordinators.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::PoisonError,
-};
+use std::collections::{BTreeMap, VecDeque};
 
 use axum::extract::Query;
-use serde::Serialize;
-use tidemark_protocol::messages::{Operation, ResourceKind};
+use tidemark_protocol::messages::{LagSample, Operation, ResourceKind};
+use tokio::time::Instant;
 
 use crate::{
     failure::{Answer, answer},
     groups::Name,
-    history::{INTERVAL, POINTS_MAX},
+    samples::{Chart, POINTS_MAX, Samples, latest_at, millis, point_ages},
     session::Session,
 };
 
@@ -23,10 +21,16 @@ const GROUPS_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(crate) struct Lags {
     groups: BTreeMap<String, VecDeque<Option<u64>>>,
+    /// When the points were recorded. Every group's last point belongs to the last time.
+    times: VecDeque<Instant>,
 }
 
 impl Lags {
     pub(crate) fn record(&mut self, measured: impl Iterator<Item = (String, u64)>) {
+        if self.times.len() == POINTS_MAX {
+            self.times.pop_front();
+        }
+        self.times.push_back(Instant::now());
         for points in self.groups.values_mut() {
             if points.len() == POINTS_MAX {
                 points.pop_front();
@@ -43,22 +47,39 @@ impl Lags {
         }
         self.groups.retain(|_, points| points.iter().any(Option::is_some));
     }
+
+    pub(crate) fn samples(&self, group: &str) -> Vec<LagSample> {
+        let Some(points) = self.groups.get(group) else { return Vec::new() };
+        let (now, times) = (Instant::now(), self.times.range(self.times.len() - points.len()..));
+        let sample = |(at, records): (&Instant, &Option<u64>)| {
+            Some(LagSample::new(millis(now.duration_since(*at)), (*records)?))
+        };
+        times.zip(points).filter_map(sample).collect()
+    }
 }
 
-#[derive(Serialize)]
-struct Curve<'a> {
-    interval_ms: u128,
-    points: Option<&'a VecDeque<Option<u64>>>,
+/// Joins the samples of successive coordinators. Where two overlap, the newer sample counts.
+fn merge(Samples { brokers, .. }: &Samples) -> Vec<Option<u64>> {
+    let ages = brokers.iter().flat_map(|(_, it)| &it.lag).map(|sample| sample.age_ms);
+    let point = |age_ms| {
+        let each = brokers.iter().filter_map(|(_, it)| latest_at(&it.lag, |it| it.age_ms, age_ms));
+        each.min_by_key(|sample| sample.age_ms).map(|sample| sample.records)
+    };
+    point_ages(ages).map(point).collect()
 }
 
 /// A curve adds up all topics of its group, also those that the user may not describe. So it needs the
 /// right that shows the same numbers in `/metrics`, besides that to the group.
 pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer {
-    let lags = session.console.shared.lags.lock().unwrap_or_else(PoisonError::into_inner);
     let is_allowed = session.may_describe_cluster()
         && session.may(Operation::Describe, ResourceKind::Group, &query.name);
-    let points = lags.groups.get(&query.name).filter(|_| is_allowed);
-    answer(&Curve { interval_ms: INTERVAL.as_millis(), points })
+    let samples = if is_allowed {
+        Samples::collect(&session, Some(&query.name)).await
+    } else {
+        Samples::default()
+    };
+    let points = Some(merge(&samples)).filter(|points| !points.is_empty());
+    answer(&Chart::new(points, samples.notes))
 }
 
 #[cfg(test)]
@@ -82,12 +103,25 @@ mod tests {
             let session = Session { console: console.clone(), user };
             let response = show(session, Query(Name { name: "hr".to_owned() })).await.unwrap();
             let body = axum::body::to_bytes(response.into_body(), 1024).await.unwrap();
-            assert_eq!(
-                body,
-                format!(r#"{{"interval_ms":10000,"points":{points}}}"#),
-                "{allowed:?}"
-            );
+            let chart: serde_json::Value = serde_json::from_slice(&body).unwrap();
+            assert_eq!(chart["points"].to_string(), points, "{allowed:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_curve_follows_its_group_from_one_coordinator_to_the_next() {
+        let consoles = [1, 2].map(|id| (id, Console::new(Access::Overview, id, || None)));
+        for (records, coordinator) in (10..).zip([1, 1, 2, 2, 0, 0, 0, 1]) {
+            tokio::time::advance(Console::record_interval()).await;
+            for (id, console) in &consoles {
+                let measured = (*id == coordinator).then(|| ("hr".to_owned(), records));
+                console.record_lags(measured.into_iter());
+            }
+        }
+        let brokers = consoles.map(|(id, console)| (id, console.samples(Some("hr")))).into();
+        let points = merge(&Samples { brokers, notes: Vec::new() });
+        assert_eq!(points[..5], [10, 11, 12, 13, 13].map(Some));
+        assert_eq!(points[5..], [None, None, Some(17)]);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The web console: a browser UI for a cluster, and its JSON API.
 //!
 //! The console accesses the cluster through the client library like any other client, so every
-//! broker serves the same view. Only the charts are specific to the serving broker, which supplies
-//! its counters through [`Console::record`]. While no page is open, the console holds no
-//! connections and does no other work.
+//! broker serves the same view. Each broker supplies its counters through [`Console::record`] and
+//! serves the resulting [`Console::samples`] to the other consoles, which merge them into charts.
+//! While no page is open, the console holds no connections and does no other work.
 //!
 //! Paths under `/console/` are internal to the UI and change with it. Programs should use the wire
 //! protocol or `tidemark -o json`.
@@ -17,6 +17,7 @@ mod guard;
 mod history;
 mod lags;
 mod records;
+mod samples;
 mod session;
 mod text;
 mod topics;
@@ -37,7 +38,7 @@ use axum::{
     routing::{get, post},
 };
 use tidemark_client::{Client, ClientConfig, Security};
-use tidemark_protocol::messages::ActForRequest;
+use tidemark_protocol::messages::{ActForRequest, DescribeHistoryResponse};
 use tokio::sync::Semaphore;
 
 use self::{clients::Clients, failure::Failure, history::History, lags::Lags};
@@ -82,7 +83,7 @@ pub struct Console {
 
 struct Shared {
     access: Access,
-    /// The broker that serves the page and whose counters the curves show.
+    /// The broker that serves the page.
     broker_id: u32,
     /// Where the broker listens, once it does.
     broker: Box<dyn Fn() -> Option<String> + Send + Sync>,
@@ -194,9 +195,22 @@ impl Console {
         self.shared.lags.lock().unwrap_or_else(PoisonError::into_inner).record(measured);
     }
 
+    /// What was recorded in the last hour: a group's lag, or without `group` the traffic. It is the
+    /// broker's response to `describe_history`.
+    pub fn samples(&self, group: Option<&str>) -> DescribeHistoryResponse {
+        let Shared { history, lags, .. } = &*self.shared;
+        let mut response = DescribeHistoryResponse::default();
+        if let Some(group) = group {
+            response.lag = lags.lock().unwrap_or_else(PoisonError::into_inner).samples(group);
+        } else {
+            response.traffic = history.lock().unwrap_or_else(PoisonError::into_inner).samples();
+        }
+        response
+    }
+
     /// How often to call [`Self::record`].
     pub const fn record_interval() -> Duration {
-        history::INTERVAL
+        samples::INTERVAL
     }
 
     fn access(&self) -> Access {

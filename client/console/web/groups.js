@@ -2,7 +2,7 @@
 
 import { useMemo, useRef, useState } from './hooks.mjs';
 import { ago, count, counted, span, time } from './format.js';
-import { Command, Curve, Dialog, Problem, api, html, query, useApi } from './parts.js';
+import { Command, Curve, Dialog, Notes, Problem, api, html, query, useApi } from './parts.js';
 
 const SHOWN_MAX = 200;
 
@@ -132,16 +132,12 @@ function History({ group, seeks, canWrite, reload }) {
       </summary><${Changes} changes=${seek.changes} /></details>`)}`;
 }
 
-/** As the coordinator has seen it: another broker's console cannot show it. */
-function LastHour({ name, coordinator, cluster }) {
+function LastHour({ name }) {
   const { data } = useApi(`group/lag?${query({ name })}`, 10000);
-  if (data?.points) {
-    return html`<section class="curves alone" aria-label="The last hour of this group">
-      <${Curve} title="Lag" points=${data.points} intervalMs=${data.interval_ms} pick=${(it) => it} show=${(it) => counted(it, 'record')} />
-    </section>`;
-  }
-  const isElsewhere = data && cluster?.is_healthy != null && coordinator !== cluster.broker_id;
-  return isElsewhere && html`<p><small>The lag history is on the console of broker ${coordinator}, the group's coordinator.</small></p>`;
+  if (!data) return null;
+  return html`${data.points && html`<section class="curves alone" aria-label="The last hour of this group">
+    <${Curve} title="Lag" points=${data.points} intervalMs=${data.interval_ms} pick=${(it) => it} show=${(it) => counted(it, 'record')} />
+  </section>`}<${Notes} notes=${data.notes} />`;
 }
 
 export function Group({ name, cluster }) {
@@ -163,7 +159,7 @@ export function Group({ name, cluster }) {
     </div>
     <${Problem} text=${error} />
     ${group.lag.lost_records > 0 && html`<p class="bad">${counted(group.lag.lost_records, 'record')} were deleted before this group consumed them.</p>`}
-    <${LastHour} name=${name} coordinator=${group.coordinator} cluster=${cluster} />
+    <${LastHour} name=${name} />
     <h2>Partitions</h2>
     <div class="scroll"><table>
       <thead><tr><th>Topic</th><th class="number">Partition</th><th class="number wide">Committed offset</th><th class="number wide">End offset</th><th class="number">Lag</th><th class="number">Time lag</th><th class="number wide" title="Estimated time until the lag reaches zero">Catch-up time</th><th class="number wide" title="Time until retention deletes the oldest unconsumed record">Expires in</th><th class="wide">Member</th></tr></thead>

@@ -2,7 +2,7 @@
 
 import { useRef } from './hooks.mjs';
 import { bytes, count, counted } from './format.js';
-import { Command, Curve, html, useApi } from './parts.js';
+import { Command, Curve, Notes, html, useApi } from './parts.js';
 
 function Begin({ address }) {
   const examples = [
@@ -23,12 +23,12 @@ function Curves() {
   if (!data) return null;
   const common = { points: data.points, intervalMs: data.interval_ms };
   const rate = (show) => (value) => `${show(value)}/s`;
-  return html`<section class="curves" aria-label="The last hour of this broker">
+  return html`<section class="curves" aria-label="The last hour of the cluster">
     <${Curve} ...${common} title="Bytes in" pick=${(it) => it.bytes_in} show=${rate(bytes)} />
     <${Curve} ...${common} title="Bytes out" pick=${(it) => it.bytes_out} show=${rate(bytes)} />
     <${Curve} ...${common} title="Records in" pick=${(it) => it.records_in} show=${rate(count)} />
     <${Curve} ...${common} title="Produce latency" pick=${(it) => it.produce_ms} show=${(ms) => `${ms.toFixed(ms < 10 ? 1 : 0)} ms`} />
-  </section>`;
+  </section><${Notes} notes=${data.notes} />`;
 }
 
 /** A disk of which more than this is used is nearly full. */
@@ -80,7 +80,7 @@ export function Overview({ cluster }) {
     <ul class="problems">${cluster.problems.map((text) => html`<li class="bad">${text}</li>`)}${cluster.notes.map((text) => html`<li>${text}</li>`)}</ul>
     <${Command} cluster=${cluster} words=${['cluster', 'health']} />
     ${isNew.current && !cluster.user && html`<${Begin} address=${cluster.address} />`}
-    <h2>Last hour <small>on broker ${cluster.broker_id}</small></h2>
+    <h2>Last hour <small>all brokers</small></h2>
     <${Curves} />
     <${Brokers} cluster=${cluster} />
     <${Command} cluster=${cluster} words=${['broker', 'list']} />`;

@@ -100,6 +100,9 @@ export function Dialog({ title, onClose, children }) {
   </dialog>`;
 }
 
+/** What a chart lacks, such as a broker that is down. */
+export const Notes = ({ notes }) => notes.length > 0 && html`<p role="note"><small>${notes.join(' ')}</small></p>`;
+
 const WIDTH = 240;
 const HEIGHT = 48;
 const SHORTEST_MS = 300000;
@@ -108,7 +111,7 @@ const SHORTEST_MS = 300000;
  * value, or null. */
 export function Curve({ title, points, intervalMs, pick, show }) {
   const [at, setAt] = useState(null);
-  const values = points.map(pick);
+  const values = points.map((point) => (point === null ? null : pick(point)));
   const top = Math.max(...values.filter((value) => value != null), 0);
   const steps = Math.max(values.length, SHORTEST_MS / intervalMs) - 1;
   const minutes = (count) => Math.round((count * intervalMs) / 60000);

@@ -2,7 +2,7 @@
 
 use tidemark_protocol::{DirectoryId, ErrorCode, frame::FrameKind, message::Api, messages::*};
 
-use crate::samples::{PARTITION, Sample, api, encoded, failure, header, part};
+use crate::samples::{PARTITION, Sample, added_api, api, encoded, failure, header, part};
 
 const VOTER: VoterId = VoterId { node: 1, directory: DirectoryId([7; 16]) };
 const OTHER: VoterId = VoterId { node: 2, directory: DirectoryId([8; 16]) };
@@ -11,6 +11,7 @@ const OTHER: VoterId = VoterId { node: 2, directory: DirectoryId([8; 16]) };
 pub(crate) fn operations(all: &mut Vec<Sample>) {
     quorum(all);
     moves(all);
+    history(all);
     let elect = ElectLeadersRequest {
         election: Election::Transfer,
         partitions: vec![PARTITION],
@@ -228,4 +229,13 @@ fn fields_that_came_later_may_be_missing() {
         tidemark_protocol::messagepack::decode(&partition, 10).unwrap();
     assert_eq!((partition.isr, partition.elr), (vec![1], vec![]));
     assert!(partition.adding.is_empty() && partition.removing.is_empty());
+}
+
+fn history(all: &mut Vec<Sample>) {
+    let (traffic, lag) = (TrafficSample::default(), LagSample::new(4_000, 17));
+    part(all, &traffic);
+    part(all, &lag);
+    let mut response = DescribeHistoryResponse::default();
+    (response.traffic, response.lag) = (vec![traffic], vec![lag]);
+    added_api(all, &DescribeHistoryRequest::new(Some("billing")), response);
 }

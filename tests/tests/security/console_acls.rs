@@ -6,6 +6,8 @@ use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::{Path, PathBuf},
     sync::Arc,
+    thread,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, ensure};
@@ -81,6 +83,19 @@ impl Browser {
         let Answer { status, body } = self.send("GET", &format!("/console/api/{path}"), "")?;
         ensure!(status == 200, "{path}: {status} {body}");
         Ok(serde_json::from_str(&body)?)
+    }
+
+    /// Polls a chart, as its page does, until it passes the check.
+    fn await_chart(&self, path: &str, check: impl Fn(&[Value], &Value) -> bool) -> Result<()> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let chart = self.api(path)?;
+            if chart["points"].as_array().is_some_and(|points| check(points, &chart["notes"])) {
+                return Ok(());
+            }
+            ensure!(Instant::now() < deadline, "{path} on {}: {chart}", self.server);
+            thread::sleep(Duration::from_millis(500));
+        }
     }
 
     fn post(&self, path: &str, body: &Value) -> Result<Answer> {
@@ -249,6 +264,67 @@ fn the_console_acts_with_the_acls_of_its_user() -> Result<()> {
         assert_eq!(root.api("group?name=shop-1")?["seeks"][0]["by"], "shop (console)");
         Ok(())
     })
+}
+
+/// One broker has all the traffic and one coordinates the group, so the others must ask them.
+#[test]
+fn every_console_charts_the_whole_cluster() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let shown = dir.path().display().to_string();
+    Cli::at("").done(&["cluster", "secure", &shown]);
+    cluster::with(ClusterConfig::nodes(3).secured(dir.path())?, |cluster| {
+        let admin = cluster.cli().variable("TIDEMARK_SECURITY_DIR", &shown);
+        let rights = ["--allow", "describe cluster", "--allow", "describe group billing"];
+        create_user(&admin, "ops", &rights);
+        cluster.create_topic(NewTopic::new("orders").partitions(1).replication_factor(3))?;
+        admin.pipe(&["produce", "orders"], b"a\nb\nc\n").exits(0);
+        admin.done(&["consume", "orders", "--group", "billing", "--offset", "start", "-n", "1"]);
+        let mut consoles = Vec::new();
+        for id in cluster.ids() {
+            let console = Browser::new(cluster.place(id)?.http_listen);
+            consoles.push((id, console.https(dir.path()).user("ops")));
+        }
+        let has_traffic =
+            |points: &[Value]| points.iter().any(|it| it["records_in"].as_f64() > Some(0.0));
+        let lag = "group/lag?name=billing";
+        for (_, console) in &consoles {
+            console.await_chart("history", |points, notes| {
+                has_traffic(points) && *notes == json!([])
+            })?;
+            console.await_chart(lag, |points, _| points.contains(&json!(2)))?;
+        }
+
+        let leader = cluster.metadata()?;
+        let leader = cluster::view::partition(&leader, "orders", 0).and_then(|it| it.leader);
+        consoles.sort_by_key(|(id, _)| Some(*id) == leader);
+        let down = consoles[0].0;
+        cluster.kill(down)?;
+        let note = format!("Broker {down} is not included");
+        consoles[1].1.await_chart("history", |points, notes| {
+            has_traffic(points) && notes.to_string().contains(&note)
+        })
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_authorizes_requests_for_its_history() -> Result<()> {
+    let node = Secured::start(&[])?;
+    create_user(&node.admin, "shop", &["--allow", "describe group billing"]);
+    create_user(&node.admin, "ops", &["--allow", "describe cluster"]);
+    let security = Security::administrator(&node.security_dir)?;
+    for (user, group, refusal) in [
+        ("ops", None, None),
+        ("ops", Some("billing"), Some(ErrorCode::GroupNotAuthorized)),
+        ("shop", None, Some(ErrorCode::NotAuthorized)),
+        ("shop", Some("billing"), Some(ErrorCode::NotAuthorized)),
+    ] {
+        let principal = ActForRequest::user(user, Ipv4Addr::LOCALHOST.into());
+        let config = ClientConfig::new(node.broker.address());
+        let admin = Client::connect_for(config, security.clone(), principal).await?.admin();
+        let (_, response) = admin.describe_history(group).await?.remove(0);
+        assert_eq!(response.err().and_then(|error| error.code()), refusal, "{user}, {group:?}");
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -424,6 +424,7 @@ impl Runner {
         if newest != self.snapshot.map(|(index, _)| index) {
             self.snapshot = newest.map(|index| (index, self.clock.now()));
         }
+        self.metrics.cluster().set_voters(status.voters.iter().map(|it| (it.id.node, it.is_alive)));
         self.metrics.cluster().set_quorum(&QuorumState {
             term: status.term,
             leader: status.leader,

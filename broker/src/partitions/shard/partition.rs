@@ -97,10 +97,15 @@ impl Partition {
 
     /// Passes an event to the replica, and carries out its effects.
     pub(super) fn step(&mut self, event: Event, context: &mut ShardContext) {
+        let has_appended = matches!(event, Event::Produced(_));
         let mut next = Some(event);
         while let Some(event) = next {
             self.replica.step(context.now_ms, event, &mut context.effects);
             next = effects::run(self, context);
+        }
+        // The lag of a follower that was caught up begins now, not at its last report.
+        if has_appended && self.replica.followers().next().is_some() {
+            self.publish_followers();
         }
         // Set after the high watermark, so that a reader who sees that it is known can rely on it.
         // A failed log can still be read up to its last known high watermark.

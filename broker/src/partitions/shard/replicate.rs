@@ -191,7 +191,7 @@ impl Partition {
     }
 
     pub(super) fn publish_followers(&self) {
-        self.view.set_followers(self.replica.followers());
+        self.view.set_followers(self.replica.followers_with_lag());
     }
 
     fn log_state(&self) -> LogState {

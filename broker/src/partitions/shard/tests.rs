@@ -3,6 +3,7 @@
 
 mod blocking;
 mod follower_reads;
+mod lag;
 mod marker_removal;
 mod markers;
 mod pair;

@@ -32,9 +32,8 @@ fn describe(broker: &Guarded, id: TopicPartition) -> Result<PartitionReplicas, F
         lag_ms: 0,
         in_sync: true,
     };
-    let followers = view.followers();
-    let now_ms = broker.clock.monotonic_ms();
-    let others = followers.iter().map(|follower| progress(&view, follower, now_ms));
+    let followers = view.follower_lags(broker.clock.monotonic_ms());
+    let others = followers.iter().map(|(follower, lag)| progress(&view, follower, lag.ms));
     Ok(PartitionReplicas {
         leader_epoch,
         log_start_offset: reader.log_start_offset(),
@@ -45,14 +44,14 @@ fn describe(broker: &Guarded, id: TopicPartition) -> Result<PartitionReplicas, F
     })
 }
 
-fn progress(view: &PartitionView, follower: &FollowerStatus, now_ms: u64) -> ReplicaProgress {
+fn progress(view: &PartitionView, follower: &FollowerStatus, lag_ms: u64) -> ReplicaProgress {
     let known = |offset| follower.is_known.then_some(offset);
     ReplicaProgress {
         broker: follower.id,
         log_end_offset: known(follower.log_end_offset),
         flushed_offset: known(follower.flushed_offset),
         lag_bytes: view.lag_bytes(follower),
-        lag_ms: view.lag_ms(follower, now_ms),
+        lag_ms,
         in_sync: follower.is_in_sync,
     }
 }

@@ -401,6 +401,17 @@ impl Pair {
         self.now_ms += ms;
     }
 
+    pub(super) fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// The leader notices that the follower's stream has closed.
+    pub(super) fn disconnect(&mut self, leader: BrokerId, follower: BrokerId) {
+        let follower = self[follower].me;
+        self[leader].tell(Command::FollowerLost { partition: ID, follower });
+        self[leader].work();
+    }
+
     /// The machine loses power and starts again, with whatever its disk has.
     pub(super) fn lose_power(&mut self, id: BrokerId) {
         self.restart(id, None);
