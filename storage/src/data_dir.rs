@@ -17,6 +17,7 @@
 //! unchanged. This module opens no logs.
 
 mod journaling;
+mod stopped;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::{BrokerEpoch, BrokerId, TopicPartition};
 
 use self::journaling::JournalPhase;
+pub use self::stopped::{StoppedDataDir, StoppedLog, StoredTopic};
 pub use crate::state_file::DIRECTORY_VERSION_MAX;
 use crate::{
     checkpoint::Checkpoint,
@@ -63,6 +65,19 @@ fn refuse_foreign<D: Disk>(disk: &D, root: &Path) -> Result<(), OpenError> {
     match entries.into_iter().find(|entry| !UNUSED_DIR_ENTRIES.contains(&entry.name.as_str())) {
         Some(entry) => Err(OpenError::NotEmpty { path: root.to_owned(), found: entry.name }),
         None => Ok(()),
+    }
+}
+
+/// Locks the directory, or says who holds the lock.
+fn take_lock<D: Disk>(disk: &D, root: &Path) -> Result<D::Lock, OpenError> {
+    match disk.lock(&root.join(LOCK_FILE)) {
+        Err(DiskError::Locked { .. }) => {
+            let holder = disk.read_file(&root.join(HOLDER_FILE), SMALL_FILE_BYTES_MAX);
+            let holder = holder.ok().flatten().unwrap_or_default();
+            let holder = String::from_utf8_lossy(&holder).trim().to_owned();
+            Err(OpenError::Locked { path: root.to_owned(), holder })
+        }
+        other => Ok(other?),
     }
 }
 
@@ -180,15 +195,7 @@ impl<D: Disk> LockedDataDir<D> {
             Err(error) => return Err(error.into()),
         }
         refuse_foreign(&disk, root)?;
-        let lock = match disk.lock(&root.join(LOCK_FILE)) {
-            Err(DiskError::Locked { .. }) => {
-                let holder = disk.read_file(&root.join(HOLDER_FILE), SMALL_FILE_BYTES_MAX);
-                let holder = holder.ok().flatten().unwrap_or_default();
-                let holder = String::from_utf8_lossy(&holder).trim().to_owned();
-                return Err(OpenError::Locked { path: root.to_owned(), holder });
-            }
-            other => other?,
-        };
+        let lock = take_lock(&disk, root)?;
         // This file is only informative: a full disk must not keep a broker from starting.
         if let Err(error) = disk.write_file(&root.join(HOLDER_FILE), holder.as_bytes()) {
             tracing::warn!(%error, "cannot write the holder of the lock");

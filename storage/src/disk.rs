@@ -2,7 +2,8 @@
 //!
 //! There are two implementations: [`RealDisk`] with mapped files, and `SimDisk` in memory, which
 //! loses power, tears pages, flips bits, runs full and fails to sync on command. The suite in
-//! `crate::testing` checks that both behave the same.
+//! `crate::testing` checks that both behave the same. `OverlayDisk` serves only to read a stopped
+//! broker's directory.
 //!
 //! A caller may rely on these guarantees and no others:
 //! - bytes are durable once [`DiskFile::sync`] of a range that covers them has returned `Ok`;
@@ -13,6 +14,7 @@
 //!
 //! This module knows nothing of batches, segments or offsets, and retries nothing.
 
+mod overlay;
 mod real;
 #[cfg(feature = "simulation")]
 mod sim;
@@ -26,6 +28,7 @@ use std::{
 
 use bytes::Bytes;
 
+pub(crate) use overlay::OverlayDisk;
 pub use real::{Capabilities, MappedFile, RealDisk, RealLock};
 #[cfg(feature = "simulation")]
 pub use sim::{FaultCounts, Faults, SimDisk, SimFile, SimLock};

@@ -37,7 +37,9 @@ mod walk;
 pub use checkpoint::Checkpoint;
 pub use compaction::AbortedRange;
 pub use config::{AppendOutcome, Cleanup, LogConfig, LogIdentity};
-pub use data_dir::{Checkpoints, DataDir, DataDirIdentity, LockedDataDir};
+pub use data_dir::{
+    Checkpoints, DataDir, DataDirIdentity, LockedDataDir, StoppedDataDir, StoppedLog, StoredTopic,
+};
 pub use disk::{Disk, DiskError, DiskFile, RealDisk};
 pub use epochs::{EpochEnd, EpochHistory, EpochStart};
 pub use error::{AppendError, FlushError, OpenError, ReadError, StorageError};

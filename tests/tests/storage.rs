@@ -5,3 +5,4 @@ mod data_directory;
 mod disk_full;
 mod durability;
 mod file_systems;
+mod offline_export;

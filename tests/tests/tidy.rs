@@ -18,7 +18,7 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
     ("controller", "broker/controller", &["protocol", "storage"]),
     ("tls", "client/tls", &[]),
     ("client", "client", &["protocol", "tls"]),
-    ("cli", "client/cli", &["client", "protocol", "tls"]),
+    ("cli", "client/cli", &["client", "protocol", "storage", "tls"]),
     ("console", "client/console", &["client", "protocol"]),
     (
         "broker",

@@ -16,7 +16,7 @@ use tidemark_tests::{
 };
 
 /// Unpacks the directory of a feature level, or another one by its name, in `dir`.
-fn unpack(name: impl Display, dir: &Path) -> Result<BrokerConfig> {
+pub(super) fn unpack(name: impl Display, dir: &Path) -> Result<BrokerConfig> {
     let archive = root().join(format!("tests/data/data-directory-{name}.tar.gz"));
     let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir).status()?;
     ensure!(status.success(), "tar cannot unpack the directory");
@@ -24,7 +24,7 @@ fn unpack(name: impl Display, dir: &Path) -> Result<BrokerConfig> {
 }
 
 /// `numbers` as lines of text, each after `before`.
-fn lines(before: &str, numbers: impl Iterator<Item = u32>) -> Vec<String> {
+pub(super) fn lines(before: &str, numbers: impl Iterator<Item = u32>) -> Vec<String> {
     numbers.map(|number| format!("{before}{number}")).collect()
 }
 
@@ -108,13 +108,13 @@ fn logged_in(broker: &Broker, dir: &Path, user: &str) -> Result<Cli> {
     Ok(Cli::new(broker).variable("TIDEMARK_LOGIN", file.to_str().context("UTF-8")?))
 }
 
-fn read(cli: &Cli, arguments: &[&str]) -> Vec<String> {
+pub(super) fn read(cli: &Cli, arguments: &[&str]) -> Vec<String> {
     let all = [&["consume"], arguments, &["-e"]].concat();
     cli.done(&all).text().lines().map(str::to_owned).collect()
 }
 
 /// The topic `orders` of level 2, with keys and headers, in its partitions.
-fn check_orders(cli: &Cli) -> Result<()> {
+pub(super) fn check_orders(cli: &Cli) -> Result<()> {
     for partition in 0..2 {
         let found = read(cli, &["orders", "-p", &partition.to_string(), "-f", "%k %v %h\n"]);
         let numbers = (1..=200).filter(|number| number % 2 == partition);

@@ -1,5 +1,7 @@
 //! `tidemark topic export`: write a topic into a file.
 
+mod offline;
+
 use std::{
     fs::{File, OpenOptions},
     io::{self, BufReader, BufWriter, Seek as _, SeekFrom, Write},
@@ -9,12 +11,12 @@ use std::{
 
 use clap::Args;
 use tidemark_client::Client;
-use tidemark_protocol::Offset;
+use tidemark_protocol::{Offset, limits::TOPIC_PARTITIONS_MAX};
 
 use super::{
     copy,
     transfer::{
-        Transferred,
+        Portion, Transferred,
         archive::{ArchiveError, Reader, Title, Writer},
         origin::Origin,
     },
@@ -32,11 +34,15 @@ const BUFFER_BYTES: usize = 1 << 20;
 ///
 /// The file contains the topic's settings and its current records, in the broker's storage format.
 /// If the export is interrupted, run the same command to resume.
+///
+/// With --data-dir, the records come from the files of a stopped broker, and no cluster is needed.
+/// Such an export has no topic settings. It exits with 7 if it had to leave anything out.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   tidemark topic export orders orders.tidemark
-  tidemark topic export orders - | zstd > orders.zst")]
+  tidemark topic export orders - | zstd > orders.zst
+  tidemark topic export orders orders.tidemark --data-dir /var/lib/tidemark")]
 pub(crate) struct ExportArgs {
     /// Name of the topic
     #[arg(value_name = "TOPIC")]
@@ -45,6 +51,30 @@ pub(crate) struct ExportArgs {
     /// File to write; `-` is standard output
     #[arg(value_name = "FILE")]
     file: PathBuf,
+
+    /// Read this data directory of a stopped broker instead of the cluster; it is not modified
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+
+    /// The topic's partition count, for --data-dir [default: up to the last partition found there]
+    #[arg(long, value_name = "COUNT", requires = "data_dir",
+        value_parser = clap::value_parser!(u32).range(1..=i64::from(TOPIC_PARTITIONS_MAX)))]
+    partitions: Option<u32>,
+}
+
+impl ExportArgs {
+    fn is_stdout(&self) -> bool {
+        self.file == Path::new("-")
+    }
+
+    fn unwritable(&self, error: &io::Error) -> CliError {
+        CliError::error(format!("cannot write {}: {error}", self.file.display()))
+    }
+
+    /// The error for a write after the file was begun.
+    fn interrupted(&self, error: &io::Error) -> CliError {
+        self.unwritable(error).with_hint("run the same command to resume")
+    }
 }
 
 /// What is there, and where to go on in each partition.
@@ -55,35 +85,61 @@ struct OpenExport {
     resumed: bool,
 }
 
+impl OpenExport {
+    /// Begins the file, or resumes it. `origin` is the title's id without its time.
+    fn open(args: &ExportArgs, title: Title, origin: &str) -> Result<Self, CliError> {
+        let unwritable = |error: io::Error| args.unwritable(&error);
+        if args.is_stdout() {
+            begin(Box::new(io::stdout()), title).map_err(unwritable)
+        } else if args.file.exists() {
+            resume(&args.file, &title, origin)
+        } else {
+            let file = File::create(&args.file).map_err(unwritable)?;
+            begin(Box::new(file), title).map_err(unwritable)
+        }
+    }
+
+    fn empty_report(&self, args: &ExportArgs) -> Transferred {
+        let file = args.file.display().to_string();
+        let report = Transferred::new("exported", &args.topic, &file, self.positions.len());
+        Transferred { resumed: self.resumed, ..report }
+    }
+
+    fn add(&mut self, portion: &Portion, report: &mut Transferred) -> io::Result<()> {
+        report.records += u64::from(portion.batch.header.record_count);
+        report.bytes += portion.batch.bytes().len() as u64;
+        self.writer.add(portion)
+    }
+}
+
 pub(super) async fn run(session: &Session, args: ExportArgs) -> Result<Exit, CliError> {
+    if let Some(data_dir) = &args.data_dir {
+        return offline::run(session, &args, data_dir);
+    }
     let client = session.client().await?;
     let origin = copy::describe(&client, &args.topic).await?;
     let id = format!("{}@{}", origin.id, session::now_ms());
     let title = Title::new(&args.topic, id, origin.settings, origin.partitions);
-    let unwritable = |error: io::Error| {
-        CliError::error(format!("cannot write {}: {error}", args.file.display()))
-    };
-    let is_stdout = args.file == Path::new("-");
-    let begun = if is_stdout {
-        begin(Box::new(io::stdout()), title).map_err(unwritable)?
-    } else if args.file.exists() {
-        resume(&args.file, &title, &origin.id)?
-    } else {
-        begin(Box::new(File::create(&args.file).map_err(unwritable)?), title).map_err(unwritable)?
-    };
-    let file = args.file.display().to_string();
-    let mut report = Transferred::new("exported", &args.topic, &file, begun.positions.len());
-    report.resumed = begun.resumed;
+    let begun = OpenExport::open(&args, title, &origin.id)?;
+    let mut report = begun.empty_report(&args);
     let exit = write(&client, &args, begun, &mut report).await?;
-    if exit != Exit::Success {
-        output::note("interrupted; run the same command to resume");
-    } else if is_stdout {
-        output::note(String::from_utf8_lossy(&session.output.render(&report)?).trim_end());
+    if exit == Exit::Success {
+        conclude(session, &args, &report)?;
     } else {
-        File::open(&args.file).and_then(|file| file.sync_all()).map_err(unwritable)?;
-        session.output.print(&report)?;
+        output::note("interrupted; run the same command to resume");
     }
     Ok(exit)
+}
+
+/// Makes a complete file durable, and prints the report.
+fn conclude(session: &Session, args: &ExportArgs, report: &Transferred) -> Result<(), CliError> {
+    if args.is_stdout() {
+        output::note(String::from_utf8_lossy(&session.output.render(report)?).trim_end());
+        return Ok(());
+    }
+    let synced = File::open(&args.file).and_then(|file| file.sync_all());
+    synced.map_err(|error| args.unwritable(&error))?;
+    session.output.print(report)
 }
 
 fn begin(out: Box<dyn Write>, title: Title) -> io::Result<OpenExport> {
@@ -129,16 +185,13 @@ fn resume(path: &Path, wanted: &Title, origin: &str) -> Result<OpenExport, CliEr
 async fn write(
     client: &Client,
     args: &ExportArgs,
-    begun: OpenExport,
+    mut begun: OpenExport,
     report: &mut Transferred,
 ) -> Result<Exit, CliError> {
-    let OpenExport { mut writer, title, positions, .. } = begun;
-    let failed = |error: io::Error| {
-        CliError::error(format!("cannot write {}: {error}", args.file.display()))
-            .with_hint("run the same command to resume")
-    };
+    let failed = |error: io::Error| args.interrupted(&error);
     let began = Instant::now();
-    let ranges = positions.into_iter().zip(&title.partitions).map(|(next, (_, end))| (next, *end));
+    let ranges = begun.positions.iter().zip(&begun.title.partitions);
+    let ranges = ranges.map(|(next, (_, end))| (*next, *end));
     let ranges: Vec<_> = (0..).zip(ranges).collect();
     let total: u64 = ranges.iter().map(|(_, (next, end))| end.saturating_sub(*next)).sum();
     let mut origin = Origin::open(client, &args.topic, ranges.into_iter()).await?;
@@ -154,13 +207,11 @@ async fn write(
         };
         let Some(portions) = portions else { break };
         for portion in portions {
-            writer.add(&portion).map_err(failed)?;
-            report.records += u64::from(portion.batch.header.record_count);
-            report.bytes += portion.batch.bytes().len() as u64;
+            begun.add(&portion, report).map_err(failed)?;
         }
         progress.update(report.records, report.records, report.bytes);
     }
-    writer.end().map_err(failed)?;
+    begun.writer.end().map_err(failed)?;
     copy::tell_lost(origin.lost);
     report.end(began);
     Ok(Exit::Success)

@@ -1,12 +1,13 @@
 //! Transfers whole topics: to another topic or cluster (`copy`), to a file (`export`) and from a
 //! file (`import`).
 //!
-//! [`origin`] reads a topic up to its end offsets, [`archive`] implements the file format, and
-//! [`fill`] writes to a new topic. Each can resume an interrupted run.
+//! [`origin`] reads a topic up to its end offsets, [`stored`] reads a log of a stopped broker,
+//! [`archive`] implements the file format, and [`fill`] writes to a new topic.
 
 pub(super) mod archive;
 pub(super) mod fill;
 pub(super) mod origin;
+pub(super) mod stored;
 
 use std::time::Instant;
 
