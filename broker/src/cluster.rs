@@ -11,3 +11,4 @@ pub(crate) mod peer;
 pub(crate) mod peers;
 pub(crate) mod pending_command;
 pub(crate) mod presence;
+pub(crate) mod snapshot_chunks;

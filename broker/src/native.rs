@@ -28,8 +28,8 @@ use tidemark_protocol::{
     frame::{FRAME_BYTES_MIN, Frame, FrameDecoder, FrameKind},
     message::{AddedApi, Api, Request},
     messages::{
-        CreditHeader, DescribeAccessRequest, DescribeBrokerRequest, DescribeLogDirsRequest,
-        DescribeTopicRequest, MetadataRequest, Operation, PlanMovesRequest,
+        CreditHeader, DescribeAccessRequest, DescribeBrokerRequest, Operation,
+        PagedDescribeTopicRequest, PagedLogDirsRequest, PagedMetadataRequest, PlanMovesRequest,
     },
 };
 use tokio::sync::{mpsc, oneshot};
@@ -65,7 +65,7 @@ use crate::{
         groups::{administer, inspect, lag, offsets, seek},
         init_producer_id::init_producer_id,
         list_offsets::list_offsets,
-        metadata::metadata,
+        pages::paged_metadata,
         throttle::Reservation,
         topics::{
             add_partitions::add_partitions, alter_topic::alter_topic, create_topic::create_topic,
@@ -191,14 +191,16 @@ impl NativeHandler {
             Api::DeleteTopic => self.answer(&frame, received_at, delete_topic),
             Api::AlterTopic => self.answer(&frame, received_at, alter_topic),
             Api::AddPartitions => self.answer(&frame, received_at, add_partitions),
-            Api::Metadata => self.answer_now(&frame, received_at, |request: MetadataRequest| {
-                if self.broker.is_unauthenticated() {
-                    return Err(self.broker.caller().refusal(Operation::Describe, CLUSTER));
-                }
-                Ok(metadata(&self.broker, &request))
-            }),
+            Api::Metadata => {
+                self.answer_now(&frame, received_at, |request: PagedMetadataRequest| {
+                    if self.broker.is_unauthenticated() {
+                        return Err(self.broker.caller().refusal(Operation::Describe, CLUSTER));
+                    }
+                    Ok(paged_metadata(&self.broker, request))
+                })
+            }
             Api::DescribeTopic => {
-                self.answer_now(&frame, received_at, |request: DescribeTopicRequest| {
+                self.answer_now(&frame, received_at, |request: PagedDescribeTopicRequest| {
                     describe_topic(&self.broker, &request)
                 })
             }
@@ -252,8 +254,8 @@ impl NativeHandler {
             Api::Replicate => replicate::begin(self, &frame, received_at),
             Api::ReplicaPositions => replicate::positions(self, frame).await,
             Api::DescribeLogDirs => {
-                self.answer_now(&frame, received_at, |_: DescribeLogDirsRequest| {
-                    describe_log_dirs(&self.broker)
+                self.answer_now(&frame, received_at, |request: PagedLogDirsRequest| {
+                    describe_log_dirs(&self.broker, &request)
                 })
             }
         }

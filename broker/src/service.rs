@@ -12,6 +12,7 @@ pub(crate) mod init_producer_id;
 pub(crate) mod list_offsets;
 pub(crate) mod metadata;
 pub(crate) mod offset_for_epoch;
+pub(crate) mod pages;
 pub(crate) mod produce;
 pub(crate) mod record_times;
 pub(crate) mod subscribe;

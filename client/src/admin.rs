@@ -6,6 +6,7 @@ mod access;
 mod groups;
 mod history;
 mod operations;
+mod paged;
 mod transactions;
 
 use std::{
@@ -21,9 +22,9 @@ use tidemark_protocol::{
     messages::{
         AddPartitionsRequest, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest,
         CreateTopicResponse, DeleteRecordsPartition, DeleteRecordsRequest, DeleteTopicRequest,
-        DescribeBrokerRequest, DescribeBrokerResponse, DescribeLogDirsRequest,
-        DescribeLogDirsResponse, DescribeTopicRequest, DescribeTopicResponse, ListedOffset,
-        MetadataRequest, MetadataResponse, TopicMetadata, TopicSettings,
+        DescribeBrokerRequest, DescribeBrokerResponse, DescribeLogDirsResponse,
+        DescribeTopicResponse, ListedOffset, MetadataRequest, MetadataResponse,
+        PagedLogDirsRequest, TopicMetadata, TopicSettings,
     },
 };
 use tokio::time::{Instant, sleep_until};
@@ -32,6 +33,7 @@ use crate::{
     cluster::{Cluster, Retry, Target},
     coordinator::Coordinator,
     error::{AdminError, RequestError},
+    pages,
     partitions::{self, LeaderRequests, OffsetSpec},
 };
 
@@ -224,8 +226,7 @@ impl Admin {
 
     /// Describes a topic: partitions, effective settings, and the logs on the broker that answers.
     pub async fn describe_topic(&self, name: &str) -> Result<DescribeTopicResponse, AdminError> {
-        let request = DescribeTopicRequest { name: name.to_owned() };
-        self.read(&Target::Any, &request).await.map_err(|error| name_topic(error, name))
+        self.read_topic(&Target::Any, name).await.map_err(|error| name_topic(error, name))
     }
 
     /// Describes a topic as one broker knows it, with the logs that this broker holds.
@@ -234,9 +235,9 @@ impl Admin {
         broker: BrokerId,
         name: &str,
     ) -> Result<DescribeTopicResponse, AdminError> {
-        let request = DescribeTopicRequest { name: name.to_owned() };
-        let target = Target::Broker(broker);
-        self.read(&target, &request).await.map_err(|error| name_topic(error, name))
+        self.read_topic(&Target::Broker(broker), name)
+            .await
+            .map_err(|error| name_topic(error, name))
     }
 
     /// Lists all topics, sorted by name.
@@ -267,7 +268,9 @@ impl Admin {
 
     /// The metadata of all topics, without a retry if every broker refuses.
     pub(crate) async fn metadata_once(&self) -> Result<MetadataResponse, AdminError> {
-        let answer = self.cluster.ask_any(&MetadataRequest::default(), self.deadline()).await?;
+        let deadline = self.deadline();
+        let ask = |page| async move { self.cluster.ask_any(&page, deadline).await };
+        let answer = pages::metadata(MetadataRequest::default(), ask).await?;
         self.cluster.update_metadata(answer.clone(), &[]);
         Ok(answer)
     }
@@ -278,7 +281,7 @@ impl Admin {
         topics: Option<Vec<String>>,
     ) -> Result<MetadataResponse, AdminError> {
         let request = MetadataRequest { topics, topic_ids: Vec::new() };
-        let answer = self.read(target, &request).await?;
+        let answer = self.read_metadata(target, request).await?;
         self.cluster.update_metadata(answer.clone(), &[]);
         Ok(answer)
     }
@@ -298,7 +301,18 @@ impl Admin {
         &self,
         broker: Option<BrokerId>,
     ) -> Result<DescribeLogDirsResponse, AdminError> {
-        self.ask_about_itself(broker, &DescribeLogDirsRequest {}).await
+        let call = self.begin_call();
+        call.read_log_dirs(&call.locate(broker).await?).await
+    }
+
+    /// Like [`Admin::describe_log_dirs`], for callers that need no sizes of topics. The response
+    /// lists no topics, unless the broker is of an older release.
+    pub async fn describe_disks(
+        &self,
+        broker: Option<BrokerId>,
+    ) -> Result<DescribeLogDirsResponse, AdminError> {
+        let request = PagedLogDirsRequest::new(None, true);
+        Ok(self.ask_about_itself(broker, &request).await?.split().0)
     }
 
     /// Describes the data directories of all brokers that are not fenced, which are asked
@@ -306,7 +320,11 @@ impl Admin {
     pub async fn describe_all_log_dirs(
         &self,
     ) -> Result<Vec<(BrokerId, Result<DescribeLogDirsResponse, AdminError>)>, AdminError> {
-        self.ask_all(&DescribeLogDirsRequest {}).await
+        let call = &self.begin_call();
+        let brokers = call.metadata(Some(Vec::new())).await?.brokers;
+        let serving = brokers.iter().filter(|broker| !broker.fenced).map(|it| it.id);
+        let asked = serving.map(async |id| (id, call.read_log_dirs(&Target::Broker(id)).await));
+        Ok(join_all(asked).await)
     }
 
     /// Looks up offsets of partitions by position or time. The outcomes are in the order of

@@ -27,6 +27,7 @@ use crate::{
     config::Settings,
     error::{ConnectError, RequestError},
     metadata::{Metadata, Topic},
+    pages,
     pool::Pool,
     tasks::{self, Backoff},
 };
@@ -203,10 +204,13 @@ impl Cluster {
     ) -> Result<Arc<Metadata>, RequestError> {
         let names = topics.iter().map(ToString::to_string).collect();
         let request = MetadataRequest { topics: Some(names), topic_ids: Vec::new() };
-        let answer = match target {
-            Target::Any => self.ask_any(&request, deadline).await?,
-            _ => self.ask_one(target, &request, Retry::Read, deadline).await?,
+        let ask = |page| async move {
+            match target {
+                Target::Any => self.ask_any(&page, deadline).await,
+                _ => self.ask_one(target, &page, Retry::Read, deadline).await,
+            }
         };
+        let answer = pages::metadata(request, ask).await?;
         if answer.metadata_index <= self.metadata().index {
             // A broker without news may be cut off from the cluster: ask another one next time.
             self.prefer_next_broker();

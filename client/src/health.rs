@@ -76,7 +76,7 @@ impl Admin {
 /// The problems of one broker.
 async fn broker_state(admin: &Admin, id: BrokerId) -> Vec<String> {
     let state = admin.describe_broker(Some(id), false);
-    match tokio::try_join!(state, admin.describe_log_dirs(Some(id))) {
+    match tokio::try_join!(state, admin.describe_disks(Some(id))) {
         Ok((state, described)) => broker_problems(&state, &described.dirs),
         Err(error) => vec![format!("broker {id} is not responding: {error}")],
     }

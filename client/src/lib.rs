@@ -55,6 +55,7 @@ mod health;
 mod login;
 mod login_file;
 mod metadata;
+mod pages;
 mod partitions;
 pub mod placement;
 mod pool;

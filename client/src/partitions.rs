@@ -1,6 +1,9 @@
 //! Splits a multi-partition request into one request per leader.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use futures_util::future::join_all;
 use tidemark_protocol::{
@@ -188,6 +191,17 @@ async fn group_by_leader<N: AsRef<str>>(
     open: &[usize],
     deadline: Instant,
 ) -> Result<ByLeader, AdminError> {
+    // One request for all outdated topics: the loop below would send one for each.
+    let known = cluster.metadata();
+    let is_outdated = |name: &&str| {
+        known.topic(name).is_none_or(|it| it.learned.elapsed() >= cluster.config().metadata_max_age)
+    };
+    let names = open.iter().map(|at| partitions[*at].0.as_ref());
+    let outdated: BTreeSet<&str> = names.filter(is_outdated).collect();
+    if outdated.len() > 1 {
+        let outdated: Vec<Arc<str>> = outdated.into_iter().map(Arc::from).collect();
+        cluster.refresh(&outdated, deadline).await?;
+    }
     let mut by_leader: BTreeMap<Arc<str>, Vec<LedPartition>> = BTreeMap::new();
     let mut failed = Vec::new();
     for &at in open {

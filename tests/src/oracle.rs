@@ -85,6 +85,10 @@ pub fn violation(property: &'static str, text: impl Into<String>) -> Violation {
 }
 
 /// Holds, or is a violation.
-pub(crate) fn require(holds: bool, property: &'static str, text: impl FnOnce() -> String) -> Verdict {
+pub(crate) fn require(
+    holds: bool,
+    property: &'static str,
+    text: impl FnOnce() -> String,
+) -> Verdict {
     if holds { Ok(()) } else { Err(violation(property, text())) }
 }

@@ -14,6 +14,7 @@ mod healing;
 mod hostile;
 mod kafka;
 mod lost_quorum;
+mod many_topics;
 mod overload;
 mod prometheus;
 mod refusals;

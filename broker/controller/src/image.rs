@@ -214,6 +214,12 @@ impl Image {
         self.names.iter().map(|(_, id)| self.topics.get(id).expect("every name has its topic"))
     }
 
+    /// The topics from the name `first` on, sorted by name.
+    pub fn topics_from(&self, first: &str) -> impl Iterator<Item = &Arc<Topic>> + use<'_> {
+        let ids = self.names.iter_from(first).map(|(_, id)| id);
+        ids.map(|id| self.topics.get(id).expect("every name has its topic"))
+    }
+
     /// Topics that may differ from those of `other`, sorted by name. Takes no longer than there are changes between the
     /// two, as long as one was made from the other.
     pub(crate) fn topics_unshared(&self, other: &Self) -> Vec<&Arc<Topic>> {

@@ -27,8 +27,9 @@ use crate::{
 const ENTRY_VERSION: u8 = 1;
 /// The setting of the metadata log that holds the cluster's feature level.
 const LEVEL_SETTING: &str = "feature_level";
-/// Longest list in a record, and most records in an entry: every partition of the cluster.
-const LIST_ELEMENTS_MAX: usize = CLUSTER_PARTITIONS_MAX as usize;
+/// Longest list in a record, and most records in an entry. A decision about a broker has a record
+/// for each topic, and some for brokers.
+const LIST_ELEMENTS_MAX: usize = 2 * CLUSTER_PARTITIONS_MAX as usize;
 
 /// One change of the metadata. The records of a decision are committed together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

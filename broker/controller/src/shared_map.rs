@@ -48,6 +48,19 @@ impl<K: Ord, V> SharedMap<K, V> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
     }
 
+    /// Entries from `key` on, in order of their keys.
+    pub(crate) fn iter_from<Q: Ord + ?Sized>(
+        &self,
+        key: &Q,
+    ) -> impl Iterator<Item = (&K, &V)> + use<'_, K, V, Q>
+    where
+        K: Borrow<Q>,
+    {
+        let Position { chunk, entry: Ok(entry) | Err(entry) } = self.find(key);
+        let entries = self.chunks[chunk..].iter().flat_map(|chunk| chunk.iter());
+        entries.skip(entry).map(|(key, value)| (key, value))
+    }
+
     /// The entries that may differ from those of `other`, in order of their keys: all but those in shared chunks. What
     /// differs is a few chunks if one map is a changed clone of the other.
     pub(crate) fn unshared(&self, other: &Self) -> impl Iterator<Item = (&K, &V)> {
@@ -184,6 +197,7 @@ mod tests {
                     _ => prop_assert_eq!(map.remove(&key), model.remove(&key)),
                 }
                 prop_assert_eq!(map.get(&key), model.get(&key));
+                prop_assert!(map.iter_from(&key).take(2).eq(model.range(key..).take(2)));
             }
             check(&map, &model);
             check(&kept.0, &kept.1);

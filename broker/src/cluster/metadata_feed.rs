@@ -25,6 +25,7 @@ use crate::{
         controller::{ControllerHandle, publish},
         metadata_exchange::FetchedMetadata,
         peers::pause,
+        snapshot_chunks::SnapshotChunks,
     },
     process::tasks::{Shutdown, Tasks},
 };
@@ -186,13 +187,18 @@ impl MetadataFeed {
         let connected = self.addresses.connect(&self.tasks, controller).await;
         let (peer, _pushes) = connected.map_err(|failure| failure.message)?;
         let mut answered = false;
+        let mut chunks = SnapshotChunks::default();
         loop {
             if self.has_vote().await {
                 return Ok(());
             }
-            let request = self.fetched.request(self.me.node, METADATA_WAIT);
+            let request = chunks.request(&self.fetched.request(self.me.node, METADATA_WAIT));
             match peer.ask(&request, METADATA_WAIT + ANSWER_TIMEOUT).await {
-                Ok((response, payload)) => self.take_in(&response, payload)?,
+                Ok(answer) => {
+                    if let Some((response, payload)) = chunks.add(answer)? {
+                        self.take_in(&response, payload)?;
+                    }
+                }
                 Err(failure) if answered => {
                     tracing::debug!(%failure, "metadata is followed elsewhere");
                     return Ok(());

@@ -1,6 +1,8 @@
 //! Metadata: brokers, topics and leaders. Auto-creates a requested topic if the broker's settings
 //! allow it.
 
+use std::collections::BTreeSet;
+
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TopicId, is_internal_topic,
     kafka::{
@@ -55,8 +57,8 @@ pub(super) async fn metadata(context: Context, request: MetadataRequest) -> Meta
         MetadataResponseTopic::default().with_name(Some(TopicName(name))).with_error_code(code)
     }));
     let by_id = asked.iter().flatten().filter(|topic| is_by_id(topic));
-    let unknown_ids = by_id
-        .filter(|asked| !found.topics.iter().any(|topic| topic.id.0 == *asked.topic_id.as_bytes()));
+    let found_ids: BTreeSet<_> = found.topics.iter().map(|topic| topic.id.0).collect();
+    let unknown_ids = by_id.filter(|asked| !found_ids.contains(asked.topic_id.as_bytes()));
     topics.extend(unknown_ids.map(|topic| {
         let code = ResponseError::UnknownTopicId.code();
         MetadataResponseTopic::default().with_topic_id(topic.topic_id).with_error_code(code)

@@ -6,7 +6,9 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
     message::Api,
-    messages::{FetchMetadataRequest, HeartbeatRequest, ProbeAddressRequest, QuorumMessageRequest},
+    messages::{
+        HeartbeatRequest, PagedFetchMetadataRequest, ProbeAddressRequest, QuorumMessageRequest,
+    },
 };
 
 use super::{
@@ -14,6 +16,7 @@ use super::{
     reply::{Replier, encode_added},
 };
 use crate::{
+    cluster::snapshot_chunks,
     connection::{Begun, Pending, ProtocolHandler as _},
     service::cluster::internode,
 };
@@ -84,8 +87,8 @@ pub(super) fn fetch_metadata(
     received_at: Instant,
 ) -> Begun {
     let replier = Replier::new(&handler.broker, Api::FetchMetadata, frame.correlation, received_at);
-    let request: FetchMetadataRequest = match frame.message() {
-        Ok(request) => request,
+    let (request, snapshot_position) = match frame.message::<PagedFetchMetadataRequest>() {
+        Ok(request) => request.split(),
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
     let broker = Arc::clone(&handler.broker);
@@ -98,11 +101,11 @@ pub(super) fn fetch_metadata(
                 Err(Failure::new(ErrorCode::Cancelled, "the fetch was cancelled"))
             }
         };
-        match fetched {
+        match fetched.map(|whole| snapshot_chunks::chunk(whole, snapshot_position)) {
             Ok((response, payload)) => {
-                replier.reply::<FetchMetadataRequest>(&Ok(response), vec![payload.into()])
+                replier.reply::<PagedFetchMetadataRequest>(&Ok(response), vec![payload.into()])
             }
-            Err(failure) => replier.reply::<FetchMetadataRequest>(&Err(failure), Vec::new()),
+            Err(failure) => replier.reply::<PagedFetchMetadataRequest>(&Err(failure), Vec::new()),
         }
     };
     Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }

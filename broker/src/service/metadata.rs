@@ -51,7 +51,7 @@ pub(crate) async fn decided(node: &Node, request: &MetadataRequest) {
 }
 
 /// The requested topics, sorted by name and without repetitions.
-fn asked_for<'i>(image: &'i Image, request: &MetadataRequest) -> Vec<&'i Arc<Topic>> {
+pub(super) fn asked_for<'i>(image: &'i Image, request: &MetadataRequest) -> Vec<&'i Arc<Topic>> {
     let Some(names) = &request.topics else { return image.topics().collect() };
     let by_name = names.iter().filter_map(|name| image.topic(name));
     let by_id = request.topic_ids.iter().filter_map(|id| image.topic_by_id(*id));

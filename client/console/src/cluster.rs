@@ -79,7 +79,7 @@ async fn describe(
 ) -> Broker {
     // The row of a broker that does not answer has no disk.
     let dirs = match admin.filter(|_| !broker.fenced) {
-        Some(admin) => admin.describe_log_dirs(Some(broker.id)).await.ok(),
+        Some(admin) => admin.describe_disks(Some(broker.id)).await.ok(),
         None => None,
     };
     let disk = dirs.as_ref().and_then(|answer| answer.dirs.first());

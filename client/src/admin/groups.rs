@@ -221,7 +221,7 @@ impl Admin {
     ) -> Result<BTreeMap<TopicId, Arc<str>>, AdminError> {
         let topic_ids: Vec<_> = ids.into_iter().collect();
         let request = MetadataRequest { topics: Some(Vec::new()), topic_ids };
-        let answer = self.read(&Target::Any, &request).await?;
+        let answer = self.read_metadata(&Target::Any, request).await?;
         let named = answer.topics.iter().map(|topic| (topic.id, topic.name.as_str().into()));
         let names = named.collect();
         self.cluster.update_metadata(answer, &[]);

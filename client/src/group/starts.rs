@@ -27,6 +27,7 @@ use crate::{
     consumer::to_consume_error,
     coordinator::{ATTEMPT_TIMEOUT, Coordinator},
     error::{AdminError, GroupError},
+    pages,
     partitions::{self, OffsetSpec},
     tasks,
 };
@@ -217,8 +218,9 @@ impl Finder {
         let unknown: Vec<_> = topics.into_iter().filter(unknown).collect();
         if !unknown.is_empty() {
             let request = MetadataRequest { topics: Some(Vec::new()), topic_ids: unknown };
-            let asked = cluster.ask(&Target::Any, &request, Retry::Read, deadline);
-            metadata = cluster.update_metadata(asked.await?, &[]);
+            let ask =
+                |page| async move { cluster.ask(&Target::Any, &page, Retry::Read, deadline).await };
+            metadata = cluster.update_metadata(pages::metadata(request, ask).await?, &[]);
         }
         let name = |id: &TopicPartition| Some((*id, metadata.name_of(id.topic_id)?.clone()));
         Ok(partitions.iter().filter_map(name).collect())

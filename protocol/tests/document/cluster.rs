@@ -162,7 +162,9 @@ fn controllers(all: &mut Vec<Sample>) {
         snapshot: Some(snapshot),
         payload_crc: 0x1234_5678,
     };
-    api(all, &fetch, fetched);
+    api(all, &fetch, fetched.clone());
+    let paged = PagedFetchMetadataRequest::new(&fetch, Some(0));
+    api(all, &paged, PagedFetchMetadataResponse::new(fetched, Some(5_000_000)));
     let introduction = IntroduceRequest { node: 3, cluster_id: "demo".to_owned() };
     header(all, Api::Introduce, FrameKind::Request, &introduction);
     header(all, Api::Introduce, FrameKind::Request, &Introduction::new(3, "demo".to_owned(), 3));

@@ -105,6 +105,14 @@ pub(crate) fn failure() -> Failure {
     Failure::new(ErrorCode::NotLeader, "broker 2 leads it")
 }
 
+fn cursor() -> PageCursor {
+    PageCursor::new("clicks".to_owned(), 1)
+}
+
+fn page_end() -> PageEnd {
+    PageEnd::new(1, Some(cursor()))
+}
+
 fn settings() -> TopicSettings {
     BTreeMap::from([("retention_ms".to_owned(), "60000".to_owned())])
 }
@@ -231,7 +239,11 @@ fn topics(all: &mut Vec<Sample>) {
         brokers: vec![broker],
         topics: vec![topic()],
     };
-    api(all, &metadata, answer);
+    api(all, &metadata, answer.clone());
+    part(all, &cursor());
+    part(all, &page_end());
+    let paged = PagedMetadataRequest::new(metadata, Some(cursor()));
+    api(all, &paged, PagedMetadataResponse::new(answer, Some(page_end())));
 
     let (validate_only, timeout_ms) = (false, 30_000);
     let create = CreateTopicRequest {
@@ -286,7 +298,9 @@ fn brokers(all: &mut Vec<Sample>) {
     part(all, &log);
     let described =
         DescribeTopicResponse { topic: topic(), settings: vec![setting.clone()], logs: vec![log] };
-    api(all, &DescribeTopicRequest { name: "clicks".to_owned() }, described);
+    api(all, &DescribeTopicRequest { name: "clicks".to_owned() }, described.clone());
+    let paged = PagedDescribeTopicRequest::new("clicks".to_owned(), Some(0));
+    api(all, &paged, PagedDescribeTopicResponse::new(described, Some(page_end())));
 
     let described = DescribeBrokerResponse {
         id: 1,
@@ -311,5 +325,8 @@ fn brokers(all: &mut Vec<Sample>) {
         topics: vec![size],
     };
     part(all, &dir);
-    api(all, &DescribeLogDirsRequest {}, DescribeLogDirsResponse { dirs: vec![dir] });
+    let dirs = DescribeLogDirsResponse { dirs: vec![dir] };
+    api(all, &DescribeLogDirsRequest {}, dirs.clone());
+    let paged = PagedLogDirsRequest::new(Some("clicks".to_owned()), false);
+    api(all, &paged, PagedLogDirsResponse::new(dirs, Some(page_end())));
 }

@@ -31,7 +31,7 @@ use super::{
 pub use crate::definitions::METADATA_TOPIC_ID;
 
 /// Largest payload of an entry, in bytes. Leaves room for the header and framing of its batch.
-pub(super) const ENTRY_BYTES_MAX: usize = BATCH_BYTES_MAX / 2;
+pub(super) const ENTRY_BYTES_MAX: usize = BATCH_BYTES_MAX - (64 << 10);
 /// Most bytes of batches in one append.
 const APPEND_BYTES: usize = BATCH_BYTES_MAX;
 /// Most open segments: the last one, and one being replayed.

@@ -1,6 +1,6 @@
 //! `DescribeLogDirs` and `AlterReplicaLogDirs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_protocol::{
     kafka::{
@@ -17,7 +17,7 @@ use tidemark_protocol::{
             },
         },
     },
-    messages::Operation,
+    messages::{Operation, PagedLogDirsRequest},
 };
 
 use crate::{
@@ -34,7 +34,7 @@ pub(in crate::kafka) async fn describe(
     context: Context,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
-    let dirs = match describe_log_dirs(&context.broker) {
+    let dirs = match describe_log_dirs(&context.broker, &PagedLogDirsRequest::new(None, true)) {
         Ok(found) => found.dirs,
         Err(failure) => {
             // Older versions have no field for it, and get an empty list.
@@ -43,11 +43,17 @@ pub(in crate::kafka) async fn describe(
             return DescribeLogDirsResponse::default().with_error_code(code);
         }
     };
+    // `None` stands for all partitions of the topic.
+    let mut wanted: BTreeSet<(&str, Option<i32>)> = BTreeSet::new();
+    for one in request.topics.iter().flatten() {
+        let partitions = one.partitions.iter().copied().map(Some);
+        let all = one.partitions.is_empty().then_some(None);
+        wanted.extend(partitions.chain(all).map(|index| (&**one.topic, index)));
+    }
     let is_wanted = |topic: &str, index: i32| {
-        request.topics.as_ref().is_none_or(|topics| {
-            let mut named = topics.iter().filter(|one| &**one.topic == topic);
-            named.any(|one| one.partitions.is_empty() || one.partitions.contains(&index))
-        })
+        request.topics.is_none()
+            || wanted.contains(&(topic, None))
+            || wanted.contains(&(topic, Some(index)))
     };
     let mut topics: BTreeMap<String, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
     for view in context.broker.partitions.all() {

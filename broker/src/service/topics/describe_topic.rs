@@ -3,32 +3,44 @@
 use tidemark_controller::settings;
 use tidemark_protocol::{
     Failure, TopicPartition,
-    messages::{DescribeTopicRequest, DescribeTopicResponse, LogDescription, Operation},
+    messages::{
+        DescribeTopicResponse, LogDescription, Operation, PageCursor, PageEnd,
+        PagedDescribeTopicRequest, PagedDescribeTopicResponse,
+    },
 };
 
 use crate::{
     broker::Broker,
     partitions::view::PartitionView,
-    service::{Guarded, metadata::shown, topic as named},
+    service::{Guarded, metadata::shown, pages::PageSize, topic as named},
 };
 
 pub(crate) fn describe_topic(
     broker: &Guarded,
-    request: &DescribeTopicRequest,
-) -> Result<DescribeTopicResponse, Failure> {
+    request: &PagedDescribeTopicRequest,
+) -> Result<PagedDescribeTopicResponse, Failure> {
     let image = broker.image();
     let topic = broker.require_topic(&image, Operation::Describe, &request.name)?;
-    let ids = (0..topic.partition_count())
-        .map(|partition| TopicPartition { topic_id: topic.id, partition });
-    let views = ids.filter_map(|id| broker.partitions.get(id));
-    let logs = views.map(|view| describe(broker, &view)).collect();
+    let mut described = shown(broker, &image, topic);
+    let all = (0..).zip(std::mem::take(&mut described.partitions));
+    let (mut logs, mut size, mut next) = (Vec::new(), PageSize::default(), None);
+    for (partition, metadata) in all.skip(request.from_partition.unwrap_or(0) as usize) {
+        if request.from_partition.is_some() && size.is_full() {
+            next = Some(PageCursor::new(request.name.clone(), partition));
+            break;
+        }
+        let view = broker.partitions.get(TopicPartition { topic_id: topic.id, partition });
+        let log = view.map(|view| describe(broker, &view));
+        size.add(&(&metadata, &log));
+        described.partitions.push(metadata);
+        logs.extend(log);
+    }
     let may_see_settings = broker.may(&image, Operation::DescribeConfigs, named(&topic.name));
     let settings = settings::describe(&settings::shown(&topic.settings, &topic.given));
-    Ok(DescribeTopicResponse {
-        topic: shown(broker, &image, topic),
-        settings: if may_see_settings { settings } else { Vec::new() },
-        logs,
-    })
+    let settings = if may_see_settings { settings } else { Vec::new() };
+    let response = DescribeTopicResponse { topic: described, settings, logs };
+    let page = request.from_partition.map(|_| PageEnd::new(broker.id, next));
+    Ok(PagedDescribeTopicResponse::new(response, page))
 }
 
 fn describe(broker: &Broker, view: &PartitionView) -> LogDescription {

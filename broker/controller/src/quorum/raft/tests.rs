@@ -1,22 +1,24 @@
 //! Tests with well-formed but nonsensical messages. A node may ignore or accept them, but must
-//! never panic.
+//! never panic. Also the largest entry that a node must accept.
 
 use std::{collections::BTreeSet, path::Path};
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
-use tidemark_protocol::{DirectoryId, messages::VoterId};
+use tidemark_protocol::{DirectoryId, TopicId, messages::VoterId};
 use tidemark_storage::testing::SimDisk;
 
 use super::RaftQuorum;
 use crate::{
-    image::Image,
+    definitions::CLUSTER_PARTITIONS_MAX,
+    image::{Image, Partition},
     quorum::{
         ProposeError, Quorum, QuorumAction, QuorumConfig, QuorumEvent, entry,
         membership::raft_id,
         random::Random,
         wire::{self, Ack, Part},
     },
+    record::{MetadataRecord, PartitionChange},
 };
 
 const DIR: &str = "/metadata";
@@ -325,4 +327,19 @@ fn a_message_for_another_disk_of_this_node_is_refused() {
         node.receive(2, message);
     }
     assert_eq!(node.term(), 1);
+}
+
+/// Fencing a broker takes a record for the broker and one for each of its topics.
+#[test]
+fn an_entry_that_changes_200_000_topics_is_committed() {
+    let state = Partition { leader_epoch: 1_000, ..Partition::new((1_001..=1_005).collect()) };
+    let changes = vec![PartitionChange { partition: 0, state, is_unclean: false }];
+    let record = MetadataRecord::PartitionsChanged { topic_id: TopicId([1; 16]), changes };
+    let records = vec![record; CLUSTER_PARTITIONS_MAX as usize + 1];
+    let mut node = Node::among(&[voter(1)]);
+    node.step(QuorumEvent::Tick);
+    node.quorum.propose(&records).unwrap();
+    node.step(QuorumEvent::Flush);
+    let is_it = |action: &_| matches!(action, QuorumAction::Committed(it) if it.records == records);
+    assert!(node.actions.iter().any(is_it));
 }

@@ -1,0 +1,134 @@
+//! Metadata in pages, so that no response exceeds the limit on a frame's header.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use tidemark_controller::Topic;
+use tidemark_protocol::{
+    messagepack,
+    messages::{
+        MetadataRequest, MetadataResponse, Operation, PageCursor, PageEnd, PagedMetadataRequest,
+        PagedMetadataResponse, TopicMetadata,
+    },
+};
+
+use super::{
+    Guarded,
+    metadata::{asked_for, metadata, shown},
+    topic as named,
+};
+
+/// A page ends with the item that takes it to this size. It is well below the header limit, so that
+/// building a page does not hold up a network thread.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// Counts the encoded size of a page's items.
+#[derive(Debug, Default)]
+pub(super) struct PageSize {
+    bytes: usize,
+    scratch: Vec<u8>,
+}
+
+impl PageSize {
+    pub(super) fn add(&mut self, item: &impl Serialize) {
+        self.scratch.clear();
+        messagepack::encode(item, &mut self.scratch).expect("plain data encodes into a vector");
+        self.bytes += self.scratch.len();
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes >= PAGE_BYTES
+    }
+}
+
+/// Like [`metadata`], but only one page if the request has a cursor.
+pub(crate) fn paged_metadata(
+    broker: &Guarded,
+    request: PagedMetadataRequest,
+) -> PagedMetadataResponse {
+    let (request, from) = request.split();
+    let Some(from) = from else {
+        return PagedMetadataResponse::new(metadata(broker, &request), None);
+    };
+    let image = broker.image();
+    let asked: Box<dyn Iterator<Item = &Arc<Topic>>> = if request.topics.is_none() {
+        Box::new(image.topics_from(&from.topic))
+    } else {
+        Box::new(asked_for(&image, &request).into_iter().skip_while(|it| *it.name < *from.topic))
+    };
+    let visible = asked.filter(|it| broker.may(&image, Operation::Describe, named(&it.name)));
+    let (topics, next) = fill(visible.map(|topic| shown(broker, &image, topic)), &from);
+    // The brokers are at least as recent as the topics, so every leader is among them.
+    let brokers = metadata(broker, &MetadataRequest::NO_TOPICS);
+    let response = MetadataResponse { metadata_index: image.metadata_index(), topics, ..brokers };
+    PagedMetadataResponse::new(response, Some(PageEnd::new(broker.id, next)))
+}
+
+/// Takes a page from topics that begin at the cursor's. It has at least one partition, so that every
+/// page makes progress.
+fn fill(
+    topics: impl Iterator<Item = TopicMetadata>,
+    from: &PageCursor,
+) -> (Vec<TopicMetadata>, Option<PageCursor>) {
+    let (mut page, mut size) = (Vec::new(), PageSize::default());
+    for mut topic in topics {
+        if size.is_full() {
+            return (page, Some(PageCursor::new(topic.name, 0)));
+        }
+        let first = if topic.name == from.topic { from.partition } else { 0 };
+        let all = std::mem::take(&mut topic.partitions);
+        size.add(&topic);
+        for (index, partition) in (0..).zip(all).skip(first as usize) {
+            if size.is_full() && index > first {
+                let next = PageCursor::new(topic.name.clone(), index);
+                page.push(topic);
+                return (page, Some(next));
+            }
+            size.add(&partition);
+            topic.partitions.push(partition);
+        }
+        page.push(topic);
+    }
+    (page, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::{
+        TopicId,
+        limits::TOPIC_PARTITIONS_MAX,
+        messages::{PartitionMetadata, TopicSettings},
+    };
+
+    use super::*;
+
+    #[test]
+    fn pages_are_bounded_and_have_every_partition_once() {
+        let topic = |name: &str, partitions, setting_bytes| TopicMetadata {
+            name: name.to_owned(),
+            id: TopicId::ZERO,
+            partitions: (0..partitions)
+                .map(|leader_epoch| PartitionMetadata { leader_epoch, ..Default::default() })
+                .collect(),
+            settings: TopicSettings::from([("setting".to_owned(), "x".repeat(setting_bytes))]),
+        };
+        let all =
+            [topic("a", 1, 0), topic("b", TOPIC_PARTITIONS_MAX, 0), topic("c", 2, PAGE_BYTES)];
+        let partitions = |topics: &[TopicMetadata]| -> Vec<(String, u32)> {
+            let of = |topic: &TopicMetadata| {
+                topic.partitions.iter().map(|it| (topic.name.clone(), it.leader_epoch)).collect()
+            };
+            topics.iter().map(of).collect::<Vec<Vec<_>>>().concat()
+        };
+        let (mut found, mut cursors) = (Vec::new(), Vec::new());
+        let mut next = Some(PageCursor::default());
+        while let Some(from) = next {
+            let page;
+            (page, next) = fill(all.iter().filter(|it| it.name >= from.topic).cloned(), &from);
+            found.extend(partitions(&page));
+            cursors.push((from.topic, from.partition > 0));
+        }
+        assert!(found == partitions(&all));
+        assert_eq!(cursors, [(String::new(), false), ("b".into(), true), ("c".into(), true)]);
+    }
+}

@@ -1,0 +1,49 @@
+//! Reads of the admin client whose responses arrive in pages. All pages share one deadline.
+
+use tidemark_protocol::messages::{
+    DescribeLogDirsResponse, DescribeTopicResponse, MetadataRequest, MetadataResponse,
+    PagedDescribeTopicRequest, PagedLogDirsRequest,
+};
+
+use super::Admin;
+use crate::{cluster::Target, error::AdminError, pages};
+
+impl Admin {
+    pub(super) async fn read_metadata(
+        &self,
+        target: &Target,
+        request: MetadataRequest,
+    ) -> Result<MetadataResponse, AdminError> {
+        let call = &self.begin_call();
+        pages::metadata(request, |page| async move { call.read(target, &page).await }).await
+    }
+
+    /// All pages come from one broker, because they describe its logs.
+    pub(super) async fn read_topic(
+        &self,
+        target: &Target,
+        name: &str,
+    ) -> Result<DescribeTopicResponse, AdminError> {
+        let call = &self.begin_call();
+        let pages = pages::join(|from, broker| async move {
+            let target = broker.map_or_else(|| target.clone(), Target::Broker);
+            let request = PagedDescribeTopicRequest::new(name.to_owned(), Some(from.partition));
+            Ok(call.read(&target, &request).await?.split())
+        });
+        pages.await
+    }
+
+    /// All pages come from one broker.
+    pub(super) async fn read_log_dirs(
+        &self,
+        target: &Target,
+    ) -> Result<DescribeLogDirsResponse, AdminError> {
+        let call = &self.begin_call();
+        let pages = pages::join(|from, broker| async move {
+            let target = broker.map_or_else(|| target.clone(), Target::Broker);
+            let request = PagedLogDirsRequest::new(Some(from.topic), false);
+            Ok(call.read(&target, &request).await?.split())
+        });
+        pages.await
+    }
+}
