@@ -62,9 +62,10 @@ fn kafka_topics(broker: &Broker) -> Result<usize> {
 
 #[test]
 fn every_client_and_a_new_broker_get_all_topics() -> Result<()> {
-    cluster::with(ClusterConfig::nodes(1), |cluster| {
+    let config = ClusterConfig::apart(1, 1).flag("broker-session-timeout", "1m");
+    cluster::with(config, |cluster| {
         let names: Vec<_> = (0..TOPICS).map(|n| format!("{n:0TOPIC_NAME_BYTES_MAX$}")).collect();
-        let broker = cluster.broker(1)?;
+        let broker = cluster.broker(2)?;
         create(broker, &names)?;
         let unpaged = Raw::open(broker)?.call(&MetadataRequest::default(), &[])?.0;
         ensure!(unpaged.is_err_and(|failure| failure.code == ErrorCode::TooLarge));
