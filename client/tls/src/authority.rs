@@ -3,8 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData,
+    SanType, date_time_ymd,
 };
 use rustls::{
     RootCertStore,
@@ -25,6 +26,8 @@ pub const CERTIFICATE_VALID: Duration = Duration::from_hours(7 * 24);
 const CLOCKS_DIFFER_BY: Duration = Duration::from_hours(1);
 /// Keys and certificates that a file may contain: while an authority is replaced there are two.
 const PARTS_MAX: usize = 16;
+/// How the common name of every cluster CA begins.
+const NAME_PREFIX: &str = "Tidemark cluster ";
 
 /// Why a text is no authority.
 #[derive(Debug, thiserror::Error)]
@@ -86,7 +89,11 @@ impl Authority {
             roots.add(certificate.clone()).map_err(|error| unusable(&error))?;
         }
         let first = certificates.first().ok_or(AuthorityError::NoCertificate)?;
-        let params = params(&key, Duration::ZERO);
+        let mut params = params(&key, Duration::ZERO);
+        if let Some((name, key_id)) = helm_identity(first) {
+            params.distinguished_name = name;
+            params.key_identifier_method = KeyIdMethod::PreSpecified(key_id);
+        }
         check(first, &key, &params)?;
         let trusted_pem = certificates_in(&String::from_utf8_lossy(text));
         Ok(Self { issuer: Issuer::new(params, key), roots: Arc::new(roots), trusted_pem })
@@ -155,13 +162,36 @@ fn params(key: &KeyPair, now: Duration) -> CertificateParams {
     // While an authority is replaced, clients tell the two by their names.
     let id =
         params.key_identifier(key).iter().take(4).fold(0, |id, byte| id << 8 | u32::from(*byte));
-    params.distinguished_name = distinguished_name(&format!("Tidemark cluster {id:08x}"));
+    params.distinguished_name = distinguished_name(&format!("{NAME_PREFIX}{id:08x}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let epoch = date_time_ymd(1970, 1, 1);
     params.not_before = epoch + now.saturating_sub(CLOCKS_DIFFER_BY);
     params.not_after = epoch + now + AUTHORITY_VALID;
     params
+}
+
+/// The name and key identifier of a CA that the Helm chart generated. Helm cannot derive them from the key as [`params`]
+/// does, so they are read from the certificate. [`check`] then verifies that the name was read completely.
+fn helm_identity(certificate: &CertificateDer<'_>) -> Option<(DistinguishedName, Vec<u8>)> {
+    /// In DER, the type of a common name and the tag of a printable string. Tidemark itself writes UTF-8 strings.
+    const COMMON_NAME: &[u8] = &[0x06, 0x03, 0x55, 0x04, 0x03, 0x13];
+    /// In DER, the start of a subject key identifier extension with a value of `KEY_ID_BYTES`.
+    const KEY_ID: &[u8] = &[0x06, 0x03, 0x55, 0x1d, 0x0e, 0x04, 0x16, 0x04, 0x14];
+    const KEY_ID_BYTES: usize = 20;
+
+    let parsed = EndEntityCert::try_from(certificate).ok()?;
+    let (_length, text) = after(parsed.subject(), COMMON_NAME)?.split_first()?;
+    let text = std::str::from_utf8(text).ok().filter(|text| text.starts_with(NAME_PREFIX))?;
+    let mut name = DistinguishedName::new();
+    name.push(DnType::CommonName, DnValue::PrintableString(text.try_into().ok()?));
+    Some((name, after(certificate.as_ref(), KEY_ID)?.get(..KEY_ID_BYTES)?.to_vec()))
+}
+
+/// What follows the first occurrence of `marker`.
+fn after<'a>(bytes: &'a [u8], marker: &[u8]) -> Option<&'a [u8]> {
+    let at = bytes.windows(marker.len()).position(|window| window == marker)?;
+    Some(&bytes[at + marker.len()..])
 }
 
 fn check(

@@ -79,6 +79,29 @@ fn members_know_each_other() {
 }
 
 #[test]
+fn a_ca_from_the_helm_chart_signs_but_one_with_another_name_is_rejected() {
+    let key_id = [7; 20];
+    let parse = |name: &str| {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        let name = rcgen::DnValue::PrintableString(name.try_into().unwrap());
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(key_id.to_vec());
+        let text = [key.serialize_pem(), params.self_signed(&key).unwrap().pem()].concat();
+        Authority::parse(text.as_bytes())
+    };
+    let authority = parse("Tidemark cluster x7k2m9qa").unwrap();
+    let client = authority.member_client(Member::Node(1), now()).unwrap();
+    let server = authority.member_server(3, now()).unwrap();
+    assert_eq!(shake(client, node_name(3), server), Ok(Some(Member::Node(1))));
+    // OpenSSL finds the CA by its key identifier.
+    let issued = authority.certify_hosts(&["broker".to_owned()], now()).unwrap();
+    assert!(issued.cert[0].windows(key_id.len()).any(|bytes| bytes == key_id));
+    assert!(matches!(parse("Example Root CA"), Err(AuthorityError::Foreign)));
+}
+
+#[test]
 fn who_has_another_authority_is_no_member() {
     let ((_, ours), (_, theirs)) = (authority(), authority());
     let client = theirs.member_client(Member::Node(1), now()).unwrap();
