@@ -44,8 +44,8 @@ pub enum DirectoryError {
     #[error("{} already exists; replacing it would disconnect every node and client that uses it", path.display())]
     Exists { path: PathBuf },
     #[error(
-        "{} is world-readable, and anyone with this file has administrator access to the \
-         cluster; `chmod 600` it",
+        "{} contains a private key and is world-readable; `chmod 600` it, or for a Kubernetes \
+         Secret set `defaultMode: 0440` on the volume and `fsGroup` on the pod",
         path.display()
     )]
     Open { path: PathBuf },
