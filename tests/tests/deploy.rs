@@ -1,5 +1,5 @@
 //! Checks that `deploy/` and `docker-compose.yml` refer only to metrics, labels and settings that
-//! exist, and to versioned images. These tests do not run the deployments.
+//! exist, and to versioned images. `.ci/long` runs the deployments.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -154,7 +154,9 @@ fn every_variable_is_a_setting() {
 fn every_yaml_reads_and_gives_nobody_privileges() {
     let is_yaml = |path: &&String| [".yml", ".yaml"].iter().any(|end| path.ends_with(end));
     for path in shipped().iter().filter(is_yaml) {
-        for document in serde_yaml_ng::Deserializer::from_str(&read(path)) {
+        // Helm templates are YAML only once they are rendered, which `.ci/long chart` checks.
+        let text = if path.contains("/templates/") { "{}".to_owned() } else { read(path) };
+        for document in serde_yaml_ng::Deserializer::from_str(&text) {
             let value =
                 Value::deserialize(document).unwrap_or_else(|error| panic!("{path}: {error}"));
             assert!(!value.is_null(), "{path} has an empty document");
@@ -175,8 +177,8 @@ fn every_image_has_a_version() {
             let Some(image) = image.and_then(|rest| rest.split_whitespace().next()) else {
                 continue;
             };
-            // A stage of the same file, by a variable.
-            if image.starts_with("${") {
+            // A stage of the same file, by a variable, or the Helm chart's value.
+            if image.starts_with("${") || image.starts_with("\"{{") {
                 continue;
             }
             let tag = image.rsplit_once(':').map(|(_, tag)| tag);
@@ -194,6 +196,8 @@ fn every_image_has_a_version() {
 fn every_package_has_the_version_of_the_workspace() {
     let version = format!("version = \"{}\"", env!("CARGO_PKG_VERSION"));
     assert!(read("deploy/cargo/Cargo.toml").contains(&format!("\n{version}\n")));
+    let app_version = concat!("\nappVersion: ", env!("CARGO_PKG_VERSION"), "\n");
+    assert!(read("deploy/helm/tidemark/Chart.yaml").contains(app_version));
     let workspace = read("Cargo.toml");
     let ours = workspace.lines().filter(|line| line.starts_with("tidemark-"));
     let dated: Vec<_> = ours.filter(|line| line.contains("version")).collect();

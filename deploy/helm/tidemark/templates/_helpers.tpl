@@ -1,0 +1,167 @@
+{{/* The prefix of all resource names, short enough for the longest suffix. */}}
+{{- define "tidemark.name" -}}
+{{- $default := ternary .Release.Name (printf "%s-tidemark" .Release.Name) (contains "tidemark" .Release.Name) -}}
+{{- .Values.fullnameOverride | default $default | trunc 45 | trimSuffix "-" -}}
+{{- end -}}
+
+{{/* Selects the brokers' pods, and not those of the jobs. */}}
+{{- define "tidemark.selector" -}}
+app.kubernetes.io/name: tidemark
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/component: broker
+{{- end -}}
+
+{{/* The name, namespace and labels of a resource. Takes the root context and a suffix for the name. */}}
+{{- define "tidemark.metadata" -}}
+{{- $ := first . -}}
+name: {{ include "tidemark.name" $ }}{{ last . }}
+namespace: {{ $.Release.Namespace | quote }}
+labels:
+  app.kubernetes.io/name: tidemark
+  app.kubernetes.io/instance: {{ $.Release.Name | quote }}
+  app.kubernetes.io/managed-by: {{ $.Release.Service }}
+  helm.sh/chart: {{ printf "%s-%s" $.Chart.Name $.Chart.Version | replace "+" "_" }}
+{{- end -}}
+
+{{- define "tidemark.controllerCount" -}}
+{{- if eq (toString .Values.controllers) "auto" -}}
+{{- ternary 3 1 (ge (int .Values.replicas) 3) -}}
+{{- else -}}
+{{- int .Values.controllers -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The value of the setting `controllers`. */}}
+{{- define "tidemark.controllers" -}}
+{{- range $ordinal := until (int (include "tidemark.controllerCount" .)) -}}
+{{- if $ordinal }},{{ end -}}
+{{ add1 $ordinal }}@{{ include "tidemark.name" $ }}-{{ $ordinal }}.{{ $.Release.Namespace }}.svc:9092
+{{- end -}}
+{{- end -}}
+
+{{/* A setting's value as text. Helm reads numbers as floats, and would print large ones with an exponent. */}}
+{{- define "tidemark.value" -}}
+{{- if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end -}}
+{{- end -}}
+
+{{- define "tidemark.shellQuote" -}}
+'{{ replace "'" "'\\''" . }}'
+{{- end -}}
+
+{{/* A container's command that runs a script of the chart. Kubernetes expands `$(NAME)` in it unless the `$` is doubled. */}}
+{{- define "tidemark.script" -}}
+{{- $script := (first .).Files.Get (printf "scripts/%s" (last .)) -}}
+command:
+  - bash
+  - -c
+  - |
+    {{- $script | replace "$" "$$" | trim | nindent 4 }}
+  - {{ last . }}
+{{- end -}}
+
+{{/* What the pods of brokers and jobs have in common. */}}
+{{- define "tidemark.pod" -}}
+automountServiceAccountToken: false
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with get $.Values $key }}
+{{ $key }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* What their containers have in common. It ends with the list `env`, which the caller continues. */}}
+{{- define "tidemark.container" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+env:
+  - name: TIDEMARK_BROKERS
+    value: {{ regexReplaceAll "[0-9]+@" (include "tidemark.controllers" .) "" }}
+  {{- if .Values.tls.enabled }}
+  - {name: TIDEMARK_SECURITY_DIR, value: /etc/tidemark/security}
+  {{- end }}
+{{- end -}}
+
+{{/* The start of their lists `volumeMounts`. */}}
+{{- define "tidemark.mounts" -}}
+- {name: tmp, mountPath: /tmp}
+{{- if .Values.tls.enabled }}
+- {name: security, mountPath: /etc/tidemark/security, readOnly: true}
+{{- end }}
+{{- end -}}
+
+{{/* The start of their lists `volumes`. Takes the root context, and whether the pod may start without the Secrets. */}}
+{{- define "tidemark.volumes" -}}
+{{- $ := first . -}}
+{{- $optional := last . -}}
+- {name: tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+{{- if $.Values.tls.enabled }}
+- name: security
+  projected:
+    # 0440: brokers reject private keys that are world-readable.
+    defaultMode: 288
+    sources:
+      - secret:
+          name: {{ include "tidemark.caSecret" $ }}
+          items: [{key: cluster.pem, path: cluster.pem}]
+          optional: {{ $optional }}
+      {{- range prepend $.Values.tls.extraSecrets (include "tidemark.certificateSecret" $) | compact }}
+      - secret: {name: {{ quote . }}, optional: {{ $optional }}}
+      {{- end }}
+{{- end }}
+{{- end -}}
+
+{{- define "tidemark.caSecret" -}}
+{{- .Values.tls.existingCaSecret | default (printf "%s-cluster-ca" (include "tidemark.name" .)) -}}
+{{- end -}}
+
+{{/* The Secret with the certificate that brokers present to clients, or nothing if they issue their own. */}}
+{{- define "tidemark.certificateSecret" -}}
+{{- if .Values.tls.certManager.issuerRef -}}
+{{- include "tidemark.name" . }}-certificate
+{{- else -}}
+{{- .Values.tls.existingCertificateSecret -}}
+{{- end -}}
+{{- end -}}
+
+{{/* All users as JSON, each with the name of its Secret in `secret`. */}}
+{{- define "tidemark.users" -}}
+{{- $users := deepCopy .Values.users -}}
+{{- if and .Values.tls.enabled .Values.monitoring.serviceMonitor.enabled -}}
+{{- $scraper := dict "allow" (list "describe cluster") "existingSecret" .Values.monitoring.serviceMonitor.existingSecret -}}
+{{- $_ := set $users "prometheus" $scraper -}}
+{{- end -}}
+{{- range $name, $user := $users -}}
+{{- $suffix := regexReplaceAll "[^a-z0-9]+" (lower $name) "-" | trimSuffix "-" -}}
+{{- if ne $suffix $name }}{{ $suffix = printf "%s-%s" $suffix (sha256sum $name | trunc 6) }}{{ end -}}
+{{- $_ := set $user "secret" ($user.existingSecret | default (printf "%s-user-%s" (include "tidemark.name" $) $suffix)) -}}
+{{- end -}}
+{{- toJson $users -}}
+{{- end -}}
+
+{{/* Everything of a hook's Job up to its pod's `spec`, which the caller continues. Takes the root context, a name and the hooks. */}}
+{{- define "tidemark.job" -}}
+{{- $ := first . -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "tidemark.metadata" (list $ (printf "-%s" (index . 1))) | nindent 2 }}
+  annotations:
+    helm.sh/hook: {{ last . }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: tidemark-{{ index . 1 }}
+        app.kubernetes.io/instance: {{ $.Release.Name | quote }}
+    spec:
+      restartPolicy: Never
+      {{- include "tidemark.pod" $ | nindent 6 }}
+{{- end -}}

@@ -1,0 +1,115 @@
+{{- $name := include "tidemark.name" . -}}
+{{- $selector := include "tidemark.selector" . | fromYaml -}}
+{{- $external := .Values.external -}}
+{{- /* The pod template must not depend on `replicas` or the chart's version, or scaling would restart every broker. */ -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "tidemark.metadata" (list . "") | nindent 2 }}
+spec:
+  serviceName: {{ $name }}-nodes
+  replicas: {{ int .Values.replicas }}
+  # No pod becomes ready before a majority of the controllers runs.
+  podManagementPolicy: Parallel
+  minReadySeconds: {{ int .Values.minReadySeconds }}
+  selector:
+    matchLabels: {{ toJson $selector }}
+  template:
+    metadata:
+      labels: {{ merge (dict) $selector .Values.podLabels | toJson }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "tidemark.pod" . | nindent 6 }}
+      enableServiceLinks: false
+      # Longer than `shutdown_timeout`, so that the broker can transfer leadership and close its logs.
+      terminationGracePeriodSeconds: 60
+      affinity:
+        podAntiAffinity:
+          {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" $selector) }}
+          {{- if eq .Values.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $term }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
+          {{- end }}
+      {{- with .Values.rack.nodeLabel }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: {{ quote . }}
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq $.Values.rackSpread "required") }}
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {{ toJson $selector }}
+      {{- end }}
+      containers:
+        - name: tidemark
+          {{- include "tidemark.container" . | nindent 10 }}
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: TIDEMARK_ADVERTISED_ADDRESS
+              value: $(POD_NAME).{{ .Release.Namespace }}.svc:9092
+            - name: TIDEMARK_CONTROLLERS
+              value: {{ include "tidemark.controllers" . }}
+            {{- if $external.enabled }}
+            - {name: TIDEMARK_LISTENERS, value: "external=0.0.0.0:9094"}
+            - {name: EXTERNAL_TYPE, value: {{ $external.type }}}
+            - {name: EXTERNAL_PORT, value: "{{ ternary $external.nodePort $external.port (eq $external.type "NodePort") | int }}"}
+            - {name: EXTERNAL_HOSTS, value: {{ join " " $external.hosts | quote }}}
+            - {name: EXTERNAL_DOMAIN, value: {{ quote $external.domain }}}
+            - name: HOST_IP
+              valueFrom: {fieldRef: {fieldPath: status.hostIP}}
+            {{- end }}
+            {{- with .Values.rack.nodeLabel }}
+            - name: RACK
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ . }}']"}}
+            - name: NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            {{- end }}
+          {{- include "tidemark.script" (list . "start.sh") | nindent 10 }}
+          {{- with .Values.settings }}
+          args:
+            {{- range $key, $value := . }}
+            - {{ printf "--%s=%s" (replace "_" "-" $key) (include "tidemark.value" $value) | quote }}
+            {{- end }}
+          {{- end }}
+          ports:
+            - {name: data, containerPort: 9092}
+            - {name: http, containerPort: 9644}
+            {{- if $external.enabled }}
+            - {name: external, containerPort: 9094}
+            {{- end }}
+          # The HTTP port opens before log recovery, so no startup probe is needed.
+          livenessProbe:
+            httpGet: {path: /health/live, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # Until this broker is back in every ISR and in the quorum, neither a rollout nor an eviction stops another one.
+          readinessProbe:
+            httpGet: {path: /health/caught-up, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 3
+            failureThreshold: 3
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            {{- include "tidemark.mounts" . | nindent 12 }}
+            - {name: data, mountPath: /var/lib/tidemark}
+            {{- if .Values.rack.nodeLabel }}
+            - {name: racks, mountPath: /etc/tidemark/racks, readOnly: true}
+            {{- end }}
+      volumes:
+        {{- include "tidemark.volumes" (list . false) | nindent 8 }}
+        {{- if .Values.rack.nodeLabel }}
+        - {name: racks, configMap: {name: {{ $name }}-racks}}
+        {{- end }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}
