@@ -1,4 +1,4 @@
-# Three nodes, each a broker and a controller, on a volume of its own.
+# Three nodes, each a broker and a controller with its own volume. There is no TLS or authentication; the Helm chart has both.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -13,7 +13,8 @@ spec:
   podManagementPolicy: Parallel
   # In a rolling upgrade, the next node stops only when the previous one is ready, which means that its replicas are back in the ISR.
   updateStrategy: {type: RollingUpdate}
-  minReadySeconds: 10
+  # Outlasts the 30 seconds for which librdkafka waits if it connected just as the previous pod disappeared.
+  minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: tidemark}
   template:
@@ -35,11 +36,14 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # Spread the nodes over hosts, and over zones if there are several, so that replicas fail independently.
+      # Spread the pods evenly over machines and zones. With fewer machines than pods, some pods share one and fail together.
+      # In production, raise `minDomains` to 3: a pod then waits for a machine of its own.
       topologySpreadConstraints:
         - maxSkew: 1
+          minDomains: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {app.kubernetes.io/name: tidemark}
         - maxSkew: 1
@@ -50,13 +54,16 @@ spec:
       containers:
         - name: tidemark
           image: tidemark:0.1.0
-          # Node ids begin with 1, pods with 0.
+          # Node IDs begin with 1, pods with 0. The first three pods have their own Services; further ones use the headless Service.
+          # Standard output has only a banner for interactive use.
           command: ["/bin/sh", "-c"]
           args:
             - |
               export TIDEMARK_NODE_ID=$(( ${POD_NAME##*-} + 1 ))
-              export TIDEMARK_ADVERTISED_ADDRESS="$POD_NAME.tidemark-nodes.$NAMESPACE.svc:9092"
-              exec tidemarkd
+              host=$POD_NAME
+              [ "$TIDEMARK_NODE_ID" -le 3 ] || host=$POD_NAME.tidemark-nodes
+              export TIDEMARK_ADVERTISED_ADDRESS="$host.$NAMESPACE.svc:9092"
+              exec tidemarkd > /dev/null
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -64,7 +71,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: TIDEMARK_CONTROLLERS
               value: >-
-                1@tidemark-0.tidemark-nodes.$(NAMESPACE).svc:9092,2@tidemark-1.tidemark-nodes.$(NAMESPACE).svc:9092,3@tidemark-2.tidemark-nodes.$(NAMESPACE).svc:9092
+                1@tidemark-0.$(NAMESPACE).svc:9092,2@tidemark-1.$(NAMESPACE).svc:9092,3@tidemark-2.$(NAMESPACE).svc:9092
             - name: TIDEMARK_LISTEN
               value: 0.0.0.0:9092
             - name: TIDEMARK_HTTP_LISTEN
@@ -93,7 +100,8 @@ spec:
             timeoutSeconds: 3
             failureThreshold: 2
           resources:
-            requests: {cpu: "1", memory: 1Gi}
+            # Small enough for all three pods to fit on a laptop. Raise them in production.
+            requests: {cpu: 200m, memory: 512Mi}
             # Mapped log data counts against the limit, but the kernel frees it when memory is short.
             limits: {memory: 4Gi}
           securityContext:
