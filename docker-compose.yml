@@ -7,8 +7,10 @@
 #   docker-compose down --volumes       # deletes everything
 #
 # Prometheus is at http://127.0.0.1:9090, Grafana at http://127.0.0.1:3000 (without a login), and the brokers' metrics and health
-# checks at http://127.0.0.1:9644 to 9646. To use `tidemark` or another client outside of the containers, add
-# `127.0.0.1 broker-1 broker-2 broker-3` to /etc/hosts and set TIDEMARK_BROKERS=broker-1:9092,broker-2:9093,broker-3:9094.
+# checks at http://127.0.0.1:9644 to 9646.
+#
+# Clients on the host connect to 127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094.
+# Clients in other containers connect to broker-1:9092,broker-2:9093,broker-3:9094.
 #
 # Without access to a container registry: `cargo build --release`, `sudo deploy/base-images.sh`, and then
 #   BUILDER=debian:bookworm-slim docker-compose up --build --detach broker-1 broker-2 broker-3 prometheus
@@ -33,6 +35,8 @@ x-environment: &environment
   # The same on every node. A node resolves the names again for each connection.
   TIDEMARK_CONTROLLERS: 1@broker-1:9092,2@broker-2:9093,3@broker-3:9094
   TIDEMARK_HTTP_LISTEN: 0.0.0.0:9644
+  # The published port. Clients that connect to it are given the brokers' addresses on the host.
+  TIDEMARK_LISTENERS: host=0.0.0.0:19092
 
 services:
   broker-1:
@@ -43,7 +47,8 @@ services:
       TIDEMARK_NODE_ID: 1
       TIDEMARK_LISTEN: 0.0.0.0:9092
       TIDEMARK_ADVERTISED_ADDRESS: broker-1:9092
-    ports: ["127.0.0.1:9092:9092", "127.0.0.1:9644:9644"]
+      TIDEMARK_ADVERTISED_LISTENERS: host=127.0.0.1:9092
+    ports: ["127.0.0.1:9092:19092", "127.0.0.1:9644:9644"]
     volumes: ["broker-1:/var/lib/tidemark"]
 
   broker-2:
@@ -54,8 +59,9 @@ services:
       TIDEMARK_NODE_ID: 2
       TIDEMARK_LISTEN: 0.0.0.0:9093
       TIDEMARK_ADVERTISED_ADDRESS: broker-2:9093
+      TIDEMARK_ADVERTISED_LISTENERS: host=127.0.0.1:9093
       TIDEMARK_BROKERS: 127.0.0.1:9093
-    ports: ["127.0.0.1:9093:9093", "127.0.0.1:9645:9644"]
+    ports: ["127.0.0.1:9093:19092", "127.0.0.1:9645:9644"]
     volumes: ["broker-2:/var/lib/tidemark"]
 
   broker-3:
@@ -66,8 +72,9 @@ services:
       TIDEMARK_NODE_ID: 3
       TIDEMARK_LISTEN: 0.0.0.0:9094
       TIDEMARK_ADVERTISED_ADDRESS: broker-3:9094
+      TIDEMARK_ADVERTISED_LISTENERS: host=127.0.0.1:9094
       TIDEMARK_BROKERS: 127.0.0.1:9094
-    ports: ["127.0.0.1:9094:9094", "127.0.0.1:9646:9644"]
+    ports: ["127.0.0.1:9094:19092", "127.0.0.1:9646:9644"]
     volumes: ["broker-3:/var/lib/tidemark"]
 
   prometheus:
