@@ -1,0 +1,120 @@
+"""Lints the Helm chart, and checks what it renders and which values it rejects. Needs Helm, but no cluster.
+
+    python3 tests/python/deploy/chart.py
+"""
+
+import json
+import unittest
+from functools import partial
+from typing import Any
+
+import yaml
+from commands import REPOSITORY, failure_of, helm, run
+
+ISSUER = {"certManager": {"issuerRef": {"name": "company", "kind": "ClusterIssuer"}}}
+MONITORING = {name: {"enabled": True} for name in ("serviceMonitor", "prometheusRule", "dashboard")}
+LOAD_BALANCERS = {"enabled": True, "type": "LoadBalancer", "domain": "kafka.example.com"}
+
+
+def render(**values: Any) -> dict[str, Any]:
+    """The resources, by kind and name."""
+    documents = yaml.safe_load_all(helm("template", "--namespace", "data", "shop", values=values))
+    return {f"{one['kind']}/{one['metadata']['name']}": one for one in documents if one}
+
+
+def pod(resources: dict[str, Any]) -> Any:
+    return resources["StatefulSet/shop-tidemark"]["spec"]["template"]
+
+
+def started_with(resources: dict[str, Any], ordinal: int) -> dict[str, str]:
+    """The variables that a pod's start script passes to the broker."""
+    container = pod(resources)["spec"]["containers"][0]
+    variables = {one["name"]: one["value"] for one in container["env"] if "value" in one}
+    variables |= {"POD_NAME": f"shop-tidemark-{ordinal}", "HOST_IP": "fd00::7"}
+    script = container["command"][2].replace("$$", "$").replace('exec tidemarkd "$@" > /dev/null', "env")
+    output = run("env", "-i", *(f"{name}={value}" for name, value in variables.items()), "bash", "-c", script)
+    return dict(line.split("=", 1) for line in output.splitlines())
+
+
+class Chart(unittest.TestCase):
+    def test_lint(self) -> None:
+        for values in ({}, {"tls": {"enabled": False}}, {"tls": ISSUER, "monitoring": MONITORING, "external": LOAD_BALANCERS}):
+            helm("lint", "--strict", values=values)
+
+    def test_scaling_does_not_restart_pods(self) -> None:
+        values = {"tls": ISSUER, "external": LOAD_BALANCERS}
+        self.assertEqual(pod(render(**values)), pod(render(**values, replicas=7, users={"app": {"admin": True}})))
+
+    def test_controllers(self) -> None:
+        for replicas, controllers, expected in ((1, "auto", 1), (2, "auto", 1), (6, "auto", 3), (6, 5, 5)):
+            listed = started_with(render(replicas=replicas, controllers=controllers), 0)["TIDEMARK_CONTROLLERS"]
+            self.assertEqual(listed.split(","), [f"{n + 1}@shop-tidemark-{n}.data.svc:9092" for n in range(expected)])
+
+    def test_settings_keep_their_notation(self) -> None:
+        resources = render(settings={"journal_bytes": 536870912, "auto_create_topics": False})
+        arguments = pod(resources)["spec"]["containers"][0]["args"]
+        self.assertEqual(arguments, ["--auto-create-topics=false", "--journal-bytes=536870912", "--log-format=json"])
+
+    def test_external_addresses(self) -> None:
+        for external, expected in (
+            ({"enabled": True}, "[fd00::7]:31092"),
+            ({"enabled": True, "hosts": ["a", "b", "c"], "nodePort": 30000}, "b:30002"),
+            (LOAD_BALANCERS, "shop-tidemark-1.kafka.example.com:9094"),
+        ):
+            resources = render(external=external)
+            self.assertEqual(started_with(resources, 1)["TIDEMARK_ADVERTISED_LISTENERS"], f"external={expected}")
+            port = resources["Service/shop-tidemark-1-external"]["spec"]["ports"][0]
+            self.assertEqual(str(port.get("nodePort", port["port"])), expected.rsplit(":", 1)[1])
+
+    def test_the_certificate_names_every_address(self) -> None:
+        external = {"enabled": True, "hosts": ["a.example.com", "203.0.113.7"]}
+        certificate = render(replicas=2, tls=ISSUER, external=external)["Certificate/shop-tidemark"]["spec"]
+        services = [f"shop-tidemark{suffix}.data.svc" for suffix in ("", "-0", "-1")]
+        self.assertEqual((certificate["dnsNames"], certificate["ipAddresses"]), ([*services, "a.example.com"], ["203.0.113.7"]))
+
+    def test_existing_secrets_make_the_output_reproducible(self) -> None:
+        values = {"tls": {"existingCaSecret": "ca"}, "users": {"app": {"admin": True, "existingSecret": "app"}}}
+        self.assertEqual(render(**values), render(**values))
+
+    def test_required_anti_affinity(self) -> None:
+        template = pod(render(antiAffinity="required"))
+        [term] = template["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+        self.assertEqual(term["labelSelector"]["matchLabels"], template["metadata"]["labels"])
+
+    def test_alerts_and_dashboard_are_those_of_the_repository(self) -> None:
+        resources = render(monitoring=MONITORING)
+        alerts = yaml.safe_load((REPOSITORY / "deploy/prometheus/alerts.yml").read_text())
+        self.assertEqual(resources["PrometheusRule/shop-tidemark"]["spec"], alerts)
+        dashboard = json.loads((REPOSITORY / "deploy/grafana/dashboards/tidemark.json").read_text())
+        self.assertEqual(json.loads(resources["ConfigMap/shop-tidemark-dashboard"]["data"]["tidemark.json"]), dashboard)
+
+    def test_the_service_monitor_selects_each_pod_once(self) -> None:
+        resources = render(monitoring=MONITORING, external=LOAD_BALANCERS)
+        wanted = resources["ServiceMonitor/shop-tidemark"]["spec"]["selector"]["matchLabels"].items()
+        selected = [name for name, one in resources.items() if wanted <= one["metadata"]["labels"].items()]
+        self.assertEqual(selected, ["Service/shop-tidemark-nodes"])
+
+    def test_bad_values_are_explained(self) -> None:
+        cases: list[tuple[dict[str, Any], str]] = [
+            ({"replica": 3}, "replica"),
+            ({"replicas": 0}, "replicas"),
+            ({"controllers": 2}, "controllers"),
+            ({"controllers": 5}, "`controllers` exceeds `replicas`"),
+            ({"settings": {"node_id": 1}}, "remove `settings.node_id`"),
+            ({"users": {"a b": {"admin": True}}}, "a b"),
+            ({"users": {"app": {"consume": []}}}, "`users.app` has no permissions"),
+            ({"users": {"app": {"admin": True}}, "tls": {"enabled": False}}, "tls.enabled=true"),
+            ({"users": {"prometheus": {"admin": True}}, "monitoring": MONITORING}, "remove `users.prometheus`"),
+            ({"topics": {"orders": {"replicationFactor": 4}}}, "`topics.orders.replicationFactor` exceeds"),
+            ({"tls": ISSUER | {"existingCertificateSecret": "own"}}, "not both"),
+            ({"external": {"enabled": True, "type": "LoadBalancer"}}, "address of its load balancer"),
+            ({"external": {"enabled": True, "hosts": ["a"]}}, "each of the 3 brokers"),
+            ({"external": {"enabled": True}, "tls": ISSUER}, "cert-manager must know"),
+        ]
+        for values, explanation in cases:
+            with self.subTest(values):
+                self.assertIn(explanation, failure_of(partial(render, **values)))
+
+
+if __name__ == "__main__":
+    unittest.main()
