@@ -11,8 +11,8 @@ use tidemark_protocol::{
         messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse},
     },
     messages::{
-        Acks, Isolation, ListOffsetsPartition, ListOffsetsRequest, MetadataRequest, OffsetQuery,
-        ProduceRequest,
+        Acks, FetchRequest, Isolation, ListOffsetsPartition, ListOffsetsRequest, MetadataRequest,
+        OffsetQuery, ProduceRequest,
     },
 };
 use tokio::{
@@ -22,6 +22,7 @@ use tokio::{
 };
 
 use super::{
+    fetch_request,
     harness::{Client, PATIENCE, TestBroker, now_ms, produce_request, recent},
     kafka::Kafka,
 };
@@ -31,6 +32,7 @@ use crate::{
 };
 
 const SMALLEST: &[(&str, &str)] = &[("memory_bytes", "32MiB")];
+const IMPATIENT: &[(&str, &str)] = &[("memory_bytes", "32MiB"), ("send_timeout", "200ms")];
 
 fn exhaust(pool: &Pool) -> Lease {
     pool.charge(pool.capacity_bytes())
@@ -55,6 +57,14 @@ async fn with_topic(dir: &tempfile::TempDir) -> (TestBroker, Client, TopicPartit
     let mut client = broker.connect().await;
     let partition = client.create_topic_with("abc", 1, &[("max_batch_bytes", "16MiB")]).await;
     (broker, client, partition)
+}
+
+/// A connection that has sent only the beginning of a request of 3 MiB.
+async fn begin_upload(broker: &TestBroker) -> TcpStream {
+    let mut stream = TcpStream::connect(broker.address).await.unwrap();
+    let head = [&(3_u32 << 20).to_be_bytes()[..], &vec![0; 40_000]].concat();
+    stream.write_all(&head).await.unwrap();
+    stream
 }
 
 /// Sends `Fetch` 0 for offset 0 of the topic `abc`.
@@ -102,14 +112,81 @@ async fn an_upload_that_stalls_is_evicted_for_one_that_does_not() {
     let (broker, mut client, partition) = with_topic(&dir).await;
     let memory = &broker.inner().memory;
     let _held = [&memory.read_buffers, &memory.uploads].map(exhaust);
-    let mut stalled = TcpStream::connect(broker.address).await.unwrap();
-    let head = [&(3_u32 << 20).to_be_bytes()[..], &vec![0; 40_000]].concat();
-    stalled.write_all(&head).await.unwrap();
+    let mut stalled = begin_upload(&broker).await;
     until(|| memory.fast_uploads.used_bytes() > 0).await;
     timeout(PATIENCE, client.produce(partition, sized(1 << 20))).await.unwrap().unwrap();
     assert!(stalled.read_u8().await.is_err());
     until(|| broker.metric("tidemark_memory_evictions_total") > 0.0).await;
     broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stalled_upload_is_also_evicted_from_the_pool_for_slow_clients() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = TestBroker::start_with(dir.path(), IMPATIENT).await;
+    let memory = &broker.inner().memory;
+    let _held = [&memory.read_buffers, &memory.fast_uploads].map(exhaust);
+    let mut stalled = begin_upload(&broker).await;
+    until(|| memory.uploads.used_bytes() > 0).await;
+    let whole_pool = memory.uploads.claim(memory.uploads.capacity_bytes());
+    timeout(PATIENCE, whole_pool).await.expect("the stalled upload keeps its memory");
+    assert!(stalled.read_u8().await.is_err());
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_does_not_wait_for_memory_forever() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = TestBroker::start_with(dir.path(), IMPATIENT).await;
+    let memory = &broker.inner().memory;
+    let _held = [&memory.read_buffers, &memory.uploads, &memory.fast_uploads].map(exhaust);
+    let mut waiting = begin_upload(&broker).await;
+    let closed = timeout(PATIENCE, waiting.read_u8()).await.expect("the request still waits");
+    assert!(closed.is_err());
+    until(|| memory.uploads.waiting() + memory.fast_uploads.waiting() == 0).await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_beyond_its_reserve_begins_no_request_while_memory_is_short() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut client, partition) = with_topic(&dir).await;
+    let _held = exhaust(&broker.inner().memory.requests);
+    // Together they exceed the reserve, so the write behind them cannot end their wait.
+    for _ in 0..100 {
+        client.send(&fetch_request(partition, 0, 500), Bytes::new()).await;
+    }
+    let batch = sized(1);
+    client.send(&produce_request(partition, Acks::All, &batch), batch.clone()).await;
+    let (response, records) = client.receive::<FetchRequest>().await;
+    response.unwrap().partitions.remove(0).unwrap();
+    assert!(records.is_empty(), "the write has begun beside all fetches");
+    for _ in 1..100 {
+        client.receive::<FetchRequest>().await.0.unwrap();
+    }
+    client.receive::<ProduceRequest>().await.0.unwrap().partitions.remove(0).unwrap();
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_from_a_leader_wait_for_the_followers_memory() {
+    let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
+    let nodes = TestBroker::start_cluster(&disks, 9_790, SMALLEST).await;
+    let mut client = nodes[0].connect().await;
+    let partition = client.create_topic_with("abc", 1, &[("min_insync_replicas", "3")]).await;
+    let metadata = client.ask(&MetadataRequest::default()).await.unwrap();
+    let leader = metadata.topics[0].partitions[0].leader.unwrap() as usize - 1;
+    let mut producer = nodes[leader].connect().await;
+    let pool = &nodes[(leader + 1) % 3].inner().memory.replication;
+    let (held, batch) = (exhaust(pool), sized(2 * CONNECTION_RESERVE_BYTES));
+    producer.send(&produce_request(partition, Acks::All, &batch), batch.clone()).await;
+    until(|| pool.waiting() > 0).await;
+    drop(held);
+    producer.receive::<ProduceRequest>().await.0.unwrap().partitions.remove(0).unwrap();
+    until(|| pool.used_bytes() == 0).await;
+    for node in nodes {
+        node.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
