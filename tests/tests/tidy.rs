@@ -366,6 +366,19 @@ fn nothing_of_ours_parses_protobuf() {
     }
 }
 
+/// A scan should report only new advisories. An exception goes when its crate leaves the tree.
+#[test]
+fn known_advisories_are_recorded_with_a_reason() {
+    let (locked, exceptions) = (read("Cargo.lock"), read(".cargo/deny.toml"));
+    for (id, name, version) in
+        [("RUSTSEC-2024-0437", "protobuf", "2."), ("RUSTSEC-2025-0057", "fxhash", "")]
+    {
+        let is_locked = locked.contains(&format!("name = \"{name}\"\nversion = \"{version}"));
+        let is_recorded = exceptions.contains(&format!("id = \"{id}\", reason = \"{name} "));
+        assert_eq!(is_recorded, is_locked, ".cargo/deny.toml and Cargo.lock disagree about {id}");
+    }
+}
+
 /// What `cargo deny` checks of licences, sources and bans, without installing it.
 #[test]
 fn the_dependency_tree_is_one_we_may_ship() {
