@@ -120,6 +120,21 @@ async fn an_upload_that_stalls_is_evicted_for_one_that_does_not() {
     broker.stop().await;
 }
 
+/// Nothing waits for the other pool, so the slower rule of that pool cannot evict it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fast_upload_that_stalls_is_evicted_for_its_speed() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = TestBroker::start_with(dir.path(), SMALLEST).await;
+    let memory = &broker.inner().memory;
+    let _held = [&memory.read_buffers, &memory.uploads].map(exhaust);
+    let mut stalled = begin_upload(&broker).await;
+    until(|| memory.fast_uploads.used_bytes() > 0).await;
+    let whole_pool = memory.fast_uploads.claim(memory.fast_uploads.capacity_bytes());
+    timeout(PATIENCE, whole_pool).await.expect("the stalled upload keeps its memory");
+    assert!(stalled.read_u8().await.is_err());
+    broker.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_upload_is_also_evicted_from_the_pool_for_slow_clients() {
     let dir = tempfile::tempdir().unwrap();
