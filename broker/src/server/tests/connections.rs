@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    harness::{Client, TestBroker},
+    harness::{Client, PATIENCE, TestBroker},
     rights::{allow, change, until_enforced},
 };
 
@@ -122,7 +122,7 @@ async fn a_node_connects_although_its_address_is_over_its_connection_quota() {
 
     let mut client = broker.connect().await;
     client.send(&MetadataRequest::default(), bytes::Bytes::new()).await;
-    client.closed_by_broker().await;
+    timeout(PATIENCE, client.closed_by_broker()).await.expect("it is served over its quota");
     assert!(broker.metrics().contains("tidemark_connections_rejected_total{reason=\"quota\"} 1"));
     other.stop().await;
     // It is ready once it has registered.
