@@ -178,6 +178,8 @@ fn each_issuer_has_its_own_keys_and_claims() {
         |client| json!({ "iss": "cognito", "client_id": client, "aud": "app", "sub": "shop" });
     assert_eq!(user(&cognito, of_cognito("app")).unwrap(), "aws:shop");
     assert_eq!(user(&cognito, of_cognito("account")).unwrap_err(), "it is for another audience");
+    let without_aud = json!({ "iss": "cognito", "client_id": "app", "sub": "shop" });
+    assert_eq!(user(&cognito, without_aud).unwrap(), "aws:shop");
 }
 
 #[test]
