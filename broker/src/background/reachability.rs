@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tidemark_protocol::{NodeId, messages::ProbeAddressRequest};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use crate::{config::listeners::join_address, node::Node};
 
@@ -15,6 +18,8 @@ const WITNESSES_MAX: usize = 4;
 /// Longer than a connection attempt of the witness.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// A Kubernetes Service takes a second or two to reach a new pod.
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reachability {
@@ -27,16 +32,16 @@ pub(super) enum Reachability {
 
 /// Returns when `verdict` is [`Reachability::Reachable`].
 pub(super) async fn check(node: &Node, address: &str, verdict: watch::Sender<Reachability>) {
+    let mut warn_at = Some(Instant::now() + WARN_AFTER);
     while let Some(problem) = problem(node, address).await {
-        let problem = Reachability::Unreachable(format!(
+        let problem = format!(
             "this broker stays fenced until it can be reached at {address}; check \
              `advertised_address`, DNS and firewalls: {problem}"
-        ));
-        if verdict.send_replace(problem.clone()) == Reachability::Unknown
-            && let Reachability::Unreachable(problem) = problem
-        {
+        );
+        if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
             tracing::warn!("{problem}");
         }
+        verdict.send_replace(Reachability::Unreachable(problem));
         sleep(RETRY_PAUSE).await;
     }
     verdict.send_replace(Reachability::Reachable);

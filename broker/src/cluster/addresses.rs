@@ -60,6 +60,8 @@ struct Hints {
     /// The address to try next, once the first has failed.
     next: Option<String>,
     is_failing: bool,
+    /// Another node has answered in its place, so it may have that node's address in turn.
+    is_displaced: bool,
 }
 
 impl Addresses {
@@ -105,9 +107,14 @@ impl Addresses {
 
     fn candidates(&self, node: NodeId) -> Vec<String> {
         let mut candidates = self.known(node);
-        let seen_at = self.hints().get(&node).and_then(|hints| hints.seen_at.clone());
-        let seen_at = seen_at.filter(|address| !candidates.contains(address));
-        candidates.extend(seen_at);
+        if let Some(Hints { seen_at, is_displaced, .. }) = self.hints().get(&node) {
+            for address in seen_at.iter().chain(self.configured.values().filter(|_| *is_displaced))
+            {
+                if !candidates.contains(address) {
+                    candidates.push(address.clone());
+                }
+            }
+        }
         candidates
     }
 
@@ -120,7 +127,8 @@ impl Addresses {
     }
 
     fn seen(&self, node: NodeId, address: String) {
-        if self.known(node).is_empty() {
+        let known = self.known(node);
+        if known.is_empty() || known.contains(&address) {
             return;
         }
         let mut all = self.hints();
@@ -160,11 +168,13 @@ impl Addresses {
 
     fn attempted(&self, node: NodeId, address: &str, has_connected: bool) {
         let (candidates, current) = (self.candidates(node), self.of(node));
+        let is_known = self.known(node).iter().any(|known| known == address);
         let mut all = self.hints();
         let hints = all.entry(node).or_default();
         hints.is_failing = !has_connected;
         if has_connected {
             hints.next = Some(address.to_owned());
+            hints.is_displaced &= !is_known;
         } else if current.as_deref() == Some(address) {
             // Otherwise a concurrent attempt has moved on already.
             hints.next = candidates.into_iter().skip_while(|it| it != address).nth(1);
@@ -216,6 +226,9 @@ impl Addresses {
             let other = found.broker_id;
             tracing::debug!(node, address, other, "another node answers at a node's address");
             self.seen(other, address.to_owned());
+            if let Some(hints) = self.hints().get_mut(&node) {
+                hints.is_displaced = true;
+            }
             return Err(io::Error::other(format!("node {other} answers there")));
         }
         Ok((peer, pushes))
