@@ -12,6 +12,9 @@ use tidemark_protocol::BrokerId;
 
 use crate::metadata::Metadata;
 
+/// Most addresses that are remembered besides the current ones.
+const ADDRESSES_MAX: usize = 4096;
+
 /// Shared by all connection pools of a client.
 #[derive(Debug, Default)]
 pub(crate) struct Routes(Mutex<State>);
@@ -19,7 +22,8 @@ pub(crate) struct Routes(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     cluster_id: Arc<str>,
-    /// By advertised address.
+    /// By advertised address. Earlier ones are kept: a relayed connection is told the addresses of the
+    /// main listener, and the bootstrap connection those of its own.
     brokers: HashMap<Arc<str>, BrokerId>,
     /// An advertised address that is no bootstrap address has worked.
     is_direct: bool,
@@ -38,7 +42,10 @@ impl Routes {
         let mut state = self.lock();
         if !state.is_direct {
             state.cluster_id = metadata.cluster_id.clone();
-            state.brokers = metadata.brokers().map(|(id, address)| (address.clone(), id)).collect();
+            if state.brokers.len() > ADDRESSES_MAX {
+                state.brokers.clear();
+            }
+            state.brokers.extend(metadata.brokers().map(|(id, address)| (address.clone(), id)));
         }
     }
 

@@ -287,17 +287,13 @@ fn a_member_that_is_terminated_leaves_its_group_at_once() -> Result<()> {
 }
 
 #[test]
-fn an_address_where_nothing_answers_is_named() -> Result<()> {
+fn an_advertised_address_where_nothing_answers_is_bypassed() -> Result<()> {
     let port = Port::reserve()?;
     let free = port.address.to_string();
     let Bench { cli, .. } = &bench_with(|config| config.flag("advertised-address", &free))?;
-    cli.done(&["topic", "list"]);
-    let wrong = cli.run(&["topic", "create", "t"]);
-    wrong.exits(1).says(&[
-        "is reachable, but advertises the brokers at",
-        &free,
-        "advertised_address",
-    ]);
+    cli.done(&["topic", "create", "t"]);
+    cli.pipe(&["produce", "t"], b"relayed\n").exits(0);
+    assert_eq!(cli.done(&["consume", "t", "--exit-at-end"]).text(), "relayed\n");
     Ok(())
 }
 
