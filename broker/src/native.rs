@@ -12,6 +12,7 @@ mod head;
 mod history;
 mod login;
 mod members;
+mod metadata;
 mod produce;
 mod relay;
 mod replicate;
@@ -28,8 +29,8 @@ use tidemark_protocol::{
     frame::{FRAME_BYTES_MIN, Frame, FrameDecoder, FrameKind},
     message::{AddedApi, Api, Request},
     messages::{
-        CreditHeader, DescribeAccessRequest, DescribeBrokerRequest, Operation,
-        PagedDescribeTopicRequest, PagedLogDirsRequest, PagedMetadataRequest, PlanMovesRequest,
+        CreditHeader, DescribeAccessRequest, DescribeBrokerRequest, PagedDescribeTopicRequest,
+        PagedLogDirsRequest, PlanMovesRequest,
     },
 };
 use tokio::sync::{mpsc, oneshot};
@@ -37,7 +38,7 @@ use tokio::sync::{mpsc, oneshot};
 pub(crate) use self::handshake::{GreetError, greet};
 use self::{reply::Replier, subscribe::Subscriptions};
 use crate::{
-    access::{Allowance, CLUSTER, Caller, Identity, Place},
+    access::{Allowance, Caller, Identity, Place},
     broker::Broker,
     connection::{Begun, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply},
     coordinators::markers::write_markers,
@@ -65,7 +66,6 @@ use crate::{
         groups::{administer, inspect, lag, offsets, seek},
         init_producer_id::init_producer_id,
         list_offsets::list_offsets,
-        pages::paged_metadata,
         throttle::Reservation,
         topics::{
             add_partitions::add_partitions, alter_topic::alter_topic, create_topic::create_topic,
@@ -191,14 +191,7 @@ impl NativeHandler {
             Api::DeleteTopic => self.answer(&frame, received_at, delete_topic),
             Api::AlterTopic => self.answer(&frame, received_at, alter_topic),
             Api::AddPartitions => self.answer(&frame, received_at, add_partitions),
-            Api::Metadata => {
-                self.answer_now(&frame, received_at, |request: PagedMetadataRequest| {
-                    if self.broker.is_unauthenticated() {
-                        return Err(self.broker.caller().refusal(Operation::Describe, CLUSTER));
-                    }
-                    Ok(paged_metadata(&self.broker, request))
-                })
-            }
+            Api::Metadata => metadata::begin(self, &frame, received_at),
             Api::DescribeTopic => {
                 self.answer_now(&frame, received_at, |request: PagedDescribeTopicRequest| {
                     describe_topic(&self.broker, &request)
