@@ -2,12 +2,14 @@
 //! preferred leaders, and moves replicas off draining brokers. It issues ordinary commands in
 //! bounded batches. All progress is recorded in the image, so the next controller can resume it.
 
-use tidemark_protocol::TopicPartition;
+use std::collections::BTreeMap;
 
-use super::{Active, ControllerMachine, event::ControllerConfig, sessions::Sessions};
+use tidemark_protocol::{BrokerId, TopicPartition};
+
+use super::{Active, ControllerMachine, event::ControllerConfig};
 use crate::{
     command::{BrokerRun, Command, ElectLeaders, Election, Reassign},
-    image::{Image, Partition},
+    image::Partition,
     plan,
     quorum::Quorum,
 };
@@ -16,12 +18,17 @@ use crate::{
 const LEADERS_MOVED_MAX: usize = 500;
 /// Pause between batches if one is not enough.
 const LEADERS_MOVED_PAUSE_MS: u64 = 1_000;
+/// How long after its return a broker gets no leadership back, or half the balance interval if that
+/// is less. Clients may still be stuck connecting to its old address: librdkafka gives up after 30 s.
+const SETTLE_MS: u64 = 30_000;
 /// Most partitions that draining brokers move at a time.
 const DRAINED_AT_ONCE_MAX: usize = 50;
 
 #[derive(Debug)]
 pub(super) struct Maintenance {
     next_balance_ms: u64,
+    /// When each broker was last seen fenced, until it has settled.
+    last_fenced_ms: BTreeMap<BrokerId, u64>,
     /// Metadata index at the last check of draining brokers.
     drain_checked_index: Option<u64>,
 }
@@ -29,7 +36,7 @@ pub(super) struct Maintenance {
 impl Maintenance {
     pub(super) fn new(now_ms: u64, config: &ControllerConfig) -> Self {
         let next_balance_ms = now_ms.saturating_add(config.leader_balance_interval_ms);
-        Self { next_balance_ms, drain_checked_index: None }
+        Self { next_balance_ms, last_fenced_ms: BTreeMap::new(), drain_checked_index: None }
     }
 }
 
@@ -66,10 +73,13 @@ impl<Q: Quorum> ControllerMachine<Q> {
     fn balance_leaders(&mut self, now_ms: u64) {
         let interval_ms = self.config.leader_balance_interval_ms;
         let Some(active) = &mut self.active else { return };
+        let unsettled = &mut active.maintenance.last_fenced_ms;
+        unsettled.retain(|_, fenced_ms| now_ms - *fenced_ms < SETTLE_MS.min(interval_ms / 2));
+        unsettled.extend(active.image.brokers().filter(|it| it.fenced).map(|it| (it.id, now_ms)));
         if now_ms < active.maintenance.next_balance_ms {
             return;
         }
-        let mut due = not_led_by_first_replica(&active.image, &active.sessions);
+        let mut due = not_led_by_first_replica(active);
         let partitions: Vec<_> = due.by_ref().take(LEADERS_MOVED_MAX).collect();
         let pause_ms = if due.next().is_some() { LEADERS_MOVED_PAUSE_MS } else { interval_ms };
         drop(due);
@@ -109,13 +119,13 @@ impl<Q: Quorum> ControllerMachine<Q> {
 /// Partitions that are not led by their first replica although it could lead. One with a full disk
 /// is left out: it would hand them over again.
 fn not_led_by_first_replica(
-    image: &Image,
-    sessions: &Sessions,
+    Active { image, sessions, maintenance, .. }: &Active,
 ) -> impl Iterator<Item = TopicPartition> {
     let may_lead = |partition: &Partition| {
         let first = partition.replicas[0];
         partition.leader.is_some_and(|leader| leader != first)
             && partition.isr.contains(&first)
+            && !maintenance.last_fenced_ms.contains_key(&first)
             && !sessions.get(first).is_some_and(|session| session.is_full)
             && image.broker(first).is_some_and(|broker| broker.is_eligible() && !broker.draining)
             && !partition.is_reassigning()

@@ -35,6 +35,25 @@ fn leadership_returns_to_preferred_leaders() {
 }
 
 #[test]
+fn a_broker_that_has_just_returned_gets_no_leadership_back() {
+    let mut rig = Rig::with_brokers(3);
+    rig.create("orders", 3, 3);
+    let ids = rig.ids("orders");
+    rig.event(ControllerEvent::ConnectionClosed { connection: 1 });
+    rig.flush();
+    rig.pass(BALANCE_MS - 2_000, &[2, 3]);
+    rig.heartbeat(1, WantedState::Active).unwrap();
+    for id in &ids {
+        rig.catch_up(*id);
+    }
+    let leads = |rig: &Rig| ids.iter().any(|id| rig.partition(*id).leader == Some(1));
+    rig.pass(4_000, &[1, 2, 3]);
+    assert!(!leads(&rig));
+    rig.pass(BALANCE_MS, &[1, 2, 3]);
+    assert!(leads(&rig));
+}
+
+#[test]
 fn draining_continues_after_a_failover_and_stops_on_command() {
     let mut rig = Rig::with_brokers(4);
     rig.create("orders", 160, 3);
