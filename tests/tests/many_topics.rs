@@ -3,6 +3,7 @@
 use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
+    time::Instant,
 };
 
 use anyhow::{Context as _, Result, ensure};
@@ -16,7 +17,7 @@ use tidemark_protocol::{
     messages::{CreateTopicRequest, MetadataRequest, TopicSettings},
 };
 use tidemark_tests::{
-    cluster::{self, ClusterConfig},
+    cluster::{self, ClusterConfig, PATIENCE},
     http,
     process::Broker,
     raw::Raw,
@@ -82,7 +83,12 @@ fn every_client_and_a_new_broker_get_all_topics() -> Result<()> {
         ensure!(kafka_topics(broker)? == TOPICS);
 
         cluster.ask(async |admin| {
-            let dirs = admin.describe_log_dirs(None).await?.dirs;
+            // The broker opens the partitions in the background, and no event tells when it is done.
+            let deadline = Instant::now() + 2 * PATIENCE;
+            let mut dirs = admin.describe_log_dirs(None).await?.dirs;
+            while dirs[0].topics.len() < TOPICS && Instant::now() < deadline {
+                dirs = admin.describe_log_dirs(None).await?.dirs;
+            }
             ensure!(dirs[0].topics.iter().map(|topic| &topic.name).eq(&names));
             let by_name = admin.metadata(Some(names.clone())).await?.topics;
             ensure!(by_name.iter().map(|topic| &topic.name).eq(&names));

@@ -214,18 +214,21 @@ impl Image {
         self.names.iter().map(|(_, id)| self.topics.get(id).expect("every name has its topic"))
     }
 
+    /// All topics, sorted by id. With many topics this is much faster than [`Self::topics`].
+    pub fn topics_by_id(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.topics.iter().map(|(_, topic)| topic)
+    }
+
     /// The topics from the name `first` on, sorted by name.
     pub fn topics_from(&self, first: &str) -> impl Iterator<Item = &Arc<Topic>> + use<'_> {
         let ids = self.names.iter_from(first).map(|(_, id)| id);
         ids.map(|id| self.topics.get(id).expect("every name has its topic"))
     }
 
-    /// Topics that may differ from those of `other`, sorted by name. Takes no longer than there are changes between the
+    /// Topics that may differ from those of `other`, sorted by id. Takes no longer than there are changes between the
     /// two, as long as one was made from the other.
     pub(crate) fn topics_unshared(&self, other: &Self) -> Vec<&Arc<Topic>> {
-        let mut topics: Vec<_> = self.topics.unshared(&other.topics).map(|(_, it)| it).collect();
-        topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-        topics
+        self.topics.unshared(&other.topics).map(|(_, it)| it).collect()
     }
 
     pub fn partition(&self, partition: TopicPartition) -> Option<&Arc<Partition>> {

@@ -16,6 +16,7 @@ use crate::{
     disk::watch::DiskState,
     node::Node,
     partitions::shard::Command,
+    process::long_scan::long_scan,
     process::{
         sandbox::{Compacted, Report},
         tasks::{BlockingWork, Shutdown, simulate_long_work},
@@ -49,8 +50,10 @@ pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
 /// The partitions here whose topics are compacted.
 fn compacted(node: &Node) -> Vec<TopicPartition> {
     let image = node.image();
-    let topics = image.topics().filter(|topic| topic.config.cleanup_policy.compact);
-    let ids = topics.flat_map(|topic| {
+    let topics = image.topics_by_id().filter(|topic| topic.config.cleanup_policy.compact);
+    let mut topics: Vec<_> = long_scan(image.topic_count(), || topics.collect());
+    topics.sort_unstable_by_key(|topic| &topic.name);
+    let ids = topics.into_iter().flat_map(|topic| {
         let topic_id = topic.id;
         (0..topic.partition_count()).map(move |partition| TopicPartition { topic_id, partition })
     });

@@ -18,6 +18,7 @@ use crate::{
     disk::watch::{DiskState, DiskWatch},
     node::Node,
     partitions::registry::PartitionRegistry,
+    process::long_scan::long_scan,
     process::tasks::Shutdown,
 };
 
@@ -41,7 +42,9 @@ pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
 
 async fn give_up_leadership(node: &Node) {
     let Node { id, disk_watch, partitions, .. } = node;
-    if disk_watch.state() != DiskState::Full && !partitions.are_damaged() {
+    if disk_watch.state() != DiskState::Full
+        && !long_scan(partitions.count(), || partitions.are_damaged())
+    {
         return;
     }
     for command in commands(&node.image(), *id, disk_watch, partitions) {

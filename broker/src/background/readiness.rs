@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     cluster::peers::pause,
     node::Node,
+    process::long_scan::long_scan,
     process::{health::Reason, tasks::Shutdown},
 };
 
@@ -123,7 +124,8 @@ fn count_behind(image: &Image, me: BrokerId) -> usize {
             && !it.isr.contains(&me)
             && it.leader.is_some_and(can_copy)
     };
-    image.topics().flat_map(|topic| &topic.partitions).filter(|it| is_behind(it)).count()
+    let all = image.topics_by_id().flat_map(|topic| &topic.partitions);
+    long_scan(image.partition_count() as usize, || all.filter(|it| is_behind(it)).count())
 }
 
 /// Waits until this node has all metadata that is committed now.

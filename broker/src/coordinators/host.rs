@@ -25,6 +25,7 @@ use crate::partitions::{
     shard::ProduceOutcome,
     view::{PartitionView, Waiter, Watching},
 };
+use crate::process::long_scan::long_scan;
 
 /// Pause before a coordinator that failed, or could not be loaded, is loaded again. It doubles with
 /// every failure in a row.
@@ -471,7 +472,7 @@ impl<C: Coordinator> Host<C> {
         if !self.slots.iter().any(|slot| matches!(slot.state, State::Serving(_))) {
             return;
         }
-        let metadata_view = C::metadata_view(image);
+        let metadata_view = long_scan(image.partition_count() as usize, || C::metadata_view(image));
         if self.metadata_view.as_ref() == Some(&metadata_view) {
             return;
         }

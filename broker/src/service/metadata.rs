@@ -8,15 +8,21 @@ use tidemark_protocol::messages::{
 };
 
 use super::{Guarded, topic as named};
-use crate::{cluster::presence::leaders_decided, config::listeners::split_address, node::Node};
+use crate::{
+    cluster::presence::leaders_decided, config::listeners::split_address, node::Node,
+    process::long_scan::long_scan,
+};
 
 /// Leaves out the topics that the caller may not describe, as if they did not exist. A client that has to log in first
 /// learns of this broker alone: Kafka's clients give up without one.
 pub(crate) fn metadata(broker: &Guarded, request: &MetadataRequest) -> MetadataResponse {
     let image = broker.image();
-    let mut topics = asked_for(&image, request);
-    topics.retain(|topic| broker.may(&image, Operation::Describe, named(&topic.name)));
-    let topics = topics.into_iter().map(|topic| shown(broker, &image, topic)).collect();
+    let scanned = if request.topics.is_none() { image.partition_count() } else { 0 };
+    let topics = long_scan(scanned as usize, || {
+        let mut topics = asked_for(&image, request);
+        topics.retain(|topic| broker.may(&image, Operation::Describe, named(&topic.name)));
+        topics.into_iter().map(|topic| shown(broker, &image, topic)).collect()
+    });
     let mut brokers: Vec<_> = image.brokers().map(tidemark_controller::Broker::metadata).collect();
     if broker.is_unauthenticated() {
         brokers.retain(|known| known.id == broker.id);

@@ -92,7 +92,10 @@ impl<Q: Quorum> ControllerMachine<Q> {
             !broker.is_eligible()
                 && image.metadata_index() >= index
                 && active.sessions.all_have_applied(image, index)
-                && !image.partitions().any(|(_, _, partition)| partition.leader == Some(id))
+                && !image
+                    .topics_by_id()
+                    .flat_map(|it| &it.partitions)
+                    .any(|it| it.leader == Some(id))
         });
         Ok(HeartbeatResponse { fenced: broker.fenced, may_shut_down })
     }

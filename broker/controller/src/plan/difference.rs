@@ -74,13 +74,21 @@ pub fn difference(before: &Image, after: &Image, broker: BrokerId) -> Difference
         difference.deleted_topics.push(Arc::clone(topic));
     }
     let changed = changed_brokers(before, after);
-    let topics =
-        if changed.is_empty() { after.topics_unshared(before) } else { after.topics().collect() };
+    let topics = if changed.is_empty() {
+        after.topics_unshared(before)
+    } else {
+        after.topics_by_id().collect()
+    };
     for topic in topics {
         let known = before.topic_by_id(topic.id);
         if !changed.is_empty() || known.is_none_or(|known| !Arc::ptr_eq(known, topic)) {
             compare(known, topic, broker, &changed, &mut difference);
         }
+    }
+    let Difference { deleted_topics, delete, release, open, assign } = &mut difference;
+    deleted_topics.sort_by(|one, other| one.name.cmp(&other.name));
+    for partitions in [delete, release, open, assign] {
+        partitions.sort_by(|one, other| one.topic.name.cmp(&other.topic.name));
     }
     difference
 }

@@ -15,7 +15,7 @@ pub struct QuorumConfig {
     /// at this interval. Must be longer than an election, so that the first one can win.
     pub lost_leader_pause_ms: u64,
     /// Log written since the last snapshot before another one is due: bounds what a restart
-    /// replays.
+    /// replays. It is multiplied for snapshots of 8 MiB and more.
     pub snapshot_every_bytes: u64,
     /// Seed of all random choices. Must differ between nodes.
     pub seed: u64,

@@ -50,6 +50,9 @@ use crate::{
     record::{self, MetadataRecord},
 };
 
+/// The log between two snapshots is `snapshot_every_bytes` for each so many bytes of a snapshot.
+const SNAPSHOT_BYTES_PER_INTERVAL: usize = 4 << 20;
+
 /// One controller of a cluster.
 pub struct RaftQuorum<D: Disk> {
     node: RawNode<Store>,
@@ -310,7 +313,11 @@ impl<D: Disk> Quorum for RaftQuorum<D> {
     }
 
     fn wants_snapshot(&self) -> bool {
-        self.disk.wal.bytes_since_snapshot >= self.config.snapshot_every_bytes
+        // Otherwise large metadata would be written again for every entry that fences a broker.
+        let sizes =
+            self.latest.as_ref().map_or(0, |it| it.image.len() / SNAPSHOT_BYTES_PER_INTERVAL);
+        let due_bytes = self.config.snapshot_every_bytes.saturating_mul(sizes.max(1) as u64);
+        self.disk.wal.bytes_since_snapshot >= due_bytes
             && self.latest.as_ref().is_none_or(|latest| latest.position.raft_index < self.applied)
     }
 

@@ -81,7 +81,7 @@ fn check_replay(image: &Image, log: &[Vec<u8>]) {
 #[test]
 fn lists_are_limited_before_they_are_decoded() {
     let record = MetadataRecord::BrokerUnregistered { broker_id: 1 };
-    let mut bytes = encode_entry(&vec![record; 200_001]);
+    let mut bytes = encode_entry(&vec![record; 400_001]);
     assert!(decode_entry(&bytes).is_err());
     bytes[0] = 9;
     assert!(decode_entry(&bytes).unwrap_err().to_string().contains("feature level 9"));

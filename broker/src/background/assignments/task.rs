@@ -14,6 +14,7 @@ use crate::{
     disk::Disk,
     node::Node,
     partitions::log_dirs::LogDirs,
+    process::long_scan::long_scan,
     process::{health::Reason, tasks::Shutdown},
 };
 
@@ -78,7 +79,8 @@ impl AssignmentsTask {
     }
 
     pub(crate) async fn follow(&mut self, image: &Image) {
-        let Some(changes) = self.assignments.follow(image, &self.node.partitions) else { return };
+        let follow = || self.assignments.follow(image, &self.node.partitions);
+        let Some(changes) = long_scan(image.partition_count() as usize, follow) else { return };
         self.node.behind_since.send_replace(Some(self.node.clock.now()));
         if self.logs().change(changes).await {
             self.assigned.send_replace(image.metadata_index());

@@ -46,6 +46,9 @@ const HEARTBEATS_PER_ELECTION: u32 = 5;
 /// Number of election timeouts that `Keepalive` covers for a controller that is blocked on its
 /// disk.
 const SPOKEN_FOR_ELECTIONS: u32 = 5;
+/// For so many partitions it covers as much again: applying an entry that changes them all, or
+/// writing a snapshot, keeps the thread busy too.
+const PARTITIONS_PER_EXTENSION: u32 = 25_000;
 /// Messages handled before their results are flushed.
 const MESSAGES_PER_FLUSH_MAX: usize = 1_024;
 /// Most bytes of entries in one answer to a node that follows the metadata.
@@ -449,11 +452,13 @@ impl Runner {
         let (pulse, peers, config, clock) =
             (self.pulse.clone(), self.peers.clone(), self.config.clone(), self.clock.clone());
         let interval = config.election_timeout / HEARTBEATS_PER_ELECTION;
-        let until = config.election_timeout * SPOKEN_FOR_ELECTIONS;
+        let images = self.images.subscribe();
         async move {
             let beating = async {
                 loop {
                     sleep(interval).await;
+                    let extensions = images.borrow().partition_count() / PARTITIONS_PER_EXTENSION;
+                    let until = config.election_timeout * SPOKEN_FOR_ELECTIONS * (1 + extensions);
                     for (to, message) in pulse.due(clock.now(), interval, until) {
                         post(&peers, &config, to, message);
                     }
