@@ -121,6 +121,10 @@ impl<D: Disk> OpenFile<D> {
     pub(crate) fn sync(&self, range: Range<u64>) -> Result<(), DiskError> {
         let synced = self.file.sync(range);
         self.append_period.store(NO_PERIOD, Ordering::Relaxed);
+        if synced.is_err() {
+            // Some file systems, such as Btrfs, revert the pages and keep them resident.
+            self.forget(0..u64::MAX);
+        }
         synced
     }
 }

@@ -177,16 +177,15 @@ impl World {
             return Ok(());
         };
         let shadow = ghost.replicas.get(&(id, partition));
-        // Where a flush has failed, what it was to make durable may be gone until the next start.
+        // Where a flush has failed, even journaled records may be unreadable until the next start.
         let may_be_gone = ghost.unsynced.contains(&id);
         // What replaces something is known only if as much was read as was compacted.
         let is_known = ghost.compacted.get(&partition).is_some_and(|compacted| *compacted <= end);
         let is_sound = is_known
             && !ghost.damaged.contains(&(id, partition))
             && !ghost.is_beyond_promise(partition)
-            && shadow.is_some_and(|it| {
-                it.damaged == 0 && it.agrees_to >= end && (it.flushed >= end || !may_be_gone)
-            });
+            && !may_be_gone
+            && shadow.is_some_and(|it| it.damaged == 0 && it.agrees_to >= end);
         if !is_sound {
             return Ok(());
         }
