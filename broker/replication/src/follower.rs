@@ -31,6 +31,8 @@ pub(crate) struct Follower {
     membership: Membership,
     /// A position was sent to the leader in this epoch, so it may know where this log ends.
     has_reported: bool,
+    /// The leader's last response said that the logs diverge, so it has counted no report.
+    is_diverging: bool,
     /// Everything in the log was copied from this leader in this epoch.
     is_copy: bool,
 }
@@ -82,8 +84,16 @@ impl Follower {
     ) -> Self {
         let state = FollowerState::Silent;
         let is_copy = is_empty(&core.log);
-        let mut follower =
-            Self { leader, epoch, state, pause_ms: 0, membership, has_reported: false, is_copy };
+        let mut follower = Self {
+            leader,
+            epoch,
+            state,
+            pause_ms: 0,
+            membership,
+            has_reported: false,
+            is_diverging: false,
+            is_copy,
+        };
         core.request_flush_if_behind(effects);
         follower.fetch_or_truncate(core, effects);
         follower
@@ -206,6 +216,7 @@ impl Follower {
         if is_late || self.state != FollowerState::Fetching {
             return;
         }
+        self.is_diverging = matches!(answer, Answer::Diverging { .. });
         match answer {
             Answer::Batches => {
                 let misses_removals = core.log.log_end_offset < removals_end;
@@ -306,9 +317,14 @@ impl Follower {
         core.request_flush_if_behind(effects);
         let position = |log: LogState| (log.log_end_offset, log.last_epoch);
         if position(log) == position(before) {
+            if self.is_diverging && log.damaged_from.is_some() {
+                // The damage is in the way of the truncation, and has to go first.
+                self.has_reported = false;
+            }
             // The same fetch would get the same response.
             self.pause(core);
         } else {
+            self.is_diverging = false;
             self.fetch_or_truncate(core, effects);
         }
     }

@@ -187,8 +187,6 @@ struct ShardContext {
     port: Arc<dyn ReplicaPort>,
     /// The batches of the leader's answer that is being processed.
     incoming: Incoming,
-    /// Of the next position that is reported. An append sets it for the report that follows.
-    position_urgency: Urgency,
     /// Produce requests that wait for their acknowledgements.
     awaiting: HashMap<Token, Awaiting, FixedState>,
     next_token: Token,
@@ -250,7 +248,6 @@ impl Shard {
             journaling: Journaling::default(),
             port,
             incoming: None,
-            position_urgency: Urgency::Now,
             awaiting: HashMap::default(),
             next_token: 0,
             effects: Vec::new(),

@@ -17,6 +17,7 @@ use tidemark_protocol::Offset;
 
 use super::{DirtyRange, Log, Tail, quarantine};
 use crate::{
+    ReadOutcome, Residency,
     config::APPEND_BYTES_MAX,
     disk::{Disk, DiskError, DiskFile},
     error::{FlushError, ReadError, StorageError},
@@ -42,7 +43,8 @@ impl<D: Disk> Log<D> {
     /// Removes everything from `offset` on, including the whole batch that contains `offset`. Also
     /// removes leader epochs that start there or later, even if `offset` is at or after the log
     /// end. Durable when it returns `Ok`. An error half-way fences the log, and the next open
-    /// completes the truncation.
+    /// completes the truncation. If corruption hides where `offset` is, it is quarantined, and
+    /// nothing is removed.
     ///
     /// From now on the caller must not let readers use offsets at or above `offset`. Slices of the
     /// removed batches change their content; see [`Self::truncate_committed`].
@@ -77,7 +79,7 @@ impl<D: Disk> Log<D> {
             // nothing is left.
             return self.restart_at(offset);
         };
-        let (at, last_batch) = boundary(last, offset)?;
+        let (at, last_batch) = self.verified_boundary(last, offset)?;
         // Compaction may have merged other segments into this one since the last checkpoint, which
         // then knows ends of segments here that are none any more.
         let compacted = self.replaced.iter().any(|entry| entry.base == last.base);
@@ -94,6 +96,31 @@ impl<D: Disk> Log<D> {
         self.forget_epochs(offset);
         self.carry_out_truncation(last, gone, (at, last_batch), copy)
             .map_err(|error| self.fence_interrupted(error))
+    }
+
+    /// Like [`boundary`], which trusts batch headers. A corrupt one must not move the cut to before
+    /// `offset`: the log would look intact, but lack records that others rely on.
+    fn verified_boundary(
+        &self,
+        segment: &Arc<Segment<D>>,
+        offset: Offset,
+    ) -> Result<(IndexEntry, u64), StorageError> {
+        let found = boundary(segment, offset);
+        if found.as_ref().is_ok_and(|(at, _)| at.offset == offset) {
+            return found;
+        }
+        let walked_from = segment.floor_in(&segment.load_older()?, |entry| entry.offset < offset);
+        let (reader, mut next) = (self.reader(), walked_from.offset.max(self.log_start_offset()));
+        // A read quarantines what is corrupt, so that the replica gets repaired.
+        while next < offset {
+            match reader.read(next, Offset::MAX, 1, Residency::Any)? {
+                ReadOutcome::Batches { next_offset, .. } if next_offset > next => {
+                    next = next_offset;
+                }
+                _ => break,
+            }
+        }
+        found
     }
 
     /// Writes a durable copy of a segment's file under a temporary name, with zeros from `at` on.

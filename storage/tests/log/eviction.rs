@@ -6,13 +6,15 @@ use std::path::{Path, PathBuf};
 use tidemark_protocol::{Offset, batch::Compression};
 use tidemark_storage::{
     Disk as _, DiskFile as _, Log, LogConfig, ReadError, ReadOutcome, Residency, SegmentFiles,
-    testing::SimDisk,
+    testing::{Faults, SimDisk},
 };
 
 use crate::model::{Place, batch, flush, identity, small_config};
 
 /// Where a batch has the lowest byte of its leader epoch, which its CRC does not cover.
 const EPOCH_AT: u64 = 15;
+/// The lowest byte of the number of offsets that a batch covers.
+const LAST_OFFSET_DELTA_AT: u64 = 26;
 /// A byte of a batch's only record.
 const VALUE_AT: u64 = 100;
 
@@ -80,6 +82,26 @@ fn the_end_of_the_log_is_verified_after_eviction() {
     assert!(written.is_hot(19));
     written.corrupt_and_evict(19, VALUE_AT);
     written.assert_refused(19);
+}
+
+#[test]
+fn a_failed_fsync_may_revert_pages_that_stay_resident() {
+    let mut written = Written::new(1);
+    (0..100).for_each(|_| written.append());
+    written.disk.set_faults(Faults { failing_syncs: 1, ..Faults::default() });
+    assert!(flush(&mut written.log).is_err());
+    assert!((1..=100).all(|offset| !written.is_hot(offset)));
+}
+
+#[test]
+fn a_corrupt_header_does_not_make_a_truncation_remove_more() {
+    let mut written = Written::new(20);
+    written.corrupt_and_evict(18, LAST_OFFSET_DELTA_AT);
+    let outcome = written.log.truncate(19);
+    assert_eq!(written.log.log_end_offset(), 20, "{outcome:?}");
+    assert_eq!(written.log.damaged_from(), Some(18));
+    written.log.truncate(18).unwrap();
+    assert_eq!((written.log.log_end_offset(), written.log.damaged_from()), (18, None));
 }
 
 #[test]

@@ -1,13 +1,21 @@
 //! Carries out the effects that a replica asks for, one match arm each.
 
-use super::port::Moved;
 use tidemark_replication::{Effect, Event};
 
-use super::{ShardContext, partition::Partition};
+use super::{
+    ShardContext,
+    partition::Partition,
+    port::{Moved, Urgency},
+};
 
 /// Carries out the effects that the last step of `partition` left in `context.effects`, in order.
-/// Returns the outcome that the replica waits for, if there is one.
-pub(super) fn run(partition: &mut Partition, context: &mut ShardContext) -> Option<Event> {
+/// Returns the outcome that the replica waits for, if there is one. `urgency` is that of
+/// a position report.
+pub(super) fn run(
+    partition: &mut Partition,
+    urgency: Urgency,
+    context: &mut ShardContext,
+) -> Option<Event> {
     let mut effects = std::mem::take(&mut context.effects);
     let mut outcome = None;
     let id = partition.view.id;
@@ -42,7 +50,6 @@ pub(super) fn run(partition: &mut Partition, context: &mut ShardContext) -> Opti
             }
             Effect::Refuse { to, refusal } => context.port.refuse(id, to, refusal),
             Effect::Fetch { leader, position } => {
-                let urgency = std::mem::take(&mut context.position_urgency);
                 context.port.position(leader, id, position, urgency);
             }
             Effect::Append { leader_epoch, removals_end } => {

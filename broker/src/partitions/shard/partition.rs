@@ -8,7 +8,8 @@ use tidemark_replication::{Event, Replica, Settings, StorageDurability};
 use tidemark_storage::{Checkpoint, Cleanup, FlushError, FlushOutcome, LogConfig, StorageError};
 
 use super::{
-    ShardContext, effects, journaling::WriteRate, produce::storage_failed, verification::Unverified,
+    ShardContext, effects, journaling::WriteRate, port::Urgency, produce::storage_failed,
+    verification::Unverified,
 };
 use crate::{
     disk::{Log, SummaryJob, watch::DiskState},
@@ -100,8 +101,12 @@ impl Partition {
         let has_appended = matches!(event, Event::Produced(_));
         let mut next = Some(event);
         while let Some(event) = next {
+            let urgency = match event {
+                Event::Appended { .. } => self.urgency_after_append(),
+                _ => Urgency::Now,
+            };
             self.replica.step(context.now_ms, event, &mut context.effects);
-            next = effects::run(self, context);
+            next = effects::run(self, urgency, context);
         }
         // The lag of a follower that was caught up begins now, not at its last report.
         if has_appended && self.replica.followers().next().is_some() {

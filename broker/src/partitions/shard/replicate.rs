@@ -12,7 +12,7 @@ use tidemark_replication::{
     Answer, Assignment, EpochEnd, Event, FetchId, Fetched, FollowerFetch, LogState, Replica,
     ReplicaId, Settings, StorageDurability,
 };
-use tidemark_storage::{AppendError, StorageError, disk::FileSlice};
+use tidemark_storage::{AppendError, ReadError, StorageError, disk::FileSlice};
 
 use super::{
     Shard, ShardContext, Urgency,
@@ -290,7 +290,6 @@ impl Partition {
             Ok(appended) => {
                 self.producers_wrote(|producers| producers.followed(&batches));
                 self.dirtied(context);
-                context.position_urgency = self.urgency_after_append();
                 Event::Appended {
                     end_offset: appended.next_offset,
                     last_epoch: appended.leader_epoch,
@@ -311,7 +310,7 @@ impl Partition {
     /// A follower reports its position after an append, and again after the flush. With
     /// `durability=disk` only the second report can commit records. The first lets the leader send
     /// more during the flush, which is worth a frame only where much data arrives.
-    fn urgency_after_append(&self) -> Urgency {
+    pub(super) fn urgency_after_append(&self) -> Urgency {
         let is_flushed_next = self.replica.config().durability == StorageDurability::Disk;
         let is_small = self.log.uncovered_bytes() < SMALL_APPEND_BYTES && !self.rate.is_stream();
         if is_flushed_next && is_small { Urgency::Deferred } else { Urgency::Now }
@@ -378,7 +377,13 @@ impl Partition {
                 self.flush_wanted = self.flush_wanted.min(self.log.log_end_offset());
                 Event::Truncated { log: self.log_state() }
             }
-            Err(error) => self.cannot(attempt, &error, context).unwrap_or(Event::EffectRefused),
+            Err(error) => self.cannot(attempt, &error, context).unwrap_or_else(|| match error {
+                // Nothing was removed, but the replica has to learn of the corruption.
+                StorageError::Read(ReadError::Corrupt { .. }) => {
+                    Event::Truncated { log: self.log_state() }
+                }
+                _ => Event::EffectRefused,
+            }),
         }
     }
 
