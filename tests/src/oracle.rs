@@ -1,5 +1,5 @@
 //! The safety and liveness properties, one file each, numbered as in `docs/simulator.md` (S1 to
-//! S31; L1 to L12).
+//! S33; L1 to L12).
 //!
 //! The oracles have a global view that no node has: all logs at once, everything ever committed,
 //! and which node lost which data. After every step they check only what the step changed, which
@@ -14,6 +14,7 @@ mod candidate_completeness;
 mod commit_immutable;
 mod committed_offsets;
 mod compaction;
+mod crash_image;
 pub mod delivered;
 mod epochs;
 mod exactly_once;
@@ -53,6 +54,7 @@ use std::fmt;
 pub use self::{
     committed_offsets::CommittedOffsets,
     compaction::keeps_removals_us,
+    crash_image::Recovered,
     exactly_once::{Copied, ExactlyOnce},
     generations::Generations,
     ghost::{Ghost, Mark, Observed, ReplicaKey, Shadow, Truth},

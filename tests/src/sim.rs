@@ -19,6 +19,7 @@ pub mod client;
 mod coordinated;
 pub mod core;
 mod corruption;
+mod crash_images;
 mod faults;
 pub mod figures;
 pub mod heal;

@@ -355,7 +355,7 @@ impl Ghost {
     /// Where compaction may have removed or merged records, takes the committed records for the
     /// log's content. Where those may be lost and overwritten, it takes what the replica had
     /// before.
-    fn trust(&self, key: ReplicaKey, from: Offset, held: &mut Held) {
+    pub(super) fn trust(&self, key: ReplicaKey, from: Offset, held: &mut Held) {
         let Some(truth) = self.truths.get(&key.1) else { return };
         let Some(until) = self.compacted.get(&key.1) else { return };
         held.trust(
@@ -371,7 +371,7 @@ impl Ghost {
 
     /// Whether a replica must exist. A process that starts with older metadata looks for logs that
     /// were deleted later.
-    fn is_owed(&self, key: ReplicaKey) -> bool {
+    pub(super) fn is_owed(&self, key: ReplicaKey) -> bool {
         let (node, partition) = key;
         let assigned = self.metadata.partition(partition);
         let is_replica = assigned.is_some_and(|it| it.replicas.contains(&node));

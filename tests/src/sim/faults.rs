@@ -112,6 +112,11 @@ impl World {
             FaultClass::LateMarker => self.delay_marker(),
             FaultClass::ForgottenId => self.forget_id(),
             FaultClass::AddressChange => self.change_address(id),
+            FaultClass::TornFlush => {
+                self.injected(class, id);
+                self.torn_flush = Some(id);
+                Ok(())
+            }
         }
     }
 

@@ -180,7 +180,8 @@ impl World {
         }
         for (partition, (end, last)) in kept {
             let serves = |it: &&&Process| {
-                let readable = it.broker.readable_end(*partition, None, Isolation::ReadUncommitted);
+                let readable =
+                    it.broker.readable_end(*partition, None, Isolation::ReadUncommitted, false);
                 readable.is_some_and(|readable| readable >= *end)
             };
             let Some(leader) = brokers.iter().find(serves) else {

@@ -82,6 +82,8 @@ pub enum FaultClass {
     Eviction,
     /// Nodes restart with other IP addresses, and DNS lags behind.
     AddressChange,
+    /// A node is killed in the middle of its next journal commit or segment fsync.
+    TornFlush,
 }
 
 impl FaultClass {
@@ -142,6 +144,7 @@ impl FaultClass {
             Self::LateMarker => "late marker",
             Self::ForgottenId => "forgotten id",
             Self::AddressChange => "address change",
+            Self::TornFlush => "torn flush",
             Self::Eviction => "page cache evicted",
         }
     }
@@ -353,6 +356,10 @@ impl Shape {
         }
         if apart.one_in(4) {
             self.dead_broker_ms = apart.between(500, 4_000);
+        }
+        if apart.one_in(3) {
+            // Twice as often as others: few writes are torn where it matters.
+            self.faults.extend([FaultClass::TornFlush; 2]);
         }
     }
 

@@ -68,6 +68,10 @@ pub struct World {
     /// Nodes whose metadata log may be damaged or gone.
     pub wiped: BTreeSet<NodeId>,
     pub are_faults_on: bool,
+    /// The node whose disk stops in its next flush.
+    pub(super) torn_flush: Option<NodeId>,
+    /// How many more steps of a node are followed by a trial power loss.
+    pub(super) suspects: BTreeMap<NodeId, u32>,
     /// Set in the epilogue with a lost quorum, which has its own checks: the leader of each term.
     pub(super) quorum_leaders: Option<BTreeMap<u64, NodeId>>,
     /// What waits for the next replica that some leader lets in.
@@ -129,6 +133,8 @@ impl World {
             founders,
             disk_faults: BTreeMap::new(),
             wiped: BTreeSet::new(),
+            torn_flush: None,
+            suspects: BTreeMap::new(),
             quorum_leaders: None,
             are_faults_on: true,
             ambush: None,
@@ -258,6 +264,12 @@ impl World {
 
     fn timer(&mut self, node: NodeId, life: u64, timer: NodeTimer) -> Verdict {
         if self.nodes.get(&node).is_some_and(|it| it.life == life && it.is_up()) {
+            let is_flush = self.are_faults_on && matches!(timer, NodeTimer::Flush(_));
+            if is_flush && self.torn_flush.take_if(|id| *id == node).is_some() {
+                // A journal commit is a write and an fsync.
+                let disk = &self.nodes[&node].disk;
+                disk.stop_at(disk.operations() + self.core.draw(0, 1));
+            }
             return self.give(node, Input::Timer(timer));
         }
         Ok(())
@@ -340,6 +352,7 @@ impl World {
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
         if node.count_faults(&mut self.core) {
             self.flush_failed(id);
+            self.suspect(id);
         }
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
         let (life, is_dead) = (node.life, node.disk.is_stopped());
@@ -401,9 +414,16 @@ impl World {
         if let Some(image) = &followed {
             self.ghost.followed(id, life, image)?;
         }
+        let (mut changed, mut has_truncated, mut is_first_flush) = (Vec::new(), false, false);
         for (replica, followers) in process.broker.observe() {
             let observed = Observed::of(id, &replica, &followers);
             let partition = observed.partition;
+            let before = self.ghost.replicas.get(&(id, partition));
+            has_truncated |= before.is_some_and(|it| observed.log_end_offset < it.end());
+            // The journal may still have entries of a deleted log with this name.
+            is_first_flush |=
+                before.is_some_and(|it| it.flushed == 0 && observed.flushed_offset > 0);
+            changed.push(partition);
             if observed.led.is_some() {
                 self.unscanned.push(partition);
             }
@@ -426,7 +446,10 @@ impl World {
                 }
             }
         }
-        Ok(())
+        if has_truncated {
+            self.suspect(id);
+        }
+        self.try_power_loss(id, &changed, is_first_flush)
     }
 
     /// Checks what a node has answered its clients.
@@ -470,6 +493,7 @@ impl World {
             }
         }
         self.core.figures.fault("crash midway");
+        self.check_interrupted(id)?;
         // The interrupted write may have torn the page of the commit index.
         self.ghost.raft.loses_unsynced(id);
         self.crash(id);

@@ -57,6 +57,12 @@ impl World {
     pub(super) fn get_ahead(&mut self, class: FaultClass) -> Verdict {
         let Some((_, leader, _)) = self.any_in_sync() else { return Ok(()) };
         let ahead_us = self.core.draw(50 * MS, 250 * MS);
+        if self.core.chance(300) {
+            // Its fsyncs are still in flight when it has to truncate.
+            self.nodes.get_mut(&leader).expect("it leads").flush_us = 500 * MS;
+            self.core
+                .after(ahead_us + SECOND, Event::Mend { mend: Mend::FastDisk { node: leader } });
+        }
         for to in self.shape.nodes.clone() {
             self.net.stall_streams((leader, to), self.core.now_us() + ahead_us + ELECTION_US);
         }

@@ -151,7 +151,7 @@ impl Process {
         let mut is_produce = false;
         match (parcel, from) {
             (Parcel::Open, Address::Node { node, .. }) => {
-                self.broker.accept_node_from(connection, node, hosts.ip(node))
+                self.broker.accept_node_from(connection, node, hosts.ip(node));
             }
             // Its commands come as those of an operator do: through a broker.
             (Parcel::Open, Address::Client(ADMIN)) => self.broker.accept_node(connection, ADMIN),

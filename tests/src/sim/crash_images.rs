@@ -1,0 +1,116 @@
+//! Tries power losses without disturbing the run: cuts the power of a copy of a node's disk, and
+//! runs the production journal replay and log recovery on it.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use bytes::BytesMut;
+use tidemark_protocol::{NodeId, TopicPartition};
+use tidemark_storage::{
+    Checkpoint, Checkpoints, DataDirIdentity, Extent, LockedDataDir, Log, LogConfig, LogIdentity,
+    ReadOutcome, Residency, SegmentFiles,
+    disk::{Faults, SimDisk},
+    log_dir_owner,
+};
+
+use super::{node::root, world::World};
+use crate::oracle::{Recovered, Verdict, violation};
+
+/// So many of a thousand steps that change a replica are followed by a check.
+const CHECKED_PER_MILLE: u64 = 3;
+/// So many such steps are all checked after a truncation or a failed fsync.
+const STEPS_AFTER_RISK: u32 = 6;
+/// Power losses that are tried on an interrupted write, each of which tears it differently.
+const TEARS: usize = 4;
+const READ_BYTES: usize = 1 << 20;
+
+impl World {
+    /// Has the next steps of a node checked.
+    pub(super) fn suspect(&mut self, id: NodeId) {
+        self.suspects.insert(id, STEPS_AFTER_RISK);
+    }
+
+    /// After a step that has changed these replicas.
+    pub(super) fn try_power_loss(
+        &mut self,
+        id: NodeId,
+        changed: &[TopicPartition],
+        is_due: bool,
+    ) -> Verdict {
+        if changed.is_empty() {
+            return Ok(());
+        }
+        let due = self.suspects.get_mut(&id).filter(|steps| **steps > 0).map(|steps| *steps -= 1);
+        if !is_due && due.is_none() && !self.core.chance(CHECKED_PER_MILLE) {
+            return Ok(());
+        }
+        self.check_crash_image(id, changed, false)
+    }
+
+    /// After the node's disk has stopped in the middle of a step.
+    pub(super) fn check_interrupted(&mut self, id: NodeId) -> Verdict {
+        let held = self.ghost.held_by(id);
+        (0..TEARS).try_for_each(|_| self.check_crash_image(id, &held, true))
+    }
+
+    fn check_crash_image(
+        &mut self,
+        id: NodeId,
+        partitions: &[TopicPartition],
+        is_interrupted: bool,
+    ) -> Verdict {
+        self.core.figures.check("crash images");
+        let failed = |error| violation("S33", format!("node {id} after a power loss: {error:#}"));
+        let disk = self.nodes[&id].disk.fork(self.core.random.next_u64());
+        disk.set_faults(Faults::default());
+        let mut checkpoints = replay_after_power_loss(&disk, id).map_err(failed)?;
+        if self.core.chance(300) {
+            checkpoints = replay_after_power_loss(&disk, id).map_err(failed)?;
+        }
+        let mut checkpoints = checkpoints.take_logs();
+        for partition in partitions.iter().filter(|it| self.ghost.expects_intact((id, **it))) {
+            let Some(dir) = self.log_dir(*partition) else { continue };
+            let recovered = recover(&disk, &dir, *partition, checkpoints.remove(partition));
+            let recovered = recovered.map_err(failed)?;
+            self.ghost.check_crash_image((id, *partition), recovered, is_interrupted)?;
+        }
+        Ok(())
+    }
+}
+
+fn replay_after_power_loss(disk: &SimDisk, node_id: NodeId) -> Result<Checkpoints> {
+    disk.power_loss();
+    let locked = LockedDataDir::lock(disk.clone(), root(), "an oracle")?;
+    let unused = DataDirIdentity { cluster_id: String::new(), node_id, directory_id: [0; 16] };
+    let identity = locked.claim(unused)?;
+    let checkpoints = locked.open(identity)?.recover(1)?;
+    ensure!(checkpoints.replayed().corrupt_frames == 0, "a torn journal frame counts as corrupt");
+    Ok(checkpoints)
+}
+
+fn recover(
+    disk: &SimDisk,
+    dir: &Path,
+    partition: TopicPartition,
+    checkpoint: Option<Checkpoint>,
+) -> Result<Recovered> {
+    // A log has no directory before its first record.
+    if !matches!(log_dir_owner(disk, dir), Ok(Some(owner)) if owner == partition) {
+        return Ok(Recovered::default());
+    }
+    let cut = Extent::read(disk, dir).ok().and_then(|extent| extent.cut);
+    let (files, identity) = (SegmentFiles::new(disk.clone(), 64), LogIdentity { partition });
+    let (log, _) = Log::open(&files, dir, identity, LogConfig::default(), checkpoint)?;
+    let (reader, offsets) = (log.reader(), log.log_start_offset()..log.log_end_offset());
+    let (mut batches, mut offset) = (BytesMut::new(), offsets.start);
+    while offset < offsets.end {
+        match reader.read(offset, offsets.end, READ_BYTES, Residency::Any)? {
+            ReadOutcome::Batches { bytes, next_offset } if next_offset > offset => {
+                batches.extend_from_slice(&bytes);
+                offset = next_offset;
+            }
+            _ => break,
+        }
+    }
+    Ok(Recovered { offsets, batches: batches.freeze(), cut })
+}
