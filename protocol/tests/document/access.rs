@@ -78,7 +78,4 @@ pub(crate) fn all(all: &mut Vec<Sample>) {
     api(all, &login, AuthenticateResponse { message: b"r=,s=,i=4096".to_vec() });
     let user = ActForRequest::user("shop", [10, 0, 0, 1].into());
     added_api(all, &user, ActForResponse::default());
-    added_api(all, &RelayRequest::new(2), RelayResponse::default());
-    let probe = ProbeAddressRequest::new(2, "host-2:9092".to_owned());
-    added_api(all, &probe, ProbeAddressResponse::new(Some("connection refused".to_owned())));
 }

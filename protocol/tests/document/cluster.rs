@@ -12,6 +12,7 @@ pub(crate) fn operations(all: &mut Vec<Sample>) {
     quorum(all);
     moves(all);
     history(all);
+    addresses(all);
     let elect = ElectLeadersRequest {
         election: Election::Transfer,
         partitions: vec![PARTITION],
@@ -231,6 +232,12 @@ fn fields_that_came_later_may_be_missing() {
         tidemark_protocol::messagepack::decode(&partition, 10).unwrap();
     assert_eq!((partition.isr, partition.elr), (vec![1], vec![]));
     assert!(partition.adding.is_empty() && partition.removing.is_empty());
+}
+
+fn addresses(all: &mut Vec<Sample>) {
+    added_api(all, &RelayRequest::new(2), RelayResponse::default());
+    let probe = ProbeAddressRequest::new(2, "host-2:9092".to_owned());
+    added_api(all, &probe, ProbeAddressResponse::new(Some("connection refused".to_owned())));
 }
 
 fn history(all: &mut Vec<Sample>) {
