@@ -340,6 +340,8 @@ mod tests {
         for page in pages {
             let text = fs::read_to_string(&page).unwrap();
             let in_blocks = text.lines().filter_map(|line| line.strip_prefix("$ "));
+            // There `tidemark` names a release.
+            let in_blocks = in_blocks.filter(|command| !command.starts_with("helm "));
             let in_text = text.split('`').skip(1).step_by(2);
             for command in in_blocks.chain(in_text.filter(|code| code.starts_with("tidemark "))) {
                 let Some(start) = command.find("tidemark ") else { continue };
