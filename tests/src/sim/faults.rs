@@ -112,11 +112,7 @@ impl World {
             FaultClass::LateMarker => self.delay_marker(),
             FaultClass::ForgottenId => self.forget_id(),
             FaultClass::AddressChange => self.change_address(id),
-            FaultClass::TornFlush => {
-                self.injected(class, id);
-                self.torn_flush = Some(id);
-                Ok(())
-            }
+            FaultClass::TornFlush => self.tear_flush(id),
         }
     }
 
@@ -134,6 +130,12 @@ impl World {
             picked.push(nodes.swap_remove(usize::try_from(at).expect("a few")));
         }
         picked
+    }
+
+    fn tear_flush(&mut self, id: NodeId) -> Verdict {
+        self.injected(FaultClass::TornFlush, id);
+        self.torn_flush = Some(id);
+        Ok(())
     }
 
     fn crash_one(&mut self, id: NodeId) -> Verdict {

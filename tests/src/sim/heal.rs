@@ -17,6 +17,8 @@ use crate::{
 
 /// How long everything may take to come to order.
 const SETTLE_US: Micros = 90 * SECOND;
+/// When an operator takes the one step that the manual asks for.
+const OPERATOR_US: Micros = 45 * SECOND;
 /// Bytes in a push to a follower at least from then on.
 const HEALED_PUSH_BYTES: usize = 64 << 10;
 /// How often it is looked at.
@@ -38,10 +40,14 @@ impl World {
         let healed_us = self.core.now_us();
         self.history.healed_ns = Some(healed_us * 1_000);
         let mut goals = liveness::Goals::begin(self);
+        let mut operator_us = Some(healed_us + OPERATOR_US);
         loop {
             let until_us = self.core.now_us() + LOOK_US;
             self.run(until_us).map_err(Wrong::Safety)?;
             let Some(unmet) = goals.unmet(self) else { break };
+            if operator_us.take_if(|at_us| *at_us <= self.core.now_us()).is_some() {
+                self.restart_corrupt_eligible();
+            }
             if self.core.now_us() - healed_us > SETTLE_US {
                 return Err(Wrong::Liveness(unmet));
             }
@@ -85,6 +91,17 @@ impl World {
             producer.is_calm = true;
         }
         Ok(())
+    }
+
+    /// A corrupt replica that is still eligible to lead is repaired only when its broker restarts.
+    fn restart_corrupt_eligible(&mut self) {
+        for (id, partition) in self.ghost.damaged.clone() {
+            let assigned = self.ghost.metadata.partition(partition);
+            if assigned.is_some_and(|it| it.leader.is_some() && it.elr.contains(&id)) {
+                self.core.figures.happened("restarts to repair an eligible replica");
+                self.with_process(id, |process, _| process.broker.terminate());
+            }
+        }
     }
 
     fn undo_drains(&mut self) {
