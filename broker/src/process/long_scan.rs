@@ -23,15 +23,18 @@ pub(crate) fn long_scan<T>(partitions: usize, scan: impl FnOnce() -> T) -> T {
 mod tests {
     use std::{sync::mpsc, time::Duration};
 
+    use tokio::task::JoinSet;
+
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_during_a_long_scan() {
-        let scanning = tokio::spawn(async {
-            let (heartbeat, heard) = mpsc::channel();
-            tokio::spawn(async move { heartbeat.send(()) });
+        let mut scanning = JoinSet::new();
+        scanning.spawn(async {
+            let ((heartbeat, heard), mut others) = (mpsc::channel(), JoinSet::new());
+            others.spawn(async move { heartbeat.send(()) });
             long_scan(PARTITIONS_MIN, || heard.recv_timeout(Duration::from_secs(20)))
         });
-        assert_eq!(scanning.await.unwrap(), Ok(()));
+        assert_eq!(scanning.join_all().await, [Ok(())]);
     }
 }
