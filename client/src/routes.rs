@@ -40,12 +40,13 @@ pub(crate) struct Expected {
 impl Routes {
     pub(crate) fn learn(&self, metadata: &Metadata) {
         let mut state = self.lock();
-        if !state.is_direct {
-            state.cluster_id = metadata.cluster_id.clone();
-            if state.brokers.len() > ADDRESSES_MAX {
-                state.brokers.clear();
-            }
-            state.brokers.extend(metadata.brokers().map(|(id, address)| (address.clone(), id)));
+        state.cluster_id = metadata.cluster_id.clone();
+        if state.brokers.len() > ADDRESSES_MAX {
+            state.brokers.clear();
+        }
+        for (id, address) in metadata.brokers() {
+            // A new address may be of another listener, which need not work like the known ones.
+            state.is_direct &= state.brokers.insert(address.clone(), id).is_some();
         }
     }
 
