@@ -17,9 +17,11 @@ pub(super) fn check(
 ) -> Verdict {
     for (mark, offset) in marks.iter().zip(seen.log_start_offset..) {
         let Some(mark) = mark else { continue };
-        // An unknown record was being appended when the process was killed.
+        // An unknown record was being appended when the process was killed, or was unreadable until
+        // the journal restored it.
+        let is_unseen = offset >= before.start && before.mark(offset).is_none();
         let was_appended = before.mark(offset) == Some(*mark)
-            || leaders.knows(partition, offset, *mark).unwrap_or(offset >= before.end());
+            || leaders.knows(partition, offset, *mark).unwrap_or(is_unseen);
         require(was_appended, "S26", || {
             format!(
                 "node {node} recovers {mark:?} at {offset} of {partition}, where it had {:?}",
