@@ -21,6 +21,9 @@ const LEADERS_MOVED_PAUSE_MS: u64 = 1_000;
 /// How long after its return a broker gets no leadership back, or half the balance interval if that
 /// is less. Clients may still be stuck connecting to its old address: librdkafka gives up after 30 s.
 const SETTLE_MS: u64 = 30_000;
+/// Least time between two automatic elections of a partition. A preferred leader with a corrupt log
+/// hands leadership back, and leaves the ISR only if its successor leads for `replica_lag_timeout`.
+const REELECTION_MS: u64 = 30_000;
 /// Most partitions that draining brokers move at a time.
 const DRAINED_AT_ONCE_MAX: usize = 50;
 
@@ -29,6 +32,8 @@ pub(super) struct Maintenance {
     next_balance_ms: u64,
     /// When each broker was last seen fenced, until it has settled.
     last_fenced_ms: BTreeMap<BrokerId, u64>,
+    /// The automatic elections within [`REELECTION_MS`].
+    elected_ms: BTreeMap<TopicPartition, u64>,
     /// Metadata index at the last check of draining brokers.
     drain_checked_index: Option<u64>,
 }
@@ -36,7 +41,12 @@ pub(super) struct Maintenance {
 impl Maintenance {
     pub(super) fn new(now_ms: u64, config: &ControllerConfig) -> Self {
         let next_balance_ms = now_ms.saturating_add(config.leader_balance_interval_ms);
-        Self { next_balance_ms, last_fenced_ms: BTreeMap::new(), drain_checked_index: None }
+        Self {
+            next_balance_ms,
+            last_fenced_ms: BTreeMap::new(),
+            elected_ms: BTreeMap::new(),
+            drain_checked_index: None,
+        }
     }
 }
 
@@ -79,11 +89,14 @@ impl<Q: Quorum> ControllerMachine<Q> {
         if now_ms < active.maintenance.next_balance_ms {
             return;
         }
-        let mut due = not_led_by_first_replica(active);
+        active.maintenance.elected_ms.retain(|_, elected_ms| now_ms - *elected_ms < REELECTION_MS);
+        let elected_ms = &active.maintenance.elected_ms;
+        let mut due = not_led_by_first_replica(active).filter(|id| !elected_ms.contains_key(id));
         let partitions: Vec<_> = due.by_ref().take(LEADERS_MOVED_MAX).collect();
         let pause_ms = if due.next().is_some() { LEADERS_MOVED_PAUSE_MS } else { interval_ms };
         drop(due);
         active.maintenance.next_balance_ms = now_ms.saturating_add(pause_ms);
+        active.maintenance.elected_ms.extend(partitions.iter().map(|id| (*id, now_ms)));
         if !partitions.is_empty() {
             let (election, partitions) = (Election::Preferred, Some(partitions));
             self.decide_internal(&Command::ElectLeaders(ElectLeaders { election, partitions }));

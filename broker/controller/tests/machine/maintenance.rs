@@ -1,8 +1,8 @@
 //! Periodic work of the active controller.
 
 use tidemark_controller::{
-    AlterTopic, Command, ControllerEffect, ControllerEvent, CreateTopic, RegisterBroker,
-    SetDraining, UncleanElection,
+    AlterTopic, Command, ControllerEffect, ControllerEvent, CreateTopic, ElectLeaders, Election,
+    RegisterBroker, SetDraining, UncleanElection,
 };
 use tidemark_protocol::messages::{TopicSettings, WantedState};
 
@@ -51,6 +51,23 @@ fn a_broker_that_has_just_returned_gets_no_leadership_back() {
     assert!(!leads(&rig));
     rig.pass(BALANCE_MS, &[1, 2, 3]);
     assert!(leads(&rig));
+}
+
+#[test]
+fn leadership_that_is_handed_back_is_not_returned_at_once() {
+    let mut rig = Rig::with_brokers(3);
+    rig.create("orders", 1, 3);
+    let id = rig.ids("orders")[0];
+    let preferred = rig.partition(id).leader;
+    for (intervals, returns) in [(1, true), (1, false), (3, true)] {
+        if rig.partition(id).leader == preferred {
+            let election = Election::Transfer { to: rig.partition(id).replicas[1] };
+            rig.run(Command::ElectLeaders(ElectLeaders { election, partitions: Some(vec![id]) }))
+                .unwrap();
+        }
+        rig.pass(intervals * BALANCE_MS + 100, &[1, 2, 3]);
+        assert_eq!(rig.partition(id).leader == preferred, returns);
+    }
 }
 
 #[test]
