@@ -101,8 +101,8 @@ impl Client {
         self.cluster.metadata().cluster_id.clone()
     }
 
-    /// Checks that at least one broker can be reached at the address that it advertises. Producers
-    /// and consumers need that, and would retry until their timeout.
+    /// Checks that at least one broker can be reached at the address that it advertises, or through
+    /// a relay. Producers and consumers need that, and would retry until their timeout.
     ///
     /// # Errors
     /// [`ConnectError::Unadvertised`]: the broker's `advertised_address` is wrong, at least from

@@ -1,7 +1,8 @@
 //! Decides whether a broker is reached directly, or through the bootstrap broker's relay.
 //!
 //! Behind a forwarded port, the advertised addresses are unreachable or belong to something else.
-//! Until one of them has proved to work, each connection may therefore fall back to a relay.
+//! Each connection may therefore fall back to a relay, until one of them has worked and for as long
+//! as no new one appears.
 
 use std::{
     collections::HashMap,

@@ -88,5 +88,9 @@ async fn ask(node: &Node, witness: NodeId, address: &str) -> Option<Result<(), S
     let (peer, _pushes) = node.connect_to(witness).await.ok()?;
     let request = ProbeAddressRequest::new(node.id, address.to_owned());
     let response = peer.ask_added(&request, PROBE_TIMEOUT).await.ok()?;
-    Some(response.problem.map_or(Ok(()), |problem| Err(format!("node {witness} says: {problem}"))))
+    Some(
+        response
+            .problem
+            .map_or(Ok(()), |problem| Err(format!("node {witness} cannot connect: {problem}"))),
+    )
 }

@@ -1,8 +1,8 @@
 //! Finds nodes by id.
 //!
 //! An address is only a hint. A node may be at its configured address, at its registered one, or
-//! where it was last seen, so a failed attempt tries the next of these. Whoever answers has to be the
-//! wanted node of this cluster. See `docs/design/finding-nodes.md`.
+//! where it was last seen, so a failed attempt tries the next of these. Every connection verifies the
+//! peer's node id and cluster id. See `docs/design/finding-nodes.md`.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},

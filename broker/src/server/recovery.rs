@@ -90,7 +90,7 @@ impl StoppedController {
         RaftQuorum::recover(self.dir.disk(), &self.dir.metadata_dir(), plan)?;
         Ok(format!(
             "Node {} is now the only voter. Start it, and start the other controllers on empty \
-             disks: they become voters by themselves.\n`tidemark cluster health --wait 10m` shows \
+             disks: they join the quorum automatically.\n`tidemark cluster health --wait 10m` shows \
              when the cluster has recovered.\n",
             self.me.node
         ))
@@ -120,20 +120,21 @@ fn report(me: NodeId, plan: &RecoveryPlan, running: &[MetadataResponse]) -> Stri
             "WARNING: node {node} is running and has metadata up to index {index}. Recover from that node instead."
         ));
     }
+    let lost = lost.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     line(format!(
-        "\nNode {me} becomes the only voter. The other controllers ({lost:?}) are fenced: they stop \
-         when they reach it. Until then keep them off, or they could serve clients as a second cluster.\n"
+        "\nNode {me} becomes the only voter. The other controllers ({lost}) are fenced when they \
+         connect to it. Keep them stopped until it runs, or they could form a second cluster.\n"
     ));
     for (survival, what) in [
         (Survival::Here, "in sync on this node"),
         (Survival::OnOtherBroker, "in sync on a broker that is not a controller"),
         (
             Survival::OutOfSync,
-            "NOT in sync on any remaining node; offline until `tidemark partition elect --unclean`, which loses records",
+            "out of sync on all remaining nodes; offline until `tidemark partition elect --unclean`, which loses records",
         ),
         (
             Survival::OnlyOnOtherControllers,
-            "stored ONLY on the other controllers; lost with their disks",
+            "stored only on the other controllers; lost with their disks",
         ),
     ] {
         let such: Vec<_> = plan.partitions.iter().filter(|it| it.2 == survival).collect();
@@ -145,8 +146,8 @@ fn report(me: NodeId, plan: &RecoveryPlan, running: &[MetadataResponse]) -> Stri
             line(format!("        {}{more}", named.collect::<Vec<_>>().join(", ")));
         }
     }
-    line("\nAlso lost: whatever the old quorum decided after this node last heard from it. That includes \
-          new topics, changes to users and ACLs, and records that were acknowledged after a \
-          replica that is listed as in sync had fallen behind.".to_owned());
+    line("\nMetadata changes that this node did not receive are lost, such as new topics, users and \
+          ACLs. If one of them removed a replica from the ISR, that replica is still listed as in \
+          sync, and lacks the records that were acknowledged since.".to_owned());
     text
 }

@@ -233,7 +233,7 @@ impl Server {
         let is_added_soon = is_configured && status.voters.is_empty();
         if !is_added_soon && status.voters.iter().all(|voter| voter.id != status.me) {
             tracing::info!(
-                "this node is none of the controllers; `tidemark cluster add-controller {} ADDRESS` makes it one",
+                "this node is not a voter of the quorum; `tidemark cluster add-controller {} ADDRESS` adds it",
                 broker.id
             );
         }

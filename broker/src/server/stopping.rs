@@ -82,8 +82,8 @@ impl Server {
         data_dir.write_checkpoints(&checkpoints).map_err(ServerError::Close)
     }
 
-    /// Stops a broker that never served, or must not continue. The directory's marks stay unchanged, so its logs recover
-    /// as after a crash.
+    /// Stops a broker that never served, or must not continue. The directory's marks stay unchanged,
+    /// so its logs recover as after a crash.
     pub(super) async fn abandon(self) {
         self.broker.tasks.shutdown().start();
         self.take_apart().await;

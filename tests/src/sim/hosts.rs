@@ -6,7 +6,7 @@ use tidemark_broker::simulation::FIRST_IP;
 use tidemark_protocol::NodeId;
 
 /// Nothing listens there.
-const NOBODY: NodeId = 0;
+const NO_NODE: NodeId = 0;
 /// Above all node ids.
 const FIRST_FRESH: u32 = 100;
 
@@ -30,7 +30,7 @@ impl Hosts {
         match self.moved.iter().find(|(_, at)| **at == ip) {
             Some((node, _)) => *node,
             None if ip < FIRST_FRESH && !self.moved.contains_key(&ip) => ip,
-            None => NOBODY,
+            None => NO_NODE,
         }
     }
 
