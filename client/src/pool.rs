@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, FutureExt as _, select};
 use tidemark_protocol::messages::{MetadataRequest, RelayRequest};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -77,7 +77,8 @@ impl Pool {
         if let Some(not_before) = link.not_before {
             sleep_until(not_before).await;
         }
-        match self.open(address).await {
+        // Type-erased, or every future that sends a request would contain this large one.
+        match self.open(address).boxed().await {
             Ok(connection) => {
                 let connection = Arc::new(connection);
                 *link = Link { connection: Some(connection.clone()), ..Link::default() };
@@ -97,8 +98,8 @@ impl Pool {
     /// also tries the relay of a bootstrap broker.
     async fn open(&self, address: &Arc<str>) -> Result<Connection, ConnectError> {
         let routes = &self.config.routes;
-        let is_bootstrap = self.config.bootstrap.iter().any(|given| **given == **address);
-        let Some(expected) = routes.in_doubt(address).filter(|_| !is_bootstrap) else {
+        let relays = routes.relays(address, &self.config.bootstrap);
+        let Some(expected) = routes.in_doubt(address).filter(|_| !relays.is_empty()) else {
             return self.open_directly(address).await;
         };
         let mut direct = Box::pin(async {
@@ -108,7 +109,7 @@ impl Pool {
             Ok(connection)
         });
         let early = timeout(RELAY_AFTER, &mut direct).await;
-        let relayed = Box::pin(self.open_relayed(address, &expected));
+        let relayed = Box::pin(self.open_relayed(address, &relays, &expected));
         match early {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => relayed.await.ok_or(error),
@@ -122,18 +123,26 @@ impl Pool {
         }
     }
 
-    async fn open_relayed(&self, address: &Arc<str>, expected: &Expected) -> Option<Connection> {
+    async fn open_relayed(
+        &self,
+        address: &Arc<str>,
+        relays: &[&str],
+        expected: &Expected,
+    ) -> Option<Connection> {
         let request = RelayRequest::new(expected.broker_id);
-        for bootstrap in &self.config.bootstrap {
-            let Ok(connection) = self.open_directly(&bootstrap.as_str().into()).await else {
+        for &bootstrap in relays {
+            let failed = |error: &dyn std::error::Error| {
+                tracing::debug!(%address, bootstrap, %error, "cannot connect through a relay");
+            };
+            let opened = self.open_directly(&bootstrap.into()).await;
+            let Ok(connection) = opened.inspect_err(|error| failed(error)) else {
                 continue;
             };
             let deadline = Instant::now() + self.config.connect_timeout;
-            if let Err(error) = connection.added_request(&request, deadline).await {
-                tracing::debug!(%address, bootstrap, %error, "cannot connect through a relay");
-                return None;
-            }
-            self.verify(&connection, address, expected).await.ok()?;
+            let relayed = connection.added_request(&request, deadline).await;
+            relayed.inspect_err(|error| failed(error)).ok()?;
+            let verified = self.verify(&connection, address, expected).await;
+            verified.inspect_err(|error| failed(error)).ok()?;
             if self.config.routes.relayed() {
                 tracing::info!(%address, bootstrap, "an advertised address is unreachable; relaying through the bootstrap broker");
             }

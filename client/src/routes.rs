@@ -26,7 +26,7 @@ struct State {
     /// By advertised address. Earlier ones are kept: a relayed connection is told the addresses of the
     /// main listener, and the bootstrap connection those of its own.
     brokers: HashMap<Arc<str>, BrokerId>,
-    /// An advertised address that is no bootstrap address has worked.
+    /// An advertised address that might have needed a relay has worked.
     is_direct: bool,
     has_relayed: bool,
 }
@@ -56,6 +56,15 @@ impl Routes {
         let state = self.lock();
         let broker_id = *state.brokers.get(address).filter(|_| !state.is_direct)?;
         Some(Expected { cluster_id: state.cluster_id.clone(), broker_id })
+    }
+
+    /// The bootstrap addresses that may relay to `address`: those that no broker advertises, which
+    /// may be forwarded ports, or else all of them unless `address` is one.
+    pub(crate) fn relays<'a>(&self, address: &str, bootstrap: &'a [String]) -> Vec<&'a str> {
+        let (state, all) = (self.lock(), bootstrap.iter().map(String::as_str));
+        let forwarded: Vec<_> = all.clone().filter(|it| !state.brokers.contains_key(*it)).collect();
+        let is_bootstrap = bootstrap.iter().any(|given| given == address);
+        if forwarded.is_empty() && !is_bootstrap { all.collect() } else { forwarded }
     }
 
     pub(crate) fn reached_directly(&self) {

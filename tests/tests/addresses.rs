@@ -113,7 +113,7 @@ fn one_forwarded_port_serves_a_secured_cluster_with_the_callers_own_rights() -> 
     Cli::at("127.0.0.1:1").done(&["cluster", "secure", &secure]);
     let config = ClusterConfig::nodes(3).network(Kind::Proxies).secured(secure.as_ref())?;
     cluster::with(config, |cluster| {
-        let (bound, _unreachable) = add_listener(cluster, "tunnel")?;
+        let (bound, unreachable) = add_listener(cluster, "tunnel")?;
         let tunnel = || Cli::at(bound[0].address.to_string());
         let admin = tunnel().variable("TIDEMARK_SECURITY_DIR", &secure);
         admin.done(&["topic", "create", "orders", "--partitions", "3"]);
@@ -128,6 +128,11 @@ fn one_forwarded_port_serves_a_secured_cluster_with_the_callers_own_rights() -> 
         let reader = tunnel().variable("TIDEMARK_LOGIN", &login.display().to_string());
         let read = ["consume", "orders", "--offset", "start", "--exit-at-end"];
         assert_eq!(reader.done(&read).text(), "order\n".repeat(3));
+        // As in a login file, which lists the advertised addresses beside the forwarded one.
+        let listed = [&bound[0], &unreachable[1], &unreachable[2]].map(|it| it.address.to_string());
+        let listed = listed.join(",");
+        let read_listed = [&read[..], &["--brokers", &listed]].concat();
+        assert_eq!(reader.done(&read_listed).text(), "order\n".repeat(3));
         // The relaying broker itself may write everywhere.
         for partition in ["0", "1", "2"] {
             let refused = reader.pipe(&["produce", "orders", "--partition", partition], b"no\n");
