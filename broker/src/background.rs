@@ -2,6 +2,7 @@
 //! logs.
 
 pub(crate) mod assignments;
+pub(crate) mod backup;
 pub(crate) mod compactor;
 pub(crate) mod deleted_files;
 pub(crate) mod directory_version;

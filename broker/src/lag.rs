@@ -140,14 +140,19 @@ async fn measure(node: &Node, one: OffsetToMeasure) -> Result<PartitionLag, Fail
     let view = node.find_partition(one.partition)?;
     view.leader_epoch(None)?;
     let high_watermark = view.latest_offset()?;
-    let log_start_offset = view.reader.log_start_offset();
+    let log_start_offset = view.known_log_start_offset()?;
     let from = one.offset.max(log_start_offset);
-    let (records, first_unread_ms) = unread(node, &view, from..high_watermark).await?;
+    let (records, first_unread_ms, bytes) = if view.is_remote(from) {
+        let (written_ms, bytes) = view.estimate_remote(from)?;
+        (high_watermark.saturating_sub(from), Some(written_ms), bytes + view.reader.size_bytes())
+    } else {
+        let (records, first_unread_ms) = unread(node, &view, from..high_watermark).await?;
+        (records, first_unread_ms, share_of_bytes(&view, records))
+    };
     let age_ms = first_unread_ms.map_or(0, |ms| non_negative(node.clock.wall_ms() - ms));
     let image = node.image();
     let config = image.topic_by_id(one.partition.topic_id).map(|topic| topic.config);
     let config = config.filter(|config| config.cleanup_policy.delete && first_unread_ms.is_some());
-    let bytes = share_of_bytes(&view, records);
     Ok(PartitionLag {
         log_start_offset,
         high_watermark,

@@ -12,6 +12,7 @@ pub mod simulation;
 mod access;
 mod background;
 mod broker;
+mod bucket;
 mod cluster;
 pub mod config;
 mod connection;

@@ -27,7 +27,7 @@ pub(crate) const CONNECTION_RESERVE_BYTES: usize = 32 << 10;
 pub(crate) const INLINE_DECOMPRESSION_BYTES_MIN: usize = 2 << 20;
 const INLINE_DECOMPRESSION_BYTES_MAX: usize = 16 << 20;
 
-/// The pools. Their shares add up to 100%.
+/// The pools. Those for the bucket share a quarter of the budget if there is one, and the others the rest.
 #[derive(Debug)]
 pub(crate) struct Memory {
     /// Large read buffers, in use or cached. Nothing waits for them: a connection without one uses the next two pools.
@@ -50,6 +50,13 @@ pub(crate) struct Memory {
     pub(crate) fetch_sessions: Pool,
     /// What other nodes have sent. No client can use it.
     pub(crate) replication: Pool,
+    /// Objects from the bucket, until the last response with a part of one is sent. This pool and the
+    /// next two have no capacity without a bucket.
+    pub(crate) bucket_reads: Pool,
+    /// Chapters of manifests. Nothing waits for it: the cache evicts to stay within it.
+    pub(crate) bucket_index: Pool,
+    /// Objects that are being uploaded or restored.
+    pub(crate) bucket_writes: Pool,
     inline_decompression_bytes: usize,
     /// The lease for one larger batch.
     large_decompression_bytes: usize,
@@ -67,10 +74,20 @@ impl AsRef<[u8]> for Leased {
     }
 }
 
+impl Lease {
+    /// The same bytes, which keep the lease until their last slice is dropped.
+    pub(crate) fn attach(self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(Leased { bytes, _lease: self })
+    }
+}
+
 impl Memory {
     pub(crate) fn of(config: &Config) -> Arc<Self> {
         let budget_bytes = usize::try_from(config.added.memory_bytes).unwrap_or(usize::MAX);
-        let share = |percent, queue| Pool::new(budget_bytes / 100 * percent, queue);
+        let bucket_bytes = if config.added.bucket_url.is_some() { budget_bytes / 4 } else { 0 };
+        let bucket_share = |percent| Pool::new(bucket_bytes / 100 * percent, Queue::Fifo);
+        let share =
+            |percent, queue| Pool::new((budget_bytes - bucket_bytes) / 100 * percent, queue);
         let decompression = share(10, Queue::Fifo);
         let inline_bytes = decompression.capacity_bytes() / config.network_threads as usize;
         // Each keeps a core busy, so however large the budget is, they get half as many as the network threads.
@@ -89,6 +106,9 @@ impl Memory {
             compaction: share(5, Queue::Fifo),
             fetch_sessions: share(5, Queue::Fifo),
             replication: share(10, Queue::Fifo),
+            bucket_reads: bucket_share(55),
+            bucket_index: bucket_share(5),
+            bucket_writes: bucket_share(40),
             inline_decompression_bytes: inline_bytes
                 .clamp(INLINE_DECOMPRESSION_BYTES_MIN, INLINE_DECOMPRESSION_BYTES_MAX),
         })
@@ -148,7 +168,7 @@ impl Memory {
             Some(lease) => lease,
             None => self.replication.claim(batches.len()).await,
         };
-        Bytes::from_owner(Leased { bytes: batches, _lease: lease })
+        lease.attach(batches)
     }
 
     pub(crate) fn scrape(&self, scrape: &Scrape) {
@@ -163,6 +183,9 @@ impl Memory {
             ("compaction", &self.compaction),
             ("fetch_sessions", &self.fetch_sessions),
             ("replication", &self.replication),
+            ("bucket_reads", &self.bucket_reads),
+            ("bucket_index", &self.bucket_index),
+            ("bucket_writes", &self.bucket_writes),
         ] {
             scrape.gauge(&table::MEMORY_USED, &[purpose], pool.used_bytes() as u64);
             scrape.gauge(&table::MEMORY_LIMIT, &[purpose], pool.capacity_bytes() as u64);

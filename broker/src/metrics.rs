@@ -4,6 +4,7 @@
 //! separate. The data path uses preregistered handles ([`RequestMetrics`], [`TopicMetrics`]);
 //! everything else is read at scrape time ([`ScrapeSource`]). All names are in [`table`].
 
+mod bucket;
 pub mod cluster;
 pub mod connections;
 pub mod disk;
@@ -28,9 +29,9 @@ use tidemark_protocol::{message::Api, messages::DescribeHistoryResponse};
 
 pub(crate) use self::requests::Timing;
 use self::{
-    cluster::ClusterMetrics, connections::ConnectionMetrics, groups::GroupMetrics,
-    kafka::KafkaMetrics, logins::LoginMetrics, registry::Registry, traffic::Topics,
-    transactions::TransactionMetrics,
+    bucket::BucketMetrics, cluster::ClusterMetrics, connections::ConnectionMetrics,
+    groups::GroupMetrics, kafka::KafkaMetrics, logins::LoginMetrics, registry::Registry,
+    traffic::Topics, transactions::TransactionMetrics,
 };
 pub use self::{
     disk::DiskMetrics,
@@ -62,6 +63,7 @@ struct Inner {
     logins: LoginMetrics,
     connections: ConnectionMetrics,
     disk: DiskMetrics,
+    bucket: BucketMetrics,
     cluster: ClusterMetrics,
     groups: GroupMetrics,
     transactions: TransactionMetrics,
@@ -88,6 +90,7 @@ impl Metrics {
             logins: LoginMetrics::new(&registry),
             connections: ConnectionMetrics::new(&registry),
             disk: DiskMetrics::new(&registry),
+            bucket: BucketMetrics::new(&registry),
             cluster: ClusterMetrics::new(&registry),
             groups: GroupMetrics::new(&registry),
             transactions: TransactionMetrics::new(&registry),
@@ -118,6 +121,10 @@ impl Metrics {
 
     pub fn disk(&self) -> &DiskMetrics {
         &self.inner.disk
+    }
+
+    pub(crate) fn bucket(&self) -> &BucketMetrics {
+        &self.inner.bucket
     }
 
     pub fn cluster(&self) -> &ClusterMetrics {

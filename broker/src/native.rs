@@ -4,6 +4,7 @@
 //! row in [`NativeHandler::begin_request`]. This module makes no decisions about topics or logs.
 
 mod act_for;
+mod bucket;
 mod cluster;
 mod fetch;
 mod groups;
@@ -261,6 +262,8 @@ impl NativeHandler {
             Some(AddedApi::Relay) => Box::pin(relay::begin(self, frame)).await,
             Some(AddedApi::ProbeAddress) => cluster::probe_address(self, frame),
             Some(AddedApi::DescribeHistory) => history::begin(self, frame),
+            Some(AddedApi::DescribeBucket) => bucket::describe(self, frame),
+            Some(AddedApi::Restore) => bucket::restore(self, frame),
             _ => {
                 self.broker.metrics.requests().unsupported(frame.api.to_string());
                 refuse_unknown(frame)

@@ -11,7 +11,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidemark_controller::{Answer, Command, Feature, Image, IncarnationId, Submission};
+use tidemark_controller::{
+    Answer, ChangeTiering, Command, Feature, Image, IncarnationId, Submission,
+};
 use tidemark_protocol::{
     BrokerEpoch, BrokerId, DirectoryId, ErrorCode, Failure, NodeId, TopicId, TopicPartition,
     frame::Frame, messages::WantedState,
@@ -19,6 +21,7 @@ use tidemark_protocol::{
 use tokio::sync::{mpsc, watch};
 
 use crate::{
+    bucket::BucketHandle,
     cluster::{controller_client::ControllerClient, peer::Peer},
     config::{Config, listeners::Listener},
     disk::watch::DiskWatch,
@@ -72,6 +75,8 @@ pub(crate) struct Node {
     pub(crate) shards: Vec<ShardHandle>,
     pub(crate) partitions: PartitionRegistry,
     pub(crate) cold_reads: ColdReads,
+    /// `None` without a `bucket_url`.
+    pub(crate) bucket: Option<BucketHandle>,
     pub(crate) disk_watch: DiskWatch,
     /// Exclusive metadata index up to which this node's partitions match the metadata.
     pub(crate) assigned: watch::Receiver<u64>,
@@ -226,6 +231,17 @@ impl Node {
         let submission = Submission::RaiseFeatureLevel(feature.clone());
         let raised = (self.images.clone(), |image: &Image| image.has_feature(feature));
         self.control.submit_until(&submission, raised, timeout(timeout_ms)).await
+    }
+
+    /// Submits a change of the tiering state, and waits until `is_done` holds for this node's metadata.
+    pub(crate) async fn change_tiering(
+        &self,
+        change: ChangeTiering,
+        is_done: impl Fn(&Image) -> bool,
+        wait: Duration,
+    ) -> Result<(), Failure> {
+        let submission = Submission::ChangeTiering(change);
+        self.control.submit_until(&submission, (self.images.clone(), is_done), wait).await
     }
 
     /// Whether this broker should hold partitions of the topic whose logs are not open yet.

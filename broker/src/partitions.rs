@@ -13,5 +13,6 @@ pub(crate) mod orphans;
 pub(crate) mod producers;
 pub(crate) mod reads;
 pub(crate) mod registry;
+pub(crate) mod remote;
 pub(crate) mod shard;
 pub(crate) mod view;

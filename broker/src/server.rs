@@ -136,6 +136,7 @@ async fn run_on(
         clock: Clock::start(),
         incarnation: IncarnationId(uuid::Uuid::new_v4().into_bytes()),
         cold_reads: ColdReads::new(config.cold_read_threads),
+        bucket: crate::bucket::open(&config),
         open_segments_max: raise_open_files_limit(),
         replay_threads: REPLAY_THREADS,
         shards: config.shard_threads as usize * shard::SHARDS_PER_THREAD,

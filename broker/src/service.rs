@@ -3,6 +3,7 @@
 //! independent of the wire encoding.
 
 pub(crate) mod access;
+pub(crate) mod bucket;
 pub(crate) mod cluster;
 pub(crate) mod fetch;
 pub(crate) mod find_coordinator;
@@ -21,8 +22,11 @@ pub(crate) mod topics;
 pub(crate) mod transactions;
 pub(crate) mod validate;
 
-use tidemark_controller::Answer;
-use tidemark_protocol::{ErrorCode, Failure, is_internal_topic, messages::ResourceKind};
+use tidemark_controller::{Answer, BucketConfig};
+use tidemark_protocol::{
+    ErrorCode, Failure, is_internal_topic,
+    messages::{ResourceKind, TopicSettings},
+};
 
 pub(crate) use self::guarded::{Guarded, HIDDEN};
 pub(crate) use crate::node::{TIMEOUT_MS_MAX, timeout};
@@ -48,6 +52,17 @@ pub(crate) fn refuse_internal(name: &str, verb: &str) -> Result<(), Failure> {
     }
     let message = format!("{name:?} is an internal topic and cannot be {verb}");
     Err(Failure::new(ErrorCode::InvalidTopicName, message))
+}
+
+/// Refuses `remote.storage.enable=true` without a bucket: a topic that needs tiered storage must not
+/// believe that it has it. Takes settings in canonical form.
+fn require_bucket_for(node: &Node, given: &TopicSettings) -> Result<(), Failure> {
+    if node.bucket.is_some() || !BucketConfig::of(given).is_tiered {
+        return Ok(());
+    }
+    let message =
+        "remote.storage.enable cannot be true without a bucket; set `bucket_url` on all nodes";
+    Err(Failure::new(ErrorCode::InvalidConfig, message))
 }
 
 /// Creating something needs a disk that accepts writes; changing and deleting do not.

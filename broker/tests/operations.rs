@@ -70,7 +70,7 @@ fn the_table_of_kafkas_apis_is_what_is_served() {
 
 #[test]
 fn the_table_of_kafkas_topic_settings_is_the_controllers() {
-    let effective = topics::SETTINGS.iter().filter(|it| !it.kafka.is_empty());
+    let effective = topics::SETTINGS.iter().chain(topics::BUCKET).filter(|it| !it.kafka.is_empty());
     let rows = effective.map(|it| format!("| `{}` | `{}` | `{}` |", it.kafka, it.name, it.default));
     let ignored = topics::WITHOUT_EFFECT.iter();
     let ignored = ignored.map(|it| format!("| `{}` | no effect | |", it.kafka));

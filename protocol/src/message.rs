@@ -181,6 +181,10 @@ apis! {
     ProbeAddress = 92, "probe_address";
     /// A broker's recent traffic, or a group's lag: [`crate::messages::DescribeHistoryRequest`].
     DescribeHistory = 93, "describe_history";
+    /// The status of a broker's backup: [`crate::messages::DescribeBucketRequest`].
+    DescribeBucket = 94, "describe_bucket";
+    /// Restore from the bucket: [`crate::messages::RestoreRequest`].
+    Restore = 95, "restore";
 }
 
 #[cfg(test)]

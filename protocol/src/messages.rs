@@ -6,6 +6,7 @@
 mod access;
 mod addresses;
 mod admin;
+mod bucket;
 mod cluster;
 mod data;
 mod groups;
@@ -23,6 +24,7 @@ mod transactions;
 pub use access::*;
 pub use addresses::*;
 pub use admin::*;
+pub use bucket::*;
 pub use cluster::*;
 pub use data::*;
 pub use groups::*;

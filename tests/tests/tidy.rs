@@ -13,17 +13,27 @@ use tidemark_tests::{
 const ARROWS: &[(&str, &str, &[&str])] = &[
     ("protocol", "protocol", &[]),
     ("storage", "storage", &["protocol"]),
+    ("bucket", "storage/bucket", &["protocol"]),
     ("replication", "broker/replication", &["protocol"]),
     ("coordinator", "broker/coordinator", &["protocol"]),
     ("controller", "broker/controller", &["protocol", "storage"]),
     ("tls", "client/tls", &[]),
     ("client", "client", &["protocol", "tls"]),
-    ("cli", "client/cli", &["client", "protocol", "storage", "tls"]),
+    ("cli", "client/cli", &["bucket", "client", "protocol", "storage", "tls"]),
     ("console", "client/console", &["client", "protocol"]),
     (
         "broker",
         "broker",
-        &["console", "controller", "coordinator", "protocol", "replication", "storage", "tls"],
+        &[
+            "bucket",
+            "console",
+            "controller",
+            "coordinator",
+            "protocol",
+            "replication",
+            "storage",
+            "tls",
+        ],
     ),
 ];
 /// The crates without I/O, clocks and threads.
@@ -106,6 +116,7 @@ const BROKER_LAYERS: &[&str] = &[
     "tls",
     "cluster",
     "partitions",
+    "bucket",
     "node",
     "background",
     "replicas",

@@ -42,6 +42,11 @@ impl Image {
                 let all = Arc::make_mut(&mut self.listeners);
                 all.insert(broker_id, listeners);
                 all.retain(|_, listeners| !listeners.is_empty());
+            } else if let Some(tiering) = record.tiering() {
+                if !self.apply_tiering(tiering) {
+                    let problem = "changes the tiering of something that does not exist";
+                    return Err(contradiction(index, problem.to_owned()));
+                }
             } else {
                 self.apply_record(index, record)?;
             }
@@ -75,6 +80,7 @@ impl Image {
                 let removed = Arc::make_mut(&mut self.brokers).remove(broker_id);
                 removed.ok_or_else(|| unknown_broker(index, *broker_id))?;
                 Arc::make_mut(&mut self.listeners).remove(broker_id);
+                self.set_short_of_space(*broker_id, false);
             }
             MetadataRecord::TopicCreated { id, name, settings, given } => {
                 self.apply_topic(index, *id, name, (settings, given.as_ref()))?;
@@ -100,6 +106,7 @@ impl Image {
                 let topic =
                     self.topics.remove(topic_id).ok_or_else(|| unknown(index, *topic_id))?;
                 self.names.remove(&topic.name);
+                self.forget_tiering(&topic);
                 self.partition_count -= topic.partition_count();
             }
             MetadataRecord::ReplicationThrottled { bytes_per_second } => {
@@ -154,6 +161,7 @@ impl Image {
             supports_access: *supports_access,
         };
         Arc::make_mut(&mut self.brokers).insert(*broker_id, broker);
+        self.set_short_of_space(*broker_id, false);
     }
 
     fn apply_broker(&mut self, index: u64, record: &MetadataRecord) -> Result<(), ApplyError> {

@@ -92,7 +92,7 @@ impl Image {
         Ok(())
     }
 
-    fn require_partition(
+    pub(crate) fn require_partition(
         &self,
         id: TopicPartition,
     ) -> Result<(&Arc<Topic>, &Arc<Partition>), Failure> {

@@ -6,7 +6,10 @@
 //! and a few hundred pointers in the enclosing maps. Further records modify that copy in place
 //! until the next clone.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
@@ -24,6 +27,7 @@ use crate::{
     names::{SUGGESTION_CANDIDATES_MAX, did_you_mean, quote},
     settings::TopicConfig,
     shared_map::SharedMap,
+    tiering::Tiering,
 };
 
 /// Most brokers that an error message lists.
@@ -117,6 +121,9 @@ pub struct Image {
     pub(crate) feature_level: FeatureLevel,
     /// Of the brokers that have additional listeners.
     pub(crate) listeners: Arc<BTreeMap<BrokerId, Listeners>>,
+    /// Of the partitions that were offloaded or restored.
+    pub(crate) tiering: SharedMap<TopicPartition, Tiering>,
+    pub(crate) short_of_space: Arc<BTreeSet<BrokerId>>,
 }
 
 impl Image {

@@ -30,6 +30,7 @@ mod recovery;
 pub mod settings;
 mod shared_map;
 pub mod snapshot;
+mod tiering;
 
 pub use access::{Access, AccessChange, User};
 pub use apply::ApplyError;
@@ -58,8 +59,9 @@ pub use quorum::{
 };
 pub use record::{MetadataRecord, PartitionChange, RecordError, decode_entry, encode_entry};
 pub use recovery::Survival;
-pub use settings::{CleanupPolicy, TopicConfig, TopicDurability};
+pub use settings::{BucketConfig, CleanupPolicy, TopicConfig, TopicDurability};
 pub use snapshot::SnapshotError;
+pub use tiering::{ChangeTiering, Tiering};
 
 // Names of the first release.
 #[doc(hidden)]

@@ -36,7 +36,7 @@ pub fn check_topic_name(name: &str) -> Result<(), Failure> {
 }
 
 /// Quotes text of a request, escaped and shortened: it may be a megabyte of control characters.
-pub(crate) fn quote(text: &str) -> String {
+pub fn quote(text: &str) -> String {
     let mut chars = text.chars();
     let head: String = chars.by_ref().take(QUOTE_CHARS_MAX).collect();
     if chars.next().is_none() { format!("{head:?}") } else { format!("{head:?}...") }

@@ -5,6 +5,7 @@
 //! effective values, restricted to the settings and values of the first release, because a node of
 //! that release stops on any other.
 
+mod bucket;
 mod kind;
 mod quantity;
 mod table;
@@ -25,8 +26,9 @@ use self::table::{
     TIMESTAMP_TYPE,
 };
 pub use self::{
+    bucket::BucketConfig,
     kind::{NONE, UNLIMITED, ValueType},
-    table::{FORMER, MIN_INSYNC_REPLICAS, SETTINGS, Setting, WITHOUT_EFFECT},
+    table::{BUCKET, FORMER, MIN_INSYNC_REPLICAS, SETTINGS, Setting, WITHOUT_EFFECT},
 };
 use crate::names::{did_you_mean, quote};
 
@@ -209,6 +211,14 @@ pub(crate) fn check_together(given: &TopicSettings) -> Result<(), Failure> {
              ms); raise the former or lower the latter"
         )));
     }
+    let bucket = BucketConfig::of(given);
+    if bucket.is_tiered && !bucket.may_offload {
+        return Err(refusal(
+            "remote.storage.enable cannot be true with copy_to_bucket=false, or for a compacted \
+             topic, which is backed up but stays on local disks"
+                .to_owned(),
+        ));
+    }
     Ok(())
 }
 
@@ -249,17 +259,23 @@ pub(crate) fn newer_than_first_release((name, value): (String, String)) -> Optio
     newer.any(|setting| setting.name == name && setting.default != value).then_some(name)
 }
 
+/// Whether earlier releases refuse this value of a setting, which concerns the bucket. Takes what
+/// [`canonical`] returns.
+pub(crate) fn needs_tiering(name: &str, value: &str) -> bool {
+    matches!((name, value), (table::REMOTE_STORAGE, "true") | (table::COPY_TO_BUCKET, _))
+}
+
 /// The setting with that name, Tidemark's or Kafka's, or an error that suggests a similar one. Dots
 /// and underscores are the same.
 pub fn find(name: &str) -> Result<&'static Setting, Failure> {
     let (ours, kafkas) = (name.replace('.', "_"), name.replace('_', "."));
     let is_named = |it: &&Setting| it.name == ours || (it.kafka == kafkas && !kafkas.is_empty());
-    let mut known = SETTINGS.iter().chain(WITHOUT_EFFECT).chain(FORMER);
+    let mut known = SETTINGS.iter().chain(BUCKET).chain(WITHOUT_EFFECT).chain(FORMER);
     known.find(is_named).ok_or_else(|| unknown(name))
 }
 
 fn unknown(name: &str) -> Failure {
-    let names = SETTINGS.iter().flat_map(|setting| [setting.name, setting.kafka]);
+    let names = SETTINGS.iter().chain(BUCKET).flat_map(|setting| [setting.name, setting.kafka]);
     let suggestion = did_you_mean(name, names);
     refusal(format!("unknown topic setting {}.{suggestion}", quote(name)))
 }
@@ -276,7 +292,7 @@ pub fn shown(settings: &TopicSettings, given: &TopicSettings) -> TopicSettings {
     settings.clone().into_iter().chain(added).collect()
 }
 
-/// All settings with their effective values, for `topic describe`, and those without effect that
+/// All [`SETTINGS`] with their effective values, for `topic describe`, and the others that
 /// the topic's owner has set. `shown` is what [`shown`] returns.
 pub fn describe(shown: &TopicSettings) -> Vec<SettingValue> {
     let describe_one = |setting: &Setting| {
@@ -289,7 +305,7 @@ pub fn describe(shown: &TopicSettings) -> Vec<SettingValue> {
             doc: setting.doc.to_owned(),
         }
     };
-    let others = WITHOUT_EFFECT.iter().chain(FORMER);
+    let others = BUCKET.iter().chain(WITHOUT_EFFECT).chain(FORMER);
     let others = others.filter(|setting| shown.contains_key(setting.name));
     SETTINGS.iter().chain(others).map(describe_one).collect()
 }

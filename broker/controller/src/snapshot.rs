@@ -8,7 +8,7 @@ use std::{borrow::Cow, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
-    BrokerId, Failure, TopicId,
+    BrokerId, Failure, TopicId, TopicPartition,
     messagepack::{self, MessageError},
     messages::TopicSettings,
 };
@@ -22,6 +22,7 @@ use crate::{
     listeners::Listeners,
     settings::{self, TopicConfig},
     shared_map::SharedMap,
+    tiering::Tiering,
 };
 
 const MAGIC: [u8; 4] = *b"TDMI";
@@ -60,8 +61,17 @@ struct Snapshot<'a> {
     #[serde(default)]
     access: Option<Cow<'a, Access>>,
     /// From version 3 on.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    listeners: Vec<(BrokerId, Listeners)>,
+    /// Fields are positional, so it is present, even if empty, whenever the next one is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    listeners: Option<Vec<(BrokerId, Listeners)>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tiering: Option<SnapshotTiering>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct SnapshotTiering {
+    partitions: Vec<(TopicPartition, Tiering)>,
+    short_of_space: Vec<BrokerId>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -79,6 +89,12 @@ impl Image {
     /// Encodes the image, for [`Image::from_snapshot`].
     pub fn to_snapshot(&self) -> Vec<u8> {
         let has_access = *self.access != Access::default();
+        let tiering = SnapshotTiering {
+            partitions: self.tiering.iter().map(|(id, tiering)| (*id, *tiering)).collect(),
+            short_of_space: self.short_of_space.iter().copied().collect(),
+        };
+        let has_tiering = !tiering.partitions.is_empty() || !tiering.short_of_space.is_empty();
+        let listeners = self.listeners.iter().map(|(id, all)| (*id, all.clone()));
         let snapshot = Snapshot {
             metadata_index: self.metadata_index,
             brokers: self.brokers.values().map(Cow::Borrowed).collect(),
@@ -86,7 +102,8 @@ impl Image {
             replication_throttle: self.replication_throttle,
             next_producer_id: self.next_producer_id,
             access: has_access.then_some(Cow::Borrowed(&*self.access)),
-            listeners: self.listeners.iter().map(|(id, all)| (*id, all.clone())).collect(),
+            listeners: (has_tiering || !self.listeners.is_empty()).then(|| listeners.collect()),
+            tiering: has_tiering.then_some(tiering),
         };
         encode(&snapshot, self.feature_level)
     }
@@ -117,6 +134,11 @@ impl Image {
             }
         }
         let brokers = snapshot.brokers.into_iter().map(|b| (b.id, b.into_owned())).collect();
+        let SnapshotTiering { partitions, short_of_space } = snapshot.tiering.unwrap_or_default();
+        let mut tiering = SharedMap::default();
+        for (id, state) in partitions {
+            tiering.insert(id, state);
+        }
         Ok(Self {
             metadata_index: snapshot.metadata_index,
             brokers: Arc::new(brokers),
@@ -127,7 +149,9 @@ impl Image {
             next_producer_id: snapshot.next_producer_id,
             access: Arc::new(snapshot.access.unwrap_or_default().into_owned()),
             feature_level,
-            listeners: Arc::new(snapshot.listeners.into_iter().collect()),
+            listeners: Arc::new(snapshot.listeners.into_iter().flatten().collect()),
+            tiering,
+            short_of_space: Arc::new(short_of_space.into_iter().collect()),
         })
     }
 }

@@ -10,7 +10,7 @@ mod task;
 use std::sync::Arc;
 
 use tidemark_controller::{
-    Image, IncarnationId, Topic,
+    Image, IncarnationId, Tiering, Topic,
     plan::{self, LocalPartition},
 };
 use tidemark_protocol::BrokerId;
@@ -57,12 +57,15 @@ pub(crate) struct Opening {
     /// `None`: a log from before this process, which has no role until the restart is in the
     /// metadata.
     pub(crate) assignment: Option<Assignment>,
+    /// With the index of its metadata.
+    pub(crate) tiering: (u64, Tiering),
 }
 
 impl Opening {
     fn new(image: &Image, placed: LocalPartition) -> Self {
         let assignment = Some(roles::assignment(image, &placed.partition));
-        Self { placed, assignment }
+        let tiering = (image.metadata_index(), image.tiering(placed.id));
+        Self { placed, assignment, tiering }
     }
 }
 
@@ -76,7 +79,8 @@ impl Assignments {
     pub(crate) fn existing(&mut self, image: &Image) -> Vec<Opening> {
         let held = plan::difference(&self.followed, image, self.broker_id).open;
         self.followed = image.clone();
-        held.into_iter().map(|placed| Opening { placed, assignment: None }).collect()
+        let without_role = |placed| Opening { assignment: None, ..Opening::new(image, placed) };
+        held.into_iter().map(without_role).collect()
     }
 
     /// What has changed since the image that was followed last. `None`: this one is not to be
@@ -105,6 +109,7 @@ impl Assignments {
         for placed in difference.assign {
             match partitions.get(placed.id) {
                 Some(view) => {
+                    view.remote.set_tiering(image.metadata_index(), image.tiering(placed.id));
                     let assignment = roles::assignment(image, &placed.partition);
                     let assigned = Assigned { config: placed.topic.config, assignment };
                     changes.assign.push((view, Box::new(assigned)));

@@ -8,7 +8,8 @@
 use super::listeners::NamedAddresses;
 use super::value::{
     Address, Bytes, ConsoleAccess, Controllers, Count, DirPath, Hosts, Kind, LogFormat, LogLevel,
-    Memory, OptionalAddress, OptionalDirPath, OptionalText, Roles, Switch, Threads, Time,
+    Memory, OptionalAddress, OptionalBucket, OptionalDirPath, OptionalText, Roles, Switch, Threads,
+    Time,
 };
 
 /// One setting, as text.
@@ -277,6 +278,16 @@ settings! {
         /// other brokers. `0s` disables this. Choose it well above the time that a restart or a
         /// reboot takes, and use the same value on all controllers.
         dead_broker_timeout: Time = "0s", "0s" ..= "30d";
+        /// Object storage to which all topics, group offsets and metadata are copied continuously:
+        /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or `file:///DIRECTORY`.
+        /// Use the same value on all nodes, controllers included. Credentials come from the cloud's
+        /// usual environment variables, or from the identity of the machine or pod.
+        bucket_url: OptionalBucket = "";
+        /// The recovery point objective: records reach the bucket within this time. Each partition
+        /// that is written to costs at least two write requests in this time.
+        bucket_lag: Time = "5m", "100ms" ..= "1d";
+        /// How long deleted records and topics stay in the bucket, and can be restored.
+        bucket_keep_deleted: Time = "7d", "0" ..= "3650d";
     }
 }
 

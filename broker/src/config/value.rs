@@ -251,6 +251,25 @@ impl Kind for OptionalText {
     }
 }
 
+/// The URL of a bucket, or nothing.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct OptionalBucket;
+
+impl Kind for OptionalBucket {
+    type Value = Option<tidemark_bucket::BucketUrl>;
+    const PLACEHOLDER: &'static str = "URL";
+
+    fn parse(text: &str) -> Result<Self::Value, String> {
+        let url = (!text.is_empty()).then(|| text.parse());
+        url.transpose().map_err(|error: tidemark_bucket::BucketError| error.to_string())
+    }
+
+    fn render(value: &Self::Value) -> String {
+        value.as_ref().map(ToString::to_string).unwrap_or_default()
+    }
+}
+
 /// Nodes with their addresses: `1@host:port,2@host:port`. Ordered by node id.
 #[derive(Debug)]
 pub struct Controllers;

@@ -20,7 +20,7 @@ use crate::service::list_offsets;
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
-/// The earliest offset on local disk: the same as the earliest, since there is no tiered storage.
+/// The first offset on local disk, the last one in the bucket, and the one after that.
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
@@ -49,7 +49,10 @@ pub(super) async fn list_offsets(
         let wanted = messages::ListOffsetsRequest { partitions: queries.collect(), isolation };
         let found = list_offsets::list_offsets(&context.broker, wanted).await;
         let answers = topic.partitions.iter().zip(found.partitions);
-        let answers = answers.map(|(asked, outcome)| answer(&context, asked, outcome));
+        let answers = answers.map(|(asked, outcome)| {
+            let outcome = outcome.map(|found| in_tiers(&context, &topic.name, asked, &found));
+            answer(&context, asked, outcome)
+        });
         topics.push(
             ListOffsetsTopicResponse::default()
                 .with_name(topic.name.clone())
@@ -65,8 +68,8 @@ fn query(
     asked: &ListOffsetsPartition,
 ) -> messages::ListOffsetsPartition {
     let query = match asked.timestamp {
-        LATEST | LATEST_TIERED | EARLIEST_PENDING_UPLOAD => OffsetQuery::Latest,
-        EARLIEST | EARLIEST_LOCAL => OffsetQuery::Earliest,
+        LATEST | EARLIEST_LOCAL | LATEST_TIERED | EARLIEST_PENDING_UPLOAD => OffsetQuery::Latest,
+        EARLIEST => OffsetQuery::Earliest,
         MAX_TIMESTAMP => OffsetQuery::MaxTimestamp,
         _ => OffsetQuery::Timestamp,
     };
@@ -78,10 +81,31 @@ fn query(
     }
 }
 
+/// Replaces the offset for a query about the tiers. `None`: the bucket has no record.
+fn in_tiers(
+    context: &Context,
+    topic: &str,
+    asked: &ListOffsetsPartition,
+    found: &messages::ListedOffset,
+) -> Option<messages::ListedOffset> {
+    let view = || context.broker.partitions.get(context.partition(topic, asked.partition_index));
+    let copied_end = || {
+        let manifest = view()?.remote.lead(None, |it| it.source.clone())??.manifest;
+        (manifest.start < manifest.end).then_some(manifest.end)
+    };
+    let offset = match asked.timestamp {
+        EARLIEST_LOCAL => view()?.reader.log_start_offset(),
+        LATEST_TIERED => copied_end()? - 1,
+        EARLIEST_PENDING_UPLOAD => copied_end()?,
+        _ => found.offset,
+    };
+    Some(messages::ListedOffset { offset, ..*found })
+}
+
 fn answer(
     context: &Context,
     asked: &ListOffsetsPartition,
-    outcome: Result<messages::ListedOffset, tidemark_protocol::Failure>,
+    outcome: Result<Option<messages::ListedOffset>, tidemark_protocol::Failure>,
 ) -> ListOffsetsPartitionResponse {
     let is_list = context.version < WITH_ONE_OFFSET;
     // The length of the list takes the place of the timestamp.
@@ -93,7 +117,8 @@ fn answer(
         return response.with_error_code(ResponseError::UnsupportedVersion.code());
     }
     let found = match outcome {
-        Ok(found) => found,
+        Ok(Some(found)) => found,
+        Ok(None) => return response,
         Err(failure) => {
             let code = refused(context, ApiKey::ListOffsets, &failure);
             return response.with_error_code(code);
@@ -105,8 +130,7 @@ fn answer(
         return response.with_offset(signed(found.offset));
     }
     let wants_record = asked.timestamp >= 0 || asked.timestamp == MAX_TIMESTAMP;
-    let is_tiered = matches!(asked.timestamp, LATEST_TIERED | EARLIEST_PENDING_UPLOAD);
-    if is_tiered || (wants_record && found.timestamp_ms == NO_TIMESTAMP) {
+    if wants_record && found.timestamp_ms == NO_TIMESTAMP {
         // No record is that new. Offset and timestamp -1 say so.
         return response;
     }

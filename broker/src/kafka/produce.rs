@@ -158,7 +158,7 @@ fn log_start(broker: &Broker, outcome: &Outcome) -> Option<u64> {
     if outcome.refused_records.is_empty() && !is_of_producer {
         return None;
     }
-    Some(broker.partitions.get(outcome.partition)?.reader.log_start_offset())
+    Some(broker.partitions.get(outcome.partition)?.log_start_offset())
 }
 
 /// With `acks=0` there is no response to carry an error. Like Kafka, the broker closes the

@@ -273,7 +273,23 @@ metrics! {
     JOURNAL_ALLOCATED_BYTES = Kind::Gauge, "tidemark_journal_allocated_bytes" []
         "Size of the journal's files. It grows on demand up to `journal_bytes`.";
     READ_BYTES = Kind::Counter, "tidemark_read_bytes_total" ["tier"]
-        "Bytes read from logs: hot (from the page cache), cold (possibly from disk).";
+        "Bytes read from logs: hot (from the page cache), cold (possibly from disk), bucket.";
+    BUCKET_LAG = Kind::Gauge, "tidemark_bucket_lag_seconds" []
+        "The recovery point: the age of the oldest committed record or metadata change that this node has yet to copy to the bucket.";
+    BUCKET_TARGET_LAG = Kind::Gauge, "tidemark_bucket_target_lag_seconds" []
+        "The setting bucket_lag.";
+    BUCKET_PARTITIONS = Kind::Gauge, "tidemark_bucket_partitions" ["state"]
+        "Partitions led here: copied (all that are backed up), unprotected (the bucket has not caught up since the election), failing.";
+    BUCKET_SIZE = Kind::Gauge, "tidemark_bucket_size_bytes" ["topic"]
+        "Size in the bucket of the partitions led here, without deleted records.";
+    BUCKET_REQUESTS = Kind::Counter, "tidemark_bucket_requests_total" ["operation", "outcome"]
+        "Operations on the bucket (create, get, list, delete) by outcome: ok, failed. One operation may take several requests.";
+    BUCKET_REQUEST_SECONDS = Kind::Histogram(SECONDS), "tidemark_bucket_request_seconds" ["operation"]
+        "Duration of operations on the bucket.";
+    BUCKET_TRANSFERRED = Kind::Counter, "tidemark_bucket_transferred_bytes_total" ["direction"]
+        "Bytes of objects, by direction: upload, download.";
+    BUCKET_OFFLOADED = Kind::Counter, "tidemark_bucket_offloaded_bytes_total" []
+        "Bytes that leaders dropped from local disk because the bucket has them.";
     SCRUBBED_BYTES = Kind::Counter, "tidemark_scrubbed_bytes_total" []
         "Bytes that the scrubber has read from disk and verified.";
     CHECKSUM_FAILURES = Kind::Counter, "tidemark_checksum_failures_total" []

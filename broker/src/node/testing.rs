@@ -52,6 +52,7 @@ pub(crate) fn node(
         shards: vec![shard],
         partitions,
         cold_reads: ColdReads::new(1),
+        bucket: None,
         disk_watch,
         assigned: assigned.1,
         is_current: watch::Sender::new(true),

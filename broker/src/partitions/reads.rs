@@ -109,6 +109,8 @@ impl Read {
         Wanted { offset, isolation, .. }: Wanted,
     ) -> Result<Self, Failure> {
         let mut read = Self::empty(view, leader_epoch, offset);
+        view.require_imported(read.high_watermark)?;
+        read.log_start_offset = view.log_start_offset();
         // An offset between the high watermark and the log end is valid: a consumer may have read
         // that far under an earlier leader, and has to wait.
         if offset < read.log_start_offset || offset > view.reader.log_end_offset() {
@@ -145,7 +147,7 @@ impl Read {
     /// it takes [`Self::load`].
     pub(crate) fn load_hot(
         &mut self,
-        view: &PartitionView,
+        view: &Arc<PartitionView>,
         max_bytes: usize,
         metrics: &Metrics,
     ) -> Result<bool, Failure> {
@@ -160,6 +162,9 @@ impl Read {
                 Ok(self.fill(view, Batches { bytes, next_offset }, version))
             }
             Ok(ReadOutcome::Cold) => Ok(false),
+            Err(_) if view.is_remote(start) => {
+                self.load_remote(view, max_bytes, metrics).map(|()| true)
+            }
             Err(error) => Err(read_failure(view, start, error, metrics)),
         }
     }
@@ -175,12 +180,33 @@ impl Read {
         while !self.unread().is_empty() {
             let (version, range) = (view.aborted_version(), self.unread());
             let batches =
-                read_batches(pool, view, Reader::slice_records, range, max_bytes, metrics).await?;
-            if self.fill(view, batches, version) {
+                read_batches(pool, view, Reader::slice_records, range, max_bytes, metrics).await;
+            if batches.is_err() && view.is_remote(self.next_offset) {
+                self.load_remote(view, max_bytes, metrics)?;
+                break;
+            }
+            if self.fill(view, batches?, version) {
                 break;
             }
         }
         Ok(self)
+    }
+
+    /// Adds records from the bucket, or none while they are being downloaded.
+    fn load_remote(
+        &mut self,
+        view: &Arc<PartitionView>,
+        max_bytes: usize,
+        metrics: &Metrics,
+    ) -> Result<(), Failure> {
+        if let Some(batches) = view.read_remote(self.unread(), max_bytes)? {
+            metrics.bucket().read(batches.bytes.len());
+            (self.bytes, self.next_offset) = (batches.bytes.into(), batches.next_offset);
+            if let Some(stable) = &mut self.stable {
+                stable.aborted = batches.aborted;
+            }
+        }
+        Ok(())
     }
 
     /// Adds batches and their aborted transactions. Returns `false` if compaction or retention has
@@ -219,8 +245,12 @@ struct Batches {
 /// The aborted transactions with records in the batches, which were read from `offset`.
 fn aborted(view: &PartitionView, batches: &Batches, offset: Offset) -> Vec<AbortedRecords> {
     let Ok(first) = BatchHeader::parse(&batches.bytes) else { return Vec::new() };
-    let aborted = view.aborted(first.base_offset.min(offset)..batches.next_offset);
-    let shown = aborted.into_iter().map(|one| AbortedRecords {
+    aborted_in(view, first.base_offset.min(offset)..batches.next_offset)
+}
+
+/// The aborted transactions with records at these offsets of the local log.
+pub(crate) fn aborted_in(view: &PartitionView, offsets: Range<Offset>) -> Vec<AbortedRecords> {
+    let shown = view.aborted(offsets).into_iter().map(|one| AbortedRecords {
         producer_id: one.producer_id,
         first_offset: one.first_offset,
         last_offset: one.last_offset,
@@ -331,7 +361,7 @@ fn out_of_range(view: &PartitionView, offset: Offset, high_watermark: Offset) ->
     let message = format!(
         "{} has offsets {} to {high_watermark}, not {offset}",
         view.name(),
-        view.reader.log_start_offset()
+        view.log_start_offset()
     );
     Failure::new(ErrorCode::OffsetOutOfRange, message)
 }

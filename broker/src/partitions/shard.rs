@@ -19,6 +19,7 @@ mod produce;
 mod replicate;
 #[cfg(feature = "simulation")]
 mod snapshot;
+mod tiering;
 mod verification;
 
 use std::{
@@ -49,6 +50,7 @@ pub(crate) use self::{
     port::{Moved, ReplicaPort, Urgency},
     produce::{AppendRequest, Batches, ProduceOutcome},
     replicate::{Assigned, FollowerPosition, LeaderAnswer},
+    tiering::Import,
     verification::{Verification, Verified},
 };
 use self::{
@@ -111,6 +113,12 @@ pub(crate) enum Command {
         before: Option<Offset>,
         reply: oneshot::Sender<Result<Offset, Failure>>,
     },
+    /// Drop the local records below the partition's floor, which the bucket has.
+    Offload { partition: TopicPartition, reply: oneshot::Sender<Result<(), Failure>> },
+    /// Roll every active segment that has this many bytes.
+    RollLarge { bytes: u64 },
+    /// Append records from the bucket.
+    Import(Import),
     /// Find the end of a leader epoch. `None`: the partition is not here, or its log does not know.
     EpochEnd {
         partition: TopicPartition,
@@ -370,6 +378,9 @@ impl Shard {
             Command::Trim { partition, before, reply } => {
                 drop(reply.send(self.trim(partition, before)));
             }
+            Command::Offload { partition, reply } => drop(reply.send(self.offload(partition))),
+            Command::RollLarge { bytes } => self.roll_large(bytes),
+            Command::Import(import) => self.import(import),
             Command::EpochEnd { partition, epoch, reply } => {
                 let found = self.partitions.get(&partition);
                 let end = found.and_then(|found| found.log.end_offset_for_epoch(epoch));

@@ -19,7 +19,11 @@ use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition}
 use tidemark_replication::{FollowerStatus, LagOrigin};
 use tokio::sync::Notify;
 
-use crate::{disk::Reader, metrics::TopicMetrics, partitions::shard::ShardHandle};
+use crate::{
+    disk::Reader,
+    metrics::TopicMetrics,
+    partitions::{remote::Remote, shard::ShardHandle},
+};
 
 /// Value of `PartitionView::leadership` while this broker does not lead the partition.
 const NOT_LEADING: u64 = 0;
@@ -34,7 +38,9 @@ pub(crate) struct PartitionView {
     pub(crate) id: TopicPartition,
     pub(crate) topic: Arc<str>,
     pub(crate) metrics: Arc<TopicMetrics>,
+    /// The local log. Older records may be in the bucket.
     pub(crate) reader: Reader,
+    pub(crate) remote: Remote,
     /// The shard that owns the log.
     pub(crate) shard: ShardHandle,
     high_watermark: AtomicU64,
@@ -84,6 +90,7 @@ impl PartitionView {
             topic,
             metrics,
             reader,
+            remote: Remote::default(),
             shard,
             high_watermark: AtomicU64::new(0),
             last_stable: AtomicU64::new(0),
@@ -232,7 +239,8 @@ impl PartitionView {
                 format!("the leader of {} does not know yet what is committed", self.name());
             return Err(Failure::new(ErrorCode::OffsetNotAvailable, message));
         }
-        Ok(self.high_watermark())
+        let high_watermark = self.high_watermark();
+        self.require_imported(high_watermark).map(|()| high_watermark)
     }
 
     /// The state of the followers. Empty if this broker is not the leader.
@@ -271,8 +279,8 @@ impl PartitionView {
         }
     }
 
-    /// Wakes waiting readers after the log start offset has moved. Called only by the shard.
-    pub(crate) fn log_start_moved(&self) {
+    /// Wakes waiting readers, because the log start has moved or something has come from the bucket.
+    pub(crate) fn wake_readers(&self) {
         self.waiters.wake();
     }
 
@@ -317,7 +325,9 @@ impl PartitionView {
     /// Called only by the shard.
     pub(crate) fn set_leader_epoch(&self, epoch: Option<LeaderEpoch>) {
         let leadership = epoch.map_or(NOT_LEADING, |epoch| u64::from(epoch) + 1);
-        if self.leadership.swap(leadership, Ordering::Release) != leadership {
+        if self.leadership.load(Ordering::Relaxed) != leadership {
+            self.remote.set_leader_epoch(epoch);
+            self.leadership.store(leadership, Ordering::Release);
             self.acknowledged.store(0, Ordering::Release);
         }
         self.waiters.wake();

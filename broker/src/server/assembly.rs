@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, atomic::AtomicU64};
 
+use tidemark_bucket::Bucket;
 use tidemark_controller::IncarnationId;
 use tidemark_coordinator::{GroupCoordinator, TransactionCoordinator};
 use tidemark_protocol::{DirectoryId, messages::WantedState};
@@ -13,6 +14,7 @@ use crate::{
     access::{Places, Refusals},
     background::{assignments::AssignmentsTask, journal},
     broker::Broker,
+    bucket::BucketHandle,
     cluster::controller::{LOCAL_CONNECTION, Runner},
     config::{Config, listeners::Listener},
     connection::BufferPool,
@@ -52,6 +54,7 @@ pub(crate) struct Environment {
     /// The register of the threads that run the [`Workers`].
     pub(crate) threads: Tasks,
     pub(crate) cold_reads: ColdReads,
+    pub(crate) bucket: Option<Bucket>,
     pub(crate) open_segments_max: usize,
     pub(crate) replay_threads: usize,
     pub(crate) shards: usize,
@@ -99,14 +102,17 @@ impl Server {
 
         let (assigned_in, assigned) = watch::channel(0);
         let (standing_in, standing) = watch::channel(RegistrationState::default());
+        let memory = Memory::of(&config);
+        let handle = |bucket| BucketHandle::new(bucket, &config, (&memory, &metrics, &tasks));
         let node = Arc::new(Node {
+            bucket: environment.bucket.map(handle),
             id: config.node_id,
             cluster_id: data_dir.identity().cluster_id.clone(),
             directory: DirectoryId(data_dir.identity().directory_id),
             incarnation: environment.incarnation,
             clock,
             metrics,
-            memory: Memory::of(&config),
+            memory,
             health: environment.health,
             tasks,
             control: plane.control,
@@ -129,10 +135,8 @@ impl Server {
         let (broker, groups, transactions) = broker_on(&node, sessions);
         node.metrics.add_source(&broker);
 
-        let (disk, topics_dir) = (data_dir.disk(), data_dir.topics_dir());
-        let orphans = OrphanedLogs::new(disk.clone(), data_dir.root(), topics_dir.clone());
-        let files = SegmentFiles::new(disk.clone(), environment.open_segments_max);
-        let dirs = LogDirs { files: files.clone(), topics_dir, orphans: orphans.clone() };
+        let dirs = log_dirs(&data_dir, environment.open_segments_max);
+        let (files, orphans) = (dirs.files.clone(), dirs.orphans.clone());
         let assignments = AssignmentsTask::new(node, Arc::clone(&data_dir), dirs, assigned_in);
         Ok((
             Self { broker, threads: environment.threads, flusher, data_dir, orphans },
@@ -147,6 +151,12 @@ impl Server {
             Workers { controller: plane.controller, shards, groups, transactions },
         ))
     }
+}
+
+fn log_dirs(data_dir: &DataDir<Disk>, open_segments_max: usize) -> LogDirs {
+    let (disk, topics_dir) = (data_dir.disk(), data_dir.topics_dir());
+    let orphans = OrphanedLogs::new(disk.clone(), data_dir.root(), topics_dir.clone());
+    LogDirs { files: SegmentFiles::new(disk.clone(), open_segments_max), topics_dir, orphans }
 }
 
 /// Replays the journal of the last process, and loads its checkpoints.

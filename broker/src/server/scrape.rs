@@ -11,6 +11,7 @@ use tidemark_protocol::BrokerId;
 
 use crate::{
     broker::Broker,
+    bucket::status::Status,
     coordinators::Counts,
     metrics::{Scrape, ScrapeSource, table},
     partitions::view::PartitionView,
@@ -33,7 +34,7 @@ impl ScrapeSource for Broker {
             }
             if scrape.wants_partitions() {
                 let labels = [&*view.topic, &view.id.partition.to_string()];
-                scrape.gauge(&table::LOG_START_OFFSET, &labels, view.reader.log_start_offset());
+                scrape.gauge(&table::LOG_START_OFFSET, &labels, view.log_start_offset());
                 scrape.gauge(&table::LOG_END_OFFSET, &labels, view.reader.log_end_offset());
                 scrape.gauge(&table::HIGH_WATERMARK, &labels, view.high_watermark());
             }
@@ -50,6 +51,9 @@ impl ScrapeSource for Broker {
         self.scrape_cluster(scrape);
         self.scrape_coordinators(scrape);
         self.memory.scrape(scrape);
+        if let Some(bucket) = &self.bucket {
+            Status::of(bucket, &self.image(), &views, self.clock.now()).scrape(bucket, scrape);
+        }
         let subscriptions = self.tasks.running().0.get("subscription").copied().unwrap_or(0);
         scrape.gauge(&table::SUBSCRIPTIONS, &[], subscriptions as u64);
 

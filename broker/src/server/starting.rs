@@ -12,7 +12,8 @@ use super::Server;
 use crate::{
     background::{
         assignments::AssignmentsTask,
-        compactor, deleted_files, directory_version, journal, leader_handoff, listeners, log_clock,
+        backup, compactor, deleted_files, directory_version, journal, leader_handoff, listeners,
+        log_clock,
         maintenance::{self, Maintenance},
         quorum_repair, readiness,
         registration::RegistrationTask,
@@ -155,6 +156,9 @@ impl Server {
         tasks.spawn("quorum-repair", quorum_repair::run(node(), shutdown()));
         tasks.spawn("compactor", compactor::run(node(), shutdown()));
         tasks.spawn("scrubber", scrubber::run(node(), shutdown()));
+        if broker.bucket.is_some() {
+            tasks.spawn("backup", backup::run(node(), shutdown()));
+        }
     }
 
     pub(crate) fn maintenance(&self) -> Maintenance {

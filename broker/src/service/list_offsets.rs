@@ -39,10 +39,10 @@ async fn list_one(
     // The end of what may be read. Whether it is known must be asked first.
     let latest = || view.latest_offset().map(|_watermark| position(readable_end()));
     let timestamp_ms = match query.query {
-        OffsetQuery::Earliest => return Ok(position(view.reader.log_start_offset())),
+        OffsetQuery::Earliest => return view.known_log_start_offset().map(position),
         OffsetQuery::Latest => return latest(),
         OffsetQuery::Timestamp => query.timestamp_ms,
-        OffsetQuery::MaxTimestamp => match view.reader.max_timestamp_ms() {
+        OffsetQuery::MaxTimestamp => match view.max_timestamp_ms()? {
             NO_TIMESTAMP => return latest(),
             newest => newest,
         },
@@ -61,9 +61,12 @@ async fn list_one(
         }
         Err(error) => Err(error),
     };
-    match found {
-        Ok(Some((offset, timestamp_ms))) => Ok(ListedOffset { offset, timestamp_ms, leader_epoch }),
-        Ok(None) => latest(),
-        Err(error) => Err(read_failure(&view, end, error, &broker.metrics)),
+    let local = found.map_err(|error| read_failure(&view, end, error, &broker.metrics))?;
+    // After the local search, so that no record is missed that is offloaded meanwhile.
+    let searching =
+        view.remote_offset_for_timestamp((timestamp_ms, end), (&broker.memory, &broker.tasks));
+    match Box::pin(searching).await?.or(local) {
+        Some((offset, timestamp_ms)) => Ok(ListedOffset { offset, timestamp_ms, leader_epoch }),
+        None => latest(),
     }
 }

@@ -171,7 +171,8 @@ fn admit(
     let epoch = if has_rack { in_sync::epoch } else { PartitionView::leader_epoch };
     let leader_epoch = epoch(&view, wanted.leader_epoch)?;
     let (high_watermark, offset) = (view.high_watermark(), wanted.offset);
-    let log_start_offset = view.reader.log_start_offset();
+    view.require_imported(high_watermark)?;
+    let log_start_offset = view.log_start_offset();
     // As in a fetch, an offset between the high watermark and the log end is valid.
     if offset < log_start_offset || offset > view.reader.log_end_offset() {
         let name = view.name();

@@ -8,6 +8,7 @@ use std::{
 };
 
 use futures_util::FutureExt;
+use tidemark_bucket::Bucket;
 use tidemark_controller::{FeatureLevel, IncarnationId, RaftQuorum};
 use tidemark_protocol::{DirectoryId, messages::VoterId};
 use tidemark_storage::{DataDir, DataDirIdentity, LockedDataDir, disk::SimDisk};
@@ -68,7 +69,17 @@ impl SimBroker {
         config: SimBrokerConfig,
         level: FeatureLevel,
     ) -> Result<Self, ServerError> {
-        let (mut this, server, start, hosts) = Self::assemble(disk, config, level)?;
+        Self::start_with_bucket(disk, config, level, None)
+    }
+
+    /// Like [`SimBroker::start_at_level`], with the bucket that the setting `bucket_url` stands for.
+    pub fn start_with_bucket(
+        disk: &SimDisk,
+        config: SimBrokerConfig,
+        level: FeatureLevel,
+        bucket: Option<Bucket>,
+    ) -> Result<Self, ServerError> {
+        let (mut this, server, start, hosts) = Self::assemble(disk, config, level, bucket)?;
         let sandbox = Arc::clone(&this.sandbox);
         let running = server.run(start, hosts, ADDRESS, this.signal.clone());
         // After an error the mark of a clean shutdown is missing, and the simulator looks for that.
@@ -80,6 +91,7 @@ impl SimBroker {
         disk: &SimDisk,
         config: SimBrokerConfig,
         level: FeatureLevel,
+        bucket: Option<Bucket>,
     ) -> Result<(Self, Server, Start, Hosts), ServerError> {
         let SimBrokerConfig { settings, identity, incarnation, voters, queue_max, limits, alarm } =
             config;
@@ -96,6 +108,7 @@ impl SimBroker {
             metrics: Metrics::new(clock.clone(), health.clone()),
             threads: Tasks::new(Shutdown::new()),
             cold_reads: ColdReads::inline(),
+            bucket,
             open_segments_max: OPEN_SEGMENTS_MAX,
             replay_threads: 1,
             shards: settings.shard_threads as usize,

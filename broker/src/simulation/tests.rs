@@ -98,7 +98,7 @@ fn start(disk: &SimDisk, incarnation: u8) -> Process {
         alarm: Waker::noop().clone(),
     };
     let (sim, server, start, _hosts) =
-        SimBroker::assemble(disk, config, tidemark_controller::FeatureLevel::LATEST).unwrap();
+        SimBroker::assemble(disk, config, tidemark_controller::FeatureLevel::LATEST, None).unwrap();
     Process { sim, server, start }
 }
 

@@ -146,6 +146,13 @@ impl<D: Disk> LogReader<D> {
         self.shared.segments.load().len()
     }
 
+    /// Whether raising the log start to `offset` would delete a segment.
+    pub fn has_segment_below(&self, offset: Offset) -> bool {
+        let segments = self.shared.segments.load();
+        let first_end = segments.get(1).map_or(self.log_end_offset(), |second| second.base);
+        !segments.is_empty() && first_end <= offset
+    }
+
     /// Newest timestamp in the log, [`NO_TIMESTAMP`] when there is none.
     pub fn max_timestamp_ms(&self) -> TimestampMs {
         let segments = self.shared.segments.load();

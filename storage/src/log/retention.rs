@@ -54,6 +54,13 @@ impl<D: Disk> Log<D> {
         }
     }
 
+    /// Rolls the segment that is being written if it has at least `bytes`, so that it can be deleted.
+    pub fn roll_if_larger(&mut self, bytes: u64) {
+        if self.tail.as_ref().is_some_and(|tail| tail.segment.end() >= bytes) {
+            self.roll();
+        }
+    }
+
     /// How long a segment takes records. Only closed segments are compacted, so it is no longer than
     /// records may wait for that.
     pub(super) fn segment_ms(&self) -> u64 {

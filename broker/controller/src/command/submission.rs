@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
-    limits::REQUEST_PARTITIONS_MAX,
+    limits::TOPIC_PARTITIONS_MAX,
     messagepack::{self, MessageError},
 };
 
@@ -11,6 +11,7 @@ use super::{Command, encode};
 use crate::{
     feature_level::{Feature, FeatureLevel},
     listeners::{LISTENERS, SetListeners},
+    tiering::{ChangeTiering, TIERING},
 };
 
 /// A request to the active controller. Requests that are new in level 3 or later are variants here.
@@ -22,6 +23,8 @@ pub enum Submission {
     RaiseFeatureLevel(Feature),
     /// See [`ControllerMachine::set_listeners`](crate::ControllerMachine::set_listeners).
     SetListeners(SetListeners),
+    /// See [`ControllerMachine::change_tiering`](crate::ControllerMachine::change_tiering).
+    ChangeTiering(ChangeTiering),
 }
 
 /// A submission that needs level 3 or later, on the wire. Controllers of lower levels cannot decode it.
@@ -40,6 +43,7 @@ impl Submission {
             }
             Self::RaiseFeatureLevel(feature) => Some(feature.clone()),
             Self::SetListeners(_) => Some(LISTENERS),
+            Self::ChangeTiering(_) => Some(TIERING),
         }
     }
 
@@ -59,7 +63,7 @@ impl Submission {
     pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
         let as_command = Command::decode(bytes);
         let Err(error) = as_command else { return as_command.map(Self::Command) };
-        match messagepack::decode(bytes, REQUEST_PARTITIONS_MAX) {
+        match messagepack::decode(bytes, TOPIC_PARTITIONS_MAX as usize) {
             Ok(Envelope { level, submission }) if level <= FeatureLevel::LATEST => Ok(submission),
             Ok(Envelope { level, .. }) => {
                 Err(MessageError::Malformed(format!("it needs feature level {level}")))

@@ -26,6 +26,7 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
     given.retain(|name, _| !is_unset(name));
     given.extend(changes.into_iter().filter_map(|(name, value)| Some((name, value?))));
     settings::check_together(&given)?;
+    image.check_tiering(topic, &given)?;
     let settings = settings::in_force(&given, minimum);
     let answer = AlterTopicResponse { settings: settings::shown(&settings, &given) };
     let mut records = Vec::new();

@@ -12,6 +12,7 @@ use crate::{
     listeners::LISTENERS,
     record::MetadataRecord,
     settings,
+    tiering::TIERING,
 };
 
 const ACCESS_CONTROL: Feature = Feature::new(FeatureLevel::V2, "users, ACLs and quotas");
@@ -30,6 +31,9 @@ fn of_access_change(change: &AccessChange) -> Feature {
 
 /// The feature that a topic setting needs. Takes its canonical name and value.
 fn of_setting(setting: (String, String)) -> Option<Feature> {
+    if settings::needs_tiering(&setting.0, &setting.1) {
+        return Some(Feature::setting(TIERING.level(), setting.0));
+    }
     settings::newer_than_first_release(setting).map(|name| Feature::setting(FeatureLevel::V2, name))
 }
 
@@ -74,6 +78,7 @@ impl MetadataRecord {
             Self::TopicCreated { given: Some(given), .. }
             | Self::TopicSettingsChanged { given: Some(given), .. } => level_of_settings(given),
             _ if self.listeners().is_some() => LISTENERS.level(),
+            _ if self.tiering().is_some() => TIERING.level(),
             _ => FeatureLevel::V1,
         }
     }

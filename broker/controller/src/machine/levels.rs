@@ -17,6 +17,7 @@ use crate::{
     listeners::{LISTENERS, SetListeners},
     quorum::{Quorum, VoterStatus},
     record::MetadataRecord,
+    tiering::{ChangeTiering, TIERING},
 };
 
 /// Most controllers whose reports are kept. Senders that are not members report, too.
@@ -154,6 +155,17 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let records = self.require_active()?.image.decide_listeners(command)?;
         if !records.is_empty() {
             self.check_support(now_ms, &LISTENERS)?;
+            self.propose(&records)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::set_listeners`], for a change of what is in the bucket.
+    pub fn change_tiering(&mut self, now_ms: u64, change: &ChangeTiering) -> Result<(), Failure> {
+        self.extend_sessions_after_stall(now_ms);
+        let records = self.require_active()?.image.decide_tiering(change)?;
+        if !records.is_empty() {
+            self.check_support(now_ms, &TIERING)?;
             self.propose(&records)?;
         }
         Ok(())

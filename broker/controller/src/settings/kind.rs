@@ -41,6 +41,8 @@ pub(super) enum Kind {
         low: i64,
         high: i64,
     },
+    /// A quantity, or Kafka's -1 or -2.
+    LocalLimit(Unit),
     /// A number from 0 to 1.
     Ratio,
     OneOf(&'static [&'static str]),
@@ -84,7 +86,8 @@ impl Kind {
             Self::Limit { lowest, .. } if text == UNLIMITED || signed(lowest, -1).is_some() => {
                 Some(UNLIMITED.to_owned())
             }
-            Self::Limit { unit, .. } => {
+            Self::LocalLimit(_) if text.starts_with('-') => signed(-2, 0),
+            Self::Limit { unit, .. } | Self::LocalLimit(unit) => {
                 let number = quantity::parse(text, unit)?;
                 i64::try_from(number).ok().map(|number| number.to_string())
             }
@@ -135,7 +138,9 @@ impl Kind {
         match self {
             Self::Number { high, .. } if fits_int(high) => ValueType::Int,
             Self::Plain { high, .. } if fits_int(high.unsigned_abs()) => ValueType::Int,
-            Self::Number { .. } | Self::Limit { .. } | Self::Plain { .. } => ValueType::Long,
+            Self::Number { .. } | Self::Limit { .. } | Self::LocalLimit(_) | Self::Plain { .. } => {
+                ValueType::Long
+            }
             Self::Ratio => ValueType::Double,
             Self::OneOf(["false", ..]) => ValueType::Boolean,
             Self::OneOf(_) | Self::Text => ValueType::String,
@@ -178,6 +183,8 @@ impl fmt::Display for Kind {
                 out.write_str("a duration, as in 90s or 7d, or unlimited")
             }
             Self::Limit { .. } => out.write_str("a size, as in 10GiB, or unlimited"),
+            Self::LocalLimit(Unit::Bytes) => out.write_str("a size, as in 10GiB, or -1 or -2"),
+            Self::LocalLimit(_) => out.write_str("a duration, as in 90s or 7d, or -1 or -2"),
             Self::Plain { low, high } => write!(out, "a whole number from {low} to {high}"),
             Self::Ratio => out.write_str("a number from 0 to 1, as in 0.5"),
             Self::OneOf([only]) => out.write_str(only),

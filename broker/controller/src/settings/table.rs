@@ -27,6 +27,10 @@ pub(super) const TIMESTAMP_DIFFERENCE_MAX_MS: &str = "message.timestamp.differen
 pub(super) const MAX_COMPACTION_LAG_MS: &str = "max_compaction_lag_ms";
 pub(super) const MIN_CLEANABLE_DIRTY_RATIO: &str = "min_cleanable_dirty_ratio";
 pub(super) const MIN_COMPACTION_LAG_MS: &str = "min_compaction_lag_ms";
+pub(super) const COPY_TO_BUCKET: &str = "copy_to_bucket";
+pub(super) const REMOTE_STORAGE: &str = "remote.storage.enable";
+pub(super) const LOCAL_RETENTION_MS: &str = "local.retention.ms";
+pub(super) const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
 /// A value of [`TIMESTAMP_TYPE`].
 pub(super) const LOG_APPEND_TIME: &str = "LogAppendTime";
 
@@ -221,6 +225,46 @@ pub const SETTINGS: &[Setting] = &[
 /// How many of [`SETTINGS`] the first release has.
 pub(super) const ORIGINAL: usize = 11;
 
+/// The settings that have an effect if brokers have a `bucket_url`.
+pub const BUCKET: &[Setting] = &[
+    Setting {
+        name: COPY_TO_BUCKET,
+        kafka: "",
+        server: "",
+        default: "true",
+        doc: "Whether the topic is backed up to the bucket.",
+        kind: Kind::SWITCH,
+    },
+    Setting {
+        name: REMOTE_STORAGE,
+        kafka: REMOTE_STORAGE,
+        server: "",
+        default: "false",
+        doc: "`true` applies local retention: older records are then only in the bucket. If it is \
+              not set, disks drop copied records only when they are nearly full; if it is set to \
+              `false`, never.",
+        kind: Kind::SWITCH,
+    },
+    Setting {
+        name: LOCAL_RETENTION_MS,
+        kafka: LOCAL_RETENTION_MS,
+        server: "log.local.retention.ms",
+        default: "-2",
+        doc: "With remote.storage.enable, disks drop copied records that are older than this \
+              duration. -1 and -2 mean no limit.",
+        kind: Kind::LocalLimit(Unit::Milliseconds),
+    },
+    Setting {
+        name: LOCAL_RETENTION_BYTES,
+        kafka: LOCAL_RETENTION_BYTES,
+        server: "log.local.retention.bytes",
+        default: "-2",
+        doc: "With remote.storage.enable, disks keep about this size of each partition's copied \
+              records. -1 and -2 mean no limit.",
+        kind: Kind::LocalLimit(Unit::Bytes),
+    },
+];
+
 const fn ignored(
     name: &'static str,
     server: &'static str,
@@ -279,8 +323,6 @@ pub const WITHOUT_EFFECT: &[Setting] = &[
     ignored("follower.replication.throttled.replicas", "", "", Kind::Replicas),
     ignored("index.interval.bytes", "log.index.interval.bytes", "4096", int(0)),
     ignored("leader.replication.throttled.replicas", "", "", Kind::Replicas),
-    ignored("local.retention.bytes", "log.local.retention.bytes", "-2", long(-2)),
-    ignored("local.retention.ms", "log.local.retention.ms", "-2", long(-2)),
     ignored(
         "max.decompressed.message.bytes",
         "max.decompressed.message.bytes",
@@ -292,8 +334,6 @@ pub const WITHOUT_EFFECT: &[Setting] = &[
     ignored("remote.copy.lag.ms", "log.remote.copy.lag.ms", "0", long(-1)),
     ignored("remote.log.copy.disable", "", "false", Kind::SWITCH),
     ignored("remote.log.delete.on.disable", "", "false", Kind::SWITCH),
-    // There is no tiered storage: a topic that needs it must not believe that it has it.
-    ignored("remote.storage.enable", "", "false", Kind::OneOf(&["false"])),
     ignored("segment.index.bytes", "log.index.size.max.bytes", "10485760", int(4)),
     ignored("segment.jitter.ms", "log.roll.jitter.ms", "0", long(0)),
 ];

@@ -128,11 +128,12 @@ impl Logs<'_> {
         opening: Opening,
         (log, producers): (Log, Producers),
     ) -> (Arc<PartitionView>, oneshot::Receiver<()>) {
-        let Opening { placed: LocalPartition { id, topic, .. }, assignment } = opening;
+        let Opening { placed: LocalPartition { id, topic, .. }, assignment, tiering } = opening;
         let shard = owner(self.shards, id);
         let metrics = self.metrics.topic(&topic.name);
         let view =
             PartitionView::new(id, Arc::clone(&topic.name), metrics, log.reader(), shard.clone());
+        view.remote.set_tiering(tiering.0, tiering.1);
         let view = Arc::new(view);
         let replica = roles::config(self.broker_id, &topic, self.replica_lag_ms);
         let view_of_shard = Arc::clone(&view);

@@ -308,6 +308,7 @@ impl Runner {
                 self.machine.raise_feature_level(now_ms, feature)
             }
             Submission::SetListeners(command) => self.machine.set_listeners(now_ms, command),
+            Submission::ChangeTiering(change) => self.machine.change_tiering(now_ms, change),
             other => {
                 let message = format!("the controller does not handle {other:?}");
                 Err(Failure::new(ErrorCode::InvalidRequest, message))

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tidemark_controller::settings::{SETTINGS, ValueType, WITHOUT_EFFECT};
+use tidemark_controller::settings::{BUCKET, SETTINGS, ValueType, WITHOUT_EFFECT};
 use tidemark_protocol::{
     ErrorCode, Failure, kafka::messages::incremental_alter_configs_request::AlterableConfig,
     messages::ReassignPartitionsRequest,
@@ -102,7 +102,8 @@ pub(in crate::kafka) fn entries(broker: &Broker) -> Vec<Entry> {
         }
         entries.push(entry);
     }
-    let defaults = SETTINGS.iter().chain(WITHOUT_EFFECT).filter(|it| !it.server.is_empty());
+    let defaults =
+        SETTINGS.iter().chain(BUCKET).chain(WITHOUT_EFFECT).filter(|it| !it.server.is_empty());
     entries.extend(defaults.map(|setting| Entry {
         value_type: setting.value_type(),
         ..fixed_entry(

@@ -4,7 +4,7 @@
 use tidemark_controller::{
     Topic,
     settings::{
-        self, FORMER, MIN_INSYNC_REPLICAS, NONE, SETTINGS, Setting, UNLIMITED, ValueType,
+        self, BUCKET, FORMER, MIN_INSYNC_REPLICAS, NONE, SETTINGS, Setting, UNLIMITED, ValueType,
         WITHOUT_EFFECT,
     },
 };
@@ -41,7 +41,7 @@ impl<'a> Owned<'a> {
     /// All settings, and those that only earlier Kafkas had if the topic has them.
     pub(in crate::kafka) fn entries(&self) -> Vec<Entry> {
         let former = FORMER.iter().filter(|setting| self.given.contains_key(setting.name));
-        let all = SETTINGS.iter().chain(WITHOUT_EFFECT).chain(former);
+        let all = SETTINGS.iter().chain(BUCKET).chain(WITHOUT_EFFECT).chain(former);
         all.map(|setting| self.entry(setting)).collect()
     }
 

@@ -51,6 +51,9 @@ impl Command {
             | Self::LeaderConnected { .. }
             | Self::Release { .. }
             | Self::Trim { .. }
+            | Self::Offload { .. }
+            | Self::RollLarge { .. }
+            | Self::Import(_)
             | Self::OpenTransactions { .. }
             | Self::ActiveProducers { .. }
             | Self::Maintain { .. }

@@ -2,7 +2,7 @@
 
 use tidemark_protocol::TopicPartition;
 use tidemark_replication::Event;
-use tidemark_storage::{AbortedRange, CompactionBounds};
+use tidemark_storage::{AbortedRange, CompactionBounds, LogConfig};
 
 use super::{Shard, ShardContext, partition::Partition};
 use crate::{
@@ -50,7 +50,10 @@ impl Shard {
 impl Partition {
     fn install_compaction(&mut self, done: CompactionOutcome, context: &mut ShardContext) {
         let size_before = self.log.size_bytes();
-        match self.log.install_compaction(done) {
+        self.view.remote.count_compaction();
+        let installed = self.log.install_compaction(done);
+        self.view.remote.count_compaction();
+        match installed {
             Ok(compacted) if compacted.segments > 0 => {
                 tracing::info!(
                     topic = %self.view.topic, partition = self.view.id.partition,
@@ -82,7 +85,14 @@ impl Partition {
         }
         // Only below the last stable offset: consumers of committed transactions have not read the
         // rest (S24).
-        match self.log.apply_retention(self.view.last_stable_offset(), context.wall_ms) {
+        let config = self.log.config().clone();
+        if self.view.remote_end().is_some() {
+            // A deletion here deletes all older records too, and those in the bucket may be dated later.
+            self.log.set_config(LogConfig { retention_ms: None, ..config.clone() });
+        }
+        let retained = self.log.apply_retention(self.view.last_stable_offset(), context.wall_ms);
+        self.log.set_config(config);
+        match retained {
             Ok(deleted) if deleted.segments > 0 => {
                 tracing::info!(
                     topic = %self.view.topic, partition = self.view.id.partition,
@@ -92,7 +102,8 @@ impl Partition {
                 let metrics = context.metrics.disk();
                 metrics.deleted(Deletion::Size, deleted.oversize_bytes);
                 metrics.deleted(Deletion::Time, deleted.bytes - deleted.oversize_bytes);
-                self.view.log_start_moved();
+                self.view.remote.delete_to(deleted.log_start);
+                self.view.wake_readers();
                 self.step(Event::LogStartMoved { offset: deleted.log_start }, context);
             }
             Ok(_nothing) => {}

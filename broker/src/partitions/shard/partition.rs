@@ -17,7 +17,7 @@ use crate::{
     partitions::{
         flusher::{Flush, LogToken},
         producers::Producers,
-        view::{PartitionView, check_epoch},
+        view::PartitionView,
     },
 };
 
@@ -274,27 +274,11 @@ impl Partition {
         if context.disk_watch.state() == DiskState::Failed {
             return Err(storage_failed(context));
         }
-        let name = self.view.name().to_string();
-        // The broker may have lost the leadership since the service checked.
-        check_epoch(&name, self.replica.leader_epoch(), None)?;
-        let high_watermark = self.replica.high_watermark();
-        let before = before.unwrap_or(high_watermark);
-        if before > high_watermark {
-            let message = format!(
-                "records of {name} can be deleted up to the high watermark {high_watermark}, not to {before}"
-            );
-            return Err(Failure::new(ErrorCode::OffsetOutOfRange, message));
-        }
-        let size_before = self.log.size_bytes();
-        match self.log.trim(before) {
-            Ok(log_start) => {
-                let deleted = size_before.saturating_sub(self.log.size_bytes());
-                context.metrics.disk().deleted(Deletion::Trim, deleted);
-                self.step(Event::LogStartMoved { offset: log_start }, context);
-                Ok(log_start)
-            }
-            Err(error) => Err(self.storage_failure("deleting records", &error, context)),
-        }
+        let before = before.unwrap_or(self.replica.high_watermark());
+        let deleted = self.raise_local_start(before, context)?;
+        context.metrics.disk().deleted(Deletion::Trim, deleted);
+        self.view.remote.delete_to(before);
+        Ok(self.view.log_start_offset())
     }
 
     /// Converts a failure of the log into an error, and fences the directory if needed.

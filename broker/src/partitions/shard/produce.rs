@@ -98,7 +98,7 @@ impl Awaiting {
                     durability: receipt.durability,
                     replicas_memory: receipt.replicas_memory,
                     replicas_durable: receipt.replicas_durable,
-                    log_start_offset: partition.log.log_start_offset(),
+                    log_start_offset: partition.view.log_start_offset(),
                 })
             }
             Err(code) => Err(partition.in_doubt(code)),
@@ -266,6 +266,18 @@ impl Partition {
         believed: Option<LeaderEpoch>,
         context: &ShardContext,
     ) -> Result<LeaderEpoch, Failure> {
+        let epoch = self.may_write(disk, acks, believed, context)?;
+        self.view.require_imported(self.log.log_end_offset()).map(|()| epoch)
+    }
+
+    /// Like [`Self::may_append`], also while the log is being restored.
+    pub(super) fn may_write(
+        &self,
+        disk: DiskState,
+        acks: Acks,
+        believed: Option<LeaderEpoch>,
+        context: &ShardContext,
+    ) -> Result<LeaderEpoch, Failure> {
         // Checked first: a replica with a failed log no longer leads, but the client should learn
         // the cause.
         match disk {
@@ -355,7 +367,7 @@ fn unacknowledged(partition: &Partition, offsets: &Range<Offset>) -> ProduceRece
         durability: Durability::Memory,
         replicas_memory: 1,
         replicas_durable: 0,
-        log_start_offset: partition.log.log_start_offset(),
+        log_start_offset: partition.view.log_start_offset(),
     }
 }
 

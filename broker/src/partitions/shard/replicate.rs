@@ -156,6 +156,9 @@ impl Partition {
         self.keeps_up_in = self.keeps_up_in.filter(|known| *known == epoch);
         // Before the step, which may truncate.
         self.publish_follower_epoch();
+        if is_to_lead && self.replica.leader_epoch().is_none() {
+            self.reach_floor(context);
+        }
         let log = self.log_state();
         let role = |replica: &Replica| (replica.leader_epoch(), replica.following());
         let (before, led_before) = (role(&self.replica), self.replica.in_sync().is_some());
@@ -347,15 +350,18 @@ impl Partition {
     /// Deletes all records and continues at `offset`.
     pub(super) fn restart_at(&mut self, offset: Offset, context: &mut ShardContext) -> Event {
         let end = self.log.log_end_offset();
-        tracing::warn!(
-            topic = %self.view.topic, partition = self.view.id.partition, end, offset,
-            "starting over: the leader does not have any more what this replica would need to go on"
-        );
+        // An empty replica of a restored or offloaded partition loses nothing.
+        if end > 0 {
+            tracing::warn!(
+                topic = %self.view.topic, partition = self.view.id.partition, end, offset,
+                "starting over: the leader does not have any more what this replica would need to go on"
+            );
+        }
         let cut = self.log.restart_at(offset);
         self.cut("starting over", cut, context)
     }
 
-    fn cut(
+    pub(super) fn cut(
         &mut self,
         attempt: &str,
         cut: Result<(), StorageError>,
@@ -395,7 +401,7 @@ impl Partition {
     ) -> Option<Event> {
         match self.log.trim(offset) {
             Ok(offset) => {
-                self.view.log_start_moved();
+                self.view.wake_readers();
                 Some(Event::LogStartMoved { offset })
             }
             Err(error) => self.cannot("deleting records", &error, context),

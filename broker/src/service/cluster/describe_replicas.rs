@@ -36,7 +36,7 @@ fn describe(broker: &Guarded, id: TopicPartition) -> Result<PartitionReplicas, F
     let others = followers.iter().map(|(follower, lag)| progress(&view, follower, lag.ms));
     Ok(PartitionReplicas {
         leader_epoch,
-        log_start_offset: reader.log_start_offset(),
+        log_start_offset: view.log_start_offset(),
         high_watermark: view.high_watermark(),
         log_end_offset,
         size_bytes: reader.size_bytes(),

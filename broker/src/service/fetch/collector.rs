@@ -164,7 +164,10 @@ impl<'a> Collector<'a> {
         }
         let read = self.set.queue().iter().zip(&self.fetched.response.partitions).enumerate();
         let stale = read.filter_map(|(place, (&slot, outcome))| {
-            (!is_current(self.set.view(slot)?, outcome.as_ref().ok()?)).then_some(place)
+            let view = self.set.view(slot)?;
+            // A download may have ended, which moves no offset.
+            let is_stale = view.is_remote(self.wanted(place).offset);
+            (!is_current(view, outcome.as_ref().ok()?) || is_stale).then_some(place)
         });
         stale.collect()
     }
@@ -295,6 +298,7 @@ impl<'a> Collector<'a> {
         let mut read = Read::offsets(view, current_epoch, wanted)?;
         if let ReadFrom::InSyncReplica { rack, redirects: Some(redirects) } = self.fetch.from
             && !is_local(self.fetch.broker, rack)
+            && !view.is_remote(offset)
             && let now = self.fetch.broker.clock.now()
             && let Some(follower) = redirects.choose((pass.image, view), rack, offset, now)
         {
@@ -455,6 +459,6 @@ fn is_current(view: &PartitionView, found: &FetchedPartition) -> bool {
     let last_stable_offset = found.stable.as_ref().map(|stable| stable.last_stable_offset);
     view.high_watermark() == found.high_watermark
         && Some(view.last_stable_offset()) == last_stable_offset
-        && view.reader.log_start_offset() == found.log_start_offset
+        && view.log_start_offset() == found.log_start_offset
         && in_sync::epoch(view, Some(found.leader_epoch)).is_ok()
 }

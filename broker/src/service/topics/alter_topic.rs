@@ -6,7 +6,7 @@ use tidemark_protocol::{
     messages::{AlterTopicRequest, AlterTopicResponse, Operation},
 };
 
-use crate::service::{Guarded, topic, wrong_answer};
+use crate::service::{Guarded, require_bucket_for, topic, wrong_answer};
 
 pub(crate) async fn alter_topic(
     broker: Guarded,
@@ -16,10 +16,12 @@ pub(crate) async fn alter_topic(
     broker.require(Operation::AlterConfigs, topic(&request.name))?;
     let given = settings::changes(&request.set, &request.unset)?;
     let set = given.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+    let set = set.collect();
+    require_bucket_for(&broker, &set)?;
     let unset = given.iter().filter(|(name, value)| value.is_none() && settings::is_original(name));
     let command = AlterTopic {
         name: request.name.clone(),
-        set: settings::understood(&set.collect()),
+        set: settings::understood(&set),
         unset: unset.map(|(name, _)| name.clone()).collect(),
         validate_only: request.validate_only,
         given: Some(given),

@@ -15,8 +15,8 @@ use crate::{
     access::CLUSTER,
     broker::Broker,
     service::{
-        Guarded, cluster::reassign_partitions::begin_moves, refuse_internal, require_disk, topic,
-        wrong_answer,
+        Guarded, cluster::reassign_partitions::begin_moves, refuse_internal, require_bucket_for,
+        require_disk, topic, wrong_answer,
     },
 };
 
@@ -39,6 +39,7 @@ pub(crate) async fn create_placed(
         require_disk(&broker)?;
     }
     let given = settings::canonical(&request.settings)?;
+    require_bucket_for(&broker, &given)?;
     if request.replication_factor.is_none() {
         // A node that knows no brokers yet would choose one replica.
         broker.await_current(request.timeout_ms).await?;

@@ -1,13 +1,19 @@
 //! Deletes records: raises the log start of partitions, irreversibly.
 
+use std::sync::Arc;
+
 use futures_util::future::join_all;
 use tidemark_protocol::{
-    ErrorCode, Failure, Offset,
+    ErrorCode, Failure, LeaderEpoch, Offset,
     messages::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, Operation},
 };
 
 use crate::{
-    partitions::shard::Command,
+    bucket::{BucketHandle, is_copied},
+    partitions::{
+        shard::Command,
+        view::{PartitionView, Waiter},
+    },
     service::{Guarded, refuse_internal, timeout},
 };
 
@@ -36,7 +42,37 @@ async fn delete_from_one(
     let DeleteRecordsPartition { partition, before_offset: before } = *wanted;
     let view = broker.find_partition(&broker.image(), Operation::Delete, partition)?;
     refuse_internal(&view.topic, "trimmed")?;
-    view.leader_epoch(None)?;
+    let epoch = view.leader_epoch(None)?;
     view.await_acknowledged().await;
-    view.shard.ask(|reply| Command::Trim { partition, before, reply }).await?
+    let start = view.shard.ask(|reply| Command::Trim { partition, before, reply }).await??;
+    let image = broker.image();
+    let topic = image.topic_by_id(partition.topic_id).filter(|topic| is_copied(topic));
+    let Some(bucket) = broker.bucket.as_ref().filter(|_| topic.is_some()) else { return Ok(start) };
+    delete_from_bucket(bucket, &view, epoch).await?;
+    Ok(view.log_start_offset())
+}
+
+/// Waits until the manifest has the deletion, or a restore would bring the records back.
+async fn delete_from_bucket(
+    bucket: &BucketHandle,
+    view: &Arc<PartitionView>,
+    epoch: LeaderEpoch,
+) -> Result<(), Failure> {
+    let waiter = Arc::new(Waiter::default());
+    let _watching = view.watch(&waiter, 0);
+    let start = view.remote.lead(Some(epoch), |it| {
+        it.awaited_start = it.deleted_to;
+        it.deleted_to
+    });
+    bucket.wake.notify_one();
+    loop {
+        match view.remote.lead(Some(epoch), |it| it.confirmed_start).zip(start) {
+            Some((confirmed, start)) if confirmed >= start => return Ok(()),
+            Some(_) if !view.is_deleted() => drop(waiter.changed().await),
+            _ => {
+                let message = format!("the leader of {} has changed; retry", view.name());
+                return Err(Failure::new(ErrorCode::NotLeader, message));
+            }
+        }
+    }
 }

@@ -47,7 +47,7 @@ fn describe(broker: &Broker, view: &PartitionView) -> LogDescription {
     let reader = &view.reader;
     LogDescription {
         partition: view.id.partition,
-        log_start_offset: reader.log_start_offset(),
+        log_start_offset: view.log_start_offset(),
         high_watermark: view.high_watermark(),
         log_end_offset: reader.log_end_offset(),
         flushed_offset: reader.flushed_offset(),

@@ -1,0 +1,293 @@
+//! Which records of a partition may be only in the bucket. See `docs/design/object-storage.md`.
+//!
+//! Like brokers' listeners, this state is stored as settings of the metadata log.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::{
+    BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition,
+    messages::TopicSettings,
+};
+
+use crate::{
+    command::{BrokerRun, Command, CreateTopic},
+    definitions::{METADATA_TOPIC_ID, PRODUCER_IDS_END},
+    feature_level::{Feature, FeatureLevel},
+    image::{Image, Topic},
+    record::MetadataRecord,
+    settings::BucketConfig,
+};
+
+pub(crate) const TIERING: Feature = Feature::new(FeatureLevel::V3, "records in a bucket");
+/// The setting that names the topic, and the prefix of those that name its partitions.
+const TOPIC_SETTING: &str = "tiering_of";
+const PARTITION_PREFIX: &str = "partition.";
+/// The settings that list a broker as short of disk space, and as no longer so.
+const SHORT_SETTINGS: [&str; 2] = ["has_space", "short_of_space"];
+
+/// The state of one partition. The default is that of a partition that is wholly on local disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Tiering {
+    /// Replicas may have dropped the records below it. It never falls, and no leader writes below it,
+    /// whatever its disk has lost.
+    pub floor: Offset,
+    /// The leader epoch of the record before the floor.
+    pub floor_epoch: LeaderEpoch,
+    /// Whether the bucket may have undeleted records below the floor.
+    pub is_remote: bool,
+    /// Whether the leader has yet to download a restored partition that must stay on local disks.
+    pub is_importing: bool,
+    /// For a restored partition: the topic that it came from, and the end of the restored records.
+    pub origin: Option<(TopicId, Offset)>,
+}
+
+impl Tiering {
+    /// The state of a partition that is restored with these offsets.
+    pub fn restored(from: TopicId, (start, end): (Offset, Offset), is_imported: bool) -> Self {
+        Self {
+            floor: if is_imported { start } else { end },
+            floor_epoch: 0,
+            is_remote: !is_imported && start < end,
+            is_importing: is_imported && start < end,
+            origin: Some((from, end)),
+        }
+    }
+
+    /// The offset below which the log is being downloaded; 0 if it is not.
+    pub fn import_end(&self) -> Offset {
+        self.origin.filter(|_| self.is_importing).map_or(0, |(_, end)| end)
+    }
+
+    fn encode(&self) -> String {
+        let Self { floor, floor_epoch, is_remote, is_importing, origin } = self;
+        let origin = origin.map(|(id, end)| format!(" {id} {end}")).unwrap_or_default();
+        format!("{floor} {floor_epoch} {is_remote} {is_importing}{origin}")
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        let mut words = text.split(' ');
+        Some(Self {
+            floor: words.next()?.parse().ok()?,
+            floor_epoch: words.next()?.parse().ok()?,
+            is_remote: words.next()?.parse().ok()?,
+            is_importing: words.next()?.parse().ok()?,
+            origin: match words.next() {
+                Some(id) => Some((TopicId::parse(id)?, words.next()?.parse().ok()?)),
+                None => None,
+            },
+        })
+    }
+}
+
+/// A change of the tiering state. Each can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ChangeTiering {
+    /// From the partition's leader, before it drops local records that the bucket has.
+    Offload { partition: TopicPartition, leader_epoch: LeaderEpoch, floor: (Offset, LeaderEpoch) },
+    /// From the leader: the log is complete on disk, because the import has ended or the records below
+    /// this floor are deleted.
+    Local { partition: TopicPartition, leader_epoch: LeaderEpoch, floor: Offset },
+    /// Asks the leaders of a broker's replicas to offload, or stops asking.
+    ShortOfSpace { run: BrokerRun, is_short: bool },
+    /// Creates a topic whose partitions continue from manifests. Producer ids then begin at
+    /// `next_producer_id` or later.
+    Restore { topic: CreateTopic, partitions: Vec<Tiering>, next_producer_id: u64 },
+}
+
+/// A decoded record.
+pub(crate) enum TieringRecord {
+    Partitions(TopicId, Vec<(PartitionIndex, Tiering)>),
+    ShortOfSpace(BrokerId, bool),
+}
+
+impl TieringRecord {
+    fn encode(self) -> MetadataRecord {
+        let settings = match self {
+            Self::Partitions(topic_id, partitions) => {
+                let one =
+                    |(index, it): (_, Tiering)| (format!("{PARTITION_PREFIX}{index}"), it.encode());
+                let topic = (TOPIC_SETTING.to_owned(), topic_id.to_string());
+                partitions.into_iter().map(one).chain([topic]).collect()
+            }
+            Self::ShortOfSpace(broker, is_short) => {
+                let name = SHORT_SETTINGS[usize::from(is_short)];
+                TopicSettings::from([(name.to_owned(), broker.to_string())])
+            }
+        };
+        MetadataRecord::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, given: None }
+    }
+}
+
+impl MetadataRecord {
+    pub(crate) fn tiering(&self) -> Option<TieringRecord> {
+        let Self::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, .. } = self else {
+            return None;
+        };
+        for (name, is_short) in SHORT_SETTINGS.into_iter().zip([false, true]) {
+            if let Some(broker) = settings.get(name) {
+                return Some(TieringRecord::ShortOfSpace(broker.parse().ok()?, is_short));
+            }
+        }
+        let topic_id = TopicId::parse(settings.get(TOPIC_SETTING)?)?;
+        let partitions = settings.iter().filter_map(|(name, text)| {
+            let index = name.strip_prefix(PARTITION_PREFIX)?;
+            Some(index.parse().ok().zip(Tiering::decode(text)))
+        });
+        Some(TieringRecord::Partitions(topic_id, partitions.collect::<Option<_>>()?))
+    }
+}
+
+impl Image {
+    pub fn tiering(&self, partition: TopicPartition) -> Tiering {
+        self.tiering.get(&partition).copied().unwrap_or_default()
+    }
+
+    /// The brokers that have asked for their replicas to be offloaded.
+    pub fn short_of_space(&self) -> &BTreeSet<BrokerId> {
+        &self.short_of_space
+    }
+
+    /// The lowest producer id that is not allocated.
+    pub fn next_producer_id(&self) -> u64 {
+        self.next_producer_id
+    }
+
+    /// Applies a record. `false`: it names a partition or a broker that does not exist.
+    pub(crate) fn apply_tiering(&mut self, record: TieringRecord) -> bool {
+        match record {
+            TieringRecord::Partitions(topic_id, partitions) => {
+                partitions.into_iter().all(|(partition, tiering)| {
+                    let id = TopicPartition { topic_id, partition };
+                    self.tiering.insert(id, tiering);
+                    self.partition(id).is_some()
+                })
+            }
+            TieringRecord::ShortOfSpace(broker, is_short) => {
+                self.set_short_of_space(broker, is_short);
+                self.broker(broker).is_some()
+            }
+        }
+    }
+
+    pub(crate) fn set_short_of_space(&mut self, broker: BrokerId, is_short: bool) {
+        if self.short_of_space.contains(&broker) != is_short {
+            let all = Arc::make_mut(&mut self.short_of_space);
+            if is_short {
+                all.insert(broker)
+            } else {
+                all.remove(&broker)
+            };
+        }
+    }
+
+    pub(crate) fn forget_tiering(&mut self, topic: &Topic) {
+        for partition in 0..topic.partition_count() {
+            let id = TopicPartition { topic_id: topic.id, partition };
+            if self.tiering.contains_key(&id) {
+                self.tiering.remove(&id);
+            }
+        }
+    }
+
+    /// Refuses settings under which a topic could not keep the records that are only in the bucket.
+    pub(crate) fn check_tiering(
+        &self,
+        topic: &Topic,
+        given: &TopicSettings,
+    ) -> Result<(), Failure> {
+        let config = BucketConfig::of(given);
+        let needs_bucket = |partition: &PartitionIndex| {
+            let tiering =
+                self.tiering(TopicPartition { topic_id: topic.id, partition: *partition });
+            (tiering.is_remote && !config.may_offload)
+                || (tiering.is_importing && !config.is_copied)
+        };
+        let Some(partition) = (0..topic.partition_count()).find(needs_bucket) else {
+            return Ok(());
+        };
+        let (name, id) = (&topic.name, TopicPartition { topic_id: topic.id, partition });
+        let message = format!(
+            "{name}/{partition} has records that are only in the bucket, so the topic cannot be \
+             compacted, or have copy_to_bucket or remote.storage.enable set to false; wait until \
+             retention has deleted those below offset {}, or use `tidemark topic trim`",
+            self.tiering(id).floor.max(self.tiering(id).import_end())
+        );
+        Err(Failure::new(ErrorCode::InvalidConfig, message))
+    }
+
+    pub(crate) fn decide_tiering(
+        &self,
+        change: &ChangeTiering,
+    ) -> Result<Vec<MetadataRecord>, Failure> {
+        let mut records = match *change {
+            ChangeTiering::Offload { partition, leader_epoch, floor: (floor, floor_epoch) } => {
+                let (topic, before) = self.tiering_for_leader(partition, leader_epoch)?;
+                if !BucketConfig::of(&topic.given).may_offload || before.is_importing {
+                    let message = format!("{} must stay on local disks", topic.name);
+                    return Err(Failure::new(ErrorCode::InvalidConfig, message));
+                }
+                let after = Tiering { floor, floor_epoch, is_remote: true, ..before };
+                change_of(partition, before, if floor > before.floor { after } else { before })
+            }
+            ChangeTiering::Local { partition, leader_epoch, floor } => {
+                let (_, before) = self.tiering_for_leader(partition, leader_epoch)?;
+                let after = Tiering { is_remote: false, is_importing: false, ..before };
+                change_of(partition, before, if floor == before.floor { after } else { before })
+            }
+            ChangeTiering::ShortOfSpace { run, is_short } => {
+                self.require_run(run.broker_id, run.broker_epoch)?;
+                let is_new = self.short_of_space.contains(&run.broker_id) != is_short;
+                let record = TieringRecord::ShortOfSpace(run.broker_id, is_short);
+                is_new.then(|| record.encode()).into_iter().collect()
+            }
+            ChangeTiering::Restore { ref topic, ref partitions, next_producer_id } => {
+                self.decide_restore(topic, partitions, next_producer_id)?
+            }
+        };
+        records.retain(|record| record.raised_level().is_none());
+        self.raise_level_for(&mut records);
+        Ok(records)
+    }
+
+    fn tiering_for_leader(
+        &self,
+        id: TopicPartition,
+        leader_epoch: LeaderEpoch,
+    ) -> Result<(&Topic, Tiering), Failure> {
+        let (topic, partition) = self.require_partition(id)?;
+        if partition.leader_epoch != leader_epoch {
+            let message = format!("{id} is no longer in leader epoch {leader_epoch}");
+            return Err(Failure::new(ErrorCode::FencedLeaderEpoch, message));
+        }
+        Ok((topic, self.tiering(id)))
+    }
+
+    fn decide_restore(
+        &self,
+        topic: &CreateTopic,
+        partitions: &[Tiering],
+        next_producer_id: u64,
+    ) -> Result<Vec<MetadataRecord>, Failure> {
+        if partitions.len() != topic.partitions as usize || next_producer_id > PRODUCER_IDS_END {
+            let message = format!("the backup of topic {} is inconsistent", topic.name);
+            return Err(Failure::new(ErrorCode::InvalidRequest, message));
+        }
+        let (mut records, _) = self.decide(&Command::CreateTopic(topic.clone()))?;
+        if !records.is_empty() {
+            let partitions = (0..).zip(partitions.iter().copied()).collect();
+            records.push(TieringRecord::Partitions(topic.id, partitions).encode());
+            if next_producer_id > self.next_producer_id {
+                records.push(MetadataRecord::ProducerIdsAllocated { next: next_producer_id });
+            }
+        }
+        Ok(records)
+    }
+}
+
+fn change_of(id: TopicPartition, before: Tiering, after: Tiering) -> Vec<MetadataRecord> {
+    let record = TieringRecord::Partitions(id.topic_id, vec![(id.partition, after)]);
+    (after != before).then(|| record.encode()).into_iter().collect()
+}

@@ -1,0 +1,153 @@
+//! Copies partitions and metadata to the bucket, and drops from local disks what it may.
+//!
+//! One task drives a [`Copier`] for each partition that this broker leads. Nothing on the data path
+//! waits for it. See `docs/design/object-storage.md`.
+
+mod catalog;
+mod copier;
+mod import;
+mod offload;
+mod reconcile;
+mod space;
+mod upload;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use tidemark_protocol::TopicPartition;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::copier::Copier;
+use crate::{
+    bucket::{BucketHandle, is_copyable, status},
+    node::Node,
+    process::tasks::Shutdown,
+};
+
+/// Steps in progress. Half of them are reserved for those that a client may be waiting for, so that
+/// these do not queue behind uploads.
+const STEPS_MAX: usize = 64;
+/// Pauses between checks of a store that has failed one, and between warnings.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
+/// Least time between two passes over all partitions.
+const SCAN_PAUSE: Duration = Duration::from_millis(20);
+
+/// What all parts of the backup work with.
+#[derive(Clone, Copy)]
+struct Context<'a> {
+    node: &'a Node,
+    handle: &'a BucketHandle,
+}
+
+/// Runs until `shutdown`. What is not copied by then is left to the next leaders.
+pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
+    let Some(handle) = &node.bucket else { return };
+    let context = Context { node: &node, handle };
+    let backing_up = async {
+        check_store(context).await;
+        tokio::join!(biased; copy_partitions(context), catalog::run(context), space::run(context));
+    };
+    shutdown.or_stop(Box::pin(backing_up)).await;
+}
+
+/// Returns when the store has shown that it honours conditional writes.
+async fn check_store(Context { handle, .. }: Context<'_>) {
+    let mut warnings = Warnings::default();
+    while let Err(error) = handle.bucket.check(1).await {
+        if warnings.is_due() {
+            tracing::error!(%error, "nothing is copied to the bucket or read from it; retrying");
+        }
+        handle.state().check_problem = Some(error.to_string());
+        sleep(CHECK_INTERVAL).await;
+    }
+    handle.state().check_problem = None;
+    tracing::info!("the bucket has passed its check");
+}
+
+async fn copy_partitions(context: Context<'_>) {
+    let Context { node, handle } = context;
+    // `None` while a step has the copier.
+    let mut copiers: BTreeMap<TopicPartition, Option<Copier>> = BTreeMap::new();
+    let (mut steps, mut warnings) = (FuturesUnordered::new(), Warnings::default());
+    let (mut urgent, mut regular) = (Vec::new(), Vec::new());
+    let (mut assigned, mut scanned_at) = (node.assigned.clone(), Instant::now());
+    let mut scan_at = scanned_at;
+    loop {
+        while let Some(id) = next_due(steps.len(), &mut urgent, &mut regular) {
+            if let Some(mut copier) = copiers.get_mut(&id).and_then(Option::take) {
+                steps.push(async move { (copier.step(context).await, copier) });
+            }
+        }
+        tokio::select! {
+            biased;
+            () = sleep_until(scan_at) => {
+                handle.cache.expire();
+                (urgent, regular) = scan(context, &mut copiers);
+                scanned_at = Instant::now();
+                scan_at = scanned_at + handle.timing.tick;
+            }
+            Some((outcome, copier)) = steps.next() => {
+                if let Err(problem) = outcome && warnings.is_due() {
+                    let partition = copier.view.name();
+                    tracing::warn!(%partition, problem, "cannot copy to the bucket; retrying");
+                }
+                let id = copier.view.id;
+                if copier.has_backlog() {
+                    regular.insert(0, id);
+                }
+                copiers.insert(id, Some(copier));
+            }
+            () = handle.wake.notified() => scan_at = scan_at.min(scanned_at + SCAN_PAUSE),
+            Ok(()) = assigned.changed() => scan_at = scan_at.min(scanned_at + 5 * SCAN_PAUSE),
+        }
+    }
+}
+
+fn next_due(
+    running: usize,
+    urgent: &mut Vec<TopicPartition>,
+    regular: &mut Vec<TopicPartition>,
+) -> Option<TopicPartition> {
+    let urgent = urgent.pop_if(|_| running < STEPS_MAX);
+    urgent.or_else(|| regular.pop_if(|_| running < STEPS_MAX / 2))
+}
+
+/// Gives each partition that is led here a copier for its epoch. Returns those with a step due, the
+/// urgent ones and the others, each with the one that has waited longest at the end.
+fn scan(
+    context: Context<'_>,
+    copiers: &mut BTreeMap<TopicPartition, Option<Copier>>,
+) -> (Vec<TopicPartition>, Vec<TopicPartition>) {
+    let node = context.node;
+    copiers.retain(|_, copier| copier.as_ref().is_none_or(Copier::leads));
+    let now = node.clock.now();
+    for view in node.partitions.all() {
+        if let Ok(epoch) = view.leader_epoch(None)
+            && is_copyable(&view.topic)
+        {
+            status::observe(&view, now);
+            copiers.entry(view.id).or_insert_with(|| Some(Copier::new(context, view, epoch)));
+        }
+    }
+    let idle = copiers.values().flatten();
+    let mut due: Vec<_> = idle.filter(|copier| copier.is_due(context)).collect();
+    due.sort_by_key(|copier| std::cmp::Reverse(copier.stepped_at));
+    let (urgent, regular): (Vec<_>, Vec<_>) = due.into_iter().partition(|it| it.is_awaited());
+    let ids = |copiers: Vec<&Copier>| copiers.into_iter().map(|it| it.view.id).collect();
+    (ids(urgent), ids(regular))
+}
+
+/// Limits the log to one warning in a while: an outage fails every partition.
+#[derive(Default)]
+struct Warnings(Option<Instant>);
+
+impl Warnings {
+    fn is_due(&mut self) -> bool {
+        let is_due = self.0.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            self.0 = Some(Instant::now());
+        }
+        is_due
+    }
+}

@@ -1,0 +1,193 @@
+//! The part of a partition that is in the bucket. See `docs/design/object-storage.md`.
+//!
+//! The local log knows nothing of it: its start is the local start. Records below that are either
+//! deleted or offloaded, and the floor in the metadata tells which.
+
+mod cache;
+mod progress;
+mod read;
+
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, AtomicU64, Ordering},
+};
+
+use tidemark_bucket::Manifest;
+use tidemark_controller::Tiering;
+use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset};
+
+pub(crate) use self::{cache::Cache, progress::Progress};
+use super::view::PartitionView;
+
+/// The bucket's share of a [`PartitionView`]. Without offloaded records, readers load one flag.
+#[derive(Debug, Default)]
+pub(crate) struct Remote {
+    /// Copies of the tiering state, for the data path.
+    has_records: AtomicBool,
+    import_end: AtomicU64,
+    /// Incremented before and after each compaction is installed.
+    compactions: AtomicU64,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    tiering: Tiering,
+    /// The metadata that `tiering` is from.
+    metadata_index: u64,
+    /// `None` unless this broker leads the partition.
+    leadership: Option<Box<Leadership>>,
+}
+
+/// What the leader knows in its epoch.
+#[derive(Debug, Default)]
+pub(crate) struct Leadership {
+    epoch: LeaderEpoch,
+    /// The records below it are deleted. The manifest's start follows it.
+    pub(crate) deleted_to: Offset,
+    /// A request waits until `confirmed_start` has reached this offset.
+    pub(crate) awaited_start: Offset,
+    /// No restore brings back the records below it, unless it goes back in time.
+    pub(crate) confirmed_start: Offset,
+    /// `None` until the manifest is loaded.
+    pub(crate) source: Option<Source>,
+    pub(crate) progress: Progress,
+    /// Why the last attempt to copy failed.
+    pub(crate) problem: Option<String>,
+}
+
+/// Where offloaded records are read from.
+#[derive(Clone, Debug)]
+pub(crate) struct Source {
+    pub(crate) dir: Arc<str>,
+    pub(crate) manifest: Arc<Manifest>,
+    pub(crate) cache: Arc<Cache>,
+}
+
+impl Remote {
+    pub(crate) fn tiering(&self) -> Tiering {
+        self.lock().tiering
+    }
+
+    /// Takes the state from the metadata at `metadata_index`, unless it has a newer one.
+    pub(crate) fn set_tiering(&self, metadata_index: u64, tiering: Tiering) {
+        let mut state = self.lock();
+        if metadata_index >= state.metadata_index {
+            (state.metadata_index, state.tiering) = (metadata_index, tiering);
+            self.has_records.store(tiering.is_remote, Ordering::Release);
+            self.import_end.store(tiering.import_end(), Ordering::Release);
+        }
+    }
+
+    /// See [`Tiering::import_end`].
+    pub(crate) fn import_end(&self) -> Offset {
+        self.import_end.load(Ordering::Acquire)
+    }
+
+    /// Forgets what was known in another leader epoch: an unclean election reuses offsets.
+    pub(super) fn set_leader_epoch(&self, epoch: Option<LeaderEpoch>) {
+        let leadership = epoch.map(|epoch| Box::new(Leadership { epoch, ..Leadership::default() }));
+        self.lock().leadership = leadership;
+    }
+
+    /// Visits the leader's state, if this broker leads, and in `epoch` if one is given.
+    pub(crate) fn lead<T>(
+        &self,
+        epoch: Option<LeaderEpoch>,
+        visit: impl FnOnce(&mut Leadership) -> T,
+    ) -> Option<T> {
+        let mut state = self.lock();
+        let leadership = state.leadership.as_deref_mut();
+        leadership.filter(|it| epoch.is_none_or(|epoch| epoch == it.epoch)).map(visit)
+    }
+
+    /// Records that the leader has deleted the records below `offset`, wherever they are.
+    pub(crate) fn delete_to(&self, offset: Offset) {
+        self.lead(None, |it| it.deleted_to = it.deleted_to.max(offset));
+    }
+
+    /// Called by the shard around the installation of a compaction.
+    pub(super) fn count_compaction(&self) {
+        self.compactions.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// A value that changes with each compaction. `None` while one is being installed.
+    pub(crate) fn compaction_mark(&self) -> Option<u64> {
+        Some(self.compactions.load(Ordering::SeqCst)).filter(|count| count.is_multiple_of(2))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PartitionView {
+    /// The local start, if the bucket may have undeleted records below it. A local start above the
+    /// floor can only come from a deletion, which then covers all older records too.
+    pub(crate) fn remote_end(&self) -> Option<Offset> {
+        // Loaded first: the floor rises before the local start does.
+        let local_start = self.reader.log_start_offset();
+        self.is_offloaded(local_start).then_some(local_start)
+    }
+
+    /// Whether a log that starts at `local_start` may be continued downwards by the bucket.
+    pub(crate) fn is_offloaded(&self, local_start: Offset) -> bool {
+        self.remote.has_records.load(Ordering::Acquire)
+            && local_start <= self.remote.tiering().floor
+    }
+
+    /// Whether the record at `offset`, if it exists, is only in the bucket.
+    pub(crate) fn is_remote(&self, offset: Offset) -> bool {
+        self.remote_end().is_some_and(|end| offset < end)
+    }
+
+    /// The first offset that consumers can read. It is too low while the manifest is not known, so that
+    /// no consumer is told that its offset is out of range.
+    pub(crate) fn log_start_offset(&self) -> Offset {
+        let local_start = self.reader.log_start_offset();
+        if !self.is_offloaded(local_start) {
+            return local_start;
+        }
+        let start = self.remote.lead(None, |it| {
+            it.deleted_to.max(it.source.as_ref().map_or(0, |source| source.manifest.start))
+        });
+        start.unwrap_or(0).min(local_start)
+    }
+
+    /// Like [`Self::log_start_offset`], but fails while it is not known.
+    pub(crate) fn known_log_start_offset(&self) -> Result<Offset, Failure> {
+        let start = self.log_start_offset();
+        if self.is_remote(start) {
+            self.source()?;
+            return Ok(self.log_start_offset());
+        }
+        Ok(start)
+    }
+
+    /// Refuses readers and writers of a restored partition whose log ends at `end` until it is complete.
+    pub(crate) fn require_imported(&self, end: Offset) -> Result<(), Failure> {
+        let import_end = self.remote.import_end();
+        if end >= import_end {
+            return Ok(());
+        }
+        let name = self.name();
+        let message = format!("{name} is being restored: at offset {end} of {import_end}; retry");
+        Err(Failure::new(ErrorCode::NotReady, message))
+    }
+
+    /// Only the leader reads from the bucket.
+    fn source(&self) -> Result<Source, Failure> {
+        self.leader_epoch(None)?;
+        let found =
+            self.remote.lead(None, |it| it.source.clone().ok_or_else(|| it.problem.clone()));
+        found.unwrap_or(Err(None)).map_err(|problem| {
+            let why = problem.as_deref().unwrap_or("retry, and check that it has a `bucket_url`");
+            let name = self.name();
+            let message = format!(
+                "older records of {name} are in the bucket, and the leader has not loaded their \
+                 manifest: {why}"
+            );
+            Failure::new(ErrorCode::NotReady, message)
+        })
+    }
+}

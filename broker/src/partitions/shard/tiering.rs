@@ -1,0 +1,127 @@
+//! What a shard does for the bucket: drops offloaded records, and appends restored ones.
+
+use tidemark_protocol::{
+    ErrorCode, Failure, LeaderEpoch, Offset, TopicPartition,
+    batch::Batch,
+    messages::{Acks, Durability},
+};
+use tidemark_replication::{Event, Produced};
+use tokio::sync::oneshot;
+
+use super::{
+    Shard, ShardContext,
+    partition::Partition,
+    produce::{Awaiting, ProduceOutcome},
+};
+use crate::partitions::view::{check_epoch, unknown_partition};
+
+/// Batches of a restored partition that continue its log. They have their offsets and their epoch.
+#[derive(Debug)]
+pub(crate) struct Import {
+    pub(crate) partition: TopicPartition,
+    pub(crate) leader_epoch: LeaderEpoch,
+    pub(crate) batches: Vec<Batch>,
+    /// When the request expires, in monotonic milliseconds.
+    pub(crate) deadline_ms: u64,
+    /// Answered when the batches are committed.
+    pub(crate) reply: oneshot::Sender<ProduceOutcome>,
+}
+
+impl Shard {
+    /// Raises the local start of a partition that is led here to its floor. Followers do the same.
+    pub(super) fn offload(&mut self, id: TopicPartition) -> Result<(), Failure> {
+        let partition = self.partitions.get_mut(&id).ok_or_else(|| unknown_partition(id))?;
+        let floor = partition.view.remote.tiering().floor;
+        let bytes = partition.raise_local_start(floor, &mut self.context)?;
+        self.context.metrics.bucket().offloaded(bytes);
+        Ok(())
+    }
+
+    /// Rolls the segments of at least `bytes` that are being written, so that they can be offloaded.
+    pub(super) fn roll_large(&mut self, bytes: u64) {
+        self.partitions.values_mut().for_each(|partition| partition.log.roll_if_larger(bytes));
+    }
+
+    pub(super) fn import(&mut self, import: Import) {
+        let (id, context) = (import.partition, &mut self.context);
+        let Some(partition) = self.partitions.get_mut(&id) else {
+            return drop(import.reply.send(Err(unknown_partition(id))));
+        };
+        let base_offset = partition.log.log_end_offset();
+        if let Err(failure) = partition.append_imported(&import, context) {
+            return drop(import.reply.send(Err(failure)));
+        }
+        let token = context.next_token;
+        context.next_token += 1;
+        context.awaiting.insert(token, Awaiting::new(import.reply, context.now));
+        let produced = Produced {
+            token,
+            acks: Acks::All,
+            durability: Durability::Topic,
+            deadline_ms: import.deadline_ms,
+            base_offset,
+            end_offset: partition.log.log_end_offset(),
+        };
+        partition.step(Event::Produced(produced), context);
+    }
+}
+
+impl Partition {
+    fn append_imported(
+        &mut self,
+        import: &Import,
+        context: &mut ShardContext,
+    ) -> Result<(), Failure> {
+        self.may_write(self.disk_state(context), Acks::All, Some(import.leader_epoch), context)?;
+        let appended = self.log.append_as_follower(&import.batches, context.wall_ms);
+        appended.map_err(|error| self.not_appended(&error, context))?;
+        self.producers_wrote(|producers| producers.followed(&import.batches));
+        self.dirtied(context);
+        Ok(())
+    }
+
+    /// Deletes local records of a leader below `before`, and returns how many bytes that has freed.
+    pub(super) fn raise_local_start(
+        &mut self,
+        before: Offset,
+        context: &mut ShardContext,
+    ) -> Result<u64, Failure> {
+        let name = self.view.name().to_string();
+        // The broker may have lost the leadership since the caller checked.
+        check_epoch(&name, self.replica.leader_epoch(), None)?;
+        let high_watermark = self.replica.high_watermark();
+        if before > high_watermark {
+            let message = format!(
+                "records of {name} can be deleted up to the high watermark {high_watermark}, not to {before}"
+            );
+            return Err(Failure::new(ErrorCode::OffsetOutOfRange, message));
+        }
+        let size_before = self.log.size_bytes();
+        let trimmed = self.log.trim(before);
+        let offset =
+            trimmed.map_err(|error| self.storage_failure("deleting records", &error, context))?;
+        self.step(Event::LogStartMoved { offset }, context);
+        Ok(size_before.saturating_sub(self.log.size_bytes()))
+    }
+
+    /// Makes a log that is about to lead continue at the floor, if it lacks the record before it. That
+    /// is so for a restored partition, and may be after a lost disk or an unclean election.
+    pub(super) fn reach_floor(&mut self, context: &mut ShardContext) {
+        let tiering = self.view.remote.tiering();
+        let has_diverged = self.log.log_start_offset() < tiering.floor
+            && self.replica.high_watermark() < tiering.floor
+            && self.log.epochs().latest().is_some_and(|latest| latest < tiering.floor_epoch);
+        if (self.log.log_end_offset() >= tiering.floor && !has_diverged) || self.replica.has_ended()
+        {
+            return;
+        }
+        let restarted = self.log.restart_at(tiering.floor);
+        if !matches!(self.cut("starting at the floor", restarted, context), Event::Truncated { .. })
+        {
+            self.failed(
+                &format!("starting {} after its offloaded records", self.view.name()),
+                context,
+            );
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Finds the backup that a restore reads.
+
+use tidemark_bucket::{Bucket, BucketUrl, Catalog, layout};
+use tidemark_controller::names::quote;
+use tidemark_protocol::{
+    ErrorCode, Failure, is_internal_topic,
+    messages::{RestoreRequest, RestoreStep},
+};
+
+use crate::node::Node;
+
+/// Most clusters that an error lists.
+const NAMED_MAX: usize = 20;
+
+/// The id of the source, and its newest catalog.
+pub(super) async fn find(
+    node: &Node,
+    bucket: &Bucket,
+    request: &RestoreRequest,
+) -> Result<(String, Catalog), Failure> {
+    let named = match &request.source {
+        Some(source) => cluster_of(node, source)?,
+        None => {
+            matches!(request.step, RestoreStep::PlanTopic { .. }).then(|| node.cluster_id.clone())
+        }
+    };
+    if let Some(id) = named.as_ref().filter(|id| layout::is_valid(id))
+        && let Some(catalog) = Catalog::load(bucket, id).await?
+    {
+        return Ok((id.clone(), catalog));
+    }
+    let mut others = Vec::new();
+    for id in bucket.clusters().await?.into_iter().filter(|id| *id != node.cluster_id) {
+        let catalog = Catalog::load(bucket, &id).await?;
+        let has_topics = |it: &Catalog| it.topics.iter().any(|it| !is_internal_topic(&it.name));
+        others.extend(catalog.filter(has_topics).map(|catalog| (id, catalog)));
+        if others.len() == NAMED_MAX {
+            break;
+        }
+    }
+    if named.is_none() && others.len() == 1 {
+        return Ok(others.remove(0));
+    }
+    let ids: Vec<_> = others.iter().map(|(id, _)| id.as_str()).collect();
+    let problem = match named {
+        Some(id) => format!("the bucket has no backup of cluster {}", quote(&id)),
+        None if ids.is_empty() => "the bucket has no backup of another cluster".to_owned(),
+        None => "the bucket has backups of several clusters".to_owned(),
+    };
+    let cure = if ids.is_empty() {
+        "check `bucket_url`, and see `tidemark bucket list`".to_owned()
+    } else {
+        format!("name one of {}, which `tidemark bucket list` describes", ids.join(", "))
+    };
+    Err(Failure::new(ErrorCode::InvalidRequest, format!("{problem}; {cure}")))
+}
+
+/// The cluster that an id or a URL names. `None`: it is the URL of the whole bucket.
+fn cluster_of(node: &Node, source: &str) -> Result<Option<String>, Failure> {
+    if !source.contains(':') {
+        return Ok(Some(source.to_owned()));
+    }
+    let invalid = |message| Failure::new(ErrorCode::InvalidRequest, message);
+    let url: BucketUrl = source.parse().map_err(|error| invalid(format!("the source {error}")))?;
+    let own = node.config.added.bucket_url.as_ref();
+    match url.split_last() {
+        _ if own == Some(&url) => Ok(None),
+        Some((parent, id)) if own == Some(&parent) => Ok(Some(id.to_owned())),
+        _ => Err(invalid(format!(
+            "{url} is not in this cluster's bucket, {}; a restore moves no data, so start the \
+             cluster with the backup's `bucket_url`, or copy the objects first",
+            own.map(ToString::to_string).unwrap_or_default()
+        ))),
+    }
+}

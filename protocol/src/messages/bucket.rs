@@ -1,0 +1,151 @@
+//! Backups in a bucket: their status, and restoring from them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    PartitionIndex, TimestampMs, TopicId,
+    message::{AddedApi, AddedRequest},
+};
+
+/// Asks a broker about the backup of the partitions that it leads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DescribeBucketRequest {
+    /// Whether to start copying everything now, without waiting for `bucket_lag`.
+    pub copy_now: bool,
+}
+
+impl DescribeBucketRequest {
+    pub fn new(copy_now: bool) -> Self {
+        Self { copy_now }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DescribeBucketResponse {
+    /// The broker's `bucket_url`.
+    pub url: Option<String>,
+    /// Its `bucket_lag`.
+    pub target_lag_ms: u64,
+    /// The recovery point: the bucket has everything that was committed this long ago, except in
+    /// `unprotected` partitions.
+    pub lag_ms: u64,
+    /// All partitions that it leads, so that a client can tell whether every one has a leader.
+    pub led_partitions: u32,
+    /// Those that it copies.
+    pub partitions: u32,
+    /// Those whose recovery point is unknown, because the bucket has not caught up with them since
+    /// this broker became their leader.
+    pub unprotected: u32,
+    /// Their size in the bucket.
+    pub size_bytes: u64,
+    /// Some of the reasons why copying fails.
+    pub problems: Vec<String>,
+}
+
+impl AddedRequest for DescribeBucketRequest {
+    const API: AddedApi = AddedApi::DescribeBucket;
+    type Response = DescribeBucketResponse;
+}
+
+/// One step of a restore from the broker's bucket. Every step can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RestoreRequest {
+    /// The id of the cluster whose backup is read, or its URL. `None`: this cluster when planning for
+    /// one topic, and otherwise the only other cluster with topics in the bucket.
+    pub source: Option<String>,
+    /// The point in time. `None`: everything that was copied.
+    pub at_ms: Option<TimestampMs>,
+    pub step: RestoreStep,
+    pub timeout_ms: u32,
+}
+
+impl RestoreRequest {
+    pub fn new(
+        source: Option<String>,
+        at_ms: Option<TimestampMs>,
+        step: RestoreStep,
+        timeout_ms: u32,
+    ) -> Self {
+        Self { source, at_ms, step, timeout_ms }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RestoreStep {
+    /// Lists a page of the topics whose names sort after this one. Changes nothing.
+    Plan { after: String },
+    /// Finds one topic, which may be deleted. Changes nothing.
+    PlanTopic { name: String },
+    /// Creates these topics of the backup under these names.
+    Topics { topics: Vec<(TopicId, String)> },
+    /// Adds the ACLs and quotas.
+    Access,
+    /// Commits the offsets in one partition of the backup's groups, for one restored topic or for all.
+    /// Offsets that exist already are kept.
+    Groups { partition: PartitionIndex, topic: Option<TopicId> },
+}
+
+/// Each step fills in its own fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RestoreResponse {
+    /// The id of the source.
+    pub cluster_id: String,
+    /// When the source last wrote its metadata to the bucket.
+    pub catalog_ms: TimestampMs,
+    pub topics: Vec<BackupTopic>,
+    /// The number of steps that restore groups.
+    pub group_partitions: u32,
+    /// The source's users that this cluster lacks. Passwords are not backed up.
+    pub missing_users: Vec<String>,
+    /// How many ACLs and quotas, or offsets, were restored.
+    pub restored: u64,
+    /// Groups whose offsets were not restored, because they have members.
+    pub active_groups: Vec<String>,
+}
+
+/// A topic of a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BackupTopic {
+    pub id: TopicId,
+    pub name: String,
+    pub partitions: u32,
+    /// In the source, and as restored: at most one replica for each broker.
+    pub replication_factors: (u16, u16),
+    pub is_deleted: bool,
+    /// Whether a topic of this name exists that was not restored from this one.
+    pub is_name_taken: bool,
+    /// Once it is restored: the sum of its partitions' offset ranges, and its greatest timestamp.
+    pub records: u64,
+    pub max_timestamp_ms: Option<TimestampMs>,
+}
+
+impl BackupTopic {
+    pub fn new(
+        id: TopicId,
+        name: String,
+        partitions: u32,
+        replication_factors: (u16, u16),
+    ) -> Self {
+        Self {
+            id,
+            name,
+            partitions,
+            replication_factors,
+            is_deleted: false,
+            is_name_taken: false,
+            records: 0,
+            max_timestamp_ms: None,
+        }
+    }
+}
+
+impl AddedRequest for RestoreRequest {
+    const API: AddedApi = AddedApi::Restore;
+    type Response = RestoreResponse;
+}

@@ -1,0 +1,214 @@
+//! A store with Tidemark's layout: creates and reads its objects.
+
+use std::{
+    collections::BTreeSet,
+    fmt,
+    hash::{BuildHasher as _, RandomState},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use tidemark_protocol::Offset;
+
+use crate::{
+    BucketError, Entry, Listed, Manifest, Object, Store, chain, document, layout, manifest,
+};
+
+/// Small enough for one request and for a cache in memory, large enough that requests cost little.
+const OBJECT_BYTES: u64 = 8 << 20;
+const CHAPTER_ENTRIES: usize = 128;
+/// Attempts to create an object that the store calls existing, but does not have (S3's status 409).
+const CREATE_ATTEMPTS: usize = 3;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Bucket {
+    store: Arc<dyn Store>,
+    random: Arc<dyn Fn() -> u64 + Send + Sync>,
+    object_bytes: u64,
+    pub(crate) chapter_entries: usize,
+}
+
+impl fmt::Debug for Bucket {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Bucket").field("store", &self.store).finish_non_exhaustive()
+    }
+}
+
+impl Bucket {
+    pub fn new(store: Arc<dyn Store>) -> Self {
+        let random = Arc::new(|| RandomState::new().hash_one(()));
+        Self { store, random, object_bytes: OBJECT_BYTES, chapter_entries: CHAPTER_ENTRIES }
+    }
+
+    /// For simulations: a seeded source of names, and small objects and chapters.
+    #[must_use]
+    pub fn scaled_down(
+        self,
+        random: impl Fn() -> u64 + Send + Sync + 'static,
+        object_bytes: u64,
+        chapter_entries: usize,
+    ) -> Self {
+        Self { random: Arc::new(random), object_bytes, chapter_entries, ..self }
+    }
+
+    /// Puts another store in front of this one, for example to count requests.
+    #[must_use]
+    pub fn wrapped(self, wrap: impl FnOnce(Arc<dyn Store>) -> Arc<dyn Store>) -> Self {
+        Self { store: wrap(self.store), ..self }
+    }
+
+    /// The size at which a data object is complete.
+    pub fn object_bytes(&self) -> u64 {
+        self.object_bytes
+    }
+
+    pub fn store(&self) -> &dyn Store {
+        &*self.store
+    }
+
+    /// Text that no other writer produces.
+    pub(crate) fn unique(&self) -> String {
+        format!("{:016x}", (self.random)())
+    }
+
+    /// The objects below a directory, sorted by name.
+    pub async fn list(&self, dir: &str) -> Result<Vec<Listed>, BucketError> {
+        let mut listed = self.store.list(dir.to_owned()).await?;
+        listed.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        Ok(listed)
+    }
+
+    /// The ids of the clusters in the bucket, sorted.
+    pub async fn clusters(&self) -> Result<Vec<String>, BucketError> {
+        let mut dirs = self.store.list_dirs(String::new()).await?;
+        dirs.retain(|dir| layout::is_valid(dir) && dir != crate::check::DIR);
+        dirs.sort_unstable();
+        Ok(dirs)
+    }
+
+    /// Creates an object. If it exists, its content tells whether this request created it.
+    pub(crate) async fn create(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
+        for _ in 0..CREATE_ATTEMPTS {
+            if self.store.create(name.to_owned(), content.clone()).await? {
+                return Ok(());
+            }
+            match self.store.get(name.to_owned(), document::BYTES_MAX).await? {
+                Some(found) if found == content => return Ok(()),
+                Some(_) => return Err(BucketError::Conflict { name: name.to_owned() }),
+                None => {}
+            }
+        }
+        Err(BucketError::request("create", name, "the store keeps reporting a conflict"))
+    }
+
+    pub(crate) async fn get(&self, name: &str, bytes_max: u64) -> Result<Bytes, BucketError> {
+        let found = self.store.get(name.to_owned(), bytes_max).await?;
+        found.ok_or_else(|| BucketError::missing(name))
+    }
+
+    /// Uploads the content of an [`crate::ObjectBuilder`] under a new name.
+    pub async fn put_object(
+        &self,
+        dir: &str,
+        mut entry: Entry,
+        content: Bytes,
+    ) -> Result<Entry, BucketError> {
+        entry.object = format!("{dir}/{:020}-{}.log", entry.base, self.unique());
+        self.create(&entry.object, content).await?;
+        Ok(entry)
+    }
+
+    /// Downloads and verifies a data object, for readers of the partition in `dir`.
+    pub async fn object(&self, dir: &str, entry: &Entry) -> Result<Object, BucketError> {
+        let content = self.get(&entry.object, entry.bytes).await?;
+        Object::parse(entry, content, !layout::is_in(&entry.object, dir))
+    }
+
+    /// Stores entries in a chapter, and returns the entry that stands for them.
+    pub(crate) async fn put_chapter(
+        &self,
+        dir: &str,
+        entries: &[Entry],
+    ) -> Result<Entry, BucketError> {
+        let mut chapter = Entry::spanning(entries);
+        chapter.object = format!("{dir}/chapters/{:020}-{}.json", chapter.base, self.unique());
+        self.create(&chapter.object, document::encode(&entries)).await?;
+        Ok(chapter)
+    }
+
+    /// The entries that a chapter stands for.
+    pub async fn chapter(&self, chapter: &Entry) -> Result<Vec<Entry>, BucketError> {
+        manifest::decode_chapter(chapter, &self.get(&chapter.object, document::BYTES_MAX).await?)
+    }
+
+    /// The entries from the one that holds `offset` to the end of its chapter, or of the manifest.
+    pub async fn entries_from(
+        &self,
+        manifest: &Manifest,
+        offset: Offset,
+    ) -> Result<Vec<Entry>, BucketError> {
+        let mut entries = match Entry::from_offset(&manifest.chapters, offset).first() {
+            Some(chapter) => self.chapter(chapter).await?,
+            None => manifest.entries.clone(),
+        };
+        entries.retain(|entry| entry.end > offset);
+        Ok(entries)
+    }
+
+    /// All entries of data objects, in order.
+    pub async fn entries(&self, manifest: &Manifest) -> Result<Vec<Entry>, BucketError> {
+        let mut entries = Vec::new();
+        for chapter in &manifest.chapters {
+            entries.extend(self.chapter(chapter).await?);
+        }
+        entries.extend_from_slice(&manifest.entries);
+        Ok(entries)
+    }
+
+    /// The newest manifest of a partition.
+    pub async fn manifest(&self, dir: &str) -> Result<Option<Manifest>, BucketError> {
+        let newest = chain::newest(self, &layout::manifests(dir)).await?;
+        newest.map(|(listed, bytes)| Manifest::decode(&listed.name, &bytes)).transpose()
+    }
+
+    pub(crate) async fn manifest_numbered(
+        &self,
+        dir: &str,
+        number: u64,
+    ) -> Result<Manifest, BucketError> {
+        let name = layout::numbered(&layout::manifests(dir), number);
+        Manifest::decode(&name, &self.get(&name, document::BYTES_MAX).await?)
+    }
+
+    /// The names of everything that the newest manifest of a partition needs, itself included.
+    pub async fn referenced(
+        &self,
+        dir: &str,
+        newest: &Manifest,
+    ) -> Result<BTreeSet<String>, BucketError> {
+        let mut names = BTreeSet::new();
+        self.add_referenced(dir, newest, &mut names).await?;
+        for superseded in &newest.superseded {
+            let manifest = self.manifest_numbered(dir, superseded.number).await?;
+            self.add_referenced(dir, &manifest, &mut names).await?;
+        }
+        Ok(names)
+    }
+
+    async fn add_referenced(
+        &self,
+        dir: &str,
+        manifest: &Manifest,
+        names: &mut BTreeSet<String>,
+    ) -> Result<(), BucketError> {
+        names.insert(layout::numbered(&layout::manifests(dir), manifest.number));
+        names.extend(manifest.entries.iter().map(|entry| entry.object.clone()));
+        for chapter in &manifest.chapters {
+            if names.insert(chapter.object.clone()) {
+                names.extend(self.chapter(chapter).await?.into_iter().map(|entry| entry.object));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,39 @@
+//! Tests a store before it is trusted. Some S3-compatible servers accept a conditional write and
+//! ignore the condition.
+
+use bytes::Bytes;
+
+use crate::{Bucket, BucketError};
+
+/// Beside the directories of the clusters.
+pub(crate) const DIR: &str = "checks";
+
+impl Bucket {
+    /// Tries each operation once, on an object of `bytes` that it deletes again.
+    pub async fn check(&self, bytes: usize) -> Result<(), BucketError> {
+        let dir = format!("{DIR}/{}", self.unique());
+        let (name, content) = (format!("{dir}/object"), Bytes::from(vec![b'1'; bytes]));
+        self.create(&name, content.clone()).await?;
+        let checked = self.check_created(&dir, &name, &content).await;
+        let deleted = self.store().delete(vec![name]).await;
+        checked.and(deleted)
+    }
+
+    async fn check_created(&self, dir: &str, name: &str, first: &Bytes) -> Result<(), BucketError> {
+        if self.store().create(name.to_owned(), Bytes::from_static(b"2")).await? {
+            return Err(BucketError::Unfit(
+                "it overwrote an object in spite of a conditional write, so two leaders could \
+                 overwrite each other's manifests; use a store that supports `If-None-Match: *`",
+            ));
+        }
+        if self.get(name, first.len() as u64).await? != first {
+            return Err(BucketError::Unfit("it returned other bytes than were written"));
+        }
+        if !self.list(dir).await?.iter().any(|listed| listed.name == name) {
+            return Err(BucketError::Unfit(
+                "a new object was missing from a listing; use a store with strong consistency",
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! The names of objects. Numbers have 20 digits, so that names sort like them.
+//!
+//! ```text
+//! CLUSTER/catalog/NUMBER.json
+//! CLUSTER/topics/TOPIC_ID/PARTITION/manifests/NUMBER.json
+//! CLUSTER/topics/TOPIC_ID/PARTITION/chapters/BASE-RANDOM.json
+//! CLUSTER/topics/TOPIC_ID/PARTITION/claims/CLUSTER+TOPIC_ID
+//! CLUSTER/topics/TOPIC_ID/PARTITION/BASE-RANDOM.log
+//! ```
+
+use tidemark_protocol::{TopicId, TopicPartition};
+
+const NAME_BYTES_MAX: usize = 512;
+const CLAIMS: &str = "/claims/";
+const MANIFESTS: &str = "manifests";
+
+pub fn topics(cluster_id: &str) -> String {
+    format!("{cluster_id}/topics")
+}
+
+pub fn topic(cluster_id: &str, topic_id: TopicId) -> String {
+    format!("{}/{topic_id}", topics(cluster_id))
+}
+
+pub fn partition(cluster_id: &str, id: TopicPartition) -> String {
+    format!("{}/{}", topic(cluster_id, id.topic_id), id.partition)
+}
+
+pub fn catalog(cluster_id: &str) -> String {
+    format!("{cluster_id}/catalog")
+}
+
+pub fn manifests(partition_dir: &str) -> String {
+    format!("{partition_dir}/{MANIFESTS}")
+}
+
+pub fn is_manifest(name: &str) -> bool {
+    name.rsplit('/').nth(1) == Some(MANIFESTS)
+}
+
+pub(crate) fn numbered(dir: &str, number: u64) -> String {
+    format!("{dir}/{number:020}.json")
+}
+
+/// The number of a manifest or a catalog.
+pub fn number_of(name: &str) -> Option<u64> {
+    let digits = name.rsplit('/').next()?.strip_suffix(".json")?;
+    digits.parse().ok().filter(|_| digits.len() == 20)
+}
+
+/// Whether the object is below the directory.
+pub fn is_in(name: &str, dir: &str) -> bool {
+    name.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'))
+}
+
+/// The directory of the partition that an object belongs to.
+pub(crate) fn partition_of(name: &str) -> Option<&str> {
+    name.match_indices('/').nth(3).map(|(at, _)| &name[..at])
+}
+
+/// The claim by which the partition in `claimant` keeps objects of `dir` from being deleted.
+pub(crate) fn claim(dir: &str, claimant: &str) -> String {
+    let mut segments = claimant.split('/').step_by(2);
+    let (cluster_id, topic_id) = (segments.next().unwrap_or(""), segments.next().unwrap_or(""));
+    format!("{dir}{CLAIMS}{cluster_id}+{topic_id}")
+}
+
+/// The directory of the partition that made this claim. A restore keeps the partition's index.
+pub(crate) fn claimant(name: &str) -> Option<String> {
+    let (dir, claim) = name.split_once(CLAIMS)?;
+    let (cluster_id, topic_id) = claim.split_once('+')?;
+    let claimant = format!("{cluster_id}/topics/{topic_id}/{}", dir.rsplit('/').next()?);
+    is_valid(&claimant).then_some(claimant)
+}
+
+/// Whether a name from a manifest or a user stays inside the bucket and needs no escaping.
+pub fn is_valid(name: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let is_segment = |it: &str| !matches!(it, "" | "." | "..") && it.bytes().all(is_plain);
+    name.len() <= NAME_BYTES_MAX && name.split('/').all(is_segment)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_names_its_claimant() {
+        let name = claim("old/topics/a/7", "new/topics/b/7");
+        assert_eq!(partition_of(&name), Some("old/topics/a/7"));
+        assert_eq!(claimant(&name).as_deref(), Some("new/topics/b/7"));
+        assert_eq!(claimant("old/topics/a/7/0-1.log"), None);
+    }
+
+    #[test]
+    fn names_cannot_leave_the_bucket() {
+        assert!(is_valid("c/topics/a/7/0-1.log"));
+        for name in ["", "/etc/passwd", "a/../b", "a//b", "a/b?x", "a/%2e%2e"] {
+            assert!(!is_valid(name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Tidemark's data in object storage. See `docs/design/object-storage.md`.
+//!
+//! A partition is a set of immutable data objects, and a numbered chain of [`Manifest`]s that say
+//! which of them count. A number can be created only once, which is all that keeps two leaders apart.
+//! The [`Catalog`] lists a cluster's topics in a chain of its own.
+//!
+//! Reading order: [`Store`], [`layout`], [`Manifest`], [`Writer`], [`Sweeper`], [`restore`].
+
+mod bucket;
+mod catalog;
+mod chain;
+mod check;
+mod cloud;
+mod document;
+mod error;
+pub mod import;
+pub mod layout;
+mod manifest;
+mod object;
+pub mod restore;
+mod retention;
+mod store;
+mod sweep;
+pub mod verify;
+mod writer;
+
+pub use self::{
+    bucket::Bucket,
+    catalog::{Catalog, CatalogTopic, CatalogWriter},
+    cloud::{BucketUrl, CloudStore},
+    error::BucketError,
+    manifest::{Entry, Manifest},
+    object::{Object, ObjectBuilder},
+    retention::Retention,
+    store::{Listed, Store},
+    sweep::Sweeper,
+    writer::Writer,
+};

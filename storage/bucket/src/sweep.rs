@@ -1,0 +1,80 @@
+//! Deletes objects that no manifest needs.
+//!
+//! An object is deleted when two sweeps, a grace period apart, both found it unreferenced. That
+//! leaves time to readers with an older manifest, and to a restore that is about to claim it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use tokio::time::Instant;
+
+use crate::{Bucket, BucketError, Listed, Writer, layout};
+
+/// Remembers what the last sweep of one directory found.
+#[derive(Debug, Default)]
+pub struct Sweeper {
+    unreferenced: BTreeSet<String>,
+    swept_at: Option<Instant>,
+}
+
+impl Sweeper {
+    /// Whether the grace period since the last sweep is over.
+    pub fn is_due(&self, grace: Duration) -> bool {
+        self.swept_at.is_none_or(|at| at.elapsed() >= grace)
+    }
+
+    /// Sweeps a partition whose writer has no upload in progress. Call it only when it is due.
+    pub async fn sweep(&mut self, bucket: &Bucket, writer: &mut Writer) -> Result<(), BucketError> {
+        let listed = bucket.list(writer.dir()).await?;
+        // After the listing, so that it has nothing of a later leader.
+        writer.confirm().await?;
+        let referenced = bucket.referenced(writer.dir(), writer.manifest()).await?;
+        self.delete_unreferenced(bucket, listed, referenced).await
+    }
+
+    /// Deletes a directory that is no longer written to, except for what other partitions claim.
+    /// That takes three calls when it is due. Returns how many objects it found.
+    pub async fn purge(&mut self, bucket: &Bucket, dir: &str) -> Result<usize, BucketError> {
+        let listed = bucket.list(dir).await?;
+        let count = listed.len();
+        let names = listed.iter().map(|listed| &listed.name);
+        let manifests: Vec<_> = names.filter(|it| layout::is_manifest(it)).cloned().collect();
+        if manifests.is_empty() {
+            self.delete_unreferenced(bucket, listed, BTreeSet::new()).await?;
+        } else {
+            *self = Self::default();
+            bucket.store().delete(manifests).await?;
+        }
+        Ok(count)
+    }
+
+    async fn delete_unreferenced(
+        &mut self,
+        bucket: &Bucket,
+        listed: Vec<Listed>,
+        mut referenced: BTreeSet<String>,
+    ) -> Result<(), BucketError> {
+        let mut is_restoring = false;
+        for Listed { name, .. } in &listed {
+            let Some(claimant) = layout::claimant(name) else { continue };
+            let Some(manifest) = bucket.manifest(&claimant).await? else {
+                is_restoring |= !self.unreferenced.contains(name);
+                continue;
+            };
+            let claimed = bucket.referenced(&claimant, &manifest).await?;
+            let dir = layout::partition_of(name).unwrap_or_default();
+            if claimed.iter().any(|object| layout::is_in(object, dir)) {
+                referenced.insert(name.clone());
+                referenced.extend(claimed);
+            }
+        }
+        let names = listed.into_iter().map(|listed| listed.name);
+        let unreferenced = names.filter(|name| !referenced.contains(name));
+        let is_garbage = |name: &String| !is_restoring && self.unreferenced.contains(name);
+        let (garbage, marked): (Vec<_>, Vec<_>) = unreferenced.partition(is_garbage);
+        if !garbage.is_empty() {
+            bucket.store().delete(garbage).await?;
+        }
+        *self = Self { unreferenced: marked.into_iter().collect(), swept_at: Some(Instant::now()) };
+        Ok(())
+    }
+}
