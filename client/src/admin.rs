@@ -3,6 +3,7 @@
 //! Each method sends one kind of request and returns its response.
 
 mod access;
+mod bucket;
 mod groups;
 mod history;
 mod operations;
@@ -39,6 +40,7 @@ use crate::{
 
 pub use self::{
     access::AccessChanges,
+    bucket::Backup,
     groups::GroupList,
     operations::Reassignment,
     transactions::{OpenTransactions, TransactionList},

@@ -130,6 +130,17 @@ impl Connection {
         Ok(self.exchange(api, request, Vec::new(), Duration::ZERO, deadline).await?.0)
     }
 
+    /// Like [`Self::added_request`], for one that the broker may hold for `broker_wait`.
+    pub(crate) async fn added_request_held<R: AddedRequest>(
+        &self,
+        request: &R,
+        broker_wait: Duration,
+        deadline: Instant,
+    ) -> Result<R::Response, RequestError> {
+        let api = ApiId { number: R::API.number(), name: R::API.name() };
+        Ok(self.exchange(api, request, Vec::new(), broker_wait, deadline).await?.0)
+    }
+
     async fn exchange<T: DeserializeOwned>(
         &self,
         api: ApiId,

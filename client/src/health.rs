@@ -1,5 +1,6 @@
 //! Checks whether a cluster is healthy, and describes any problems.
 
+mod backup;
 mod damage;
 mod quorum;
 
@@ -57,15 +58,20 @@ impl Admin {
         problems.extend(cluster_problems(&metadata));
         let serving = metadata.brokers.iter().filter(|broker| !broker.fenced);
         let brokers = join_all(serving.map(|broker| broker_state(call, broker.id)));
-        let (brokers, quorum) = tokio::join!(brokers, quorum::problems(call, &metadata));
+        let (quorum, backup) =
+            (quorum::problems(call, &metadata), call.backup_of(&metadata, false));
+        let (brokers, quorum, backup) = tokio::join!(brokers, quorum, backup);
         problems.extend(brokers.into_iter().flatten().chain(quorum));
         // Any other problem may keep followers silent, or their brokers from answering.
         if problems.is_empty() {
             problems.extend(damage::problem(call, &metadata).await);
         }
+        // A broker that refuses has refused to describe itself too, which is a problem already.
+        let (backup_problems, backup_note) = backup::describe(backup.unwrap_or_default());
+        problems.extend(backup_problems);
         Ok(Health {
             problems,
-            notes: notes(&metadata),
+            notes: notes(&metadata).into_iter().chain(backup_note).collect(),
             brokers: metadata.brokers.len(),
             topics: metadata.topics.len(),
             partitions: metadata.topics.iter().map(|topic| topic.partitions.len()).sum(),

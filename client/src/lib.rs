@@ -68,8 +68,8 @@ mod tasks;
 pub mod testing;
 
 pub use admin::{
-    AccessChanges, Admin, GroupList, NewTopic, OpenTransactions, Reassignment, TopicChanges,
-    TransactionList,
+    AccessChanges, Admin, Backup, GroupList, NewTopic, OpenTransactions, Reassignment,
+    TopicChanges, TransactionList,
 };
 pub use client::Client;
 pub use config::ClientConfig;

@@ -9,8 +9,8 @@ use tidemark_protocol::frame::{VERSION_MAX, VERSION_MIN};
 
 use crate::{
     commands::{
-        bench, broker, cluster, consume, group, partition, produce, profile, quota, topic, txn, up,
-        user,
+        bench, broker, bucket, cluster, consume, group, partition, produce, profile, quota, topic,
+        txn, up, user,
     },
     complete,
     exit::{CliError, EXIT_CODES_HELP, Exit},
@@ -37,6 +37,8 @@ Where to find:
   ACLs                         tidemark user grant, tidemark cluster enforce-access
   SASL users                   tidemark user create
   TLS and mTLS                 tidemark cluster secure, tidemark user grant --certificate
+  backup and restore           tidemark bucket status, tidemark cluster restore, tidemark topic restore
+  tiered storage               tidemark topic alter --set remote.storage.enable=true
   ISR, under-replication       tidemark partition list, tidemark partition describe
   fsync before acknowledging   tidemark topic alter --set durability=disk
   reassign partitions          tidemark partition move
@@ -129,6 +131,8 @@ pub(crate) enum Command {
     Bench(Box<bench::BenchArgs>),
     /// List, describe, drain (decommission) and remove brokers
     Broker(broker::BrokerArgs),
+    /// Show the recovery point of the backup; check, list, verify and clean its bucket
+    Bucket(bucket::BucketArgs),
     /// Check health, manage the controller quorum, set up TLS, enforce ACLs
     Cluster(cluster::ClusterArgs),
     /// Inspect partitions and their ISR, reassign replicas, elect preferred leaders
@@ -208,6 +212,7 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, CliError> {
         Command::Group(args) => single_threaded()?.block_on(group::run(&session, args)),
         Command::Bench(args) => multi_threaded()?.block_on(bench::run(&session, *args)),
         Command::Broker(args) => single_threaded()?.block_on(broker::run(&session, args)),
+        Command::Bucket(args) => single_threaded()?.block_on(bucket::run(&session, args)),
         Command::Txn(args) => single_threaded()?.block_on(txn::run(&session, args)),
         Command::Cluster(args) => single_threaded()?.block_on(cluster::run(&session, args)),
         Command::Partition(args) => single_threaded()?.block_on(partition::run(&session, args)),

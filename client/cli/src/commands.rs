@@ -2,6 +2,7 @@
 
 pub(crate) mod bench;
 pub(crate) mod broker;
+pub(crate) mod bucket;
 pub(crate) mod cluster;
 pub(crate) mod consume;
 pub(crate) mod group;
@@ -9,6 +10,7 @@ pub(crate) mod partition;
 pub(crate) mod produce;
 pub(crate) mod profile;
 pub(crate) mod quota;
+pub(crate) mod restore;
 pub(crate) mod topic;
 pub(crate) mod txn;
 pub(crate) mod up;

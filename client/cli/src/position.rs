@@ -189,7 +189,8 @@ fn stop(text: &str, from: Option<Point>, now_ms: TimestampMs) -> Option<Point> {
     }
 }
 
-fn timestamp(text: &str, now_ms: TimestampMs) -> Option<TimestampMs> {
+/// Parses a time as it follows `@`.
+pub(crate) fn timestamp(text: &str, now_ms: TimestampMs) -> Option<TimestampMs> {
     if text == "now" {
         return Some(now_ms);
     }

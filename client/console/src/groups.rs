@@ -119,7 +119,7 @@ pub(crate) async fn readers(session: Session, Query(query): Query<Name>) -> Answ
         let lag = (!lags.is_empty()).then(|| Sum::of(&lags))?;
         Some(Reader { name: group.group, state: state(group.state), lag })
     });
-    let groups = stream::iter(asked).buffered(LAGS_IN_FLIGHT).filter_map(async |group| group);
+    let groups = stream::iter(asked).buffered(LAGS_IN_FLIGHT).filter_map(std::future::ready);
     answer(&Readers { groups: groups.collect().await, is_complete })
 }
 

@@ -9,6 +9,7 @@ mod secure;
 use clap::{Args, Subcommand};
 
 use crate::{
+    commands::restore,
     exit::{CliError, Exit},
     session::Session,
 };
@@ -26,6 +27,7 @@ enum Verb {
     Quorum(quorum::QuorumArgs),
     AddController(quorum::AddArgs),
     RemoveController(quorum::RemoveArgs),
+    Restore(restore::ClusterArgs),
     Secure(secure::SecureArgs),
     Access(access::AccessArgs),
     EnforceAccess(access::EnforceArgs),
@@ -38,6 +40,7 @@ pub(crate) async fn run(session: &Session, args: ClusterArgs) -> Result<Exit, Cl
         Verb::Quorum(args) => quorum::run(session, &args).await,
         Verb::AddController(args) => quorum::add(session, args).await,
         Verb::RemoveController(args) => quorum::remove(session, args).await,
+        Verb::Restore(args) => restore::cluster(session, args).await,
         Verb::Secure(args) => secure::run(session, &args),
         Verb::Access(args) => access::show(session, &args).await,
         Verb::EnforceAccess(args) => access::enforce(session, args).await,

@@ -1,6 +1,7 @@
 //! `tidemark consume`: read records from topics and print them as raw values, in a custom format,
 //! or as JSON lines.
 
+mod bucket;
 mod filter;
 mod group;
 mod idle;
@@ -57,7 +58,8 @@ Examples:
   tidemark consume orders --offset @-1h:@-5m -o json
   tidemark consume orders -e -o csv > orders.csv
   tidemark consume orders -p 3 --offset 100:+5 --meta-only
-  tidemark consume orders --group billing";
+  tidemark consume orders --group billing
+  tidemark consume orders --from s3://acme/tidemark";
 
 /// Consume records from topics
 ///
@@ -141,6 +143,11 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, value_name = "RACK")]
     rack: Option<String>,
 
+    /// Read the backup in this bucket, without a broker, and stop at its end; append `/CLUSTER_ID` if it
+    /// has several clusters
+    #[arg(long, value_name = "URL", conflicts_with_all = ["group", "last", "follow", "rack"])]
+    from: Option<String>,
+
     #[command(flatten)]
     filter: FilterArgs,
 }
@@ -200,6 +207,9 @@ pub(crate) async fn run(session: &Session, mut args: ConsumeArgs) -> Result<Exit
     }
     let ends = if args.follow { Ends::Eventually } else { Ends::Now };
     let mut printer = printer(session, &args)?;
+    if let Some(url) = &args.from {
+        return Box::pin(bucket::run(url, &args, range, printer)).await;
+    }
     let client = session.client().await?;
     if let Some(group) = &args.group {
         return group::run(&client, &args, group, range, printer).await;

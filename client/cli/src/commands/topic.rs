@@ -24,6 +24,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
+    commands::restore,
     exit::{CliError, Exit},
     placement::{self, Partition},
     session::{self, Session},
@@ -48,6 +49,7 @@ enum Verb {
     Copy(copy::CopyArgs),
     Export(export::ExportArgs),
     Import(import::ImportArgs),
+    Restore(restore::TopicArgs),
     Trim(trim::TrimArgs),
     Delete(delete::DeleteArgs),
 }
@@ -69,6 +71,7 @@ pub(crate) async fn run(session: &Session, args: TopicArgs) -> Result<Exit, CliE
         Verb::Copy(args) => copy::run(session, args).await,
         Verb::Export(args) => export::run(session, args).await,
         Verb::Import(args) => import::run(session, args).await,
+        Verb::Restore(args) => restore::topic(session, args).await,
         Verb::Trim(args) => trim::run(session, args).await,
         Verb::Delete(args) => delete::run(session, args).await,
     }

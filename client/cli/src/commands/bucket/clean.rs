@@ -1,0 +1,141 @@
+//! `tidemark bucket clean`: deletes the backup of a cluster that is gone.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde::Serialize;
+use tidemark_bucket::{Bucket, Sweeper, layout};
+
+use super::Source;
+use crate::{
+    confirm::Consent,
+    exit::{CliError, Exit},
+    format::{
+        output::{self, Page, Report, Tone},
+        progress, quantity,
+    },
+    session::{self, Session},
+};
+
+/// See [`Sweeper::purge`].
+const PURGE_PASSES: usize = 3;
+/// A cluster counts as running until it has missed this many catalogs.
+const CATALOGS_MISSED: u64 = 2;
+
+/// Permanently delete the backup of a cluster that is gone
+///
+/// Objects that restored topics still use are kept; run it again when their retention has passed. Do
+/// not run it during a restore from that backup.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  tidemark bucket clean s3://acme/tidemark/CLUSTER_ID --dry-run
+  tidemark bucket clean s3://acme/tidemark/CLUSTER_ID")]
+pub(crate) struct CleanArgs {
+    /// The `bucket_url`, followed by `/CLUSTER_ID`
+    url: String,
+
+    /// Delete although the cluster wrote to the bucket so recently that it may be running
+    #[arg(long)]
+    force: bool,
+
+    #[command(flatten)]
+    consent: Consent,
+}
+
+#[derive(Serialize)]
+struct Cleaned {
+    dry_run: bool,
+    cluster_id: String,
+    /// The size of the backup before.
+    size_bytes: u64,
+    /// What restored topics still use.
+    kept_objects: u64,
+    kept_bytes: u64,
+}
+
+impl Report for Cleaned {
+    const SCHEMA: &'static str = "tidemark/bucket.clean/1";
+
+    fn page(&self, page: &mut Page) {
+        let size = quantity::bytes(self.size_bytes.saturating_sub(self.kept_bytes));
+        let verb = if self.dry_run { "would delete up to" } else { "deleted" };
+        page.line(&format!("{verb} {size} of cluster {}", self.cluster_id), Tone::Plain);
+        if self.kept_objects > 0 {
+            let kept = quantity::bytes(self.kept_bytes);
+            page.line(&format!("kept {kept} that restored topics still use"), Tone::Plain);
+        }
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.cluster_id.clone()]
+    }
+}
+
+pub(super) async fn run(session: &Session, args: &CleanArgs) -> Result<Exit, CliError> {
+    let source = Source::open(&args.url).await?;
+    if !source.is_named {
+        return Err(CliError::usage("the URL must end with the id of the cluster to delete")
+            .with_hint("`tidemark bucket list` shows the clusters"));
+    }
+    let (bucket, (cluster_id, catalog)) = (&source.bucket, source.one_cluster()?);
+    let (now_ms, quiet_ms) =
+        (session::now_ms(), catalog.interval_ms.saturating_mul(CATALOGS_MISSED));
+    if now_ms < catalog.written_ms.saturating_add_unsigned(quiet_ms) && !args.force {
+        let (ago, quiet) =
+            (quantity::ago(catalog.written_ms, now_ms), Duration::from_millis(quiet_ms));
+        return Err(CliError::new(
+            Exit::Conflict,
+            format!("cluster {cluster_id} may be running: it wrote to the bucket {ago}"),
+        )
+        .with_hint(format!(
+            "wait until that is {}, or add --force if it is gone",
+            quantity::period(quiet)
+        )));
+    }
+    let (_, size_bytes) = measure(bucket, cluster_id).await?;
+    let (dry_run, id) = (args.consent.dry_run, cluster_id.to_owned());
+    let mut report =
+        Cleaned { dry_run, cluster_id: id, size_bytes, kept_objects: 0, kept_bytes: 0 };
+    if !dry_run {
+        if !args.consent.yes {
+            let size = quantity::bytes(size_bytes);
+            output::note(format_args!(
+                "This permanently deletes the backup of cluster {cluster_id}, {size}."
+            ));
+        }
+        args.consent.obtain("Delete?")?;
+        delete(bucket, cluster_id, catalog.clone()).await?;
+        (report.kept_objects, report.kept_bytes) =
+            measure(bucket, &layout::topics(cluster_id)).await?;
+        if report.kept_objects == 0 {
+            let rest = bucket.list(cluster_id).await?.into_iter().map(|listed| listed.name);
+            bucket.store().delete(rest.collect()).await?;
+        }
+    }
+    session.output.print(&report)?;
+    Ok(Exit::Success)
+}
+
+/// The number and the size of the objects in a directory.
+async fn measure(bucket: &Bucket, dir: &str) -> Result<(u64, u64), CliError> {
+    let listed = bucket.list(dir).await?;
+    Ok((listed.len() as u64, listed.iter().map(|listed| listed.bytes).sum()))
+}
+
+async fn delete(
+    bucket: &Bucket,
+    cluster_id: &str,
+    mut catalog: tidemark_bucket::Catalog,
+) -> Result<(), CliError> {
+    // First, so that no restore takes a topic without manifests for an empty one.
+    catalog.topics.clear();
+    catalog.interval_ms = 0;
+    tidemark_bucket::CatalogWriter::load(bucket, cluster_id).await?.commit(catalog).await?;
+    let (mut sweeper, waiting) = (Sweeper::default(), progress::Status::new());
+    for pass in 1..=PURGE_PASSES {
+        waiting.show(format!("deleting: pass {pass} of {PURGE_PASSES}"));
+        sweeper.purge(bucket, &layout::topics(cluster_id)).await?;
+    }
+    Ok(())
+}

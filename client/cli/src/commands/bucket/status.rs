@@ -1,0 +1,116 @@
+//! `tidemark bucket status`: the recovery point of a running cluster.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde::Serialize;
+use tidemark_protocol::TimestampMs;
+
+use crate::{
+    exit::{CliError, Exit},
+    format::{
+        output::{Page, Report, Tone},
+        progress, quantity,
+    },
+    session::{self, Session},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const SYNC_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// Show the recovery point: up to when the bucket has everything
+///
+/// Exits with 6 if copying fails.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  tidemark bucket status
+  tidemark bucket status --sync --timeout 1m")]
+pub(crate) struct StatusArgs {
+    /// Copy everything now, and wait until the bucket has it, for --timeout or else 10 minutes
+    #[arg(long)]
+    sync: bool,
+}
+
+#[derive(Serialize)]
+struct Status {
+    url: String,
+    /// `None` while some partitions are unprotected.
+    recovery_point_ms: Option<TimestampMs>,
+    lag_ms: i64,
+    target_lag_ms: i64,
+    partitions: u64,
+    unprotected: u64,
+    size_bytes: u64,
+    problems: Vec<String>,
+}
+
+impl Report for Status {
+    const SCHEMA: &'static str = "tidemark/bucket.status/1";
+
+    fn page(&self, page: &mut Page) {
+        let span = |ms: i64| Duration::from_millis(ms.unsigned_abs());
+        let lag = quantity::duration(span(self.lag_ms));
+        let point = match self.recovery_point_ms {
+            Some(ms) => format!("{} ({lag} ago)", quantity::timestamp(ms)),
+            None => format!("unknown for {}", quantity::counted(self.unprotected, "partition")),
+        };
+        page.title(&format!("Backup in {}", self.url));
+        page.fields(&[
+            ("recovery point", point),
+            ("bucket_lag", quantity::period(span(self.target_lag_ms))),
+            ("partitions", quantity::count(self.partitions)),
+            ("size", quantity::bytes(self.size_bytes)),
+        ]);
+        self.problems.iter().for_each(|problem| page.line(&format!("  {problem}"), Tone::Bad));
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.url.clone()]
+    }
+}
+
+pub(super) async fn run(session: &Session, args: &StatusArgs) -> Result<Exit, CliError> {
+    let (admin, waiting) = (session.admin().await?, progress::Status::new());
+    let (began_ms, deadline) =
+        (session::now_ms(), Instant::now() + session.timeout.unwrap_or(SYNC_TIMEOUT));
+    let millis = |span: Duration| i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
+    loop {
+        let (asked_ms, backup) = (session::now_ms(), admin.describe_backup(args.sync).await?);
+        let Some(url) = backup.url else {
+            let problems = backup.problems.iter().fold(String::new(), |all, it| all + "; " + it);
+            return Err(CliError::error(format!("the cluster has no bucket{problems}"))
+                .with_hint("start all nodes with `bucket_url`, such as s3://BUCKET/PREFIX"));
+        };
+        let lag_ms = millis(backup.lag);
+        let status = Status {
+            url,
+            recovery_point_ms: (backup.unprotected == 0).then(|| asked_ms.saturating_sub(lag_ms)),
+            lag_ms,
+            target_lag_ms: millis(backup.target_lag),
+            partitions: backup.partitions,
+            unprotected: backup.unprotected,
+            size_bytes: backup.size_bytes,
+            problems: backup.problems,
+        };
+        let is_synced = status.recovery_point_ms >= Some(began_ms) && status.problems.is_empty();
+        if !args.sync || is_synced || Instant::now() >= deadline {
+            drop(waiting);
+            session.output.print(&status)?;
+            return match (status.problems.is_empty(), args.sync && !is_synced) {
+                (false, _) => Ok(Exit::Degraded),
+                (true, false) => Ok(Exit::Success),
+                (true, true) => {
+                    Err(CliError::new(Exit::Timeout, "the bucket has not caught up yet").with_hint(
+                        "an open transaction holds back its partitions; see `tidemark txn list`",
+                    ))
+                }
+            };
+        }
+        let behind = quantity::duration(backup.lag);
+        waiting
+            .show(status.problems.first().cloned().unwrap_or(format!("copying: {behind} behind")));
+        // Polls, because no event tells when the bucket has caught up.
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,102 @@
+//! `tidemark bucket verify`: whether a backup is complete and intact.
+
+use clap::Args;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
+use tidemark_bucket::{layout, verify};
+use tidemark_protocol::TopicPartition;
+
+use super::{PARTITIONS_IN_FLIGHT, Source};
+use crate::{
+    exit::{CliError, Exit},
+    format::{
+        output::{Page, Report, Tone},
+        progress, quantity,
+    },
+    session::Session,
+};
+
+/// Partitions whose objects are downloaded at the same time.
+const DEEP_IN_FLIGHT: usize = 8;
+
+/// Check that every object of a backup exists with its size
+///
+/// Exits with 1 if one is missing or corrupt. It changes nothing, and can run beside the cluster.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  tidemark bucket verify s3://acme/tidemark
+  tidemark bucket verify s3://acme/tidemark --deep")]
+pub(crate) struct VerifyArgs {
+    /// The brokers' `bucket_url`; append `/CLUSTER_ID` for one cluster
+    url: String,
+
+    /// Also download every object and verify its checksums
+    #[arg(long)]
+    deep: bool,
+}
+
+#[derive(Default, Serialize)]
+struct Verified {
+    deep: bool,
+    partitions: u64,
+    objects: u64,
+    size_bytes: u64,
+    problems: Vec<String>,
+}
+
+impl Verified {
+    fn amount(&self) -> String {
+        let (objects, size) =
+            (quantity::counted(self.objects, "object"), quantity::bytes(self.size_bytes));
+        format!("{objects}, {size}")
+    }
+}
+
+impl Report for Verified {
+    const SCHEMA: &'static str = "tidemark/bucket.verify/1";
+
+    fn page(&self, page: &mut Page) {
+        self.problems.iter().for_each(|problem| page.line(problem, Tone::Bad));
+        let (verdict, tone) = match self.problems.len() as u64 {
+            0 if self.deep => ("intact".to_owned(), Tone::Good),
+            0 => ("complete".to_owned(), Tone::Good),
+            count => (quantity::counted(count, "problem"), Tone::Bad),
+        };
+        let partitions = quantity::counted(self.partitions, "partition");
+        page.line(&format!("{verdict}: {partitions}, {}", self.amount()), tone);
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.problems.clone()
+    }
+}
+
+pub(super) async fn run(session: &Session, args: &VerifyArgs) -> Result<Exit, CliError> {
+    let Source { bucket, clusters, .. } = &Source::open(&args.url).await?;
+    let topics =
+        clusters.iter().flat_map(|(id, it)| it.topics.iter().map(move |topic| (id, topic)));
+    let topics = topics.filter(|(_, topic)| !topic.is_expired);
+    let partitions =
+        topics.flat_map(|(id, it)| (0..it.partitions).map(move |index| (id, it, index)));
+    let total = partitions.clone().count();
+    let verifying = stream::iter(partitions).map(async |(cluster_id, topic, partition)| {
+        let dir = layout::partition(cluster_id, TopicPartition { topic_id: topic.id, partition });
+        let verified = verify::partition(bucket, &dir, args.deep).await;
+        verified.map(|verified| (format!("{}/{partition}", topic.name), verified))
+    });
+    let mut verifying =
+        verifying.buffered(if args.deep { DEEP_IN_FLIGHT } else { PARTITIONS_IN_FLIGHT });
+    let (mut report, waiting) =
+        (Verified { deep: args.deep, ..Verified::default() }, progress::Status::new());
+    while let Some((name, verified)) = verifying.try_next().await? {
+        report.partitions += 1;
+        report.objects += verified.objects;
+        report.size_bytes += verified.bytes;
+        report.problems.extend(verified.problems.iter().map(|it| format!("{name}: {it}")));
+        waiting.show(format!("{} of {total} partitions: {}", report.partitions, report.amount()));
+    }
+    drop(waiting);
+    session.output.print(&report)?;
+    Ok(if report.problems.is_empty() { Exit::Success } else { Exit::Error })
+}

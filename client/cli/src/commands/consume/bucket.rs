@@ -1,0 +1,131 @@
+//! `tidemark consume --from URL`: reads topics from their backup, one partition after the other.
+
+use std::{pin::pin, sync::Arc};
+
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use tidemark_bucket::{Bucket, BucketError, Entry, Manifest, Object, layout, restore::is_visible};
+use tidemark_client::ConsumedBatch;
+use tidemark_protocol::{Offset, PartitionIndex, TimestampMs, TopicPartition};
+
+use super::{
+    ConsumeArgs, Pace,
+    print::{Printed, Printer},
+    slices::Slice,
+};
+use crate::{
+    commands::bucket::Source,
+    exit::{CliError, Exit},
+    format::progress::Progress,
+    pattern,
+    position::{Extent, Point, Range},
+};
+
+const DOWNLOADS_IN_FLIGHT: usize = 4;
+
+/// The backup of one partition.
+struct Backup<'a> {
+    bucket: &'a Bucket,
+    topic: Arc<str>,
+    partition: PartitionIndex,
+    dir: String,
+    manifest: Manifest,
+    entries: Vec<Entry>,
+}
+
+pub(super) async fn run(
+    url: &str,
+    args: &ConsumeArgs,
+    range: Range,
+    mut printer: Printer,
+) -> Result<Exit, CliError> {
+    let source = Source::open(url).await?;
+    let (bucket, (cluster_id, catalog)) = (&source.bucket, source.one_cluster()?);
+    let topics = catalog.topics_at(None, true);
+    let names: Vec<_> = topics.keys().map(ToString::to_string).collect();
+    let (pace, mut progress) = (Pace::new(args.rate), Progress::new(args.num));
+    for name in pattern::expand_among(&names, &args.topics)? {
+        let not_found = |what| {
+            CliError::new(Exit::NotFound, format!("the backup has no {what}"))
+                .with_hint("`tidemark bucket list` shows its topics")
+        };
+        let topic =
+            topics.get(name.as_str()).ok_or_else(|| not_found(format!("topic `{name}`")))?;
+        if let Some(missing) = args.partition.iter().find(|it| **it >= topic.partitions) {
+            return Err(not_found(format!("partition {name}/{missing}")));
+        }
+        let is_wanted = |it: &u32| args.partition.is_empty() || args.partition.contains(it);
+        for partition in (0..topic.partitions).filter(is_wanted).filter(|_| args.num != Some(0)) {
+            let dir =
+                layout::partition(cluster_id, TopicPartition { topic_id: topic.id, partition });
+            let manifest = bucket.manifest(&dir).await?.unwrap_or_default();
+            let (entries, topic) = (bucket.entries(&manifest).await?, name.as_str().into());
+            let backup = Backup { bucket, topic, partition, dir, manifest, entries };
+            let printed = backup.print(args, range, (&mut printer, &mut progress, pace)).await;
+            printer.flush()?;
+            if printed? == Printed::Enough {
+                return Ok(Exit::Success);
+            }
+        }
+    }
+    Ok(Exit::Success)
+}
+
+impl Backup<'_> {
+    async fn print(
+        &self,
+        args: &ConsumeArgs,
+        range: Range,
+        (printer, progress, pace): (&mut Printer, &mut Progress, Pace),
+    ) -> Result<Printed, CliError> {
+        let (start, end) = (self.manifest.start, self.manifest.end);
+        let from_time = self.offset_of(range.from.and_then(Point::time)).await?;
+        let to_time = self.offset_of(range.to.and_then(Point::time)).await?;
+        let (from, to) = range.resolve(&Extent { start, end, from_time, to_time });
+        let to = to.map_or(end, |to| to.min(end));
+        let mut slice = Slice { from, to: Some(to), next: from };
+        let mut objects = pin!(self.objects(|entry| entry.end > from && entry.base < to));
+        while let Some((entry, object)) = objects.try_next().await? {
+            let batches = object.batches(from.max(entry.base), to.min(entry.end));
+            for batch in batches.filter(|batch| !args.read_committed || is_visible(entry, batch)) {
+                let (topic, partition) = (Arc::clone(&self.topic), self.partition);
+                let batch =
+                    ConsumedBatch { topic, partition, batch, position: from, high_watermark: end };
+                if printer.print(&batch, &mut slice, args.num)? == Printed::Enough {
+                    return Ok(Printed::Enough);
+                }
+                if args.rate.is_some() {
+                    printer.flush()?;
+                    pace.wait(printer.records()).await;
+                }
+            }
+            if !printer.is_terminal() {
+                progress.update(printer.records(), printer.records(), printer.bytes());
+            }
+        }
+        Ok(Printed::More)
+    }
+
+    /// The first record with this timestamp or a later one, or else the end.
+    async fn offset_of(&self, time: Option<TimestampMs>) -> Result<Option<Offset>, CliError> {
+        let (Some(time), start) = (time, self.manifest.start) else { return Ok(None) };
+        for entry in self.entries.iter().filter(|it| it.end > start && it.max_timestamp >= time) {
+            let object = self.bucket.object(&self.dir, entry).await?;
+            let found = object.offset_for_timestamp(start..entry.end, time);
+            let corrupt = |error| CliError::error(format!("{} is corrupt: {error}", entry.object));
+            if let Some((offset, _)) = found.map_err(corrupt)? {
+                return Ok(Some(offset));
+            }
+        }
+        Ok(Some(self.manifest.end))
+    }
+
+    fn objects(
+        &self,
+        is_wanted: impl Fn(&&Entry) -> bool,
+    ) -> impl Stream<Item = Result<(&Entry, Object), BucketError>> {
+        let download = async |entry| Ok((entry, self.bucket.object(&self.dir, entry).await?));
+        stream::iter(self.entries.iter().filter(is_wanted))
+            .map(download)
+            .buffered(DOWNLOADS_IN_FLIGHT)
+    }
+}

@@ -1,0 +1,132 @@
+//! The backup in the brokers' bucket: its recovery point, and restores from it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures_util::future::join_all;
+use tidemark_protocol::{
+    BrokerId, ErrorCode, TimestampMs,
+    messages::{
+        DescribeBucketRequest, DescribeBucketResponse, MetadataResponse, RestoreRequest,
+        RestoreResponse, RestoreStep,
+    },
+};
+
+use super::Admin;
+use crate::{
+    error::{AdminError, ConnectError, RequestError},
+    pool::Pool,
+};
+
+/// How much longer than the broker the client waits for a step, so that it gets the broker's reason.
+const STEP_MARGIN: Duration = Duration::from_secs(2);
+
+/// The state of a cluster's backup. See [`Admin::describe_backup`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backup {
+    /// `None`: no broker has a `bucket_url`.
+    pub url: Option<String>,
+    /// The brokers' `bucket_lag`.
+    pub target_lag: Duration,
+    /// The bucket has everything that was committed this long before the call, except in
+    /// `unprotected` partitions.
+    pub lag: Duration,
+    /// Partitions that are copied.
+    pub partitions: u64,
+    /// Partitions whose recovery point is unknown: the bucket has not caught up with their leader, or
+    /// no leader has reported.
+    pub unprotected: u64,
+    pub size_bytes: u64,
+    /// Why copying fails, each in a sentence that names a broker.
+    pub problems: Vec<String>,
+}
+
+impl Admin {
+    /// Asks all brokers how far their partitions are backed up. With `copy_now` they begin to copy
+    /// everything at once, and do not wait for it.
+    ///
+    /// # Errors
+    /// When no broker responds, or one refuses.
+    pub async fn describe_backup(&self, copy_now: bool) -> Result<Backup, AdminError> {
+        let call = self.begin_call();
+        call.backup_of(&call.metadata(None).await?, copy_now).await
+    }
+
+    pub(crate) async fn backup_of(
+        &self,
+        metadata: &MetadataResponse,
+        copy_now: bool,
+    ) -> Result<Backup, AdminError> {
+        let (known, request) = (self.cluster.metadata(), DescribeBucketRequest::new(copy_now));
+        let ask = async |id: BrokerId| {
+            let address = known.broker(id).ok_or(ConnectError::UnknownBroker { broker: id })?;
+            self.cluster.ask_added_at(address, &request, self.deadline()).await
+        };
+        let serving = metadata.brokers.iter().filter(|broker| !broker.fenced).map(|it| it.id);
+        let mut responses = Vec::new();
+        for (id, outcome) in serving.clone().zip(join_all(serving.map(ask)).await) {
+            match outcome {
+                Ok(response) => responses.push((id, response)),
+                Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => {
+                    responses.push((id, DescribeBucketResponse::default()));
+                }
+                Err(error @ RequestError::Refused(_)) if !error.is_retriable() => {
+                    return Err(error.into());
+                }
+                // Its partitions count as unprotected.
+                Err(_silent) => {}
+            }
+        }
+        let partitions = metadata.topics.iter().map(|topic| topic.partitions.len() as u64).sum();
+        Ok(Backup::of(&responses, partitions))
+    }
+
+    /// Performs one step of a restore, within this `Admin`'s timeout. `source` and `at_ms` are those
+    /// of [`RestoreRequest`]. `tidemark cluster restore` shows the order of the steps.
+    pub async fn restore(
+        &self,
+        source: Option<&str>,
+        at_ms: Option<TimestampMs>,
+        step: RestoreStep,
+    ) -> Result<RestoreResponse, AdminError> {
+        let controller = self.newest_metadata(Some(Vec::new())).await?.broker_id;
+        let known = self.cluster.metadata();
+        let unknown = RequestError::from(ConnectError::UnknownBroker { broker: controller });
+        let address = known.broker(controller).ok_or(unknown)?;
+        let request =
+            RestoreRequest::new(source.map(str::to_owned), at_ms, step, self.timeout_ms());
+        // Responses come in order, so a step would delay other requests on a shared connection.
+        let (pool, deadline) = (Pool::new(self.cluster.config().clone()), self.deadline());
+        let connection = pool.get(address, deadline).await.map_err(RequestError::from)?;
+        Ok(connection.added_request_held(&request, self.timeout, deadline + STEP_MARGIN).await?)
+    }
+}
+
+impl Backup {
+    fn of(responses: &[(BrokerId, DescribeBucketResponse)], partitions: u64) -> Self {
+        let url = responses.iter().find_map(|(_, response)| response.url.clone());
+        let mut backup = Self { url, ..Self::default() };
+        let mut unreported = if backup.url.is_some() { partitions } else { 0 };
+        for (id, response) in responses {
+            backup.target_lag =
+                backup.target_lag.max(Duration::from_millis(response.target_lag_ms));
+            backup.lag = backup.lag.max(Duration::from_millis(response.lag_ms));
+            backup.partitions += u64::from(response.partitions);
+            backup.unprotected += u64::from(response.unprotected);
+            backup.size_bytes += response.size_bytes;
+            if response.url.is_some() {
+                unreported = unreported.saturating_sub(response.led_partitions.into());
+            }
+            backup.problems.extend(response.problems.iter().map(|it| format!("broker {id}: {it}")));
+        }
+        backup.unprotected += unreported;
+        if responses.iter().map(|(_, it)| &it.url).collect::<BTreeSet<_>>().len() > 1 {
+            let named = responses.iter().map(|(id, response)| {
+                format!("broker {id} has {}", response.url.as_deref().unwrap_or("none"))
+            });
+            let named = named.collect::<Vec<_>>().join(", ");
+            backup.problems.push(format!("all brokers need the same bucket_url, but {named}"));
+        }
+        backup
+    }
+}
