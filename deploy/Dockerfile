@@ -20,7 +20,7 @@ RUN if command -v cargo; then \
       cargo build --release --locked --no-default-features --bin tidemarkd --bin tidemark && mkdir -p target/image && \
       for program in tidemarkd tidemark; do strip --strip-debug -o target/image/$program target/release/$program; done; \
     fi && install --mode 0755 -D --target-directory /programs target/image/tidemarkd target/image/tidemark
-# Public CAs, for the `keys_url` of token issuers. The slim image has none.
+# Public CAs, for `bucket_url` and the `keys_url` of token issuers. The slim image has none.
 RUN mkdir /authorities && \
     if [ -f /etc/ssl/certs/ca-certificates.crt ]; then cp /etc/ssl/certs/ca-certificates.crt /authorities/; fi
 

@@ -234,6 +234,22 @@ groups:
           summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: Every durable write waits for an fsync, so produce latency rises with it. Check the disk.
 
+      - alert: TidemarkBackupBehind
+        expr: tidemark_bucket_lag_seconds > 2 * tidemark_bucket_target_lag_seconds + 30
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "The backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
+          description: A restore would lack the records of that time. `tidemark bucket status` names the cause if copying fails.
+
+      - alert: TidemarkBackupFailing
+        expr: tidemark_bucket_partitions{state=~"failing|unprotected"} > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The backup of {{ $value }} partitions led by {{ $labels.instance }} is {{ $labels.state }}"
+          description: Copying fails, or has not caught up since the leader was elected, so the recovery point is unknown. See `tidemark bucket status`.
+
   - name: tidemark-traffic
     rules:
       - alert: TidemarkProduceRefused
@@ -298,7 +314,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.group }} has missed {{ $value }} records of {{ $labels.topic }}"
-          description: Retention or a trim deleted the records before the group consumed them. They cannot be recovered; the consumers resume at the log start offset.
+          description: Retention or a trim deleted the records before the group consumed them. The consumers resume at the log start offset; only a backup has the records.
 
       - alert: TidemarkCoordinatorBroken
         expr: sum by (job, namespace, instance, kind) (tidemark_coordinators{state="broken"}) > 0
@@ -335,7 +351,8 @@ groups:
           description: Raise the limit (LimitNOFILE, ulimits) before it is reached.
 
       - alert: TidemarkMemoryBudgetExhausted
-        expr: tidemark_memory_waiting_requests > 0
+        # Transfers to and from the bucket take turns by design.
+        expr: tidemark_memory_waiting_requests{purpose!~"bucket_.*"} > 0
         for: 5m
         labels: {severity: ticket}
         annotations:

@@ -31,6 +31,21 @@ storage:
   # Default: the cluster's default StorageClass.
   className: ""
 
+# Continuous backup and tiered storage. See docs/operations/backup-and-restore.md.
+bucket:
+  # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Empty disables it.
+  url: ""
+  # The recovery point objective, and how long deleted records can be restored.
+  lag: 5m
+  keepDeleted: 7d
+  # A Secret whose keys become the brokers' environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  existingSecret: ""
+  # Variables that are not secret, such as `AWS_REGION: eu-west-1`.
+  env: {}
+
+# An existing ServiceAccount for the brokers, through which workload identity grants access to the bucket.
+serviceAccountName: ""
+
 resources:
   requests: {cpu: 200m, memory: 512Mi}
   # The page cache counts against the limit, so more memory serves more reads without the disk.

@@ -55,6 +55,16 @@ class Chart(unittest.TestCase):
         arguments = pod(resources)["spec"]["containers"][0]["args"]
         self.assertEqual(arguments, ["--auto-create-topics=false", "--journal-bytes=536870912", "--log-format=json"])
 
+    def test_the_bucket_reaches_only_the_brokers(self) -> None:
+        bucket = {"url": "s3://acme/shop", "lag": "1m", "existingSecret": "keys", "env": {"AWS_ALLOW_HTTP": True}}
+        resources = render(bucket=bucket, serviceAccountName="backup")
+        expected = {"TIDEMARK_BUCKET_URL": "s3://acme/shop", "TIDEMARK_BUCKET_LAG": "1m", "AWS_ALLOW_HTTP": "true"}
+        self.assertLessEqual(expected.items(), started_with(resources, 0).items())
+        self.assertEqual(pod(resources)["spec"]["containers"][0]["envFrom"], [{"secretRef": {"name": "keys"}}])
+        self.assertEqual(pod(resources)["spec"]["serviceAccountName"], "backup")
+        self.assertEqual([name for name, one in resources.items() if '"keys"' in json.dumps(one)], ["StatefulSet/shop-tidemark"])
+        self.assertNotIn("TIDEMARK_BUCKET_LAG", started_with(render(), 0))
+
     def test_external_addresses(self) -> None:
         for external, expected in (
             ({"enabled": True}, "[fd00::7]:31092"),
@@ -101,6 +111,8 @@ class Chart(unittest.TestCase):
             ({"controllers": 2}, "controllers"),
             ({"controllers": 5}, "`controllers` exceeds `replicas`"),
             ({"settings": {"node_id": 1}}, "remove `settings.node_id`"),
+            ({"bucket": {"url": "file:///tmp"}}, "url"),
+            ({"bucket": {"existingSecret": "keys"}}, "without `bucket.url`"),
             ({"users": {"a b": {"admin": True}}}, "a b"),
             ({"users": {"app": {"consume": []}}}, "`users.app` has no permissions"),
             ({"users": {"app": {"admin": True}}, "tls": {"enabled": False}}, "tls.enabled=true"),

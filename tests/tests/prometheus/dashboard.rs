@@ -27,7 +27,9 @@ fn queries(cluster_id: &str) -> Vec<(String, String)> {
 fn every_panel_has_data_and_a_dead_node_shows() -> Result<()> {
     // Before there is a network of its own, from which there is no way to the packages.
     debian_program(&["prometheus"], "prometheus")?;
-    cluster::with(ClusterConfig::nodes(3), |cluster| {
+    let bucket = tempfile::tempdir()?;
+    let url = format!("file://{}", bucket.path().display());
+    cluster::with(ClusterConfig::nodes(3).flag("bucket-url", &url), |cluster| {
         let targets = cluster.ids().into_iter().map(|id| Ok(cluster.place(id)?.http_listen));
         let prometheus = Prometheus::start(&targets.collect::<Result<Vec<_>>>()?)?;
         cluster.create_topic(NewTopic::new("orders").partitions(1).replication_factor(3))?;

@@ -1,6 +1,8 @@
 {{- $name := include "tidemark.name" . -}}
 {{- $selector := include "tidemark.selector" . | fromYaml -}}
 {{- $external := .Values.external -}}
+{{- /* `helm upgrade --reuse-values` from a chart without these values leaves them unset. */ -}}
+{{- $bucket := .Values.bucket | default dict -}}
 {{- /* The pod template must not depend on `replicas` or the chart's version, or scaling would restart every broker. */ -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -20,6 +22,9 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "tidemark.pod" . | nindent 6 }}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       enableServiceLinks: false
       # Longer than `shutdown_timeout`, so that the broker can transfer leadership and close its logs.
       terminationGracePeriodSeconds: 60
@@ -64,6 +69,17 @@ spec:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             {{- end }}
+            {{- if $bucket.url }}
+            {{- $own := dict "TIDEMARK_BUCKET_URL" $bucket.url "TIDEMARK_BUCKET_LAG" $bucket.lag "TIDEMARK_BUCKET_KEEP_DELETED" $bucket.keepDeleted }}
+            {{- range $key, $value := merge $own ($bucket.env | default dict) }}
+            {{- if not (kindIs "invalid" $value) }}
+            - {name: {{ quote $key }}, value: {{ include "tidemark.value" $value | replace "$" "$$" | quote }}}
+            {{- end }}
+            {{- end }}
+            {{- end }}
+          {{- with $bucket.existingSecret }}
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
+          {{- end }}
           {{- include "tidemark.script" (list . "start.sh") | nindent 10 }}
           {{- with .Values.settings }}
           args:

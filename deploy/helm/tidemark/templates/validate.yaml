@@ -13,6 +13,11 @@
 {{- end -}}
 {{- end -}}
 
+{{- $bucket := .Values.bucket | default dict -}}
+{{- if and (not $bucket.url) (or $bucket.existingSecret $bucket.env) -}}
+{{- fail "`bucket.existingSecret` and `bucket.env` have no effect without `bucket.url`" -}}
+{{- end -}}
+
 {{- if and (not $tls.enabled) (or .Values.users $tls.existingCaSecret $tls.extraSecrets (include "tidemark.certificateSecret" .)) -}}
 {{- fail "users, certificates and Secrets have no effect without `tls.enabled=true`" -}}
 {{- end -}}
