@@ -16,8 +16,8 @@ use tidemark_protocol::{
         ChangeQuorumRequest, CheckedPushHeader, CommitOffsetsRequest,
         CommitTransactionalOffsetsRequest, ControllerCommandRequest, CreateTopicRequest,
         CreditHeader, DeleteGroupRequest, DeleteOffsetsRequest, DeleteRecordsRequest,
-        DeleteTopicRequest, DescribeAccessRequest, DescribeBrokerRequest, DescribeGroupRequest,
-        DescribeHistoryRequest, DescribeLagRequest, DescribeReplicasRequest,
+        DeleteTopicRequest, DescribeAccessRequest, DescribeBrokerRequest, DescribeBucketRequest,
+        DescribeGroupRequest, DescribeHistoryRequest, DescribeLagRequest, DescribeReplicasRequest,
         DescribeTransactionRequest, ElectLeadersRequest, EndTransactionRequest,
         FetchOffsetsRequest, FindCoordinatorRequest, GroupHeartbeatRequest, HeartbeatRequest,
         InitProducerIdRequest, Introduction, JoinTransactionRequest, ListGroupsRequest,
@@ -26,8 +26,8 @@ use tidemark_protocol::{
         PagedLogDirsRequest, PagedMetadataRequest, PlanMovesRequest, ProbeAddressRequest,
         ProduceRequest, PushHeader, QuorumHelloRequest, QuorumMessageRequest,
         QuorumWithLevelsRequest, RackFetchRequest, RackSubscribeRequest, ReassignPartitionsRequest,
-        RelayRequest, RemoveMemberRequest, ReplicateRequest, SeekGroupRequest, SeekHistoryRequest,
-        UndoSeekRequest, WriteMarkersRequest,
+        RelayRequest, RemoveMemberRequest, ReplicateRequest, RestoreRequest, SeekGroupRequest,
+        SeekHistoryRequest, UndoSeekRequest, WriteMarkersRequest,
     },
     quantity::{parse_bytes, parse_duration_ms},
 };
@@ -109,10 +109,14 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
         Some(AddedApi::ProbeAddress) => {
             added_request_or_response::<ProbeAddressRequest>(kind, header);
         }
+        Some(AddedApi::DescribeHistory) => {
+            added_request_or_response::<DescribeHistoryRequest>(kind, header);
+        }
+        Some(AddedApi::DescribeBucket) => {
+            added_request_or_response::<DescribeBucketRequest>(kind, header);
+        }
+        Some(AddedApi::Restore) => added_request_or_response::<RestoreRequest>(kind, header),
         _ => {}
-    }
-    if AddedApi::from_number(api) == Some(AddedApi::DescribeHistory) {
-        added_request_or_response::<DescribeHistoryRequest>(kind, header);
     }
     let Some(api) = Api::from_number(api) else { return };
     match kind {

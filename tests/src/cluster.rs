@@ -281,9 +281,11 @@ impl Cluster {
         Ok((output.status.success(), text))
     }
 
-    /// Gives a node one more flag, which counts from its next start on.
+    /// Adds or replaces a flag of a node, from its next start on.
     pub fn set_flag(&mut self, id: NodeId, name: &str, value: &str) -> Result<()> {
-        self.node_mut(id)?.config.flags.push((name.to_owned(), value.to_owned()));
+        let flags = &mut self.node_mut(id)?.config.flags;
+        flags.retain(|(other, _)| other != name);
+        flags.push((name.to_owned(), value.to_owned()));
         Ok(())
     }
 

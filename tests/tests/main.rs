@@ -2,6 +2,7 @@
 //! another waits.
 
 mod addresses;
+mod bucket;
 mod cluster;
 mod command_line;
 mod console;

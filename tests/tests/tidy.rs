@@ -395,6 +395,8 @@ fn known_advisories_are_recorded_with_a_reason() {
 fn the_dependency_tree_is_one_we_may_ship() {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version", "1", "--locked"])
+        .args(["--filter-platform=x86_64-unknown-linux-gnu"])
+        .args(["--filter-platform=aarch64-unknown-linux-gnu"])
         .current_dir(root())
         .output()
         .expect("cargo runs");

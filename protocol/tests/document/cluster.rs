@@ -13,6 +13,7 @@ pub(crate) fn operations(all: &mut Vec<Sample>) {
     moves(all);
     history(all);
     addresses(all);
+    bucket(all);
     let elect = ElectLeadersRequest {
         election: Election::Transfer,
         partitions: vec![PARTITION],
@@ -247,4 +248,14 @@ fn history(all: &mut Vec<Sample>) {
     let mut response = DescribeHistoryResponse::default();
     (response.traffic, response.lag) = (vec![traffic], vec![lag]);
     added_api(all, &DescribeHistoryRequest::new(Some("billing")), response);
+}
+
+fn bucket(all: &mut Vec<Sample>) {
+    added_api(all, &DescribeBucketRequest::new(true), DescribeBucketResponse::default());
+    let topic = BackupTopic::new(PARTITION.topic_id, "orders".to_owned(), 8, (3, 3));
+    part(all, &topic);
+    let step = RestoreStep::Topics { topics: vec![(topic.id, topic.name.clone())] };
+    let mut response = RestoreResponse::default();
+    response.topics = vec![topic];
+    added_api(all, &RestoreRequest::new(None, Some(1_700_000_000_000), step, 30_000), response);
 }

@@ -126,7 +126,7 @@ fn an_invalid_value_is_refused_by_the_name_that_was_written() {
         ("max_batch_bytes", "3GiB", "2147483647"),
         ("min.cleanable.dirty.ratio", "1.5", "from 0 to 1"),
         ("min.cleanable.dirty.ratio", "NaN", "from 0 to 1"),
-        ("remote.storage.enable", "true", "expected false"),
+        ("remote.storage.enable", "maybe", "false or true"),
         ("leader.replication.throttled.replicas", "x", "partition:broker"),
     ] {
         let failure = canonical(&settings(&[(name, value)])).expect_err(name);

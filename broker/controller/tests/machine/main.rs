@@ -8,3 +8,4 @@ mod levels;
 mod maintenance;
 mod rig;
 mod three_nodes;
+mod tiering;

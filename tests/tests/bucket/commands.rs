@@ -1,0 +1,119 @@
+//! `tidemark bucket`, and `tidemark consume --from`.
+
+use std::fs;
+
+use anyhow::Result;
+use tidemark_tests::{
+    cli::Cli,
+    cluster::{self, ClusterConfig},
+};
+
+use super::{Store, assert_holds, cluster_id, eventually, produce, records, sync};
+
+#[test]
+fn a_backup_is_listed_verified_and_read_without_a_broker() -> Result<()> {
+    let store = Store::new()?;
+    let (cli, url) = (store.with(1, fill)?, store.url.as_str());
+
+    cli.done(&["bucket", "check", url]);
+    let listed = cli.done(&["bucket", "list", url, "-o", "json"]).json();
+    for (name, records) in [("orders", 900), ("scratch", 0)] {
+        let mut topics = listed["topics"].as_array().into_iter().flatten();
+        assert!(topics.any(|it| it["name"] == name && it["records"] == records), "{listed}");
+    }
+    assert!(cli.done(&["bucket", "verify", url, "--deep"]).text().starts_with("intact"));
+
+    assert_eq!(cli.done(&["consume", "orders", "--from", url]).text(), records(100..1000));
+    let part = cli.done(&["consume", "ord*", "--from", url, "--offset", "500", "-n", "3"]);
+    assert_eq!(part.text(), records(500..503));
+    cli.run(&["consume", "other", "--from", url]).exits(3).says(&["no topic `other`"]);
+    Ok(())
+}
+
+/// Returns a command line whose broker is about to stop.
+fn fill(cluster: &mut cluster::Cluster) -> Result<Cli> {
+    let cli = cluster.cli();
+    cli.done(&["topic", "create", "orders"]);
+    cli.done(&["topic", "create", "scratch", "--set", "copy_to_bucket=false"]);
+    produce(&cli, "orders", 0..1000);
+    produce(&cli, "scratch", 0..10);
+    cli.done(&["topic", "trim", "orders", "--before", "100", "--yes"]);
+    sync(&cli);
+    cluster.kill(1)?;
+    Ok(cli)
+}
+
+#[test]
+fn an_outage_shows_in_status_health_and_metrics_and_does_not_stop_producers() -> Result<()> {
+    let store = Store::new()?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        cli.done(&["topic", "create", "orders"]);
+        produce(&cli, "orders", 0..10);
+        sync(&cli);
+        let health = cli.run(&["cluster", "health"]);
+        assert!(health.text().contains("the recovery point is"), "{}", health.text());
+
+        // A file in place of the directory makes every request fail.
+        let (path, away) = (store.dir.path(), tempfile::tempdir()?);
+        let (backup, moved) = (path.join(cluster_id(&cli)?), away.path().join("moved"));
+        cluster.pause(1)?;
+        fs::rename(&backup, &moved)?;
+        fs::write(&backup, "")?;
+        cluster.resume(1)?;
+        produce(&cli, "orders", 10..20);
+        let failing = r#"tidemark_bucket_partitions{state="failing"}"#;
+        eventually("a failing partition", || Ok(cluster.broker(1)?.metric(failing)? > Some(0.0)))?;
+        assert!(cluster.broker(1)?.metric("tidemark_bucket_lag_seconds")? > Some(0.0));
+        cli.run(&["bucket", "status"]).exits(6);
+        let health = cli.run(&["cluster", "health", "-o", "json"]);
+        assert!(health.exits(6).json()["problems"].to_string().contains("backup"));
+
+        cluster.pause(1)?;
+        fs::remove_file(&backup)?;
+        fs::rename(&moved, &backup)?;
+        cluster.resume(1)?;
+        sync(&cli);
+        assert_eq!(cli.done(&["consume", "orders", "--from", &store.url]).text(), records(0..20));
+        Ok(())
+    })
+}
+
+#[test]
+fn clean_spares_a_running_cluster_and_what_a_restored_one_uses() -> Result<()> {
+    let store = Store::new()?;
+    let lost = store.with(1, |cluster| {
+        let cli = cluster.cli();
+        cli.done(&["topic", "create", "kept", "dropped"]);
+        produce(&cli, "kept", 0..100);
+        produce(&cli, "dropped", 0..1000);
+        sync(&cli);
+        let url = format!("{}/{}", store.url, cluster_id(&cli)?);
+        cli.run(&["bucket", "clean", &store.url, "--yes"]).exits(2).says(&["id of the cluster"]);
+        cli.run(&["bucket", "clean", &url, "--yes"]).exits(4).says(&["may be running"]);
+        Ok(url)
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        cli.done(&["topic", "restore", "kept", "--from", &lost]);
+        let cleaned =
+            cli.done(&["bucket", "clean", &lost, "--force", "--yes", "-o", "json"]).json();
+        let kept = cleaned["kept_bytes"].as_u64();
+        assert!(kept > Some(100_000) && kept < Some(200_000), "{cleaned}");
+        assert_holds(&cli, "kept", 0..100);
+        cli.done(&["bucket", "verify", &store.url, "--deep"]);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_cluster_without_a_bucket_names_the_setting() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let cli = cluster.cli();
+        cli.run(&["bucket", "status"]).exits(1).says(&["bucket_url"]);
+        cli.run(&["topic", "restore", "orders"]).exits_among(&[1, 2]).says(&["bucket_url"]);
+        let tiered = cli.run(&["topic", "create", "orders", "--set", "remote.storage.enable=true"]);
+        tiered.exits_among(&[1, 2]).says(&["bucket_url"]);
+        Ok(())
+    })
+}

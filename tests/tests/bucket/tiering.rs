@@ -1,0 +1,140 @@
+//! Records that are only in the bucket.
+
+use std::fs;
+
+use anyhow::Result;
+use tidemark_tests::{
+    cli::Cli,
+    cluster::{self, Cluster, ClusterConfig, Disk},
+};
+
+use super::{Store, assert_holds, eventually, produce, sync};
+
+const FIRST_SEGMENT: &str = "topics/orders/0/00000000000000000000.log";
+/// About 20 MB, which is more than two objects.
+const COUNT: u64 = 20_000;
+
+fn create_with_local_retention(cli: &Cli, replicas: &str) {
+    let settings = ["--set", "segment_bytes=1MiB", "--set", "local.retention.bytes=1"];
+    cli.done(&[&["topic", "create", "orders", "-r", replicas], &settings[..]].concat());
+}
+
+fn enable(cli: &Cli) {
+    cli.done(&["topic", "alter", "orders", "--set", "remote.storage.enable=true"]);
+}
+
+fn has_first_segment(cluster: &Cluster, node: u32) -> Result<bool> {
+    Ok(fs::exists(cluster.files(node)?.join(FIRST_SEGMENT))?)
+}
+
+fn await_offloaded(cluster: &Cluster) -> Result<()> {
+    cluster.ids().into_iter().try_for_each(|node| {
+        eventually("the first segment gone", || Ok(!has_first_segment(cluster, node)?))
+    })
+}
+
+#[test]
+fn offloaded_records_are_read_from_any_leader_and_a_new_replica_skips_them() -> Result<()> {
+    Store::new()?.with(3, |cluster| {
+        let cli = cluster.cli();
+        create_with_local_retention(&cli, "3");
+        enable(&cli);
+        produce(&cli, "orders", 0..COUNT);
+        await_offloaded(cluster)?;
+        assert_holds(&cli, "orders", 0..COUNT);
+
+        let lost = cluster.await_leader("orders", 0, None)?;
+        cluster.kill(lost)?;
+        cluster.wipe(lost)?;
+        cluster.start_all()?;
+        cluster.await_in_sync("orders")?;
+        cli.done(&["partition", "transfer-leader", "orders/0", "--to", &lost.to_string()]);
+        assert!(!has_first_segment(cluster, lost)?);
+        assert_holds(&cli, "orders", 0..COUNT);
+
+        let disable = ["topic", "alter", "orders", "--set", "remote.storage.enable=false"];
+        cli.run(&disable).exits(2).says(&["only in the bucket", "topic trim"]);
+        cli.done(&["topic", "trim", "orders", "--before", "1000", "--yes"]);
+        cluster.kill(lost)?;
+        cluster.await_leader("orders", 0, Some(lost))?;
+        assert_holds(&cli, "orders", 1000..COUNT);
+        cli.done(&["topic", "trim", "orders", "--before", "end", "--yes"]);
+        eventually("tiering disabled", || Ok(cli.run(&disable).is_done()))
+    })
+}
+
+#[test]
+fn local_retention_from_before_the_bucket_drops_nothing_without_consent() -> Result<()> {
+    let store = Store::new()?;
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let cli = cluster.cli();
+        create_with_local_retention(&cli, "1");
+        produce(&cli, "orders", 0..COUNT);
+        cluster.terminate(1)?;
+        cluster.set_flag(1, "bucket-url", &store.url)?;
+        cluster.set_flag(1, "bucket-lag", "200ms")?;
+        cluster.start_all()?;
+        sync(&cli);
+        // A second topic shows that retention has been applied since the copy.
+        let tiered =
+            ["remote.storage.enable=true", "local.retention.bytes=1", "segment_bytes=1MiB"];
+        cli.done(&["topic", "create", "other", "-s", tiered[0], "-s", tiered[1], "-s", tiered[2]]);
+        produce(&cli, "other", 0..COUNT);
+        let other = cluster.files(1)?.join(FIRST_SEGMENT.replace("orders", "other"));
+        eventually("the other topic offloaded", || Ok(!fs::exists(&other)?))?;
+        assert!(has_first_segment(cluster, 1)?);
+
+        enable(&cli);
+        await_offloaded(cluster)?;
+        assert_holds(&cli, "orders", 0..COUNT);
+        Ok(())
+    })
+}
+
+#[test]
+fn the_wrong_bucket_is_reported_and_offloaded_records_return_with_the_right_one() -> Result<()> {
+    let (store, wrong) = (Store::new()?, Store::new()?);
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        create_with_local_retention(&cli, "1");
+        enable(&cli);
+        produce(&cli, "orders", 0..COUNT);
+        await_offloaded(cluster)?;
+        let mut restart = |url: &str| {
+            cluster.terminate(1)?;
+            cluster.set_flag(1, "bucket-url", url)?;
+            cluster.start_all()
+        };
+
+        restart(&wrong.url)?;
+        eventually("the problem in the status", || {
+            Ok(cli.run(&["bucket", "status"]).text().contains("correct `bucket_url`"))
+        })?;
+        produce(&cli, "orders", COUNT..COUNT + 10);
+        let read = cli.run(&["consume", "orders", "-n", "1", "--timeout", "2s"]);
+        assert!(!read.is_done(), "skipped the offloaded records: {}", read.text());
+
+        restart(&store.url)?;
+        assert_holds(&cli, "orders", 0..COUNT + 10);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_nearly_full_disk_drops_copied_records_and_keeps_accepting_writes() -> Result<()> {
+    /// Together 160 MB, in parts that fit into the free space.
+    const PARTS: u64 = 16;
+    const PART: u64 = 10_000;
+    let store = Store::new()?;
+    let config = store.nodes(1).disk(Disk::Memory("size=128m".to_owned()));
+    cluster::with(config.flag("disk-reserve-bytes", "24MiB"), |cluster| {
+        let cli = cluster.cli();
+        cli.done(&["topic", "create", "orders"]);
+        for part in 0..PARTS {
+            produce(&cli, "orders", part * PART..(part + 1) * PART);
+        }
+        assert!(cluster.broker(1)?.metric("tidemark_bucket_offloaded_bytes_total")? > Some(0.0));
+        assert_holds(&cli, "orders", 0..PARTS * PART);
+        Ok(())
+    })
+}
