@@ -19,6 +19,8 @@ use crate::{
 /// Permanently delete topics and all their records
 ///
 /// Shows what will be deleted and asks for confirmation. Without a terminal, --yes is required.
+///
+/// A cluster with a bucket keeps their backup for `bucket_keep_deleted`; see `tidemark topic restore`.
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "rm",
