@@ -11,6 +11,8 @@ use anyhow::{Result, ensure};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tidemark_tests::{
+    cluster::Cluster,
+    http,
     repository::{read, root, tracked},
     tools::debian_program,
 };
@@ -294,6 +296,18 @@ fn metrics() -> BTreeMap<String, Vec<String>> {
     let page = read("docs/operations/metrics.md");
     let labels = |cell: &str| words(cell).map(str::to_owned).collect();
     table(&page, "metrics").map(|row| (row[0].clone(), labels(&row[2]))).collect()
+}
+
+/// Checks that the nodes together expose every documented metric with this prefix.
+pub(crate) fn assert_exposed(cluster: &Cluster, prefix: &str) -> Result<()> {
+    let mut exposed = String::new();
+    for id in cluster.ids() {
+        exposed += &http::get(cluster.place(id)?.http_listen, "/metrics")?.body;
+    }
+    for name in metrics().keys().filter(|name| name.starts_with(prefix)) {
+        ensure!(exposed.contains(&format!("# TYPE {name} ")), "{name} is not exposed");
+    }
+    Ok(())
 }
 
 /// The name in the table: without the ending that one series of a histogram has.

@@ -158,6 +158,8 @@ const CONDITIONAL: [&str; 4] = [
     "tidemark_token_keys",
     "tidemark_token_keys_age_seconds",
 ];
+/// The system tests of these features check their metrics.
+const OPTIONAL_PREFIXES: [&str; 1] = ["tidemark_bucket_"];
 
 /// Names of the families, each with its kind.
 fn families(exposition: &str) -> BTreeSet<(String, String)> {
@@ -175,6 +177,7 @@ fn every_documented_metric_is_exposed_and_every_exposed_one_documented() {
     let documented: BTreeSet<_> = METRICS
         .iter()
         .filter(|metric| !CONDITIONAL.contains(&metric.name))
+        .filter(|metric| !OPTIONAL_PREFIXES.iter().any(|prefix| metric.name.starts_with(prefix)))
         .map(|metric| (metric.name.to_owned(), metric.kind.name().to_owned()))
         .collect();
     let deadline = Instant::now() + PATIENCE;

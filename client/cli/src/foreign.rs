@@ -39,7 +39,7 @@ const TRANSLATIONS: &[Translation] = &[
     ("topic", &["remove", "destroy"], "topic delete TOPIC"),
     ("topic", &["clone", "mirror"], "topic copy FROM TO"),
     ("topic", &["backup", "dump"], "topic export TOPIC FILE"),
-    ("topic", &["restore", "load"], "topic import FILE"),
+    ("topic", &["load"], "topic import FILE"),
     ("topic", &["consume", "tail", "read"], "consume TOPIC"),
     ("topic", &["produce", "send"], "produce TOPIC"),
     ("group", &["reset", "offsets", "rewind", "set"], "group seek GROUP TOPIC"),

@@ -87,7 +87,7 @@ fn local_retention_from_before_the_bucket_drops_nothing_without_consent() -> Res
         enable(&cli);
         await_offloaded(cluster)?;
         assert_holds(&cli, "orders", 0..COUNT);
-        Ok(())
+        crate::deploy::assert_exposed(cluster, "tidemark_bucket_")
     })
 }
 

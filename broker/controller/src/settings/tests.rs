@@ -79,8 +79,8 @@ fn records_cannot_have_to_be_compacted_before_they_may_be() {
 /// `LogConfig.configNames()` of Kafka 4.4, without the internal ones.
 #[test]
 fn every_setting_of_kafkas_topics_is_known() {
-    let all = SETTINGS.iter().chain(WITHOUT_EFFECT).filter(|setting| !setting.kafka.is_empty());
-    assert_eq!(all.count(), 37);
+    let all = SETTINGS.iter().chain(BUCKET).chain(WITHOUT_EFFECT);
+    assert_eq!(all.filter(|setting| !setting.kafka.is_empty()).count(), 37);
 }
 
 #[test]
