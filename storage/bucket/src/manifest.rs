@@ -13,6 +13,8 @@ use crate::{Bucket, BucketError, document, layout};
 
 /// Largest data object: a full one, and one more batch.
 const OBJECT_BYTES_MAX: u64 = 2 * BATCH_BYTES_MAX as u64;
+/// Far beyond what a document can list, and low enough that sums of sizes cannot overflow.
+const PARTITION_BYTES_MAX: u64 = 1 << 52;
 /// Most earlier log starts, and most superseded manifests.
 const HISTORY_MAX: usize = 256;
 
@@ -120,6 +122,9 @@ impl Manifest {
         let mut manifest: Self = document::decode(name, bytes)?;
         manifest.number = layout::number_of(name).unwrap_or(0);
         manifest.check().map_err(|problem| BucketError::corrupt(name, problem))?;
+        if manifest.spans().map(|span| span.bytes).sum::<u64>() > PARTITION_BYTES_MAX {
+            return Err(BucketError::corrupt(name, "its sizes are impossible"));
+        }
         Ok(manifest)
     }
 

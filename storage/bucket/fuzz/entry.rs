@@ -1,0 +1,176 @@
+//! What the fuzz targets run. No input may cause a panic, a hang or a large allocation.
+//!
+//! Each function supplies the checksums itself, so that the input reaches the code behind them, and
+//! returns whether the input was accepted.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, future::BoxFuture};
+use tidemark_bucket::{
+    Bucket, BucketError, Catalog, Entry, Listed, Manifest, Object, Retention, Store, Sweeper,
+    Writer, import, layout, restore, verify,
+};
+use tidemark_protocol::{Offset, batch::crc32c, messages::AbortedRecords};
+
+const DIR: &str = "c/topics/t/0";
+/// The names of the documents in an input of [`manifest`], which has one in each line.
+const NAMES: [&str; 4] = [
+    "c/topics/t/0/manifests/00000000000000000009.json",
+    "c/topics/t/0/chapters/a.json",
+    "c/topics/t/0/chapters/b.json",
+    "c/topics/t/0/manifests/00000000000000000001.json",
+];
+const NOW_MS: i64 = 100_000;
+const TIMES: [i64; 5] = [i64::MIN, 0, 15_000, NOW_MS, i64::MAX];
+
+/// Puts the content of a document into its envelope.
+pub fn sealed(content: &[u8]) -> Bytes {
+    let head = format!(r#"{{"version":1,"crc32c":{},"content":"#, crc32c(content));
+    [head.as_bytes(), content, b"}"].concat().into()
+}
+
+/// A manifest, two chapters and an earlier manifest, as readers and a new leader use them.
+pub fn manifest(data: &[u8]) -> bool {
+    drop(Manifest::decode(NAMES[0], data));
+    let documents = data.split(|byte| *byte == b'\n').map(sealed);
+    let objects = NAMES.map(String::from).into_iter().zip(documents).collect();
+    let bucket = Bucket::new(Arc::new(Objects(Mutex::new(objects))));
+    let bucket = bucket.clone().scaled_down(counter(), bucket.object_bytes(), 1);
+    let Ok(Some(manifest)) = now(bucket.manifest(DIR)) else { return false };
+    now(read(&bucket, &manifest));
+    drop(now(lead(&bucket, data.len() % 4)));
+    true
+}
+
+async fn read(bucket: &Bucket, manifest: &Manifest) {
+    std::hint::black_box((manifest.size_bytes(), manifest.max_timestamp()));
+    drop(bucket.referenced(DIR, manifest).await);
+    drop(verify::partition(bucket, DIR, true).await);
+    for offset in [0, manifest.start, manifest.end, Offset::MAX] {
+        drop(bucket.entries_from(manifest, offset).await);
+    }
+    for (index, at_ms) in TIMES.into_iter().enumerate() {
+        for retention in [Retention::new(Some(1), None), Retention::new(None, Some(150))] {
+            drop(retention.last_expired(bucket, manifest, manifest.start, at_ms).await);
+        }
+        let to = format!("d/topics/t{index}/0");
+        drop(restore::borrow(bucket, DIR, &to, Some(at_ms)).await);
+        drop(bucket.manifest(&to).await);
+    }
+}
+
+/// Commits each kind of edit. A writer asserts that what it commits is valid.
+async fn lead(bucket: &Bucket, first_edit: usize) -> Result<(), BucketError> {
+    let mut writer = Writer::load(bucket, DIR.to_owned(), u32::MAX).await?;
+    writer.take_over("topic", 1).await?;
+    for edit in first_edit..first_edit + 4 {
+        let mut next = Manifest::clone(writer.manifest());
+        let middle = next.start.midpoint(next.end);
+        match edit % 4 {
+            0 => next.expire_history(bucket, DIR, 15_000).await?,
+            1 => next.raise_start(middle, NOW_MS),
+            2 => {
+                next.supersede(NOW_MS);
+                next.truncate(bucket, middle).await?;
+            }
+            _ if next.end < i64::MAX.cast_unsigned() => {
+                next.reopen(100, 1_000, 0);
+                let mut entry = Entry::default();
+                (entry.object, entry.bytes) = (format!("{DIR}/new.log"), 1 << 20);
+                (entry.base, entry.end) = (next.end, next.end + 1);
+                next.push(entry);
+            }
+            _ => {}
+        }
+        writer.commit(next).await?;
+    }
+    Sweeper::default().sweep(bucket, &mut writer).await
+}
+
+/// The content of a catalog.
+pub fn catalog(data: &[u8]) -> bool {
+    drop(Catalog::decode("catalog", data));
+    let Ok(catalog) = Catalog::decode("catalog", &sealed(data)) else { return false };
+    for at_ms in TIMES.map(Some).into_iter().chain([None]) {
+        assert!(catalog.topics_at(at_ms, false).len() <= catalog.topics_at(at_ms, true).len());
+    }
+    true
+}
+
+/// A data object, whose entry claims all the offsets that its batches reach.
+pub fn object(data: &[u8]) -> bool {
+    let content = Bytes::copy_from_slice(data);
+    let batches = tidemark_protocol::batch::batches(content.clone()).map_while(Result::ok);
+    let mut entry = Entry::default();
+    (entry.bytes, entry.crc32c) = (data.len() as u64, crc32c(data));
+    entry.end = batches.last().map_or(1, |last| last.header.next_offset());
+    entry.aborted.push(AbortedRecords { producer_id: 7, first_offset: 1, last_offset: 4 });
+    let Ok(object) = Object::parse(&entry, content, data.len().is_multiple_of(2)) else {
+        return false;
+    };
+    for from in [0, entry.end / 2, entry.end - 1] {
+        let (bytes, next) = object.slice(from, entry.end, 100);
+        assert!(bytes.is_empty() || next > from, "a reader makes progress");
+        let mut expected = from;
+        for batch in import::batches(&entry, &object, (from, entry.end), 1) {
+            assert_eq!(batch.header.base_offset, expected, "an import leaves no gap");
+            expected = batch.header.next_offset();
+        }
+        assert_eq!(expected, entry.end);
+    }
+    object.batches(0, entry.end).for_each(|batch| drop(batch.verify_crc()));
+    true
+}
+
+fn counter() -> impl Fn() -> u64 + Send + Sync {
+    let count = std::sync::atomic::AtomicU64::new(0);
+    move || count.fetch_add(1, std::sync::atomic::Ordering::Relaxed)
+}
+
+fn now<T>(future: impl Future<Output = T>) -> T {
+    future.now_or_never().expect("this store never waits")
+}
+
+#[derive(Debug)]
+struct Objects(Mutex<BTreeMap<String, Bytes>>);
+
+type Reply<'a, T> = BoxFuture<'a, Result<T, BucketError>>;
+
+impl Objects {
+    fn with<T: Send + 'static>(
+        &self,
+        operation: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T,
+    ) -> Reply<'_, T> {
+        std::future::ready(Ok(operation(&mut self.0.lock().expect("no holder panics")))).boxed()
+    }
+}
+
+impl Store for Objects {
+    fn create(&self, name: String, content: Bytes) -> Reply<'_, bool> {
+        self.with(|all| !all.contains_key(&name) && all.insert(name, content).is_none())
+    }
+
+    fn get(&self, name: String, _: u64) -> Reply<'_, Option<Bytes>> {
+        assert!(layout::is_valid(&name), "{name} may be outside the bucket");
+        self.with(|all| all.get(&name).cloned())
+    }
+
+    fn list(&self, dir: String) -> Reply<'_, Vec<Listed>> {
+        self.with(|all| {
+            let below = all.iter().filter(|(name, _)| layout::is_in(name, &dir));
+            below.map(|(name, it)| Listed::new(name.clone(), it.len() as u64, NOW_MS)).collect()
+        })
+    }
+
+    fn list_dirs(&self, _: String) -> Reply<'_, Vec<String>> {
+        self.with(|_| Vec::new())
+    }
+
+    fn delete(&self, names: Vec<String>) -> Reply<'_, ()> {
+        self.with(|all| all.retain(|name, _| !names.contains(name)))
+    }
+}

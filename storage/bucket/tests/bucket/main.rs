@@ -1,0 +1,11 @@
+//! The bucket's layout and commit protocol, on a store in memory that injects faults, and the contract
+//! of real stores.
+
+#![cfg(test)]
+
+mod commits;
+mod history;
+mod hostile;
+mod rig;
+mod store;
+mod sweeps;

@@ -1,0 +1,115 @@
+//! Sweeps delete what nothing needs, and spare what restored partitions have claimed.
+
+use tidemark_bucket::{Bucket, BucketError, Sweeper, layout, restore::borrow, verify};
+
+use crate::rig::{
+    DIR, Fault, GRACE_MS, append, assert_holds, bucket, expire, lead, pass, sweep, trim, upload,
+};
+
+const CHILD: &str = "new/topics/b/0";
+const GRANDCHILD: &str = "newer/topics/c/0";
+
+async fn purge(bucket: &Bucket, dir: &str) {
+    let mut sweeper = Sweeper::default();
+    for _ in 0..4 {
+        sweeper.purge(bucket, dir).await.unwrap();
+        pass(GRACE_MS).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_is_deleted_by_the_second_sweep_that_finds_it_unreferenced() {
+    let (bucket, store) = bucket();
+    let (mut writer, mut sweeper) = (lead(&bucket, DIR, 1).await, Sweeper::default());
+    append(&bucket, &mut writer, 20).await;
+    upload(&bucket, &writer, &[0]).await;
+    trim(&mut writer, 11).await;
+    expire(&bucket, &mut writer).await;
+    let before = store.names(DIR);
+    sweeper.sweep(&bucket, &mut writer).await.unwrap();
+    assert_eq!(store.names(DIR), before);
+    let grace = std::time::Duration::from_millis(GRACE_MS);
+    assert!(!sweeper.is_due(grace));
+    pass(GRACE_MS).await;
+    assert!(sweeper.is_due(grace));
+    sweeper.sweep(&bucket, &mut writer).await.unwrap();
+    assert_eq!(store.names(DIR), bucket.referenced(DIR, writer.manifest()).await.unwrap());
+    assert_eq!(bucket.entries(writer.manifest()).await.unwrap()[0].base, 10);
+    assert_holds(&bucket, DIR, 11..40).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_keeps_objects_until_the_restored_partition_has_dropped_them() {
+    let (bucket, store) = bucket();
+    let mut source = lead(&bucket, DIR, 1).await;
+    append(&bucket, &mut source, 20).await;
+    borrow(&bucket, DIR, CHILD, None).await.unwrap();
+    trim(&mut source, 40).await;
+    expire(&bucket, &mut source).await;
+    sweep(&bucket, &mut source).await;
+    let mut child = lead(&bucket, CHILD, 0).await;
+    append(&bucket, &mut child, 1).await;
+    sweep(&bucket, &mut child).await;
+    assert_holds(&bucket, CHILD, 0..42).await;
+    trim(&mut child, 40).await;
+    expire(&bucket, &mut child).await;
+    assert!(child.manifest().borrowed.is_empty());
+    sweep(&bucket, &mut source).await;
+    assert!(store.names(DIR).iter().all(|name| layout::is_manifest(name)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_of_a_restore_outlives_both_of_its_sources() {
+    let (bucket, store) = bucket();
+    append(&bucket, &mut lead(&bucket, DIR, 5).await, 10).await;
+    borrow(&bucket, DIR, CHILD, None).await.unwrap();
+    append(&bucket, &mut lead(&bucket, CHILD, 0).await, 10).await;
+    borrow(&bucket, CHILD, GRANDCHILD, None).await.unwrap();
+    for dir in ["new/topics/b", "old/topics/a"] {
+        purge(&bucket, dir).await;
+    }
+    assert_holds(&bucket, GRANDCHILD, 0..40).await;
+    let verified = verify::partition(&bucket, GRANDCHILD, true).await.unwrap();
+    assert_eq!((verified.objects, verified.problems), (20, Vec::new()));
+    for dir in ["newer/topics/c", "new/topics/b", "old/topics/a"] {
+        purge(&bucket, dir).await;
+        assert!(store.names(dir).is_empty(), "{:?}", store.names(dir));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_claim_of_an_interrupted_restore_delays_one_sweep() {
+    let (bucket, store) = bucket();
+    let (mut source, mut sweeper) = (lead(&bucket, DIR, 1).await, Sweeper::default());
+    append(&bucket, &mut source, 2).await;
+    sweeper.sweep(&bucket, &mut source).await.unwrap();
+    store.inject(&[Fault::Lost]);
+    borrow(&bucket, DIR, CHILD, None).await.unwrap_err();
+    let before = store.names(DIR);
+    sweeper.sweep(&bucket, &mut source).await.unwrap();
+    assert_eq!(store.names(DIR), before);
+    sweeper.sweep(&bucket, &mut source).await.unwrap();
+    assert_eq!(store.names(DIR), bucket.referenced(DIR, source.manifest()).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_that_outlasts_the_grace_period_is_refused() {
+    let (bucket, store) = bucket();
+    append(&bucket, &mut lead(&bucket, DIR, 1).await, 1).await;
+    store.inject(&[Fault::Slow]);
+    assert!(matches!(borrow(&bucket, DIR, CHILD, None).await, Err(BucketError::TooSlow { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sweep_deletes_nothing_while_a_chapter_is_unreadable() {
+    let (bucket, store) = bucket();
+    let (mut writer, mut sweeper) = (lead(&bucket, DIR, 1).await, Sweeper::default());
+    append(&bucket, &mut writer, 10).await;
+    store.edit(&writer.manifest().chapters[0].object, |content| content.truncate(50));
+    let before = store.names(DIR);
+    for _ in 0..2 {
+        let refused = sweeper.sweep(&bucket, &mut writer).await;
+        assert!(matches!(refused, Err(BucketError::Corrupt { .. })));
+    }
+    assert_eq!(store.names(DIR), before);
+}
