@@ -114,7 +114,9 @@ impl Producers {
     fn read(&mut self, log: &Log) -> Result<(), DiskError> {
         let mut offset = 0;
         self.stored_end = 0;
-        if let Some(Summary { end_offset, content }) = log.summary() {
+        // The batches that follow an older summary are gone, and may have ended its transactions.
+        let summary = log.summary().filter(|it| it.end_offset >= log.log_start_offset());
+        if let Some(Summary { end_offset, content }) = summary {
             match ProducerStates::from_snapshot(&content) {
                 // Compaction may have removed the marker of such a transaction since.
                 Ok(states)
