@@ -11,9 +11,10 @@ mod reconcile;
 mod space;
 mod upload;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap, future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration,
+};
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tidemark_protocol::TopicPartition;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -69,14 +70,14 @@ async fn copy_partitions(context: Context<'_>) {
     let Context { node, handle } = context;
     // `None` while a step has the copier.
     let mut copiers: BTreeMap<TopicPartition, Option<Copier>> = BTreeMap::new();
-    let (mut steps, mut warnings) = (FuturesUnordered::new(), Warnings::default());
+    let (mut steps, mut warnings) = (Vec::new(), Warnings::default());
     let (mut urgent, mut regular) = (Vec::new(), Vec::new());
     let (mut assigned, mut scanned_at) = (node.assigned.clone(), Instant::now());
     let mut scan_at = scanned_at;
     loop {
         while let Some(id) = next_due(steps.len(), &mut urgent, &mut regular) {
             if let Some(mut copier) = copiers.get_mut(&id).and_then(Option::take) {
-                steps.push(async move { (copier.step(context).await, copier) });
+                steps.push(Box::pin(async move { (copier.step(context).await, copier) }));
             }
         }
         tokio::select! {
@@ -87,7 +88,7 @@ async fn copy_partitions(context: Context<'_>) {
                 scanned_at = Instant::now();
                 scan_at = scanned_at + handle.timing.tick;
             }
-            Some((outcome, copier)) = steps.next() => {
+            (outcome, copier) = first_done(&mut steps) => {
                 if let Err(problem) = outcome && warnings.is_due() {
                     let partition = copier.view.name();
                     tracing::warn!(%partition, problem, "cannot copy to the bucket; retrying");
@@ -102,6 +103,21 @@ async fn copy_partitions(context: Context<'_>) {
             Ok(()) = assigned.changed() => scan_at = scan_at.min(scanned_at + 5 * SCAN_PAUSE),
         }
     }
+}
+
+/// Polls the steps in a fixed order. They may wait for the same `watch` channel, which wakes them in a
+/// random one, and a simulated run must be repeatable.
+async fn first_done<F: Future>(steps: &mut Vec<Pin<Box<F>>>) -> F::Output {
+    poll_fn(|context| {
+        for at in 0..steps.len() {
+            if let Poll::Ready(output) = steps[at].as_mut().poll(context) {
+                steps.remove(at);
+                return Poll::Ready(output);
+            }
+        }
+        Poll::Pending
+    })
+    .await
 }
 
 fn next_due(

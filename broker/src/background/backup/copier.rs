@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use tidemark_bucket::{BucketError, Manifest, Sweeper, Writer, layout};
 use tidemark_controller::{BucketConfig, Image, Topic};
-use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch};
+use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, is_internal_topic};
 use tokio::time::Instant;
 
 use super::Context;
@@ -154,7 +154,9 @@ impl Copier {
             None => self.load(context).await?,
         };
         let is_housekeeping = Instant::now() >= self.housekeeping_at;
-        let config = BucketConfig::of(&topic.given);
+        let mut config = BucketConfig::of(&topic.given);
+        // A coordinator replays only its local log, whatever the topic's cleanup policy is.
+        config.may_offload &= !is_internal_topic(&topic.name);
         let (copier, image) = (&mut *self, &*image);
         let mut step =
             Step { context, copier, writer: &mut writer, image, topic, config, is_housekeeping };

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::future::try_join_all;
 use tidemark_bucket::{Object, layout, restore::state_at};
 use tidemark_coordinator::groups::{
     record::{Key, OffsetValue},
@@ -31,7 +31,8 @@ use crate::{
     },
 };
 
-const GROUPS_IN_FLIGHT: usize = 32;
+/// So few that `try_join_all` polls them in a fixed order, which keeps a simulated run repeatable.
+const GROUPS_IN_FLIGHT: usize = 30;
 const ATTEMPT_TIMEOUT_MS: u32 = 5_000;
 /// Most groups with members that a response names.
 const NAMED_MAX: usize = 100;
@@ -65,10 +66,14 @@ pub(super) async fn restore(
     // The caller may alter the cluster, and could grant itself every group.
     let mut broker = restore.broker.clone();
     broker.log_in(Identity::Administrator);
-    let committing = stream::iter(offsets).map(|(group, offsets)| {
+    let mut committing = offsets.into_iter().map(|(group, offsets)| {
         commit(&broker, group, offsets.into_iter().filter_map(translate).collect())
     });
-    let outcomes: Vec<_> = committing.buffered(GROUPS_IN_FLIGHT).try_collect().await?;
+    let mut outcomes = Vec::new();
+    while committing.len() > 0 {
+        let some: Vec<_> = committing.by_ref().take(GROUPS_IN_FLIGHT).collect();
+        outcomes.extend(try_join_all(some).await?);
+    }
     for outcome in outcomes {
         match outcome {
             Committed::Offsets(count) => response.restored += count,
