@@ -1,5 +1,5 @@
 //! The safety and liveness properties, one file each, numbered as in `docs/simulator.md` (S1 to
-//! S33; L1 to L12).
+//! S33; B1 to B14; L1 to L12).
 //!
 //! The oracles have a global view that no node has: all logs at once, everything ever committed,
 //! and which node lost which data. After every step they check only what the step changed, which
@@ -10,6 +10,7 @@
 
 mod atomicity;
 mod bounds;
+pub mod bucket;
 mod candidate_completeness;
 mod commit_immutable;
 mod committed_offsets;

@@ -14,6 +14,7 @@
 )]
 
 pub mod batch;
+pub mod bucket;
 pub mod bugs;
 pub mod client;
 mod coordinated;

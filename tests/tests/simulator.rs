@@ -9,7 +9,7 @@ use tidemark_tests::sim::{
 };
 
 /// Without optimisation a seed takes twenty times as long as in `cargo sim`.
-const SEEDS: u64 = 24;
+const SEEDS: u64 = 21;
 /// Only makes a hang a failure.
 const TIMEOUT: Duration = Duration::from_mins(5);
 const OPTIONS: Options =
@@ -32,7 +32,8 @@ fn short_runs_are_clean() {
 #[test]
 fn the_same_seed_is_the_same_run() {
     let options = Options { seconds: 6, ..OPTIONS };
-    let hashes = [3, 7, 1_000_003].map(|seed| {
+    // Seed 8 has a bucket.
+    let hashes = [3, 8, 1_000_003].map(|seed| {
         let (first, second) = (run(seed, &options), run(seed, &options));
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed} ran differently");
         assert_eq!(first.figures, second.figures);

@@ -112,6 +112,11 @@ impl SimBroker {
         })
     }
 
+    /// Whether the record at `offset`, if it exists, is only in the bucket.
+    pub fn is_remote(&self, id: TopicPartition, offset: Offset) -> bool {
+        self.broker.partitions.get(id).is_some_and(|view| view.is_remote(offset))
+    }
+
     /// Whether records were acknowledged above the high watermark. Readers wait for their fsync.
     pub fn has_acknowledged_early(&self, id: TopicPartition) -> bool {
         let view = self.broker.partitions.get(id);

@@ -10,6 +10,7 @@ use std::{
 use clap::Parser;
 use tidemark_tests::sim::{
     batch::Batch,
+    bucket::has_bucket,
     bugs::{self, BuggyBuild},
     figures::Figures,
     run::{Failed, Options, Outcome, explain, keep_panics, replay, run},
@@ -19,6 +20,7 @@ use tidemark_tests::sim::{
 /// Runs whole clusters in one thread each, from seeds, while everything that can go wrong does.
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo sim")]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 struct Args {
     /// Run one seed.
     #[arg(long, conflicts_with_all = ["seeds", "minutes"])]
@@ -29,6 +31,9 @@ struct Args {
     /// Run seeds for so long, from a random one on unless --seeds says where to begin.
     #[arg(long)]
     minutes: Option<f64>,
+    /// Run only the seeds that have a bucket, which every third one has.
+    #[arg(long, conflicts_with = "seed")]
+    bucket: bool,
     /// Simulated seconds with faults in each run, before everything is healed.
     #[arg(long, default_value_t = 60)]
     sim_seconds: u64,
@@ -108,7 +113,7 @@ fn main() -> ExitCode {
     let minutes = if is_endless { Some(1.0) } else { args.minutes };
     let began = Instant::now();
     let is_in_time = |_: &u64| minutes.is_none_or(|it| began.elapsed().as_secs_f64() < it * 60.0);
-    let seeds = (from..end).take_while(is_in_time);
+    let seeds = (from..end).take_while(is_in_time).filter(|seed| !args.bucket || has_bucket(*seed));
     let timeout = Duration::from_secs(args.timeout_seconds.into());
     let mut total = Total::default();
     for outcome in Batch::new(seeds, args.threads, timeout, move |seed| run(seed, &options)) {
@@ -217,6 +222,7 @@ fn hunt_bugs(args: &Args, named: &[String]) -> ExitCode {
         format!("--timeout-seconds={}", args.timeout_seconds),
     ];
     arguments.extend(args.threads.map(|threads| format!("--threads={threads}")));
+    arguments.extend(args.bucket.then(|| "--bucket".to_owned()));
     let hunted: Vec<_> =
         known.iter().filter(|name| named.is_empty() || named.contains(name)).collect();
     let mut found = 0;

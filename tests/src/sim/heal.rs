@@ -54,6 +54,9 @@ impl World {
         }
         let took_ms = (self.core.now_us() - healed_us) / MS;
         self.core.figures.happened_times("milliseconds to order", took_ms);
+        if self.backup.is_some() {
+            self.await_backup()?;
+        }
         self.ghost.check_no_loss().map_err(Wrong::Safety)?;
         if !self.copiers.is_empty() && self.can_coordinate() && !self.ghost.scan.exactly_once.is_off
         {

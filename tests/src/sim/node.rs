@@ -15,6 +15,7 @@ use tidemark_storage::disk::{Disk as _, FaultCounts, SimDisk};
 
 pub use self::process::Process;
 use super::{
+    bucket::{CLUSTER_ID, store::SimStore},
     core::{Core, Event, Micros},
     network::{Address, Delivery, Ending, Network},
     shape::Shape,
@@ -47,7 +48,10 @@ pub enum Input {
 #[derive(Debug)]
 pub struct Node {
     pub id: NodeId,
+    pub cluster_id: &'static str,
     pub disk: SimDisk,
+    /// The object store, in a run that has one.
+    pub store: Option<SimStore>,
     pub directory: DirectoryId,
     /// How many processes there have been: the number of the present or the last one.
     pub life: u64,
@@ -95,7 +99,9 @@ impl Node {
         let disk = SimDisk::new(core.random.next_u64());
         Self {
             id,
+            cluster_id: CLUSTER_ID,
             disk,
+            store: None,
             directory: DirectoryId(draw_id(core)),
             life: 0,
             has_stopped: false,

@@ -9,6 +9,7 @@ use std::{
 };
 
 use super::{
+    bucket::has_bucket,
     bugs::replay_prefix,
     core::SECOND,
     figures::Figures,
@@ -109,9 +110,9 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let lived = catch_unwind(AssertUnwindSafe(|| {
         let world =
             world.insert(World::new(seed, options.seconds, Trace::new(options.verbosity), timers));
-        world.run(options.seconds * SECOND).map_err(Wrong::Safety)?;
+        world.run_audited(options.seconds * SECOND).map_err(Wrong::Safety)?;
         world.heal()?;
-        world.lose_quorum()
+        if has_bucket(seed) { world.end_with_bucket(options.seconds) } else { world.lose_quorum() }
     }));
     let failed = match lived {
         Ok(Ok(())) => None,
@@ -127,6 +128,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     for node in world.nodes.values_mut() {
         node.count_faults(&mut world.core);
     }
+    world.count_store_faults();
     Outcome {
         seed,
         failed,

@@ -2,10 +2,11 @@
 //! and enabled faults. As in swarm testing, each fault class is enabled in half of all seeds, so
 //! every pair occurs together in a quarter, and each occurs alone in some.
 
-use tidemark_controller::CreateTopic;
+use tidemark_controller::{CreateTopic, settings};
 use tidemark_protocol::{NodeId, messages::TopicSettings};
 
 use super::{
+    bucket::BucketShape,
     core::{Core, MS, Micros, SECOND},
     network::Delays,
 };
@@ -167,6 +168,8 @@ pub struct TopicShape {
     pub retention_bytes: Option<u64>,
     /// Compacted; and how long the marks of removals are kept.
     pub delete_retention_ms: Option<u64>,
+    /// With tiered storage: the setting that limits what disks keep, and its value.
+    pub local_retention: Option<(&'static str, u64)>,
 }
 
 /// Everything that is drawn beforehand.
@@ -229,6 +232,7 @@ pub struct Shape {
     /// A coordinator with more transactional ids forgets idle ones. If there is such a limit, some
     /// producers take another id now and then.
     pub transactional_ids_max: usize,
+    pub bucket: Option<BucketShape>,
 }
 
 impl Shape {
@@ -284,6 +288,7 @@ impl Shape {
             skews_ms: Vec::new(),
             epoch_max: i16::MAX,
             transactional_ids_max: usize::MAX,
+            bucket: None,
         };
         let mut apart = random.clone().fork();
         if random.one_in(2) {
@@ -364,7 +369,7 @@ impl Shape {
     }
 
     /// Draws topics that lose what is old, and who writes there.
-    fn keep(&mut self, random: &mut Random) {
+    pub(super) fn keep(&mut self, random: &mut Random) {
         let mut topic = |name: &str| TopicShape {
             name: name.to_owned(),
             segment_ms: random.between(1_000, 4_000),
@@ -396,6 +401,7 @@ impl Shape {
             retention_ms: None,
             retention_bytes: None,
             delete_retention_ms: None,
+            local_retention: None,
         };
         self.coordinated = vec![topic(TRANSACTIONS, 2), topic(GROUPS, 2), topic(LEDGER, 3)];
         self.transactors = u32::try_from(random.between(0, 5)).expect("a few");
@@ -474,6 +480,7 @@ fn draw_topic(random: &mut Random, at: u64, nodes: usize) -> TopicShape {
         retention_ms: None,
         retention_bytes: None,
         delete_retention_ms: None,
+        local_retention: None,
     }
 }
 
@@ -505,6 +512,13 @@ impl TopicShape {
         if let Some(retention_bytes) = self.retention_bytes {
             set("retention_bytes", retention_bytes.to_string());
         }
+        let mut given = None;
+        if let Some((name, limit)) = self.local_retention {
+            set("remote.storage.enable", "true".to_owned());
+            set(name, limit.to_string());
+            let canonical = settings::canonical(&settings).expect("a shape's settings are valid");
+            settings = settings::understood(given.insert(canonical));
+        }
         CreateTopic {
             name: self.name.clone(),
             id: super::world::World::draw_topic_id(core),
@@ -513,7 +527,7 @@ impl TopicShape {
             settings,
             seed: core.random.next_u64(),
             validate_only: false,
-            given: None,
+            given,
             replicas: Vec::new(),
         }
     }

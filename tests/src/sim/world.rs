@@ -13,6 +13,7 @@ use tidemark_protocol::{NodeId, Offset, TopicId, TopicPartition, messages::Voter
 use tidemark_storage::{Extent, disk::Faults, log_dir_owner};
 
 use super::{
+    bucket::{AUDITOR, Backup, BucketShape, OPERATOR, has_bucket},
     client::{
         Reach, admin::Admin, classic::Classic, consumer::Consumer, copier::Copier, member::Member,
         producer::Producer, reader::Reader, transactor::Transactor,
@@ -72,7 +73,8 @@ pub struct World {
     pub(super) torn_flush: Option<NodeId>,
     /// How many more steps of a node are followed by a trial power loss.
     pub(super) suspects: BTreeMap<NodeId, u32>,
-    /// Set in the epilogue with a lost quorum, which has its own checks: the leader of each term.
+    pub(super) backup: Option<Backup>,
+    /// Set in an epilogue, which has no clients and its own checks: the leader of each term.
     pub(super) quorum_leaders: Option<BTreeMap<u64, NodeId>>,
     /// What waits for the next replica that some leader lets in.
     pub ambush: Option<Ambush>,
@@ -89,11 +91,14 @@ impl World {
         let mut shape = Shape::draw(&mut random);
         shape.condense(seconds);
         let mut core = Core::new(random.fork(), trace, timers);
+        shape.bucket = has_bucket(seed).then(|| BucketShape::draw(&mut shape, &mut random));
+        let backup = shape.bucket.map(|bucket| Backup::new(bucket, &mut random, seconds));
         let net = Network::new(shape.delays);
         let mut nodes = BTreeMap::new();
         for (at, id) in shape.nodes.iter().enumerate() {
             let mut node = Node::new(*id, &mut core, shape.flush_us);
             node.wall_skew_ms = shape.skews_ms.get(at).copied().unwrap_or(0);
+            node.store = backup.as_ref().map(|backup| backup.store.clone());
             nodes.insert(*id, node);
         }
         let founders = shape.controllers.iter().map(|id| nodes[id].voter()).collect();
@@ -135,6 +140,7 @@ impl World {
             wiped: BTreeSet::new(),
             torn_flush: None,
             suspects: BTreeMap::new(),
+            backup,
             quorum_leaders: None,
             are_faults_on: true,
             ambush: None,
@@ -175,7 +181,8 @@ impl World {
         Ok(())
     }
 
-    fn step(&mut self, event: Event) -> Verdict {
+    pub(super) fn step(&mut self, event: Event) -> Verdict {
+        self.tend_store()?;
         match event {
             Event::Client { .. } | Event::Fault | Event::Mend { .. } | Event::Look
                 if self.quorum_leaders.is_some() =>
@@ -213,6 +220,10 @@ impl World {
                 if self.nodes.get(&node).is_some_and(|it| it.life == life) {
                     return self.give(node, Input::Delivery(delivery));
                 }
+                Ok(())
+            }
+            Address::Client(OPERATOR | AUDITOR) => {
+                self.deliver_to_script(delivery);
                 Ok(())
             }
             Address::Client(_) if self.quorum_leaders.is_some() => Ok(()),
@@ -347,6 +358,7 @@ impl World {
     /// Looks at what a step has made of a node: deaths, commits, logs.
     pub fn after_node(&mut self, id: NodeId) -> Verdict {
         if self.quorum_leaders.is_some() {
+            self.observe_metadata(id);
             return self.after_node_in_epilogue(id);
         }
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
@@ -401,6 +413,7 @@ impl World {
             self.ghost.quorum_seen(id, &status)?;
         }
         self.check_replicas(id, life)?;
+        self.observe_tiers(id)?;
         self.scan(id)?;
         self.check_answers(id)
     }
@@ -467,7 +480,9 @@ impl World {
         }
         for (partition, fetch) in process.served.waiting(&process.broker) {
             self.core.figures.check("waiting fetches");
-            waiting::check((id, &process.broker), partition, fetch)?;
+            if !(process.is_downloading() && process.broker.is_remote(partition, fetch.offset)) {
+                waiting::check((id, &process.broker), partition, fetch)?;
+            }
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use super::{
     settings::{limits, settings},
 };
 use crate::sim::{
+    bucket::OPERATOR,
     client::user_name,
     core::{MS, Micros},
     hosts::Hosts,
@@ -50,6 +51,8 @@ pub struct Process {
     /// The metadata index that the oracles have seen the broker follow.
     followed_index: u64,
     pub served: Served,
+    /// Each download from the bucket holds a clone.
+    downloads: Arc<()>,
 }
 
 impl Process {
@@ -62,7 +65,7 @@ impl Process {
         let config = SimBrokerConfig {
             settings: settings(node, io),
             identity: DataDirIdentity {
-                cluster_id: "simulated".to_owned(),
+                cluster_id: node.cluster_id.to_owned(),
                 node_id: node.id,
                 directory_id: node.directory.0,
             },
@@ -72,8 +75,14 @@ impl Process {
             limits: limits(io.shape, io.core.random.next_u64()),
             alarm: io.core.timers.alarm((node.id, node.life)),
         };
+        let downloads = Arc::new(());
+        let bucket = io
+            .shape
+            .bucket
+            .and_then(|it| it.open(node, config.limits.seed, Arc::clone(&downloads)));
         let mut process = Self {
-            broker: SimBroker::start_at_level(&node.disk, config, node.level)?,
+            broker: SimBroker::start_with_bucket(&node.disk, config, node.level, bucket)?,
+            downloads,
             level: node.level,
             started_ms: io.core.now_ms(),
             wall_skew_ms: node.wall_skew_ms,
@@ -133,6 +142,11 @@ impl Process {
         })
     }
 
+    pub fn is_downloading(&self) -> bool {
+        // The process and its bucket have one each.
+        Arc::strong_count(&self.downloads) > 2
+    }
+
     /// Breaks the connection over which the broker sends its heartbeats.
     pub fn lose_session(&mut self, io: &mut Io<'_>) {
         for (connection, message) in &self.last_sent {
@@ -154,7 +168,9 @@ impl Process {
                 self.broker.accept_node_from(connection, node, hosts.ip(node));
             }
             // Its commands come as those of an operator do: through a broker.
-            (Parcel::Open, Address::Client(ADMIN)) => self.broker.accept_node(connection, ADMIN),
+            (Parcel::Open, Address::Client(id @ (ADMIN | OPERATOR))) => {
+                self.broker.accept_node(connection, id);
+            }
             (Parcel::Open, Address::Client(id)) => {
                 self.served.opened(connection);
                 self.broker.accept_client(connection, &user_name(id));

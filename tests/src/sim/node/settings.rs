@@ -31,6 +31,15 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         ("disk_reserve_bytes", "0"),
         ("advertised_address", &format!("node-{}:9092", node.id)),
     ];
+    let of_bucket = shape.bucket.map(|bucket| {
+        [
+            ("bucket_url", "file:///simulated".to_owned()),
+            ("bucket_lag", format!("{}ms", bucket.lag_ms)),
+            ("bucket_keep_deleted", format!("{}ms", bucket.keep_deleted_ms)),
+        ]
+    });
+    let of_bucket = of_bucket.iter().flatten().map(|(name, value)| (*name, value.as_str()));
+    let settings: Vec<_> = settings.into_iter().chain(of_bucket).collect();
     Config::with(&settings).expect("a shape keeps within the bounds of the settings")
 }
 

@@ -1,0 +1,121 @@
+//! Every record that was committed in a partition, whatever has been deleted since.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use bytes::Bytes;
+use tidemark_protocol::{
+    Offset,
+    batch::{BatchHeader, Record, batches},
+    messages::Isolation,
+};
+
+use crate::{
+    oracle::{Truth, scan::marker},
+    sim::core::Micros,
+};
+
+#[derive(Debug)]
+pub(super) struct Committed {
+    pub(super) header: BatchHeader,
+    pub(super) at_us: Micros,
+    /// None for a marker.
+    records: Vec<Record>,
+    is_aborted: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Archive {
+    batches: Vec<Committed>,
+    /// The places of the batches of open transactions, by producer.
+    open: BTreeMap<i64, Vec<usize>>,
+    pub(super) is_compacted: bool,
+}
+
+impl Archive {
+    pub(super) fn end(&self) -> Offset {
+        self.batches.last().map_or(0, |last| last.header.next_offset())
+    }
+
+    pub(super) fn decided_end(&self) -> Offset {
+        let firsts = self.open.values().map(|places| self.batches[places[0]].header.base_offset);
+        firsts.min().unwrap_or(self.end())
+    }
+
+    /// Adds the batches that continue it, as far as they are the committed ones, unchanged.
+    pub(super) fn extend(&mut self, bytes: Bytes, truth: &Truth, at_us: Micros) {
+        for batch in batches(bytes).map_while(Result::ok) {
+            let header = batch.header;
+            let mark = truth.mark(header.base_offset);
+            let is_committed = mark.is_some_and(|mark| mark.hash == u64::from(header.crc) << 32);
+            let is_next = header.base_offset == self.end() && header.next_offset() <= truth.end();
+            let Ok(mut records) = super::decode(&batch) else { return };
+            if !(is_committed && is_next) {
+                return;
+            }
+            if header.is_control() {
+                let is_aborted = marker(&batch).is_some_and(|marker| !marker.commit);
+                for place in self.open.remove(&header.producer_id).unwrap_or_default() {
+                    self.batches[place].is_aborted = is_aborted;
+                }
+                records.clear();
+            } else if header.is_transactional() {
+                self.open.entry(header.producer_id).or_default().push(self.batches.len());
+            }
+            self.batches.push(Committed { header, at_us, records, is_aborted: false });
+        }
+    }
+
+    /// The batches from the one that holds `offset`.
+    pub(super) fn from(&self, offset: Offset) -> &[Committed] {
+        &self.batches[self.batches.partition_point(|it| it.header.next_offset() <= offset)..]
+    }
+
+    pub(super) fn records(
+        &self,
+        Range { start, end }: Range<Offset>,
+        isolation: Isolation,
+    ) -> impl Iterator<Item = &Record> {
+        let batches = self.from(start).iter().take_while(move |it| it.header.base_offset < end);
+        let shown =
+            batches.filter(move |it| !it.is_aborted || isolation == Isolation::ReadUncommitted);
+        shown.flat_map(|it| &it.records).filter(move |it| (start..end).contains(&it.offset))
+    }
+
+    /// How `got` differs from the records at these offsets. A compacted log may lack any.
+    pub(super) fn difference(
+        &self,
+        offsets: &Range<Offset>,
+        isolation: Isolation,
+        got: &[Record],
+    ) -> Option<String> {
+        let mut got = got.iter().peekable();
+        for record in self.records(offsets.clone(), isolation) {
+            if got.next_if_eq(&record).is_none() && !self.is_compacted {
+                let instead = got.next().map(|it| it.offset);
+                return Some(format!(
+                    "record {} is missing, and {instead:?} is next",
+                    record.offset
+                ));
+            }
+        }
+        got.next()
+            .map(|it| format!("record {} is aborted, repeated or was never committed", it.offset))
+    }
+
+    /// A key whose last record in `got` is not its last one at these offsets. A tombstone may be gone,
+    /// but only together with all records of its key.
+    pub(super) fn stale_key<'a>(
+        &self,
+        offsets: &Range<Offset>,
+        got: impl Iterator<Item = &'a Record>,
+    ) -> Option<String> {
+        let held: BTreeMap<_, _> = got.map(|it| (&it.key, it.offset)).collect();
+        let all = self.records(offsets.clone(), Isolation::ReadCommitted);
+        let last: BTreeMap<_, _> =
+            all.filter(|it| it.key.is_some()).map(|it| (&it.key, it)).collect();
+        let is_stale =
+            |it: &&Record| held.get(&it.key).map_or(it.value.is_some(), |at| *at != it.offset);
+        let Record { key, offset, .. } = last.into_values().find(is_stale)?;
+        Some(format!("key {key:?} is at {:?}, but its last record is {offset}", held.get(key)))
+    }
+}

@@ -1,0 +1,342 @@
+//! Compares both tiers with the committed records. B3, B4: the bucket has decided records, unchanged.
+//! B5, B6: a record leaves both tiers only by a deletion. B9: a deletion stays. B11, B12: readers get
+//! each record once, in order, and none that was aborted, also after a restore.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use bytes::Bytes;
+use tidemark_broker::simulation::SimBroker;
+use tidemark_bucket::{Entry, Manifest, layout};
+use tidemark_controller::{BucketConfig, Image};
+use tidemark_coordinator::groups::record::{Key, OffsetValue};
+use tidemark_protocol::{
+    NodeId, Offset, TimestampMs, TopicId, TopicPartition,
+    batch::Record,
+    messages::{FetchedPartition, Isolation},
+};
+
+use super::{
+    archive::Archive,
+    chains::{Chains, Commit, partition_of},
+    delivered, expires, has_retention, stored,
+};
+use crate::{
+    oracle::{
+        Ghost, ReplicaKey, Verdict, Violation, markers::skipped_by_kafka_consumer, require,
+        violation,
+    },
+    sim::{
+        bucket::store::Objects,
+        core::Micros,
+        figures::Figures,
+        shape::{GROUPS, TRANSACTIONS},
+    },
+};
+
+#[derive(Debug, Default)]
+pub struct Tiers {
+    archives: BTreeMap<TopicPartition, Archive>,
+    /// The records below it may have been deleted, by retention or on request.
+    deleted: BTreeMap<TopicPartition, Offset>,
+    floors: BTreeSet<(TopicPartition, Offset)>,
+    /// Topics for which copying was off at some time.
+    uncopied: BTreeSet<TopicId>,
+    /// The visible records of the entries that have been checked, by their object and end.
+    checked: BTreeMap<(String, Offset), Vec<Record>>,
+}
+
+impl Tiers {
+    pub fn deleted(&self, partition: TopicPartition) -> Offset {
+        self.deleted.get(&partition).copied().unwrap_or(0)
+    }
+
+    pub fn may_delete(&mut self, partition: TopicPartition, before: Offset) {
+        self.deleted.insert(partition, self.deleted(partition).max(before));
+    }
+
+    pub fn was_uncopied(&self, partition: TopicPartition) -> bool {
+        self.uncopied.contains(&partition.topic_id)
+    }
+
+    /// The committed records, if they are known up to `end` and none may have been lost.
+    fn known(&self, ghost: &Ghost, partition: TopicPartition, end: Offset) -> Option<&Archive> {
+        let archive = self.archives.get(&partition);
+        archive.filter(|it| it.end() >= end && !ghost.is_beyond_promise(partition))
+    }
+
+    /// Reads what a leader has newly committed.
+    pub fn archive(
+        &mut self,
+        ghost: &Ghost,
+        broker: &SimBroker,
+        id: TopicPartition,
+        now_us: Micros,
+    ) {
+        let topic =
+            ghost.metadata.image.topic_by_id(id.topic_id).filter(|it| &*it.name != TRANSACTIONS);
+        let (Some(topic), Some(truth)) = (topic, ghost.truths.get(&id)) else { return };
+        let archive = self.archives.entry(id).or_default();
+        archive.is_compacted = topic.config.cleanup_policy.compact;
+        if archive.end() < truth.end() {
+            archive.extend(broker.read_log(id, archive.end(), truth.end()), truth, now_us);
+        }
+    }
+
+    /// Checks new metadata: a floor rises only over records that the bucket has.
+    pub fn follow(&mut self, image: &Image, chains: &Chains, figures: &mut Figures) -> Verdict {
+        for topic in image.topics() {
+            if !BucketConfig::of(&topic.given).is_copied {
+                self.uncopied.insert(topic.id);
+            }
+            for partition in 0..topic.partition_count() {
+                let id = TopicPartition { topic_id: topic.id, partition };
+                let floor = image.tiering(id).floor;
+                if floor > 0 && self.floors.insert((id, floor)) {
+                    figures.happened("offloads");
+                    let end = chains.newest(id).map_or(0, |link| link.manifest.end);
+                    require(floor <= end, "B6", || {
+                        format!("{id} has floor {floor}, and is copied to {end}")
+                    })?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a new local start: it is a floor, or else the result of a deletion.
+    pub fn begun(
+        &mut self,
+        ghost: &Ghost,
+        broker: &SimBroker,
+        key: ReplicaKey,
+        start: Offset,
+    ) -> Verdict {
+        let (node, id) = key;
+        let Some(topic) = ghost.metadata.image.topic_by_id(id.topic_id) else { return Ok(()) };
+        if start <= self.deleted(id) {
+            return Ok(());
+        }
+        if self.floors.contains(&(id, start)) {
+            // Retention may end at the same offset.
+            let end = ghost.replicas.get(&key).map_or(start, crate::oracle::Shadow::end);
+            let is_over = |limit| broker.read_log(id, start, end).len() as u64 >= limit;
+            if !(expires(&topic.config) || topic.config.retention_bytes.is_some_and(is_over)) {
+                return Ok(());
+            }
+        }
+        self.may_delete(id, start);
+        require(has_retention(&topic.config) || ghost.is_beyond_promise(id), "B6", || {
+            format!("node {node} has dropped {id} up to {start}, which is no floor")
+        })
+    }
+
+    pub fn committed(&mut self, ghost: &Ghost, commit: &Commit, objects: &Objects) -> Verdict {
+        let (id, Manifest { start, end, .. }) = (commit.partition, &commit.after.manifest);
+        let tiering = ghost.metadata.image.tiering(id);
+        require(!tiering.is_remote || *end >= tiering.floor, "B5", || {
+            format!("{commit} ends below {tiering:?}")
+        })?;
+        self.check_start(ghost, commit)?;
+        let true_end = ghost.true_end(id);
+        require(*end <= true_end || ghost.is_beyond_promise(id), "B4", || {
+            format!("{commit}: {true_end} are committed")
+        })?;
+        let Some(archive) =
+            self.archives.get(&id).filter(|_| self.known(ghost, id, true_end).is_some())
+        else {
+            return Ok(());
+        };
+        let decided = archive.decided_end();
+        require(*end <= decided, "B4", || format!("{commit}: {decided} are decided"))?;
+        let key = |entry: &Entry| (entry.object.clone(), entry.end);
+        let mut has_new = false;
+        for entry in &commit.after.entries {
+            if let std::collections::btree_map::Entry::Vacant(place) =
+                self.checked.entry(key(entry))
+            {
+                let (offsets, records) =
+                    (entry.base..entry.end, stored(entry, objects, &entry.aborted)?);
+                if let Some(text) = archive.difference(&offsets, Isolation::ReadCommitted, &records)
+                {
+                    return Err(violation("B3", format!("{commit}, in {}: {text}", entry.object)));
+                }
+                place.insert(records);
+                has_new = true;
+            }
+        }
+        if archive.is_compacted && has_new {
+            let records = commit.after.entries.iter().flat_map(|entry| &self.checked[&key(entry)]);
+            if let Some(text) = archive.stale_key(&(*start..*end), records) {
+                return Err(violation("B3", format!("{commit}: {text}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_start(&mut self, ghost: &Ghost, commit: &Commit) -> Verdict {
+        let (id, before, after) = (commit.partition, &commit.before, &commit.after.manifest);
+        // A new leader may not have seen the last deletion, and the log is the authority.
+        let may_fall = after.epoch > before.start_epoch || self.was_uncopied(id);
+        require(after.start >= before.manifest.start || may_fall, "B9", || {
+            format!("{commit} follows one that starts at {}", before.manifest.start)
+        })?;
+        let Some(topic) = ghost.metadata.image.topic_by_id(id.topic_id) else { return Ok(()) };
+        if after.start > self.deleted(id)
+            && let Some(archive) = self.known(ghost, id, after.end)
+        {
+            let kept: u64 =
+                archive.from(after.start).iter().map(|it| it.header.batch_bytes as u64).sum();
+            let is_over = topic.config.retention_bytes.is_some_and(|limit| kept >= limit);
+            require(is_over || expires(&topic.config), "B5", || {
+                let limit = topic.config.retention_bytes;
+                format!(
+                    "{commit} deletes records; it keeps {kept} bytes, and the limit is {limit:?}"
+                )
+            })?;
+        }
+        self.may_delete(id, after.start);
+        Ok(())
+    }
+
+    /// Checks an attempt to write to a store that shows no manifests: a leader with offloaded records
+    /// must not begin a new chain.
+    pub fn refused(&self, ghost: &Ghost, chains: &Chains, node: NodeId, name: &str) -> Verdict {
+        let is_first = layout::is_manifest(name) && layout::number_of(name) == Some(1);
+        let Some(id) = partition_of(name).filter(|id| is_first && chains.newest(*id).is_some())
+        else {
+            return Ok(());
+        };
+        let shadow = ghost.replicas.get(&(node, id)).filter(|it| it.led.is_some());
+        let start = shadow.map_or(0, |it| it.start);
+        require(start <= self.deleted(id) || ghost.is_beyond_promise(id), "B5", || {
+            format!(
+                "node {node} has offloaded {id} up to {start}, and writes {name} to an empty bucket"
+            )
+        })
+    }
+
+    /// Checks that the bucket has all that was committed before a time.
+    pub fn covers(
+        &self,
+        ghost: &Ghost,
+        chains: &Chains,
+        id: TopicPartition,
+        point_us: Micros,
+    ) -> Verdict {
+        let Some(archive) = self.known(ghost, id, 0).filter(|_| !self.was_uncopied(id)) else {
+            return Ok(());
+        };
+        let end = chains.newest(id).map_or(0, |link| link.manifest.end);
+        let next_us = archive.from(end).first().map(|next| next.at_us);
+        require(next_us.is_none_or(|at_us| at_us >= point_us), "B14", || {
+            format!(
+                "{id} is reported as copied until {point_us} us, but {end} of {next_us:?} is not"
+            )
+        })
+    }
+
+    /// Checks a log start that a client was told.
+    pub fn starts_at(&self, ghost: &Ghost, id: TopicPartition, start: Offset) -> Verdict {
+        let is_excused = ghost.is_beyond_promise(id) || ghost.metadata.partition(id).is_none();
+        require(start <= self.deleted(id) || is_excused, "B11", || {
+            format!(
+                "a client is told that {id} starts at {start} or later, not {}",
+                self.deleted(id)
+            )
+        })
+    }
+
+    /// Checks the result of a search by time.
+    pub fn found(
+        &self,
+        ghost: &Ghost,
+        id: TopicPartition,
+        at_ms: TimestampMs,
+        offset: Offset,
+    ) -> Verdict {
+        let Some(archive) = self.known(ghost, id, 0).filter(|it| !it.is_compacted) else {
+            return Ok(());
+        };
+        let mut before = archive.records(self.deleted(id)..offset, Isolation::ReadUncommitted);
+        let missed = before.find(|record| record.timestamp_ms >= at_ms).map(|record| record.offset);
+        require(missed.is_none(), "B11", || {
+            format!("a search of {id} for {at_ms} finds {offset}, not {missed:?}")
+        })
+    }
+
+    /// Checks the response to a fetch, and returns the next offset to fetch.
+    pub fn fetched(
+        &self,
+        ghost: &Ghost,
+        (id, offset): (TopicPartition, Offset),
+        found: &FetchedPartition,
+        bytes: &Bytes,
+    ) -> Result<Offset, Violation> {
+        let (isolation, aborted) = match &found.stable {
+            Some(stable) => (Isolation::ReadCommitted, &stable.aborted[..]),
+            None => (Isolation::ReadUncommitted, &[][..]),
+        };
+        let listed = aborted.iter().map(|it| (it.producer_id, it.first_offset));
+        let mut end = offset;
+        for aborted in [aborted, &skipped_by_kafka_consumer(listed, bytes)] {
+            let (records, next) = delivered(bytes, aborted, &(offset..Offset::MAX))?;
+            let archive = self.known(ghost, id, next.max(ghost.true_end(id)));
+            if let Some(text) =
+                archive.and_then(|it| it.difference(&(offset..next), isolation, &records))
+            {
+                return Err(violation(
+                    "B11",
+                    format!("a fetch of {id} at {offset}, {found:?}: {text}"),
+                ));
+            }
+            end = next;
+        }
+        Ok(end)
+    }
+
+    /// Checks the records of a partition that was restored from `id`.
+    pub fn restored(
+        &self,
+        ghost: &Ghost,
+        (id, offsets): (TopicPartition, &Range<Offset>),
+        records: &[Record],
+        is_whole: bool,
+    ) -> Verdict {
+        let Some(archive) = self.known(ghost, id, offsets.end.max(ghost.true_end(id))) else {
+            return Ok(());
+        };
+        let stale = || archive.stale_key(offsets, records.iter()).filter(|_| is_whole);
+        let wrong = archive.difference(offsets, Isolation::ReadCommitted, records).or_else(stale);
+        wrong.map_or(Ok(()), |text| Err(violation("B12", format!("{offsets:?} of {id}: {text}"))))
+    }
+
+    /// The offsets of the groups as far as these manifests reach. `None`: it was removed.
+    pub fn group_offsets(
+        &self,
+        ghost: &Ghost,
+        chains: &Chains,
+    ) -> BTreeMap<(String, TopicPartition), Option<Offset>> {
+        let mut offsets = BTreeMap::new();
+        let Some(topic) = ghost.metadata.image.topic(GROUPS) else { return offsets };
+        for partition in 0..topic.partition_count() {
+            let id = TopicPartition { topic_id: topic.id, partition };
+            let end = chains.newest(id).map_or(0, |link| link.manifest.end);
+            let Some(archive) = self.known(ghost, id, end) else { continue };
+            for record in archive.records(0..end, Isolation::ReadCommitted) {
+                let key = record.key.as_ref().and_then(|key| Key::from_bytes(key).ok());
+                if let Some(Key::Offset { group, topic_id, partition }) = key {
+                    let value =
+                        record.value.as_ref().and_then(|it| OffsetValue::from_bytes(it).ok());
+                    offsets.insert(
+                        (group, TopicPartition { topic_id, partition }),
+                        value.map(|it| it.offset),
+                    );
+                }
+            }
+        }
+        offsets
+    }
+}

@@ -1,0 +1,260 @@
+//! Runs with a bucket: its settings, its faults, and what the oracles are told of it.
+//!
+//! Such a run also has an auditor, who reads old records while the faults last. After the cluster has
+//! recovered, the backup must catch up. Then all disks are lost, and a new cluster is restored.
+
+mod audit;
+mod calls;
+mod restore;
+mod settle;
+pub mod store;
+
+use std::sync::{Arc, Mutex};
+
+use tidemark_bucket::Bucket;
+use tidemark_protocol::{NodeId, TimestampMs};
+
+pub(super) use self::calls::{AUDITOR, OPERATOR};
+use self::{
+    calls::Call,
+    store::{Access, Change, Objects, SimStore, Weather, Write},
+};
+use super::{
+    core::{MS, Micros, SECOND},
+    node::Node,
+    shape::{FaultClass, GROUPS, Shape, TRANSACTIONS, is_plain},
+    trace::Who,
+    world::{EPOCH_MS, World},
+};
+use crate::{
+    oracle::{
+        Verdict,
+        bucket::{Chains, Tiers},
+    },
+    random::Random,
+};
+
+/// The id of the cluster that a run begins with.
+pub const CLUSTER_ID: &str = "simulated";
+
+/// Whether the run of this seed has a bucket.
+pub fn has_bucket(seed: u64) -> bool {
+    seed % 3 == 2
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct BucketShape {
+    pub lag_ms: u64,
+    pub keep_deleted_ms: u64,
+    object_bytes: u64,
+    chapter_entries: usize,
+    latency_ms: u64,
+    /// How far the store's clock is ahead.
+    skew_ms: i64,
+    has_faults: bool,
+}
+
+impl BucketShape {
+    /// Draws one, and gives the topics of `shape` their local retention.
+    pub(super) fn draw(shape: &mut Shape, random: &mut Random) -> Self {
+        if shape.kept.is_empty() && !random.one_in(3) {
+            shape.keep(random);
+        }
+        if random.one_in(3) {
+            shape.faults.push(FaultClass::FullDisk);
+        }
+        let topics = shape.topics.iter_mut().chain(&mut shape.kept).chain(&mut shape.coordinated);
+        for topic in topics.filter(|it| ![GROUPS, TRANSACTIONS].contains(&it.name.as_str())) {
+            if topic.delete_retention_ms.is_some() || (is_plain(&topic.name) && random.one_in(3)) {
+                continue;
+            }
+            topic.segment_ms = random.between(1_000, 3_000);
+            topic.local_retention = Some(if random.one_in(2) {
+                ("local.retention.ms", random.between(1, topic.retention_ms.unwrap_or(4_000)))
+            } else {
+                ("local.retention.bytes", random.between(1, topic.retention_bytes.unwrap_or(9_000)))
+            });
+        }
+        Self {
+            lag_ms: *random.pick(&[200, 400, 800, 800, 1_500]),
+            keep_deleted_ms: *random.pick(&[0, 2_000, 8_000]),
+            object_bytes: *random.pick(&[500, 2_000, 8_000, 60_000]),
+            chapter_entries: *random.pick(&[2, 4, 16]),
+            latency_ms: *random.pick(&[2, 10, 60]),
+            skew_ms: random.between(0, 6_000).cast_signed() - 4_000,
+            has_faults: !random.one_in(6),
+        }
+    }
+
+    pub fn grace_ms(&self) -> u64 {
+        (self.lag_ms * 12).max(10_000)
+    }
+
+    /// The bucket of a node's next process. Each of its downloads holds a clone of `downloads`.
+    pub(super) fn open(&self, node: &Node, seed: u64, downloads: Arc<()>) -> Option<Bucket> {
+        let (store, disk) = (node.store.clone()?, node.disk.clone());
+        let random = Mutex::new(Random::new(seed));
+        let random = move || random.lock().expect("nothing panics under this lock").next_u64();
+        let bucket = Bucket::new(Arc::new(Access { store, node: node.id, disk, downloads }));
+        Some(bucket.scaled_down(random, self.object_bytes, self.chapter_entries))
+    }
+}
+
+/// The bucket of a run, and what the oracles know of it.
+pub struct Backup {
+    shape: BucketShape,
+    pub(super) store: SimStore,
+    chains: Chains,
+    tiers: Tiers,
+    /// When the weather changes next.
+    weather_us: Micros,
+    /// The bucket at some moment, to restore from.
+    snapshot: Option<(Objects, Chains)>,
+    snapshot_us: Micros,
+    call: Option<Call>,
+}
+
+impl Backup {
+    /// For a run with faults for so many `seconds`.
+    pub(super) fn new(shape: BucketShape, random: &mut Random, seconds: u64) -> Self {
+        let now_ms = EPOCH_MS.cast_signed() + shape.skew_ms;
+        let is_sudden = random.one_in(2);
+        let snapshot_us = random.between(seconds * SECOND / 3, seconds * SECOND + 1);
+        Self {
+            shape,
+            store: SimStore::new(random.fork(), shape.latency_ms, now_ms),
+            chains: Chains::new(CLUSTER_ID, shape.grace_ms(), shape.keep_deleted_ms),
+            tiers: Tiers::default(),
+            weather_us: if shape.has_faults { 0 } else { Micros::MAX },
+            snapshot: None,
+            snapshot_us: if is_sudden { snapshot_us } else { Micros::MAX },
+            call: None,
+        }
+    }
+
+    fn take_snapshot(&mut self) {
+        self.snapshot = Some((self.store.lock().objects.clone(), self.chains.clone()));
+    }
+}
+
+impl World {
+    fn backup(&mut self) -> &mut Backup {
+        self.backup.as_mut().expect("the run has a bucket")
+    }
+
+    /// Applies the writes that are due. Called before each step.
+    pub(super) fn tend_store(&mut self) -> Verdict {
+        let Some(backup) = &mut self.backup else { return Ok(()) };
+        let (store, now_us) = (backup.store.clone(), self.core.now_us());
+        if now_us >= backup.snapshot_us {
+            backup.snapshot_us = Micros::MAX;
+            backup.take_snapshot();
+        }
+        if now_us >= backup.weather_us {
+            self.change_weather();
+        }
+        let mut state = store.lock();
+        while let Some(write) = state.next_due() {
+            let now_ms = state.now_ms();
+            self.apply(write, &mut state.objects, now_ms)?;
+        }
+        Ok(())
+    }
+
+    fn change_weather(&mut self) {
+        let was_down = self.backup().store.lock().weather == Weather::Down;
+        let (weather, most_us) = match self.core.draw(0, 9) {
+            // B13: an outage goes on while the cluster recovers, unless readers need the bucket.
+            _ if !self.are_faults_on => {
+                let image = &self.ghost.metadata.image;
+                let is_needed = self.partitions().iter().any(|id| image.tiering(*id).is_remote);
+                let lasts = was_down && !is_needed && self.quorum_leaders.is_none();
+                (if lasts { Weather::Down } else { Weather::Fair }, SECOND)
+            }
+            0 => (Weather::Down, 8 * SECOND),
+            1 | 2 => (Weather::Blank, 3 * SECOND),
+            3..=7 => (Weather::Flaky(*self.core.random.pick(&[10, 50, 200])), 5 * SECOND),
+            _ => (Weather::Fair, 5 * SECOND),
+        };
+        if self.are_faults_on {
+            self.core.figures.fault_times("store outages", (weather == Weather::Down).into());
+            self.core.figures.fault_times("store blank", (weather == Weather::Blank).into());
+            self.core.note(Who::World, "weather", [0, 0], || format!("{weather:?}"));
+        }
+        let lasts_us = self.core.draw(200 * MS, most_us);
+        self.set_weather(weather, lasts_us);
+    }
+
+    fn set_weather(&mut self, weather: Weather, lasts_us: Micros) {
+        self.backup().weather_us = self.core.now_us().saturating_add(lasts_us);
+        self.backup().store.lock().weather = weather;
+    }
+
+    fn apply(&mut self, write: Write, objects: &mut Objects, now_ms: TimestampMs) -> Verdict {
+        let Write { node, change, done } = write;
+        let has_ghost = self.quorum_leaders.is_none();
+        let Self { backup, core, ghost, .. } = self;
+        let Backup { chains, tiers, .. } = backup.as_mut().expect("the run has a bucket");
+        let mut is_new = true;
+        match change {
+            Change::Create(name, _) if objects.contains_key(&name) => is_new = false,
+            Change::Create(name, content) => {
+                core.note(Who::Node(node), "creates", [content.len() as u64, 0], || name.clone());
+                // Stores report whole seconds.
+                objects.insert(name.clone(), (content, now_ms - now_ms % 1_000));
+                if let Some(commit) = chains.created(&name, objects, now_ms)? {
+                    core.figures.check("manifests");
+                    core.note(Who::Node(node), "manifest", [0, 0], || commit.to_string());
+                    if has_ghost {
+                        tiers.committed(ghost, &commit, objects)?;
+                    }
+                }
+            }
+            Change::Delete(names) => {
+                for name in names {
+                    if objects.remove(&name).is_some() {
+                        core.note(Who::Node(node), "deletes", [0, 0], || name.clone());
+                        core.figures.check("deleted objects");
+                        chains.deleted(&name, objects, now_ms)?;
+                    }
+                }
+            }
+            Change::Refused(name) if has_ghost => tiers.refused(ghost, chains, node, &name)?,
+            Change::Refused(_) => {}
+        }
+        // An error means that its process has ended.
+        done.send(is_new).ok();
+        Ok(())
+    }
+
+    /// Tells the bucket's oracles what a node's step has changed. Called before the scan.
+    pub(super) fn observe_tiers(&mut self, id: NodeId) -> Verdict {
+        let Self { backup: Some(backup), ghost, core, nodes, unscanned, .. } = self else {
+            return Ok(());
+        };
+        let Some(broker) = nodes[&id].process().map(|process| &process.broker) else {
+            return Ok(());
+        };
+        if backup.chains.follow(&ghost.metadata.image, backup.store.lock().now_ms()) {
+            backup.tiers.follow(&ghost.metadata.image, &backup.chains, &mut core.figures)?;
+        }
+        for partition in unscanned.iter() {
+            backup.tiers.archive(ghost, broker, *partition, core.now_us());
+        }
+        let mut begun = ghost.begun.iter();
+        begun.try_for_each(|(key, start)| backup.tiers.begun(ghost, broker, *key, *start))
+    }
+
+    /// In an epilogue, the oracles have the newest metadata of any node.
+    pub(super) fn observe_metadata(&mut self, id: NodeId) {
+        if let (Some(backup), Some(process)) = (&mut self.backup, self.nodes[&id].process()) {
+            backup.chains.follow(&process.broker.image(), backup.store.lock().now_ms());
+        }
+    }
+
+    pub(super) fn count_store_faults(&mut self) {
+        if let Some(backup) = &self.backup {
+            self.core.figures.add(&backup.store.lock().figures);
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Requests of the auditor and the operator. Unlike the other clients, these two are scripts: a call
+//! runs the world until its response has arrived.
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+use tidemark_protocol::{
+    ErrorCode, Failure, NodeId, Offset, TimestampMs, TopicPartition,
+    frame::{Frame, FrameKind, Preface, encode_head},
+    message::{AddedApi, AddedRequest, Request},
+    messages::{
+        FetchPartition, FetchRequest, FetchResponse, FetchedPartition, Isolation,
+        ListOffsetsPartition, ListOffsetsRequest, OffsetQuery, RackFetchRequest,
+    },
+};
+
+use crate::{
+    oracle::{Verdict, Violation},
+    sim::{
+        client::ClientId,
+        core::{MS, Micros},
+        message::all_frames,
+        network::{Address, ConnectionId, Delivery, Parcel},
+        world::World,
+    },
+};
+
+/// May do anything.
+pub(in crate::sim) const OPERATOR: ClientId = 201;
+/// An ordinary user, whose fetches go through the oracles of all clients.
+pub(in crate::sim) const AUDITOR: ClientId = 202;
+/// How long a broker may work on a request, or on a step of a restore, which reads many tiny objects.
+pub(super) const RESTORE_TIMEOUT_MS: u32 = 30_000;
+pub(super) const TIMEOUT_MS: u32 = 4_000;
+
+/// The response, unless an oracle has ended the run meanwhile.
+pub(super) type Called<T> = Result<Result<T, Failure>, Violation>;
+
+pub(super) struct Call {
+    connection: ConnectionId,
+    request: Bytes,
+    response: Option<Result<Frame, Failure>>,
+}
+
+impl World {
+    pub(super) fn call<R: Request>(&mut self, node: NodeId, request: &R) -> Called<R::Response> {
+        self.call_with(node, request, &[])
+    }
+
+    pub(super) fn call_with<R: Request>(
+        &mut self,
+        node: NodeId,
+        request: &R,
+        payload: &[u8],
+    ) -> Called<R::Response> {
+        let frame = self.exchange((OPERATOR, node), R::API.number(), request, payload)?;
+        Ok(frame.and_then(|frame| decode(&frame)))
+    }
+
+    pub(super) fn call_added<R: AddedRequest>(
+        &mut self,
+        node: NodeId,
+        request: &R,
+    ) -> Called<R::Response> {
+        let frame = self.exchange((OPERATOR, node), R::API.number(), request, &[])?;
+        Ok(frame.and_then(|frame| decode(&frame)))
+    }
+
+    /// With a rack, a follower may serve it.
+    pub(super) fn fetch(
+        &mut self,
+        (node, rack): (NodeId, Option<String>),
+        wanted: FetchPartition,
+        isolation: Isolation,
+    ) -> Called<(FetchedPartition, Bytes)> {
+        let (max_bytes, partitions) = (wanted.max_bytes, vec![wanted]);
+        let fetch =
+            FetchRequest { max_wait_ms: 500, min_bytes: 1, max_bytes, partitions, isolation };
+        let request = RackFetchRequest::new(fetch, rack);
+        let frame = self.exchange((AUDITOR, node), FetchRequest::API.number(), &request, &[])?;
+        Ok(frame.and_then(|frame| {
+            Ok((decode::<FetchResponse>(&frame)?.partitions.remove(0)?, frame.payload))
+        }))
+    }
+
+    pub(super) fn list_offset(
+        &mut self,
+        node: NodeId,
+        partition: TopicPartition,
+        (query, timestamp_ms): (OffsetQuery, TimestampMs),
+    ) -> Called<Offset> {
+        let wanted = ListOffsetsPartition { partition, leader_epoch: None, query, timestamp_ms };
+        let isolation = Isolation::ReadUncommitted;
+        let listed =
+            self.call(node, &ListOffsetsRequest { partitions: vec![wanted], isolation })?;
+        Ok(listed.and_then(|mut listed| Ok(listed.partitions.remove(0)?.offset)))
+    }
+
+    pub(super) fn wait(&mut self, time_us: Micros) -> Verdict {
+        self.run(self.core.now_us() + time_us)
+    }
+
+    fn exchange(
+        &mut self,
+        (client, node): (ClientId, NodeId),
+        api: u16,
+        request: &impl Serialize,
+        payload: &[u8],
+    ) -> Called<Frame> {
+        let head = encode_head(FrameKind::Request, api, 1, request, payload.len());
+        let request = [&head.expect("requests are small"), payload].concat().into();
+        let from = Address::Client(client);
+        let connection = self.net.dial(&mut self.core, from, node);
+        self.backup().call = Some(Call { connection, request, response: None });
+        let is_restore = api == AddedApi::Restore.number();
+        let timeout_ms = if is_restore { RESTORE_TIMEOUT_MS } else { TIMEOUT_MS };
+        let deadline_us = self.core.now_us() + Micros::from(timeout_ms + 1_000) * MS;
+        while self.backup().call.as_ref().is_some_and(|call| call.response.is_none())
+            && let Some(event) = self.core.next(deadline_us)
+        {
+            self.step(event)?;
+        }
+        self.net.close(&mut self.core, connection, from);
+        Ok(self.backup().call.take().and_then(|call| call.response).unwrap_or_else(unanswered))
+    }
+
+    pub(in crate::sim) fn deliver_to_script(&mut self, delivery: Delivery) {
+        let Delivery { connection, to, parcel, .. } = delivery;
+        let call = self.backup.as_mut().and_then(|backup| backup.call.as_mut());
+        let Some(call) = call.filter(|call| call.connection == connection) else { return };
+        match parcel {
+            Parcel::Accepted => {
+                for message in
+                    [Bytes::copy_from_slice(&Preface::OURS.encode()), call.request.clone()]
+                {
+                    self.net.send(&mut self.core, connection, to, message);
+                }
+            }
+            Parcel::Message(message) => call.response = all_frames(&message).next().map(Ok),
+            Parcel::Closed | Parcel::Open => call.response = Some(unanswered()),
+        }
+    }
+}
+
+fn unanswered() -> Result<Frame, Failure> {
+    Err(Failure::new(ErrorCode::Timeout, "no response"))
+}
+
+fn decode<T: DeserializeOwned>(frame: &Frame) -> Result<T, Failure> {
+    frame.message().expect("a broker's response can be decoded")
+}

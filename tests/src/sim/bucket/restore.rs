@@ -1,0 +1,327 @@
+//! B12, the epilogue of a run with a bucket: all disks are lost, and an operator restores a new cluster
+//! from the bucket as it was at some moment. The store fails requests meanwhile, and brokers are killed.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use tidemark_controller::{Command, DeleteTopic, FeatureLevel};
+use tidemark_protocol::{
+    ErrorCode, Failure, NodeId, Offset, TimestampMs, TopicId, TopicPartition,
+    batch::{BatchBuilder, Record},
+    compression::Compression,
+    messages::{
+        Acks, ControllerCommandRequest, Durability, FetchOffsetsRequest, FetchPartition,
+        InitProducerIdRequest, Isolation, OffsetQuery, ProducePartition, ProduceRequest,
+        RestoreRequest, RestoreResponse, RestoreStep,
+    },
+};
+
+use super::{
+    CLUSTER_ID,
+    calls::{Called, RESTORE_TIMEOUT_MS, TIMEOUT_MS},
+    store::Weather,
+};
+use crate::{
+    oracle::{
+        Verdict,
+        bucket::{Chains, delivered},
+        require, violation,
+    },
+    sim::{
+        core::{MS, Micros, SECOND},
+        heal::Wrong,
+        shape::is_plain,
+        trace::Who,
+        world::{EPOCH_MS, World},
+    },
+};
+
+const RESTORED_ID: &str = "restored";
+/// For how long the operator repeats a request.
+const INSIST_US: Micros = 90 * SECOND;
+
+/// A partition of the new cluster, and what it must have of its source.
+#[derive(Clone)]
+struct Restored {
+    source: TopicPartition,
+    id: TopicPartition,
+    offsets: Range<Offset>,
+    /// A compacted log that was cut at a time lacks the records that later ones had replaced.
+    is_whole: bool,
+}
+
+impl World {
+    pub(super) fn burn_and_restore(&mut self, awaits_sweeps: bool) -> Result<(), Wrong> {
+        let source = self.burn().map_err(Wrong::Safety)?;
+        let at_ms = (EPOCH_MS + self.core.draw(0, self.core.now_ms())).cast_signed();
+        let at_ms = self.core.chance(200).then_some(at_ms);
+        let plan =
+            self.restore_step(Some(CLUSTER_ID), at_ms, RestoreStep::Plan { after: String::new() })?;
+        let topics: Vec<_> = plan.topics.iter().map(|it| (it.id, it.name.clone())).collect();
+        self.restore_step(Some(CLUSTER_ID), at_ms, RestoreStep::Topics { topics: topics.clone() })?;
+        if self.core.chance(500) {
+            // Compacted topics are being downloaded.
+            let (id, pause_us) =
+                (*self.core.random.pick(&self.shape.nodes), self.core.draw(0, 300 * MS));
+            self.wait(pause_us).and_then(|()| self.bounce(id)).map_err(Wrong::Safety)?;
+        }
+        let mut restored = Vec::new();
+        for (id, name) in &topics {
+            restored.extend(self.measure((*id, name), at_ms.is_none().then_some(&source))?);
+        }
+        restored.iter().try_for_each(|it| self.read_back(it))?;
+        self.restore_step(Some(CLUSTER_ID), at_ms, RestoreStep::Access)?;
+        for partition in 0..plan.group_partitions {
+            self.restore_step(
+                Some(CLUSTER_ID),
+                at_ms,
+                RestoreStep::Groups { partition, topic: None },
+            )?;
+        }
+        if at_ms.is_none() {
+            self.compare_groups(&source, &restored)?;
+        }
+        if restored.is_empty() {
+            return Ok(());
+        }
+        self.go_on(&restored)?;
+        self.core.figures.check("restored clusters");
+        if awaits_sweeps { self.outlive_source(&restored) } else { Ok(()) }
+    }
+
+    /// Starts a new cluster on empty disks. Returns the manifests of the old one.
+    fn burn(&mut self) -> Result<Chains, crate::oracle::Violation> {
+        self.core.note(Who::World, "all disks burn", [0, 0], String::new);
+        for node in self.nodes.values_mut() {
+            node.lose_power(&mut self.core, &mut self.net);
+            node.wipe(&mut self.core);
+            (node.cluster_id, node.level) = (RESTORED_ID, FeatureLevel::LATEST);
+        }
+        self.founders = self.shape.controllers.iter().map(|id| self.nodes[id].voter()).collect();
+        self.quorum_leaders = Some(BTreeMap::new());
+        let backup = self.backup();
+        let (objects, source) = backup.snapshot.take().expect("one is taken before");
+        backup.chains = source.succeeded_by(RESTORED_ID);
+        backup.store.lock().objects = objects;
+        backup.store.lock().queued.clear();
+        if backup.shape.has_faults {
+            self.set_weather(Weather::Flaky(20), 15 * SECOND);
+        }
+        self.shape.nodes.clone().into_iter().try_for_each(|id| self.start_restored(id))?;
+        Ok(source)
+    }
+
+    fn start_restored(&mut self, id: NodeId) -> Verdict {
+        let node = self.nodes.get_mut(&id).expect("it is there");
+        let voters = self.founders.contains(&node.voter()).then(|| self.founders.clone());
+        let started = node.start(&mut self.core, &mut self.net, &self.shape, voters);
+        started.map_err(|error| violation("start", format!("node {id} does not start: {error}")))
+    }
+
+    /// Kills a node, often for so long that others take over its partitions.
+    fn bounce(&mut self, id: NodeId) -> Verdict {
+        self.core.note(Who::Node(id), "crash", [0, 0], String::new);
+        self.nodes.get_mut(&id).expect("it is there").crash(&mut self.core, &mut self.net);
+        let down_us = self.core.draw(0, 2 * self.shape.session_timeout_ms * MS);
+        self.wait(down_us)?;
+        self.start_restored(id)
+    }
+
+    /// Repeats a request until it succeeds: at the leader of the partition, or else at any node.
+    fn insist<T>(
+        &mut self,
+        partition: Option<TopicPartition>,
+        mut attempt: impl FnMut(&mut Self, NodeId) -> Called<T>,
+    ) -> Result<T, Wrong> {
+        let deadline_us = self.core.now_us() + INSIST_US;
+        loop {
+            let leader =
+                partition.and_then(|id| self.backup().chains.image().partition(id)?.leader);
+            let node = leader.unwrap_or_else(|| *self.core.random.pick(&self.shape.nodes));
+            match attempt(self, node).map_err(Wrong::Safety)? {
+                Ok(response) => return Ok(response),
+                Err(failure) if self.core.now_us() > deadline_us => {
+                    let text =
+                        format!("the restored cluster keeps failing for {partition:?}: {failure}");
+                    return Err(Wrong::Liveness(violation("B12", text)));
+                }
+                Err(_) => self.wait(100 * MS).map_err(Wrong::Safety)?,
+            }
+        }
+    }
+
+    fn restore_step(
+        &mut self,
+        source: Option<&str>,
+        at_ms: Option<TimestampMs>,
+        step: RestoreStep,
+    ) -> Result<RestoreResponse, Wrong> {
+        let request =
+            RestoreRequest::new(source.map(str::to_owned), at_ms, step, RESTORE_TIMEOUT_MS);
+        self.insist(None, |world, node| world.call_added(node, &request))
+    }
+
+    /// The id and the number of partitions of a topic that has just been restored.
+    fn restored_topic(&mut self, name: &str) -> Result<(TopicId, u32), Wrong> {
+        let topic =
+            self.backup().chains.image().topic(name).map(|it| (it.id, it.partition_count()));
+        topic.ok_or_else(|| Wrong::Safety(violation("B12", format!("{name} was not created"))))
+    }
+
+    /// The partitions of a restored topic. With `source`, they must end where its manifests do.
+    fn measure(
+        &mut self,
+        (from, name): (TopicId, &str),
+        source: Option<&Chains>,
+    ) -> Result<Vec<Restored>, Wrong> {
+        let ((topic_id, count), mut restored) = (self.restored_topic(name)?, Vec::new());
+        for partition in 0..count {
+            let id = TopicPartition { topic_id, partition };
+            let mut list =
+                |query| self.insist(Some(id), |it, node| it.list_offset(node, id, (query, 0)));
+            let (end, start) = (list(OffsetQuery::Latest)?, list(OffsetQuery::Earliest)?);
+            let from = TopicPartition { topic_id: from, partition };
+            let copied =
+                |it: &Chains| it.newest(from).map_or(0..0, |it| it.manifest.start..it.manifest.end);
+            let offsets = source.map_or(start..end, copied);
+            let is_right = end == offsets.end && (start == offsets.start || self.has_retention(id));
+            let text =
+                || format!("{from} is restored with {start}..{end}; the bucket has {offsets:?}");
+            require(is_right, "B12", text).map_err(Wrong::Safety)?;
+            restored.push(Restored { source: from, id, offsets, is_whole: source.is_some() });
+        }
+        Ok(restored)
+    }
+
+    fn has_retention(&mut self, id: TopicPartition) -> bool {
+        let topic = self.backup().chains.image().topic_by_id(id.topic_id);
+        topic.is_some_and(|it| crate::oracle::bucket::has_retention(&it.config))
+    }
+
+    /// Compares what a `read_committed` consumer gets with what was committed in the source.
+    fn read_back(&mut self, restored: &Restored) -> Result<(), Wrong> {
+        let Restored { source, id: partition, offsets, is_whole } = restored.clone();
+        let (mut start, mut offset, mut records) =
+            (offsets.start, offsets.start, Vec::<Record>::new());
+        let has_retention = self.has_retention(partition);
+        while offset < offsets.end {
+            let fetched = self.insist(Some(partition), |world, node| {
+                let wanted =
+                    FetchPartition { partition, leader_epoch: None, offset, max_bytes: 1 << 20 };
+                Ok(match world.fetch((node, None), wanted, Isolation::ReadCommitted)? {
+                    Err(failure)
+                        if failure.code == ErrorCode::OffsetOutOfRange && has_retention =>
+                    {
+                        world.list_offset(node, partition, (OffsetQuery::Earliest, 0))?.map(Err)
+                    }
+                    Ok((_, bytes)) if bytes.is_empty() => {
+                        Err(Failure::new(ErrorCode::Timeout, "no records"))
+                    }
+                    fetched => fetched.map(Ok),
+                })
+            })?;
+            match fetched {
+                Ok((found, bytes)) => {
+                    let aborted = found.stable.map(|it| it.aborted).unwrap_or_default();
+                    let read = delivered(&bytes, &aborted, &(offset..offsets.end));
+                    let (some, next) = read.map_err(Wrong::Safety)?;
+                    records.extend(some);
+                    offset = next;
+                }
+                Err(earliest) => (start, offset, records) = (earliest, earliest, Vec::new()),
+            }
+        }
+        let Self { backup: Some(backup), ghost, core, .. } = self else { return Ok(()) };
+        core.figures.happened_times("restored records", records.len() as u64);
+        let offsets = start.min(offsets.end)..offsets.end;
+        backup.tiers.restored(ghost, (source, &offsets), &records, is_whole).map_err(Wrong::Safety)
+    }
+
+    /// Groups go on where their backup says, but not beyond the restored records.
+    fn compare_groups(&mut self, source: &Chains, restored: &[Restored]) -> Result<(), Wrong> {
+        let backup = self.backup.as_ref().expect("the run has a bucket");
+        for ((group, from), offset) in backup.tiers.group_offsets(&self.ghost, source) {
+            let Some(target) = restored.iter().find(|it| it.source == from) else { continue };
+            let (member, partitions) = (None, Some(vec![target.id]));
+            let request = FetchOffsetsRequest { group, member, partitions, require_stable: false };
+            let found = self.insist(None, |world, node| {
+                Ok(world.call(node, &request)?.and_then(|mut it| it.partitions.remove(0).outcome))
+            })?;
+            let (found, expected) =
+                (found.map(|it| it.offset), offset.map(|it| it.min(target.offsets.end)));
+            self.core.figures.check("restored group offsets");
+            let text = || {
+                format!("{} is restored at {found:?} of {from}, not {expected:?}", request.group)
+            };
+            require(found == expected, "B12", text).map_err(Wrong::Safety)?;
+        }
+        Ok(())
+    }
+
+    /// The new cluster has new producer ids, takes records, and keeps the old ones under other leaders.
+    fn go_on(&mut self, restored: &[Restored]) -> Result<(), Wrong> {
+        let request = InitProducerIdRequest { timeout_ms: TIMEOUT_MS, transaction: None };
+        let id = self.insist(None, |world, node| world.call(node, &request))?.producer.producer_id;
+        let is_new = id.cast_unsigned() >= self.ghost.metadata.image.next_producer_id();
+        require(is_new, "B12", || format!("producer id {id} is used again"))
+            .map_err(Wrong::Safety)?;
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.push(
+            (EPOCH_MS + self.core.now_ms()).cast_signed(),
+            Some(b"new"),
+            Some(b"record"),
+            &[],
+        );
+        let batch = builder.build().expect("a small record is a batch");
+        let batch_bytes = u32::try_from(batch.len()).expect("it is small");
+        for &Restored { id: partition, ref offsets, .. } in restored {
+            let request = ProduceRequest {
+                acks: Acks::All,
+                durability: Durability::Topic,
+                timeout_ms: TIMEOUT_MS,
+                partitions: vec![ProducePartition { partition, leader_epoch: None, batch_bytes }],
+                transactional_id: None,
+            };
+            let receipt = self.insist(Some(partition), |world, node| {
+                Ok(world
+                    .call_with(node, &request, &batch)?
+                    .and_then(|mut it| it.partitions.remove(0)))
+            })?;
+            let text =
+                || format!("{partition} is restored with {offsets:?}, and writes {receipt:?}");
+            require(receipt.base_offset >= offsets.end, "B12", text).map_err(Wrong::Safety)?;
+        }
+        let id = *self.core.random.pick(&self.shape.nodes);
+        let image = self.backup().chains.image();
+        let is_led =
+            |it: &&Restored| image.partition(it.id).is_some_and(|it| it.leader == Some(id));
+        let led: Vec<_> = restored.iter().filter(is_led).collect();
+        self.bounce(id).map_err(Wrong::Safety)?;
+        led.into_iter().try_for_each(|it| self.read_back(it))
+    }
+
+    /// A topic that is restored within the cluster keeps its records when its source is purged.
+    fn outlive_source(&mut self, restored: &[Restored]) -> Result<(), Wrong> {
+        let mut topics = self.backup().chains.image().topics();
+        let Some(topic) = topics.find(|it| is_plain(&it.name)).cloned() else { return Ok(()) };
+        drop(topics);
+        let shape = self.backup().shape;
+        self.wait(4 * shape.lag_ms * MS).map_err(Wrong::Safety)?;
+        self.restore_step(None, None, RestoreStep::PlanTopic { name: topic.name.to_string() })?;
+        let step = RestoreStep::Topics { topics: vec![(topic.id, "again".to_owned())] };
+        self.restore_step(Some(RESTORED_ID), None, step)?;
+        let command = Command::DeleteTopic(DeleteTopic::by_name(&topic.name)).encode();
+        let request = ControllerCommandRequest { command, timeout_ms: TIMEOUT_MS };
+        self.insist(None, |world, node| {
+            let deleted = world.call(node, &request)?.map(drop);
+            Ok(deleted.or_else(|it| {
+                if it.code == ErrorCode::UnknownTopicOrPartition { Ok(()) } else { Err(it) }
+            }))
+        })?;
+        self.wait((shape.keep_deleted_ms + 5 * shape.grace_ms()) * MS).map_err(Wrong::Safety)?;
+        let (topic_id, _) = self.restored_topic("again")?;
+        self.core.figures.check("topics that outlive their source");
+        restored.iter().filter(|it| it.id.topic_id == topic.id).try_for_each(|it| {
+            self.read_back(&Restored { id: TopicPartition { topic_id, ..it.id }, ..it.clone() })
+        })
+    }
+}

@@ -1,0 +1,132 @@
+//! B14: after the faults, the bucket catches up with the cluster, and then loses its garbage.
+
+use std::collections::BTreeMap;
+
+use tidemark_controller::BucketConfig;
+use tidemark_protocol::{TopicPartition, messages::Isolation};
+
+use super::store::{LATE_MS, Weather};
+use crate::{
+    oracle::{Verdict, bucket::same_records, liveness, violation},
+    sim::{
+        core::{MS, Micros, SECOND},
+        heal::Wrong,
+        shape::TRANSACTIONS,
+        world::World,
+    },
+};
+
+const CATCH_UP_US: Micros = 30 * SECOND;
+const LOOK_US: Micros = 200 * MS;
+
+impl World {
+    /// Mends the store, and waits until it has all decided records.
+    pub(in crate::sim) fn await_backup(&mut self) -> Result<(), Wrong> {
+        let was_down = self.backup().store.lock().weather == Weather::Down;
+        self.core.figures.happened_times("recoveries without the store", was_down.into());
+        self.set_weather(Weather::Fair, Micros::MAX);
+        self.reach(CATCH_UP_US, Self::uncopied)?;
+        self.compare_with_leaders().map_err(Wrong::Safety)
+    }
+
+    /// The end of a run with a bucket. Waiting for sweeps takes long, so only some long runs do.
+    pub(in crate::sim) fn end_with_bucket(&mut self, seconds: u64) -> Result<(), Wrong> {
+        if self.backup().snapshot.as_ref().is_none_or(|(it, chains)| chains.catalog(it).is_none()) {
+            self.backup().take_snapshot();
+        }
+        // The clients stop, and so do the oracles of replicas.
+        self.quorum_leaders = Some(BTreeMap::new());
+        let awaits_sweeps = seconds >= 30 && self.core.chance(400);
+        if awaits_sweeps {
+            let shape = self.backup().shape;
+            let within_ms = LATE_MS + 2 * shape.keep_deleted_ms + 10 * shape.grace_ms();
+            self.reach(within_ms * MS, Self::garbage)?;
+            self.core.figures.check("buckets without garbage");
+        }
+        self.burn_and_restore(awaits_sweeps)
+    }
+
+    fn reach(
+        &mut self,
+        within_us: Micros,
+        unmet: fn(&Self) -> Option<String>,
+    ) -> Result<(), Wrong> {
+        let deadline_us = self.core.now_us() + within_us;
+        while let Some(unmet) = unmet(self) {
+            if self.core.now_us() > deadline_us {
+                return Err(Wrong::Liveness(violation("B14", unmet)));
+            }
+            self.wait(LOOK_US).map_err(Wrong::Safety)?;
+        }
+        Ok(())
+    }
+
+    /// Those with a leader that can read its log.
+    fn copied_partitions(&self) -> Vec<TopicPartition> {
+        let mut partitions = liveness::served(self);
+        partitions.retain(|id| {
+            let image = &self.ghost.metadata.image;
+            let topic = image.topic_by_id(id.topic_id).expect("it was just listed");
+            let leader = image.partition(*id).and_then(|it| it.leader);
+            let is_damaged = leader.is_some_and(|it| self.ghost.damaged.contains(&(it, *id)));
+            &*topic.name != TRANSACTIONS && BucketConfig::of(&topic.given).is_copied && !is_damaged
+        });
+        partitions
+    }
+
+    fn uncopied(&self) -> Option<String> {
+        let (backup, image) = (self.backup.as_ref()?, &self.ghost.metadata.image);
+        for partition in self.copied_partitions() {
+            let leader =
+                image.partition(partition)?.leader.and_then(|id| self.nodes[&id].process());
+            let isolation = Isolation::ReadCommitted;
+            let decided =
+                leader.and_then(|it| it.broker.readable_end(partition, None, isolation, false));
+            let newest =
+                backup.chains.newest(partition).map(|it| (it.manifest.epoch, it.manifest.end));
+            if newest
+                != decided
+                    .map(|end| (image.partition(partition).map_or(0, |it| it.leader_epoch), end))
+            {
+                return Some(format!(
+                    "{partition} is decided to {decided:?}, and copied to {newest:?}"
+                ));
+            }
+        }
+        let Some(catalog) = backup.chains.catalog(&backup.store.lock().objects) else {
+            return Some("there is no catalog".to_owned());
+        };
+        let listed: Vec<_> = catalog.topics_at(None, false).values().map(|it| it.id).collect();
+        let topics = || image.topics().filter(|it| &*it.name != TRANSACTIONS);
+        let is_current =
+            topics().all(|it| listed.contains(&it.id)) && topics().count() == listed.len();
+        (!is_current).then(|| format!("the catalog lists {listed:?}"))
+    }
+
+    /// Also where committed records were lost, the bucket ends up with what the leader has.
+    fn compare_with_leaders(&self) -> Verdict {
+        let Some(backup) = &self.backup else { return Ok(()) };
+        let (image, store) = (&self.ghost.metadata.image, backup.store.lock());
+        for partition in self.copied_partitions() {
+            let topic = image.topic_by_id(partition.topic_id).expect("it was just listed");
+            let leader = image.partition(partition).and_then(|it| it.leader);
+            if let Some(leader) = leader.filter(|_| !topic.config.cleanup_policy.compact)
+                && let Some(process) = self.nodes[&leader].process()
+                && let Some(shadow) = self.ghost.replicas.get(&(leader, partition))
+                && let Some(newest) = backup.chains.newest(partition)
+            {
+                let offsets = shadow.start.max(newest.manifest.start)..newest.manifest.end;
+                let log = process.broker.read_log(partition, offsets.start, offsets.end);
+                same_records(partition, (newest, &store.objects), &log, &offsets)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn garbage(&self) -> Option<String> {
+        let backup = self.backup.as_ref()?;
+        let (store, tended) = (backup.store.lock(), self.copied_partitions());
+        let garbage = backup.chains.garbage(&store.objects, &tended)?;
+        Some(format!("no manifest needs {garbage}"))
+    }
+}
