@@ -181,7 +181,7 @@ impl PartitionView {
         let found =
             self.remote.lead(None, |it| it.source.clone().ok_or_else(|| it.problem.clone()));
         found.unwrap_or(Err(None)).map_err(|problem| {
-            let why = problem.as_deref().unwrap_or("retry, and check that it has a `bucket_url`");
+            let why = problem.as_deref().unwrap_or("retry, or see `tidemark bucket status`");
             let name = self.name();
             let message = format!(
                 "older records of {name} are in the bucket, and the leader has not loaded their \

@@ -88,7 +88,8 @@ impl CloudStore {
 fn advice(error: &Error) -> &'static str {
     match error {
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
-            "; check the credentials, and that they may create, read, list and delete objects"
+            "; check the credentials, that they may create, read, list and delete objects, and the \
+             bucket's name"
         }
         Error::NotFound { .. } => "; check the bucket's name in the URL, and that it exists",
         _ => "; check the URL, the endpoint, the credentials and the network",
