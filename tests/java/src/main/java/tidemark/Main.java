@@ -20,6 +20,7 @@ public final class Main {
             Map.entry("refused", new Refused()),
             Map.entry("settings", new Settings()),
             Map.entry("streams", new Streams()),
+            Map.entry("tiered", new Tiered()),
             Map.entry("tokens", new Tokens()),
             Map.entry("tools", new Tools()),
             Map.entry("transactions", new Transactions()));
