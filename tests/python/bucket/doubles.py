@@ -61,7 +61,7 @@ def serving(respond: Callable[[Request], Response | None]) -> Iterator[int]:
             self.wfile.write(response.body)
 
         def handle(self) -> None:
-            with contextlib.suppress(ConnectionError):  # Brokers are killed.
+            with contextlib.suppress(ConnectionError, http.client.HTTPException):  # Brokers and stores are killed.
                 super().handle()
 
         do_GET = do_PUT = do_POST = do_DELETE = answer

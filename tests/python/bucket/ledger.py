@@ -12,7 +12,7 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from processes import HOST, PATIENCE_S, wait_until
 from site_rig import Cluster
 
-LIST_OFFSETS, EARLIEST_LOCAL = 2, -4
+LIST_OFFSETS, LATEST, EARLIEST_LOCAL = 2, -1, -4
 VALUE_BYTES = 1000
 RECORDS_PER_STEP = 100
 
@@ -130,6 +130,8 @@ class Ledger:
                     self.records += pending
             pending = opened
         self.records.sort()
+        with consuming(cluster) as consumer:
+            wait_until("the last markers", lambda: search(consumer, self.topic, LATEST) > self.records[-1].offset)
 
     def compare(self, seen: list[Record]) -> None:
         for one, expected in zip(seen, self.records, strict=False):

@@ -114,9 +114,7 @@ def faults(site: Site) -> None:
     ledger = Ledger("orders")
     with site.cluster("old") as old:
         old.create_topic("orders", *TIERED)
-        for count in (2500, 200):
-            ledger.write(old, count)
-            old.sync()
+        ledger.write(old, 2500)
         await_offloaded(old, "orders", 0)
         corruption(site, old, ledger)
         wrong_settings(site, old, ledger)

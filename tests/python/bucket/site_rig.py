@@ -14,7 +14,7 @@ from processes import HOST, PATIENCE_S, await_output, environment, reserve_port,
 from stores import Store, Variables
 
 # The smallest segments that fit the batches of a producer on its default settings.
-TIERED = ("remote.storage.enable=true", "local.retention.bytes=100000", "segment.bytes=1048576")
+TIERED = ("remote.storage.enable=true", "local.retention.ms=1000", "segment.bytes=1048576")
 
 
 @dataclass

@@ -17,9 +17,8 @@ def round_trip(site: Site) -> None:
     with site.cluster("old") as old:
         old.create_topic("orders", *TIERED)
         ledger.transact(old, 8)
-        old.sync()
-        ledger.write(old, 200)
         await_offloaded(old, "orders", 0)
+        ledger.write(old, 200)
         ledger.check(old)
         assert old.metric("tidemark_bucket_offloaded_bytes_total") > 0 and old.metric(FROM_BUCKET) > 0
         old.sync()
@@ -65,11 +64,13 @@ def boundary(site: Site) -> None:
     ledger = Ledger("orders")
     with site.cluster("old", nodes=3) as old:
         old.create_topic("orders", *TIERED)
-        # Each round is smaller than the one before, so that its object is not merged with that one.
-        for steps in (20, 8, 3):
-            ledger.transact(old, steps)
-            old.sync()
-        await_offloaded(old, "orders", ledger.records[-1].offset * 3 // 5)
+        # Each round ends in other objects, because what has been offloaded is not merged again.
+        for _ in range(3):
+            first = ledger.records[-1].offset if ledger.records else 0
+            ledger.transact(old, 9)
+            await_offloaded(old, "orders", first + 500)
+        old.cli("topic", "alter", "orders", "--set", "local.retention.ms=86400000")
+        ledger.transact(old, 3)
         site.proxy.delay_s = 0.2
         read_with_java(site, old, ledger, kills=2)
         # Without a limit, librdkafka would have fetched everything before the leader dies.
