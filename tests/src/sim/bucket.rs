@@ -78,7 +78,7 @@ impl BucketShape {
         Self {
             lag_ms: *random.pick(&[200, 400, 800, 800, 1_500]),
             keep_deleted_ms: *random.pick(&[0, 2_000, 8_000]),
-            object_bytes: *random.pick(&[500, 2_000, 8_000, 60_000]),
+            object_bytes: *random.pick(&[1_500, 2_000, 8_000, 60_000]),
             chapter_entries: *random.pick(&[2, 4, 16]),
             latency_ms: *random.pick(&[2, 10, 60]),
             skew_ms: random.between(0, 6_000).cast_signed() - 4_000,

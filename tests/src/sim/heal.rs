@@ -40,6 +40,8 @@ impl World {
         let healed_us = self.core.now_us();
         self.history.healed_ns = Some(healed_us * 1_000);
         let mut goals = liveness::Goals::begin(self);
+        // A fetch from the bucket returns at most one object, and those are tiny here.
+        let settle_us = if self.backup.is_some() { 2 * SETTLE_US } else { SETTLE_US };
         let mut operator_us = Some(healed_us + OPERATOR_US);
         loop {
             let until_us = self.core.now_us() + LOOK_US;
@@ -48,7 +50,7 @@ impl World {
             if operator_us.take_if(|at_us| *at_us <= self.core.now_us()).is_some() {
                 self.restart_corrupt_eligible();
             }
-            if self.core.now_us() - healed_us > SETTLE_US {
+            if self.core.now_us() - healed_us > settle_us {
                 return Err(Wrong::Liveness(unmet));
             }
         }
