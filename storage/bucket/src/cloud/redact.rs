@@ -4,6 +4,8 @@
 use std::error::Error;
 
 const MESSAGE_CHARS_MAX: usize = 500;
+/// The client repeats an object's path and URL before the cause, which must not be cut off.
+const WORD_BYTES_MAX: usize = 100;
 /// Variables with one of these in their name are secret, unless their value is too short for that.
 const SECRET_WORDS: [&str; 5] = ["KEY", "SECRET", "TOKEN", "SAS", "PASSWORD"];
 const SECRET_BYTES_MIN: usize = 8;
@@ -37,9 +39,14 @@ impl Redactor {
         let code = body.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
         let code = code.map(|(code, _)| code).filter(|it| it.chars().all(char::is_alphanumeric));
         let words = head.split_whitespace().map(|word| word.split('?').next().unwrap_or(word));
-        let line = words.chain(code).collect::<Vec<_>>().join(" ");
+        let line = words.chain(code).map(shortened).collect::<Vec<_>>().join(" ");
         line.chars().filter(|it| !it.is_control()).take(MESSAGE_CHARS_MAX).collect()
     }
+}
+
+fn shortened(word: &str) -> String {
+    let (kept, rest) = word.split_at(word.floor_char_boundary(WORD_BYTES_MAX));
+    format!("{kept}{}", if rest.is_empty() { "" } else { "…" })
 }
 
 #[cfg(test)]
@@ -47,6 +54,13 @@ mod tests {
     use std::io;
 
     use super::*;
+
+    #[test]
+    fn the_cause_survives_a_long_name() {
+        let name = "é".repeat(400);
+        let error = io::Error::other(format!("path {name}: PUT https://host/{name} returned 403"));
+        assert!(Redactor::new(&[]).describe(&error).ends_with("é… returned 403"));
+    }
 
     #[test]
     fn queries_bodies_and_secret_values_are_removed() {
