@@ -267,6 +267,17 @@ fn a_summary_from_before_a_removed_marker_leaves_no_transaction_open() {
 }
 
 #[test]
+fn a_summary_from_before_the_log_start_leaves_no_transaction_open() {
+    let mut log = Changelog::new();
+    log.write(b"key");
+    assert_eq!(log.pair[1].store_summaries() + log.pair[1].store_summaries(), 1);
+    log.end(true);
+    assert_eq!(log.pair[1].trim(None), Ok(2), "the record and its marker");
+    log.restart_leader();
+    log.assert_nothing_is_open(1);
+}
+
+#[test]
 fn a_summary_does_not_bring_back_an_aborted_transaction_without_its_marker() {
     let mut log = Changelog::new();
     log.transact(b"key", false);
