@@ -8,9 +8,10 @@
 - {at: "DescribeConfigs.results.configs.value", kafka: "1048588", tidemark: "1048576"}
 - {at: "DescribeConfigs.results.configs.value", kafka: "1073741824", tidemark: "268435456"}
 
-"`durability`":
+"`durability`, `copy_to_bucket`":
 - {at: "CreateTopics.topics.configs", kafka: missing, tidemark: there}
 - {at: 'DescribeConfigs.results[resourceName="$a"].configs[name="durability"]'}
+- {at: 'DescribeConfigs.results[resourceName="$a"].configs[name="copy_to_bucket"]'}
 
 "Broker settings":
 - {at: "DescribeConfigs.results.configs.readOnly", kafka: false, tidemark: true, case: "DescribeConfigs: the broker"}
