@@ -27,9 +27,8 @@ KAFKA_JVM = (
 ).split()
 
 
-def kafka_classpath() -> str:
-    """The jars of the Kafka release that the tests use, from Maven Central."""
-    pom = REPOSITORY / "tests/java/kafka/pom.xml"
+def kafka_classpath(pom: Path = REPOSITORY / "tests/java/kafka/pom.xml") -> str:
+    """The jars that a POM names, from Maven Central. By default, the Kafka release that the tests use."""
     cache = REPOSITORY / f"target/stock/classpath-{zlib.crc32(pom.read_bytes()):08x}"
     if not cache.exists() or not all(Path(jar).exists() for jar in cache.read_text().split(":")):
         cache.parent.mkdir(parents=True, exist_ok=True)
@@ -91,6 +90,7 @@ class Kafka:
 class Tidemark:
     program: Path
     topic_config: dict[str, str] = field(default_factory=dict)
+    settings: dict[str, str] = field(default_factory=dict)
 
     def prepare(self, node: int, data: Path, port: int) -> list[str]:
         """Returns the node's command line."""
@@ -100,6 +100,7 @@ class Tidemark:
             "listen": address(port, node),
             "http-listen": address(port, node, second=True),
             "controllers": ",".join(f"{voter}@{address(port, voter)}" for voter in NODES),
+            **self.settings,
         }
         return [str(self.program), *(f"--{name}={value}" for name, value in settings.items())]
 
