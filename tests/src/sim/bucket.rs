@@ -75,10 +75,12 @@ impl BucketShape {
                 ("local.retention.bytes", random.between(1, topic.retention_bytes.unwrap_or(9_000)))
             });
         }
+        // A consumer gets one object per fetch, and must be able to catch up with the producers.
+        let object_bytes_min = 200 * u64::from(shape.producers) * SECOND / shape.think_us;
         Self {
             lag_ms: *random.pick(&[200, 400, 800, 800, 1_500]),
             keep_deleted_ms: *random.pick(&[0, 2_000, 8_000]),
-            object_bytes: *random.pick(&[1_500, 2_000, 8_000, 60_000]),
+            object_bytes: object_bytes_min.max(*random.pick(&[1_500, 2_000, 8_000, 60_000])),
             chapter_entries: *random.pick(&[2, 4, 16]),
             latency_ms: *random.pick(&[2, 10, 60]),
             skew_ms: random.between(0, 6_000).cast_signed() - 4_000,
