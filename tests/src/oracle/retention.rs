@@ -8,7 +8,8 @@ use tidemark_protocol::Offset;
 use super::{Ghost, ReplicaKey, Verdict, require};
 
 pub fn check(ghost: &Ghost, (node, partition): ReplicaKey, start: Offset) -> Verdict {
-    if ghost.is_beyond_promise(partition) {
+    // The committed records of a deleted topic are forgotten.
+    if ghost.is_beyond_promise(partition) || ghost.metadata.partition(partition).is_none() {
         return Ok(());
     }
     let committed = ghost.true_end(partition);

@@ -16,7 +16,8 @@ use crate::{
     },
 };
 
-const CATCH_UP_US: Micros = 30 * SECOND;
+/// After a long outage, a backlog is thousands of tiny objects.
+const CATCH_UP_US: Micros = 120 * SECOND;
 const LOOK_US: Micros = 200 * MS;
 
 impl World {
