@@ -71,6 +71,23 @@ fn nodes_are_restarted_one_after_the_other_under_load() -> Result<()> {
 }
 
 #[test]
+fn a_replica_rejoins_after_a_trim_inside_a_batch_that_it_lacks() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(3), |cluster| {
+        cluster.create_topic(NewTopic::new(TOPIC).partitions(1).replication_factor(3))?;
+        let (cli, away) = (cluster.cli(), cluster.await_leader(TOPIC, 0, None)?);
+        cluster.terminate(away)?;
+        cli.pipe(&["produce", TOPIC, "--quiet"], b"a\nb\nc\nd\n").exits(0);
+        cli.done(&["topic", "trim", TOPIC, "--before", "2", "--yes"]);
+        cluster.start_all()?;
+        cluster.await_in_sync(TOPIC)?;
+        let (partition, to) = (format!("{TOPIC}/0"), away.to_string());
+        cli.done(&["partition", "transfer-leader", &partition, "--to", &to]);
+        assert_eq!(cli.done(&["consume", TOPIC, "-e", "-f", "%o%v "]).text(), "2c 3d ");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_damaged_replica_is_told_of_and_copied_anew_from_the_others() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         cluster.create_topic(NewTopic::new(TOPIC).partitions(1).replication_factor(3))?;

@@ -81,7 +81,9 @@ impl LeaderAnswer {
             Some(ReplicaRefusal::Diverging { .. } | ReplicaRefusal::OutOfRange { .. }) => true,
             Some(ReplicaRefusal::Error { .. }) => false,
             None => {
-                removals_end > log.log_end_offset() || log_start_offset > log.log_start_offset()
+                removals_end > log.log_end_offset()
+                    || log_start_offset > log.log_start_offset()
+                    || self.batches.as_ref().is_ok_and(|it| cut_batch(log, it).is_some())
             }
         }
     }
@@ -285,13 +287,56 @@ impl Partition {
             }
         };
         self.damaged_answers = 0;
+        match cut_batch(&self.log, &batches) {
+            Some(base_offset) => self.append_cut(base_offset, &batches, removals_end, context),
+            None => self.append_followed(&batches, removals_end, context),
+        }
+    }
+
+    /// A trim has left the log start inside the first batch, which is stored whole. The empty log
+    /// goes back to that batch's first offset, and ends up with the start that it had.
+    fn append_cut(
+        &mut self,
+        base_offset: Offset,
+        batches: &[Batch],
+        removals_end: Offset,
+        context: &mut ShardContext,
+    ) -> Event {
+        let start = self.log.log_start_offset();
+        let restarted = self.log.restart_at(base_offset);
+        if let refused @ (Event::EffectRefused | Event::StorageFailed) =
+            self.cut("starting over", restarted, context)
+        {
+            return refused;
+        }
+        let outcome = self.append_followed(batches, removals_end, context);
+        if self.log.log_end_offset() > start {
+            self.follow_log_start(start, context);
+        } else {
+            let restarted = self.log.restart_at(start);
+            self.cut("starting over", restarted, context);
+        }
+        if self.log.is_fenced() || self.log.log_start_offset() != start {
+            context.disk_watch.fail(&format!("cannot move the log start of {}", self.view.name()));
+            return Event::StorageFailed;
+        }
+        self.view.set_high_watermark(start, self.producers.last_stable_offset(start));
+        outcome
+    }
+
+    fn append_followed(
+        &mut self,
+        batches: &[Batch],
+        removals_end: Offset,
+        context: &mut ShardContext,
+    ) -> Event {
         if let Err(error) = self.log.note_removals(removals_end) {
             let attempt = "taking note of what compaction has dropped";
             return self.cannot(attempt, &error, context).unwrap_or(Event::EffectRefused);
         }
-        match self.log.append_as_follower(&batches, context.wall_ms) {
+        match self.log.append_as_follower(batches, context.wall_ms) {
             Ok(appended) => {
-                self.producers_wrote(|producers| producers.followed(&batches));
+                self.producers_wrote(|producers| producers.followed(batches));
                 self.dirtied(context);
                 Event::Appended {
                     end_offset: appended.next_offset,
@@ -421,6 +466,14 @@ impl Partition {
             Event::StorageFailed
         })
     }
+}
+
+/// The first offset of the first batch, if the log is empty and starts among that batch's records.
+fn cut_batch(log: &Log, batches: &[Batch]) -> Option<Offset> {
+    let (header, start) = (batches.first()?.header, log.log_start_offset());
+    let is_inside = header.base_offset < start && start < header.next_offset();
+    (is_inside && header.record_count > 0 && start == log.log_end_offset())
+        .then_some(header.base_offset)
 }
 
 /// Whether a log can have these offsets: batches store them as signed numbers.
