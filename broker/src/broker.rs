@@ -16,6 +16,7 @@ use crate::{
     lag::LagWatch,
     login::{Issuers, Logins},
     metrics::connections::Traffic,
+    mirror::Mirrors,
     node::Node,
     quotas::Quotas,
     replicas::Sessions,
@@ -31,6 +32,7 @@ pub(crate) struct Broker {
     pub(crate) coordinators: Arc<Coordinators>,
     /// How far consumer groups are behind.
     pub(crate) lag: Arc<LagWatch>,
+    pub(crate) mirrors: Arc<Mirrors>,
     /// Followers of the partitions that this broker leads.
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) quotas: Quotas,

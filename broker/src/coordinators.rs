@@ -215,20 +215,20 @@ impl<C: Coordinator> Handle<C> {
     pub(crate) async fn ask(
         &self,
         partition: PartitionIndex,
-        request: C::Request,
+        request: impl Into<C::Request>,
     ) -> Result<C::Response, Failure> {
         self.begin(partition, request).await.await
     }
 
     /// The same in two stages. The first waits for room: requests reach the coordinator in the
     /// order in which it ends. What it gives waits for the commit of what is answered.
-    pub(crate) async fn begin(
+    pub(crate) async fn begin<R: Into<C::Request>>(
         &self,
         partition: PartitionIndex,
-        request: C::Request,
-    ) -> impl Future<Output = Result<C::Response, Failure>> + Send + use<C> {
+        request: R,
+    ) -> impl Future<Output = Result<C::Response, Failure>> + Send + use<C, R> {
         let (reply, answer) = oneshot::channel();
-        let ask = Ask::Request { partition, request, reply };
+        let ask = Ask::Request { partition, request: request.into(), reply };
         let sent = self.asks.send(ask).await.map_err(|_closed| stopping());
         async move {
             sent?;

@@ -26,6 +26,7 @@ mod lag;
 mod login;
 mod memory;
 pub mod metrics;
+mod mirror;
 mod native;
 mod node;
 mod partitions;

@@ -14,6 +14,7 @@ mod history;
 mod login;
 mod members;
 mod metadata;
+mod mirror;
 mod produce;
 mod relay;
 mod replicate;
@@ -264,6 +265,13 @@ impl NativeHandler {
             Some(AddedApi::DescribeHistory) => history::begin(self, frame),
             Some(AddedApi::DescribeBucket) => bucket::describe(self, frame),
             Some(AddedApi::Restore) => bucket::restore(self, frame),
+            Some(
+                api @ (AddedApi::ChangeMirror
+                | AddedApi::DescribeMirrors
+                | AddedApi::VerifyMirror
+                | AddedApi::MirrorProgress
+                | AddedApi::MirrorOffsets),
+            ) => mirror::begin(self, api, frame),
             _ => {
                 self.broker.metrics.requests().unsupported(frame.api.to_string());
                 refuse_unknown(frame)

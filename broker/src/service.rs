@@ -12,6 +12,7 @@ mod guarded;
 pub(crate) mod init_producer_id;
 pub(crate) mod list_offsets;
 pub(crate) mod metadata;
+pub(crate) mod mirror;
 pub(crate) mod offset_for_epoch;
 pub(crate) mod pages;
 pub(crate) mod produce;

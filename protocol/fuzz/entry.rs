@@ -13,21 +13,22 @@ use tidemark_protocol::{
     messages::{
         AbortTransactionRequest, ActForRequest, AddPartitionsRequest, AlterTopicRequest,
         AuthenticateRequest, AwaitedPositionsRequest, ChangeAccessRequest, ChangeBrokerRequest,
-        ChangeQuorumRequest, CheckedPushHeader, CommitOffsetsRequest,
+        ChangeMirrorRequest, ChangeQuorumRequest, CheckedPushHeader, CommitOffsetsRequest,
         CommitTransactionalOffsetsRequest, ControllerCommandRequest, CreateTopicRequest,
         CreditHeader, DeleteGroupRequest, DeleteOffsetsRequest, DeleteRecordsRequest,
         DeleteTopicRequest, DescribeAccessRequest, DescribeBrokerRequest, DescribeBucketRequest,
-        DescribeGroupRequest, DescribeHistoryRequest, DescribeLagRequest, DescribeReplicasRequest,
-        DescribeTransactionRequest, ElectLeadersRequest, EndTransactionRequest,
-        FetchOffsetsRequest, FindCoordinatorRequest, GroupHeartbeatRequest, HeartbeatRequest,
-        InitProducerIdRequest, Introduction, JoinTransactionRequest, ListGroupsRequest,
-        ListOffsetsRequest, ListOpenTransactionsRequest, ListTransactionsRequest,
-        MeasureLagRequest, PagedDescribeTopicRequest, PagedFetchMetadataRequest,
-        PagedLogDirsRequest, PagedMetadataRequest, PlanMovesRequest, ProbeAddressRequest,
-        ProduceRequest, PushHeader, QuorumHelloRequest, QuorumMessageRequest,
-        QuorumWithLevelsRequest, RackFetchRequest, RackSubscribeRequest, ReassignPartitionsRequest,
-        RelayRequest, RemoveMemberRequest, ReplicateRequest, RestoreRequest, SeekGroupRequest,
-        SeekHistoryRequest, UndoSeekRequest, WriteMarkersRequest,
+        DescribeGroupRequest, DescribeHistoryRequest, DescribeLagRequest, DescribeMirrorsRequest,
+        DescribeReplicasRequest, DescribeTransactionRequest, ElectLeadersRequest,
+        EndTransactionRequest, FetchOffsetsRequest, FindCoordinatorRequest, GroupHeartbeatRequest,
+        HeartbeatRequest, InitProducerIdRequest, Introduction, JoinTransactionRequest,
+        ListGroupsRequest, ListOffsetsRequest, ListOpenTransactionsRequest,
+        ListTransactionsRequest, MeasureLagRequest, MirrorOffsetsRequest, MirrorProgressRequest,
+        PagedDescribeTopicRequest, PagedFetchMetadataRequest, PagedLogDirsRequest,
+        PagedMetadataRequest, PlanMovesRequest, ProbeAddressRequest, ProduceRequest, PushHeader,
+        QuorumHelloRequest, QuorumMessageRequest, QuorumWithLevelsRequest, RackFetchRequest,
+        RackSubscribeRequest, ReassignPartitionsRequest, RelayRequest, RemoveMemberRequest,
+        ReplicateRequest, RestoreRequest, SeekGroupRequest, SeekHistoryRequest, UndoSeekRequest,
+        VerifyMirrorRequest, WriteMarkersRequest,
     },
     quantity::{parse_bytes, parse_duration_ms},
 };
@@ -116,6 +117,21 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
             added_request_or_response::<DescribeBucketRequest>(kind, header);
         }
         Some(AddedApi::Restore) => added_request_or_response::<RestoreRequest>(kind, header),
+        Some(AddedApi::ChangeMirror) => {
+            added_request_or_response::<ChangeMirrorRequest>(kind, header);
+        }
+        Some(AddedApi::DescribeMirrors) => {
+            added_request_or_response::<DescribeMirrorsRequest>(kind, header);
+        }
+        Some(AddedApi::VerifyMirror) => {
+            added_request_or_response::<VerifyMirrorRequest>(kind, header);
+        }
+        Some(AddedApi::MirrorProgress) => {
+            added_request_or_response::<MirrorProgressRequest>(kind, header);
+        }
+        Some(AddedApi::MirrorOffsets) => {
+            added_request_or_response::<MirrorOffsetsRequest>(kind, header);
+        }
         _ => {}
     }
     let Some(api) = Api::from_number(api) else { return };

@@ -5,6 +5,7 @@
 //! [`stamp`].
 
 mod builder;
+mod filler;
 mod header;
 mod records;
 mod validate;
@@ -13,6 +14,7 @@ mod varint;
 use bytes::{Bytes, BytesMut};
 
 pub use builder::BatchBuilder;
+pub use filler::{barrier, fillers, is_barrier};
 pub use header::{BatchHeader, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, TimestampType};
 use header::{CONTROL_BIT, TIMESTAMP_TYPE_BIT, TRANSACTIONAL_BIT};
 pub use records::{Record, RecordHeader, Records};

@@ -185,6 +185,16 @@ apis! {
     DescribeBucket = 94, "describe_bucket";
     /// Restore from the bucket: [`crate::messages::RestoreRequest`].
     Restore = 95, "restore";
+    /// Check, start, promote or delete a mirror: [`crate::messages::ChangeMirrorRequest`].
+    ChangeMirror = 96, "change_mirror";
+    /// The status of all mirrors: [`crate::messages::DescribeMirrorsRequest`].
+    DescribeMirrors = 97, "describe_mirrors";
+    /// Compare a partition with its source: [`crate::messages::VerifyMirrorRequest`].
+    VerifyMirror = 98, "verify_mirror";
+    /// How far a broker has copied: [`crate::messages::MirrorProgressRequest`].
+    MirrorProgress = 99, "mirror_progress";
+    /// Store a source's group offsets: [`crate::messages::MirrorOffsetsRequest`].
+    MirrorOffsets = 100, "mirror_offsets";
 }
 
 #[cfg(test)]

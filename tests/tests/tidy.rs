@@ -16,6 +16,7 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
     ("bucket", "storage/bucket", &["protocol"]),
     ("replication", "broker/replication", &["protocol"]),
     ("coordinator", "broker/coordinator", &["protocol"]),
+    ("mirror", "broker/mirror", &["protocol"]),
     ("controller", "broker/controller", &["protocol", "storage"]),
     ("tls", "client/tls", &[]),
     ("client", "client", &["protocol", "tls"]),
@@ -29,6 +30,7 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
             "console",
             "controller",
             "coordinator",
+            "mirror",
             "protocol",
             "replication",
             "storage",
@@ -37,7 +39,7 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
     ),
 ];
 /// The crates without I/O, clocks and threads.
-const PURE: &[&str] = &["protocol", "broker/replication", "broker/coordinator"];
+const PURE: &[&str] = &["protocol", "broker/replication", "broker/coordinator", "broker/mirror"];
 const FILE_LINES_MAX: usize = 600;
 const LICENSES: &[&str] = &[
     "Apache-2.0",
@@ -122,6 +124,7 @@ const BROKER_LAYERS: &[&str] = &[
     "replicas",
     "coordinators",
     "lag",
+    "mirror",
     "connection",
     "broker",
     "service",
@@ -440,7 +443,7 @@ fn every_known_bug_can_be_put_back() {
         }
     }
     bugs::apply_patches(copy.path()).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(bugs::names().len(), 87, "known bugs are added, and none is forgotten");
+    assert_eq!(bugs::names().len(), 91, "known bugs are added, and none is forgotten");
 }
 
 fn names_a_file(token: &str) -> bool {

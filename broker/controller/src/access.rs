@@ -86,6 +86,13 @@ pub enum AccessChange {
     Enforce(bool),
 }
 
+impl AccessChange {
+    /// Whether a cluster with room for it accepts the change.
+    pub fn is_valid(&self) -> bool {
+        Access::default().change(self).is_ok()
+    }
+}
+
 impl Access {
     /// Whether users or rules have been made. Until then each client may do everything.
     pub fn is_used(&self) -> bool {

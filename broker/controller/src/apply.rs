@@ -47,6 +47,10 @@ impl Image {
                     let problem = "changes the tiering of something that does not exist";
                     return Err(contradiction(index, problem.to_owned()));
                 }
+            } else if let Some(encoded) = record.mirroring() {
+                let problem =
+                    || contradiction(index, "has an invalid change of a mirror".to_owned());
+                self.apply_mirroring(encoded).ok_or_else(problem)?;
             } else {
                 self.apply_record(index, record)?;
             }
@@ -101,12 +105,15 @@ impl Image {
                 topic.config = parse(index, settings, &given)?;
                 topic.settings.clone_from(settings);
                 topic.given = given;
+                let config = topic.config;
+                self.topic_mut(index, *topic_id)?.config = self.config_in_force(*topic_id, config);
             }
             MetadataRecord::TopicDeleted { topic_id } => {
                 let topic =
                     self.topics.remove(topic_id).ok_or_else(|| unknown(index, *topic_id))?;
                 self.names.remove(&topic.name);
                 self.forget_tiering(&topic);
+                self.forget_mirroring(&topic);
                 self.partition_count -= topic.partition_count();
             }
             MetadataRecord::ReplicationThrottled { bytes_per_second } => {

@@ -5,7 +5,7 @@
 mod add_partitions;
 mod allocate_producer_ids;
 mod alter_partitions;
-mod alter_topic;
+pub(crate) mod alter_topic;
 mod broker_state;
 mod change;
 mod change_access;
@@ -43,12 +43,13 @@ impl Image {
     /// image only.
     pub fn decide(&self, command: &Command) -> Result<Decision, Failure> {
         self.check_upgraded(None, command)?;
+        self.check_not_mirrored(command)?;
         let (mut records, answer) = self.dispatch(command)?;
         self.raise_level_for(&mut records);
         Ok((records, answer))
     }
 
-    fn dispatch(&self, command: &Command) -> Result<Decision, Failure> {
+    pub(crate) fn dispatch(&self, command: &Command) -> Result<Decision, Failure> {
         match command {
             Command::RegisterBroker(command) => register_broker::decide(self, command),
             Command::FenceBroker(run) => broker_state::fence(self, *run),

@@ -24,6 +24,7 @@ use crate::{
     definitions::IncarnationId,
     feature_level::{Feature, FeatureLevel},
     listeners::Listeners,
+    mirror::Mirrors,
     names::{SUGGESTION_CANDIDATES_MAX, did_you_mean, quote},
     settings::TopicConfig,
     shared_map::SharedMap,
@@ -124,6 +125,7 @@ pub struct Image {
     /// Of the partitions that were offloaded or restored.
     pub(crate) tiering: SharedMap<TopicPartition, Tiering>,
     pub(crate) short_of_space: Arc<BTreeSet<BrokerId>>,
+    pub(crate) mirrors: Mirrors,
 }
 
 impl Image {

@@ -22,6 +22,7 @@ mod first_release;
 pub mod image;
 mod listeners;
 pub mod machine;
+mod mirror;
 pub mod names;
 pub mod plan;
 pub mod quorum;
@@ -51,6 +52,10 @@ pub use machine::{
         UncleanElection,
     },
     refusal::{leader_hint, not_controller},
+};
+pub use mirror::{
+    ChangeMirror, CopiedAccess, FollowTopic, Mirror, MirrorPhase, MirroredTopic,
+    is_mirrored_setting,
 };
 pub use quorum::{
     Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumConfig,

@@ -20,6 +20,7 @@ use crate::{
     feature_level::FeatureLevel,
     image::{Broker, Image, Partition, Topic},
     listeners::Listeners,
+    mirror::{Mirrors, SnapshotMirrors},
     settings::{self, TopicConfig},
     shared_map::SharedMap,
     tiering::Tiering,
@@ -66,6 +67,8 @@ struct Snapshot<'a> {
     listeners: Option<Vec<(BrokerId, Listeners)>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tiering: Option<SnapshotTiering>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    mirrors: Option<SnapshotMirrors>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -93,7 +96,10 @@ impl Image {
             partitions: self.tiering.iter().map(|(id, tiering)| (*id, *tiering)).collect(),
             short_of_space: self.short_of_space.iter().copied().collect(),
         };
-        let has_tiering = !tiering.partitions.is_empty() || !tiering.short_of_space.is_empty();
+        let mirrors = self.mirrors_to_snapshot();
+        let has_tiering = mirrors.is_some()
+            || !tiering.partitions.is_empty()
+            || !tiering.short_of_space.is_empty();
         let listeners = self.listeners.iter().map(|(id, all)| (*id, all.clone()));
         let snapshot = Snapshot {
             metadata_index: self.metadata_index,
@@ -104,6 +110,7 @@ impl Image {
             access: has_access.then_some(Cow::Borrowed(&*self.access)),
             listeners: (has_tiering || !self.listeners.is_empty()).then(|| listeners.collect()),
             tiering: has_tiering.then_some(tiering),
+            mirrors,
         };
         encode(&snapshot, self.feature_level)
     }
@@ -139,7 +146,7 @@ impl Image {
         for (id, state) in partitions {
             tiering.insert(id, state);
         }
-        Ok(Self {
+        let mut image = Self {
             metadata_index: snapshot.metadata_index,
             brokers: Arc::new(brokers),
             topics,
@@ -152,7 +159,12 @@ impl Image {
             listeners: Arc::new(snapshot.listeners.into_iter().flatten().collect()),
             tiering,
             short_of_space: Arc::new(short_of_space.into_iter().collect()),
-        })
+            mirrors: Mirrors::default(),
+        };
+        let unknown =
+            |topic| SnapshotError::Contradiction { topic, problem: "is only in a mirror" };
+        image.restore_mirrors(snapshot.mirrors.unwrap_or_default()).map_err(unknown)?;
+        Ok(image)
     }
 }
 

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use tidemark_protocol::{ErrorCode, Failure, Offset};
 
-pub use self::{assignor::Assignor, request::*, state::State};
+pub use self::{assignor::Assignor, offsets::MirrorOffsets, request::*, state::State};
 use self::{
     classic::ClassicMembership,
     consumer::ConsumerMembership,
@@ -192,6 +192,22 @@ impl GroupCoordinator {
     /// Decides on a request. The request is answered once, in this decision or in a later one.
     pub fn handle(&mut self, now: Now, token: Token, request: GroupRequest) -> GroupDecision {
         let outcome = self.dispatch(now, token, request);
+        self.answer(now, token, outcome)
+    }
+
+    /// Stores offsets from another cluster. It is answered like a commit, with `GroupNotEmpty` for
+    /// an offset that the group has committed itself.
+    pub fn mirror_offsets(
+        &mut self,
+        now: Now,
+        token: Token,
+        offsets: &MirrorOffsets,
+    ) -> GroupDecision {
+        let outcome = self.offsets().mirror_offsets(now, offsets);
+        self.answer(now, token, outcome.map(|all| Some(GroupResponse::CommitOffsets(all))))
+    }
+
+    fn answer(&mut self, now: Now, token: Token, outcome: Outcome) -> GroupDecision {
         let (written, refused) = (self.context.out.records.len(), outcome.is_err());
         assert!(!refused || written == 0, "refused after {written} records: {outcome:?}");
         if let Some(outcome) = outcome.transpose() {

@@ -169,6 +169,14 @@ impl ProducerStates {
         self.remove_surplus();
     }
 
+    /// Applies a [barrier](tidemark_protocol::batch::barrier), after [`Self::replay`]: forgets all
+    /// producers, but not their ended transactions.
+    pub fn forget_producers(&mut self) {
+        let LogState { producers, open, idle, .. } = &mut self.log;
+        (*producers, *open, *idle) = Default::default();
+        self.verifications = Verifications::default();
+    }
+
     /// Whether there is no producer and no ended transaction.
     pub fn is_empty(&self) -> bool {
         let LogState { producers, ended, aborted, .. } = &self.log;

@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
-    message::{Api, Request},
+    message::{AddedRequest, Request},
     messages::MetadataRequest,
 };
 use tokio::{sync::mpsc, time::Instant};
@@ -46,7 +46,7 @@ struct Shared {
     tasks: Tasks,
     addresses: Addresses,
     links: Mutex<HashMap<NodeId, Link>>,
-    questions: Mutex<HashMap<(NodeId, Api), Peer>>,
+    questions: Mutex<HashMap<(NodeId, u16), Peer>>,
     lost: mpsc::Sender<NodeId>,
     presence: Presence,
 }
@@ -146,16 +146,25 @@ impl Peers {
         request: &R,
         wait: Duration,
     ) -> Result<(R::Response, Bytes), Failure> {
-        self.keep(node);
-        let known = self.questions().get(&(node, R::API)).cloned();
-        let peer = match known.filter(|peer| !peer.is_closed()) {
-            Some(peer) => peer,
-            None => self.connect_for(node, R::API).await?,
-        };
-        peer.ask(request, wait).await
+        self.connection_for(node, R::API.number()).await?.ask(request, wait).await
     }
 
-    async fn connect_for(&self, node: NodeId, api: Api) -> Result<Peer, Failure> {
+    /// Like [`Self::ask`], for an API that older nodes refuse.
+    pub(crate) async fn ask_added<R: AddedRequest>(
+        &self,
+        node: NodeId,
+        request: &R,
+        wait: Duration,
+    ) -> Result<R::Response, Failure> {
+        self.connection_for(node, R::API.number()).await?.ask_added(request, wait).await
+    }
+
+    async fn connection_for(&self, node: NodeId, api: u16) -> Result<Peer, Failure> {
+        self.keep(node);
+        let known = self.questions().get(&(node, api)).cloned();
+        if let Some(peer) = known.filter(|peer| !peer.is_closed()) {
+            return Ok(peer);
+        }
         let Shared { tasks, addresses, .. } = &*self.shared;
         let (peer, _pushes) = addresses.connect(tasks, node).await?;
         let mut questions = self.questions();
@@ -228,7 +237,7 @@ impl Peers {
         });
     }
 
-    fn questions(&self) -> MutexGuard<'_, HashMap<(NodeId, Api), Peer>> {
+    fn questions(&self) -> MutexGuard<'_, HashMap<(NodeId, u16), Peer>> {
         self.shared.questions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

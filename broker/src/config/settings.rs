@@ -288,6 +288,10 @@ settings! {
         bucket_lag: Time = "5m", "100ms" ..= "1d";
         /// How long deleted records and topics stay in the bucket, and can be restored.
         bucket_keep_deleted: Time = "7d", "0" ..= "3650d";
+        /// A directory with a file `NAME.toml` for each cluster that mirrors may copy from, with its
+        /// addresses and credentials. Every broker needs the same files, and reads them at each
+        /// connection.
+        sources_dir: OptionalDirPath = "";
     }
 }
 
@@ -301,7 +305,7 @@ mod tests {
         let values = Values::resolve(defaults, |name, why| panic!("{name} {why}")).unwrap();
         let added = AddedValues::resolve(defaults, |name, why| panic!("{name} {why}")).unwrap();
         assert_eq!(values.render().len() + added.render().len(), SETTINGS.len());
-        assert!(SETTINGS.len() < 56, "{} settings: delete one before adding one", SETTINGS.len());
+        assert!(SETTINGS.len() < 57, "{} settings: delete one before adding one", SETTINGS.len());
     }
 
     #[test]

@@ -7,18 +7,32 @@ use std::{collections::BTreeSet, sync::Arc};
 use tidemark_controller::Image;
 use tidemark_coordinator::{
     GroupConfig, GroupCoordinator, GroupLoader, LoadError, Now, Record, Token, Topic, Topics,
-    groups::{CONSUMER, GroupEffect, GroupRequest, GroupResponse},
+    groups::{CONSUMER, GroupEffect, GroupRequest, GroupResponse, MirrorOffsets},
 };
 use tidemark_protocol::{Offset, PartitionIndex, TopicPartition, kafka::decode_assignment};
 
 use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, ms, topics};
 use crate::{access::readers, node::Node};
 
+/// What a group coordinator is asked.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
+pub(crate) enum GroupCall {
+    Request(GroupRequest),
+    Mirror(MirrorOffsets),
+}
+
+impl From<GroupRequest> for GroupCall {
+    fn from(request: GroupRequest) -> Self {
+        Self::Request(request)
+    }
+}
+
 impl Coordinator for GroupCoordinator {
     const TOPIC: &'static str = topics::GROUPS;
     type Loader = GroupLoader;
     type Config = GroupConfig;
-    type Request = GroupRequest;
+    type Request = GroupCall;
     type Response = GroupResponse;
     type Effect = GroupEffect;
     type MetadataView = Arc<Topics>;
@@ -47,28 +61,35 @@ impl Coordinator for GroupCoordinator {
     }
 
     /// Sarama repeats a failed commit only with its next one, and a program that exits has none.
-    fn waits_until_ready(request: &GroupRequest) -> bool {
+    fn waits_until_ready(call: &GroupCall) -> bool {
+        let GroupCall::Request(request) = call else { return true };
         matches!(
             request,
             GroupRequest::CommitOffsets(_) | GroupRequest::CommitTransactionalOffsets(_)
         )
     }
 
-    fn is_covered(request: &GroupRequest, topics: &Arc<Topics>) -> bool {
-        let offsets = match request {
-            GroupRequest::CommitOffsets(commit) => &commit.offsets,
-            GroupRequest::CommitTransactionalOffsets(commit) => &commit.offsets,
-            _ => return true,
+    fn is_covered(call: &GroupCall, topics: &Arc<Topics>) -> bool {
+        let offsets = match call {
+            GroupCall::Request(GroupRequest::CommitOffsets(commit)) => &commit.offsets,
+            GroupCall::Request(GroupRequest::CommitTransactionalOffsets(commit)) => &commit.offsets,
+            GroupCall::Request(_) => return true,
+            GroupCall::Mirror(mirror) => {
+                return mirror.offsets.iter().all(|(one, _)| topics.contains(&one.partition));
+            }
         };
         offsets.iter().all(|one| topics.contains(&one.partition))
     }
 
-    fn reserve_proof(&mut self, request: &GroupRequest, age_ms: u64) -> bool {
-        self.reserve_proof(request, age_ms)
+    fn reserve_proof(&mut self, call: &GroupCall, age_ms: u64) -> bool {
+        matches!(call, GroupCall::Request(request) if self.reserve_proof(request, age_ms))
     }
 
-    fn handle(&mut self, now: Now, token: Token, request: GroupRequest) -> DecisionOf<Self> {
-        self.handle(now, token, request)
+    fn handle(&mut self, now: Now, token: Token, call: GroupCall) -> DecisionOf<Self> {
+        match call {
+            GroupCall::Request(request) => self.handle(now, token, request),
+            GroupCall::Mirror(offsets) => self.mirror_offsets(now, token, &offsets),
+        }
     }
 
     fn on_timer(&mut self, now: Now) -> DecisionOf<Self> {

@@ -109,6 +109,10 @@ async fn write_marker(
     origin: MarkerOrigin,
 ) -> Result<(), Failure> {
     let view = coordinators.node.find_partition(id)?;
+    if coordinators.node.image().mirrored(id.topic_id).is_some() {
+        // The transaction could write nothing here, and a marker would take an offset of the source.
+        return Ok(());
+    }
     let (reply, outcome) = oneshot::channel();
     let marker = Marker { commit: request.commit, coordinator_epoch: request.coordinator_epoch };
     let deadline = timeout(request.timeout_ms).as_millis();

@@ -290,6 +290,16 @@ metrics! {
         "Bytes of objects, by direction: upload, download.";
     BUCKET_OFFLOADED = Kind::Counter, "tidemark_bucket_offloaded_bytes_total" []
         "Bytes that leaders dropped from local disk because the bucket has them.";
+    MIRROR_LAG_RECORDS = Kind::Gauge, "tidemark_mirror_lag_records" ["mirror", "topic"]
+        "Offsets that the source had in its last response, and that the partitions led here lack.";
+    MIRROR_LAG_SECONDS = Kind::Gauge, "tidemark_mirror_lag_seconds" ["mirror", "topic"]
+        "The partitions led here have everything that the source had this long ago.";
+    MIRROR_OFFSETS_AGE = Kind::Gauge, "tidemark_mirror_offsets_age_seconds" ["mirror"]
+        "How long ago the stored group offsets were read from the source. Only the mirror's supervisor reports it.";
+    MIRROR_PROBLEMS = Kind::Gauge, "tidemark_mirror_problems" ["mirror"]
+        "Partitions led here that are not being copied, and problems of the supervisor.";
+    MIRROR_BYTES = Kind::Counter, "tidemark_mirror_copied_bytes_total" ["mirror"]
+        "Bytes of record batches copied from the source.";
     SCRUBBED_BYTES = Kind::Counter, "tidemark_scrubbed_bytes_total" []
         "Bytes that the scrubber has read from disk and verified.";
     CHECKSUM_FAILURES = Kind::Counter, "tidemark_checksum_failures_total" []

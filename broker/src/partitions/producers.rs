@@ -15,7 +15,7 @@ use tidemark_coordinator::{
 };
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TimestampMs, TopicPartition,
-    batch::{Batch, BatchHeader, batches},
+    batch::{Batch, BatchHeader, batches, is_barrier},
     messages::{OpenTransaction, ProducerIdentity},
 };
 use tidemark_storage::{
@@ -331,6 +331,11 @@ impl Producers {
         // Compaction may have merged empty batches with some that are known already.
         if header.base_offset >= self.states.next_offset() {
             self.states.replay(&header, content(batch));
+            if is_barrier(batch) {
+                self.states.forget_producers();
+                // An older summary would bring them back once the barrier is trimmed.
+                (self.bytes_since, self.summary_bytes) = (SUMMARY_EVERY_BYTES, 0);
+            }
         }
     }
 

@@ -13,6 +13,7 @@ mod handle;
 mod journaling;
 mod maintenance;
 mod markers;
+mod mirror;
 mod partition;
 mod port;
 mod produce;
@@ -46,6 +47,7 @@ pub(crate) use self::{
     executor::{PendingWork, SHARDS_PER_THREAD, ShardExecutor, serve},
     handle::{ShardBatch, ShardHandle, owner},
     markers::WriteMarker,
+    mirror::MirrorWrite,
     partition::{log_config, storage_durability},
     port::{Moved, ReplicaPort, Urgency},
     produce::{AppendRequest, Batches, ProduceOutcome},
@@ -119,6 +121,8 @@ pub(crate) enum Command {
     RollLarge { bytes: u64 },
     /// Append records from the bucket.
     Import(Import),
+    /// Append for a mirror.
+    Mirror(MirrorWrite),
     /// Find the end of a leader epoch. `None`: the partition is not here, or its log does not know.
     EpochEnd {
         partition: TopicPartition,
@@ -381,6 +385,7 @@ impl Shard {
             Command::Offload { partition, reply } => drop(reply.send(self.offload(partition))),
             Command::RollLarge { bytes } => self.roll_large(bytes),
             Command::Import(import) => self.import(import),
+            Command::Mirror(write) => self.write_mirrored(write),
             Command::EpochEnd { partition, epoch, reply } => {
                 let found = self.partitions.get(&partition);
                 let end = found.and_then(|found| found.log.end_offset_for_epoch(epoch));

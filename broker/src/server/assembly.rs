@@ -23,6 +23,7 @@ use crate::{
     login::Logins,
     memory::Memory,
     metrics::Metrics,
+    mirror::Mirrors,
     node::{Node, RegistrationState},
     partitions::{
         committer::Committer,
@@ -195,6 +196,7 @@ fn broker_on(
     let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
     let (places, read_buffers) = (Places::default(), BufferPool::new(Arc::clone(&node.memory)));
     let broker = Broker {
+        mirrors: Arc::new(Mirrors::new(Arc::clone(&node), Arc::clone(&coordinators))),
         node,
         coordinators,
         lag,

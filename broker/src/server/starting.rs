@@ -22,7 +22,7 @@ use crate::{
     config::listeners::split_address,
     coordinators,
     disk::SegmentFiles,
-    lag,
+    lag, mirror,
     node::{Node, RegistrationState},
     partitions::shard::Verification,
     process::health::Reason,
@@ -132,6 +132,7 @@ impl Server {
             tasks.spawn("journal", journal::run(node(), committer, data_dir, shutdown()));
         }
         tasks.spawn("listeners", listeners::run(node(), shutdown()));
+        tasks.spawn("mirrors", mirror::run(Arc::clone(&broker.mirrors), shutdown()));
         tasks.spawn("log-clock", log_clock::run(files, shutdown()));
         tasks.spawn("member", member.run(shutdown()));
     }

@@ -248,6 +248,7 @@ fn admit(
     broker.require_id(image, Operation::Write, id.topic_id)?;
     let topic = image.topic_by_id(id.topic_id).ok_or_else(|| unknown_partition(id))?;
     refuse_internal(&topic.name, "produced to")?;
+    image.refuse_mirrored(topic, "produced to")?;
     if let Some(leader) = topic.partition(id.partition).and_then(|partition| partition.leader)
         && leader != broker.id
     {

@@ -132,6 +132,18 @@ pub fn client_config(trusted: &[u8]) -> Result<ClientConfig, TrustError> {
     Ok(config)
 }
 
+/// Has a client present a certificate. Both texts are in PEM format.
+pub fn with_certificate(
+    mut config: ClientConfig,
+    chain: &[u8],
+    key: &[u8],
+) -> Result<ClientConfig, TrustError> {
+    let shown = CertifiedKey::new(certificates(chain)?, signing_key(key)?);
+    shown.keys_match().map_err(|error| TrustError::Unusable(error.to_string()))?;
+    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(shown));
+    Ok(config)
+}
+
 pub(crate) fn roots(text: &[u8]) -> Result<RootCertStore, TrustError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(text)? {

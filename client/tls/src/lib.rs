@@ -25,7 +25,7 @@ use rustls::{CipherSuite, NamedGroup, crypto::CryptoProvider};
 pub use self::trust::system_certificates;
 pub use self::{
     authority::{Authority, AuthorityError, CERTIFICATE_VALID},
-    configs::{ClientAuthority, TrustError, client_config, own_server},
+    configs::{ClientAuthority, TrustError, client_config, own_server, with_certificate},
     explain::explain,
     member::{Member, any_node_name, node_name},
     trust::{pem_certificates, root_certificates, trusts},

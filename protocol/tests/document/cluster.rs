@@ -14,6 +14,7 @@ pub(crate) fn operations(all: &mut Vec<Sample>) {
     history(all);
     addresses(all);
     bucket(all);
+    mirrors(all);
     let elect = ElectLeadersRequest {
         election: Election::Transfer,
         partitions: vec![PARTITION],
@@ -258,4 +259,29 @@ fn bucket(all: &mut Vec<Sample>) {
     let mut response = RestoreResponse::default();
     response.topics = vec![topic];
     added_api(all, &RestoreRequest::new(None, Some(1_700_000_000_000), step, 30_000), response);
+}
+
+fn mirrors(all: &mut Vec<Sample>) {
+    let (name, partition) = (|| "kafka".to_owned(), PARTITION);
+    let (mut changed, mut described) =
+        (ChangeMirrorResponse::default(), DescribeMirrorsResponse::default());
+    changed.topics.push(MirrorTopic::default());
+    described.mirrors.push(MirrorStatus::default());
+    let action = MirrorAction::Start { config: MirrorConfig::default(), adopt: false };
+    added_api(all, &ChangeMirrorRequest::new(name(), action, 30_000), changed);
+    added_api(all, &DescribeMirrorsRequest::new(30_000), described);
+    added_api(
+        all,
+        &VerifyMirrorRequest::new(partition, 42, 30_000),
+        VerifyMirrorResponse::default(),
+    );
+    let mut progress = MirrorProgressResponse::default();
+    progress.partitions.push((partition, CopyProgress::default()));
+    added_api(all, &MirrorProgressRequest::new(name(), None), progress);
+    let groups = vec![("billing".to_owned(), Vec::new())];
+    added_api(
+        all,
+        &MirrorOffsetsRequest::new(name(), (3, 1), 9, groups),
+        MirrorOffsetsResponse::default(),
+    );
 }

@@ -3,13 +3,10 @@
 //! The new log keeps the offsets, but no trace of transactions: the backup may end before the marker
 //! of one, which would then stay open forever.
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use tidemark_protocol::{
     LeaderEpoch, Offset,
-    batch::{
-        Batch, BatchHeader, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, stamp, with_producer,
-    },
-    ids::NO_TIMESTAMP,
+    batch::{Batch, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, fillers, stamp, with_producer},
 };
 
 use crate::{Entry, Object, restore::is_visible};
@@ -17,8 +14,6 @@ use crate::{Entry, Object, restore::is_visible};
 /// The byte of a batch's header with the transactional flag, and that flag.
 const FLAGS_AT: usize = 22;
 const TRANSACTIONAL: u8 = 0x10;
-/// Most offsets that one batch can span.
-const SPAN_MAX: u64 = i32::MAX.cast_unsigned() as u64 - 1;
 
 /// Batches of `epoch` that cover `from..end` without a gap. Empty ones stand for what is left out.
 pub fn batches(
@@ -43,23 +38,9 @@ pub fn batches(
     converted
 }
 
-fn fill(batches: &mut Vec<Batch>, mut from: Offset, end: Offset, epoch: LeaderEpoch) {
-    while from < end {
-        let span = (end - from).min(SPAN_MAX);
-        let mut empty = BytesMut::with_capacity(BatchHeader::BYTES);
-        empty.put_u64(0);
-        empty.put_u32(u32::try_from(BatchHeader::BYTES - 12).expect("a header is short"));
-        empty.put_u32(0);
-        empty.put_u8(2);
-        // The CRC and the attributes.
-        empty.put_bytes(0, 6);
-        empty.put_u32(u32::try_from(span - 1).expect("bounded by `SPAN_MAX`"));
-        empty.put_i64(NO_TIMESTAMP);
-        empty.put_i64(NO_TIMESTAMP);
-        empty.resize(BatchHeader::BYTES, 0);
-        batches.push(finish(empty, from, epoch));
-        from += span;
-    }
+fn fill(batches: &mut Vec<Batch>, from: Offset, end: Offset, epoch: LeaderEpoch) {
+    let in_epoch = |it: Batch| finish(it.bytes()[..].into(), it.header.base_offset, epoch);
+    batches.extend(fillers(from..end).map(in_epoch));
 }
 
 fn finish(mut batch: BytesMut, base: Offset, epoch: LeaderEpoch) -> Batch {

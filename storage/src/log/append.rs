@@ -38,17 +38,28 @@ impl<D: Disk> Log<D> {
         leader_epoch: LeaderEpoch,
         now_ms: u64,
     ) -> Result<AppendOutcome, AppendError> {
-        if let Some(latest) = self.epochs.latest()
-            && leader_epoch < latest
-        {
-            return Err(AppendError::StaleEpoch { given: leader_epoch, latest });
-        }
         let max_bytes = self.config.max_batch_bytes;
         for batch in batches {
             let bytes = batch.bytes().len() as u64;
             if bytes > max_bytes {
                 return Err(AppendError::TooLarge { bytes, max_bytes });
             }
+        }
+        self.append_of_any_size(batches, leader_epoch, now_ms)
+    }
+
+    /// Like [`Self::append`], without the limit on a batch's size, for batches that another cluster
+    /// has accepted.
+    pub fn append_of_any_size(
+        &mut self,
+        batches: &[Batch],
+        leader_epoch: LeaderEpoch,
+        now_ms: u64,
+    ) -> Result<AppendOutcome, AppendError> {
+        if let Some(latest) = self.epochs.latest()
+            && leader_epoch < latest
+        {
+            return Err(AppendError::StaleEpoch { given: leader_epoch, latest });
         }
         let mut next = self.log_end_offset();
         let placed = batches.iter().map(|batch| {

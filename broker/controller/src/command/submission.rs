@@ -11,6 +11,7 @@ use super::{Command, encode};
 use crate::{
     feature_level::{Feature, FeatureLevel},
     listeners::{LISTENERS, SetListeners},
+    mirror::{ChangeMirror, MIRRORS},
     tiering::{ChangeTiering, TIERING},
 };
 
@@ -25,6 +26,8 @@ pub enum Submission {
     SetListeners(SetListeners),
     /// See [`ControllerMachine::change_tiering`](crate::ControllerMachine::change_tiering).
     ChangeTiering(ChangeTiering),
+    /// See [`ControllerMachine::change_mirror`](crate::ControllerMachine::change_mirror).
+    ChangeMirror(ChangeMirror),
 }
 
 /// A submission that needs level 3 or later, on the wire. Controllers of lower levels cannot decode it.
@@ -44,6 +47,7 @@ impl Submission {
             Self::RaiseFeatureLevel(feature) => Some(feature.clone()),
             Self::SetListeners(_) => Some(LISTENERS),
             Self::ChangeTiering(_) => Some(TIERING),
+            Self::ChangeMirror(_) => Some(MIRRORS),
         }
     }
 

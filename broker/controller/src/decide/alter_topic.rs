@@ -41,7 +41,7 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
 }
 
 /// The new values of settings, in canonical form. `None`: the default.
-pub(super) fn changes(command: &AlterTopic) -> Result<SettingChanges, Failure> {
+pub(crate) fn changes(command: &AlterTopic) -> Result<SettingChanges, Failure> {
     let Some(given) = &command.given else {
         return settings::changes(&command.set, &command.unset);
     };

@@ -10,6 +10,7 @@ use crate::{
     feature_level::{Feature, FeatureLevel},
     image::Image,
     listeners::LISTENERS,
+    mirror::MIRRORS,
     record::MetadataRecord,
     settings,
     tiering::TIERING,
@@ -79,6 +80,7 @@ impl MetadataRecord {
             | Self::TopicSettingsChanged { given: Some(given), .. } => level_of_settings(given),
             _ if self.listeners().is_some() => LISTENERS.level(),
             _ if self.tiering().is_some() => TIERING.level(),
+            _ if self.mirroring().is_some() => MIRRORS.level(),
             _ => FeatureLevel::V1,
         }
     }

@@ -15,6 +15,7 @@ use crate::{
     feature_level::{Feature, FeatureLevel},
     image::Broker,
     listeners::{LISTENERS, SetListeners},
+    mirror::{ChangeMirror, MIRRORS},
     quorum::{Quorum, VoterStatus},
     record::MetadataRecord,
     tiering::{ChangeTiering, TIERING},
@@ -166,6 +167,17 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let records = self.require_active()?.image.decide_tiering(change)?;
         if !records.is_empty() {
             self.check_support(now_ms, &TIERING)?;
+            self.propose(&records)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::set_listeners`], for a change of a mirror.
+    pub fn change_mirror(&mut self, now_ms: u64, change: &ChangeMirror) -> Result<(), Failure> {
+        self.extend_sessions_after_stall(now_ms);
+        let records = self.require_active()?.image.decide_mirror(change)?;
+        if !records.is_empty() {
+            self.check_support(now_ms, &MIRRORS)?;
             self.propose(&records)?;
         }
         Ok(())

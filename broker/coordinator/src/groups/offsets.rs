@@ -3,12 +3,14 @@
 
 mod commit;
 mod expire;
+mod mirror;
 mod seek;
 mod transactional;
 
 use tidemark_protocol::{ErrorCode, Failure, TopicId, TopicPartition};
 
 use self::commit::CommitKind;
+pub use self::mirror::MirrorOffsets;
 pub(super) use self::transactional::Guards;
 use super::{
     GroupEffect, check_group_name,

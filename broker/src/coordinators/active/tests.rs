@@ -127,7 +127,7 @@ fn who_asks_where_to_begin_is_answered_by_who_still_leads() {
         let (reply, answer) = oneshot::channel();
         let (group, partitions) = ("g".to_owned(), Some(vec![ID]));
         let fetch = FetchOffsets { group, member: None, partitions, require_stable };
-        led.request(NOW, GroupRequest::FetchOffsets(fetch), reply);
+        led.request(NOW, GroupRequest::FetchOffsets(fetch).into(), reply);
         led.release();
         answer
     };

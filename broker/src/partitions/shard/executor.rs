@@ -40,6 +40,7 @@ impl Command {
             Self::Produce(_)
             | Self::Verified(_)
             | Self::WriteMarker(_)
+            | Self::Mirror(_)
             | Self::FollowerPosition(_)
             | Self::LeaderAnswer(_)
             | Self::IsrAnswered { .. }

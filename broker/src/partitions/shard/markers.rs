@@ -98,7 +98,11 @@ impl Partition {
     }
 }
 
-fn batch(producer: ProducerIdentity, marker: Marker, wall_ms: u64) -> Result<Batch, Failure> {
+pub(super) fn batch(
+    producer: ProducerIdentity,
+    marker: Marker,
+    wall_ms: u64,
+) -> Result<Batch, Failure> {
     let ProducerIdentity { producer_id, epoch } = producer;
     let builder = BatchBuilder::new(Compression::None);
     let mut builder = builder.with_producer(producer_id, epoch, NO_SEQUENCE).into_control();

@@ -42,10 +42,13 @@ async fn delete_from_one(
     let DeleteRecordsPartition { partition, before_offset: before } = *wanted;
     let view = broker.find_partition(&broker.image(), Operation::Delete, partition)?;
     refuse_internal(&view.topic, "trimmed")?;
+    let image = broker.image();
+    if let Some(topic) = image.topic_by_id(partition.topic_id) {
+        image.refuse_mirrored(topic, "trimmed")?;
+    }
     let epoch = view.leader_epoch(None)?;
     view.await_acknowledged().await;
     let start = view.shard.ask(|reply| Command::Trim { partition, before, reply }).await??;
-    let image = broker.image();
     let topic = image.topic_by_id(partition.topic_id).filter(|topic| is_copied(topic));
     let Some(bucket) = broker.bucket.as_ref().filter(|_| topic.is_some()) else { return Ok(start) };
     delete_from_bucket(bucket, &view, epoch).await?;

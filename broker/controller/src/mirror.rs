@@ -1,0 +1,284 @@
+//! Mirrors, and the topics that they copy. See `docs/design/mirroring.md`.
+//!
+//! Like the tiering state, a record of them is stored as a setting of the metadata log.
+
+mod decide;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::{
+    ErrorCode, Failure, TimestampMs, TopicId, TopicPartition, messagepack,
+    messages::{MirrorConfig, Quota, QuotaEntity, Rule, TopicSettings},
+    scram::{from_text, to_text},
+};
+
+pub use self::decide::{ChangeMirror, FollowTopic, is_mirrored_setting};
+use crate::{
+    access::AccessChange,
+    definitions::{CLUSTER_PARTITIONS_MAX, METADATA_TOPIC_ID},
+    feature_level::{Feature, FeatureLevel},
+    image::{Image, Topic},
+    record::MetadataRecord,
+    settings::TopicConfig,
+    shared_map::SharedMap,
+};
+
+pub(crate) const MIRRORS: Feature = Feature::new(FeatureLevel::V3, "mirrors");
+/// The setting that holds a record, as `MessagePack` in Base64.
+const RECORD_SETTING: &str = "mirror";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Mirror {
+    pub config: MirrorConfig,
+    /// The id of the source. The mirror copies from no other cluster.
+    pub cluster_id: String,
+    /// Tells mirrors of the same name apart.
+    pub started_ms: TimestampMs,
+    /// Whether it takes no new topics, and ends when all are promoted.
+    pub is_ending: bool,
+}
+
+/// The ACLs and quotas that a mirror has created. It changes no others.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CopiedAccess {
+    pub rules: BTreeSet<Rule>,
+    pub quotas: BTreeSet<QuotaEntity>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum MirrorPhase {
+    Copying,
+    /// Leaders copy nothing more, and append their barriers.
+    Promoting,
+    /// An ordinary topic, which the mirror leaves alone.
+    Promoted,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MirroredTopic {
+    pub mirror: String,
+    /// `None` if the source has no topic ids.
+    pub source_id: Option<TopicId>,
+    pub phase: MirrorPhase,
+    /// When it became a copy. Offsets that groups committed here before are replaced.
+    pub since_ms: TimestampMs,
+    /// A time at which the source had nothing that the topic lacks. `None` for an adopted topic that
+    /// has yet to catch up.
+    pub complete_ms: Option<TimestampMs>,
+}
+
+/// The part of an image that concerns mirrors.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Mirrors {
+    by_name: Arc<BTreeMap<String, Mirror>>,
+    access: Arc<BTreeMap<String, CopiedAccess>>,
+    topics: SharedMap<TopicId, MirroredTopic>,
+    /// With the reason.
+    halted: SharedMap<TopicPartition, String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum MirrorRecord {
+    /// `None` also forgets its topics.
+    Mirror(String, Option<Mirror>),
+    Topic(TopicId, MirroredTopic),
+    Halted(TopicPartition, String),
+    /// Beside the record that makes these changes.
+    Access(String, Vec<AccessChange>),
+}
+
+/// [`Mirrors`] in a snapshot.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct SnapshotMirrors {
+    by_name: Vec<(String, Mirror)>,
+    access: Vec<(String, CopiedAccess)>,
+    topics: Vec<(TopicId, MirroredTopic)>,
+    halted: Vec<(TopicPartition, String)>,
+}
+
+impl MirrorRecord {
+    fn encode(&self) -> MetadataRecord {
+        let mut bytes = Vec::new();
+        messagepack::encode(self, &mut bytes).expect("plain data encodes into a vector");
+        let settings = TopicSettings::from([(RECORD_SETTING.to_owned(), to_text(&bytes))]);
+        MetadataRecord::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, given: None }
+    }
+}
+
+impl MetadataRecord {
+    /// The encoded record, if this is one of mirrors.
+    pub(crate) fn mirroring(&self) -> Option<&str> {
+        let Self::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, .. } = self else {
+            return None;
+        };
+        settings.get(RECORD_SETTING).map(String::as_str)
+    }
+}
+
+impl Image {
+    /// In the order of their names.
+    pub fn mirrors(&self) -> impl Iterator<Item = (&str, &Mirror)> {
+        self.mirrors.by_name.iter().map(|(name, mirror)| (name.as_str(), mirror))
+    }
+
+    pub fn mirror(&self, name: &str) -> Option<&Mirror> {
+        self.mirrors.by_name.get(name)
+    }
+
+    pub fn require_mirror(&self, name: &str) -> Result<&Mirror, Failure> {
+        self.mirror(name).ok_or_else(|| {
+            let name = crate::names::quote(name);
+            let message = format!("there is no mirror {name}; `tidemark mirror status` lists them");
+            Failure::new(ErrorCode::UnknownTopicOrPartition, message)
+        })
+    }
+
+    pub fn copied_access(&self, mirror: &str) -> Option<&CopiedAccess> {
+        self.mirrors.access.get(mirror)
+    }
+
+    /// The state of a topic that an existing mirror has created or adopted, promoted or not.
+    pub fn mirror_state(&self, topic: TopicId) -> Option<&MirroredTopic> {
+        self.mirrors.topics.get(&topic)
+    }
+
+    /// The state of a topic that only its mirror may write to.
+    pub fn mirrored(&self, topic: TopicId) -> Option<&MirroredTopic> {
+        self.mirror_state(topic).filter(|state| state.phase != MirrorPhase::Promoted)
+    }
+
+    /// A mirror's topics that are not promoted, in the order of their ids.
+    pub fn topics_of_mirror<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> impl Iterator<Item = (&'a Arc<Topic>, &'a MirroredTopic)> {
+        let own = self.mirrors.topics.iter();
+        own.filter(move |(_, it)| it.mirror == name && it.phase != MirrorPhase::Promoted)
+            .filter_map(|(id, state)| Some((self.topic_by_id(*id)?, state)))
+    }
+
+    /// Why a partition is no longer copied.
+    pub fn halted(&self, partition: TopicPartition) -> Option<&str> {
+        self.mirrors.halted.get(&partition).map(String::as_str)
+    }
+
+    /// Refuses a change that only the topic's mirror may make. `verb` completes "cannot be ...".
+    pub fn refuse_mirrored(&self, topic: &Topic, verb: &str) -> Result<(), Failure> {
+        let Some(MirroredTopic { mirror, .. }) = self.mirrored(topic.id) else { return Ok(()) };
+        let message = format!(
+            "topic {:?} is a read-only copy in mirror {mirror} and cannot be {verb}; use its \
+             source, or run `tidemark mirror promote {mirror}`",
+            topic.name
+        );
+        Err(Failure::new(ErrorCode::InvalidRequest, message))
+    }
+
+    /// A copy follows the log start of its source instead of applying retention.
+    pub(crate) fn config_in_force(&self, topic: TopicId, config: TopicConfig) -> TopicConfig {
+        if self.mirrored(topic).is_none() {
+            return config;
+        }
+        TopicConfig { retention_ms: None, retention_bytes: None, ..config }
+    }
+
+    /// `None`: the record cannot be decoded, or names something that does not exist.
+    pub(crate) fn apply_mirroring(&mut self, encoded: &str) -> Option<()> {
+        let record = messagepack::decode(&from_text(encoded)?, CLUSTER_PARTITIONS_MAX as usize);
+        match record.ok()? {
+            MirrorRecord::Mirror(name, Some(mirror)) => {
+                Arc::make_mut(&mut self.mirrors.by_name).insert(name, mirror);
+            }
+            MirrorRecord::Mirror(name, None) => {
+                Arc::make_mut(&mut self.mirrors.by_name).remove(&name)?;
+                Arc::make_mut(&mut self.mirrors.access).remove(&name);
+                let before = self.mirrors.topics.clone();
+                for (id, _) in before.iter().filter(|(_, state)| state.mirror == name) {
+                    self.mirrors.topics.remove(id);
+                }
+            }
+            MirrorRecord::Topic(id, state) => self.set_mirror_state(id, state)?,
+            MirrorRecord::Halted(partition, reason) => {
+                self.mirrored(partition.topic_id)?;
+                self.mirrors.halted.insert(partition, reason);
+            }
+            MirrorRecord::Access(name, changes) => {
+                let copied = Arc::make_mut(&mut self.mirrors.access).entry(name).or_default();
+                for change in changes {
+                    copied.note(change);
+                }
+            }
+        }
+        Some(())
+    }
+
+    fn set_mirror_state(&mut self, id: TopicId, state: MirroredTopic) -> Option<()> {
+        let topic = Arc::clone(self.topic_by_id(id)?);
+        if state.phase == MirrorPhase::Promoted {
+            self.forget_mirroring(&topic);
+        }
+        self.mirrors.topics.insert(id, state);
+        let config =
+            self.config_in_force(id, TopicConfig::new(&topic.settings, &topic.given).ok()?);
+        if config != topic.config {
+            Arc::make_mut(self.topics.get_mut(&id)?).config = config;
+        }
+        Some(())
+    }
+
+    pub(crate) fn forget_mirroring(&mut self, topic: &Topic) {
+        if self.mirrors.topics.remove(&topic.id).is_some() {
+            for partition in 0..topic.partition_count() {
+                self.mirrors.halted.remove(&TopicPartition { topic_id: topic.id, partition });
+            }
+        }
+    }
+
+    /// `None` without mirrors.
+    pub(crate) fn mirrors_to_snapshot(&self) -> Option<SnapshotMirrors> {
+        fn cloned<K: Clone, V: Clone>((key, value): (&K, &V)) -> (K, V) {
+            (key.clone(), value.clone())
+        }
+        let Mirrors { by_name, access, topics, halted } = &self.mirrors;
+        (!by_name.is_empty()).then(|| SnapshotMirrors {
+            by_name: by_name.iter().map(cloned).collect(),
+            access: access.iter().map(cloned).collect(),
+            topics: topics.iter().map(cloned).collect(),
+            halted: halted.iter().map(cloned).collect(),
+        })
+    }
+
+    /// Fails with the id of a topic that does not exist.
+    pub(crate) fn restore_mirrors(&mut self, snapshot: SnapshotMirrors) -> Result<(), TopicId> {
+        self.mirrors.by_name = Arc::new(snapshot.by_name.into_iter().collect());
+        self.mirrors.access = Arc::new(snapshot.access.into_iter().collect());
+        for (id, state) in snapshot.topics {
+            self.set_mirror_state(id, state).ok_or(id)?;
+        }
+        for (partition, reason) in snapshot.halted {
+            self.mirrors.halted.insert(partition, reason);
+        }
+        Ok(())
+    }
+}
+
+impl CopiedAccess {
+    fn note(&mut self, change: AccessChange) {
+        match change {
+            AccessChange::AddRule(rule) => self.rules.insert(rule),
+            AccessChange::RemoveRule(rule) => self.rules.remove(&rule),
+            AccessChange::SetQuota { entity, quota } if quota == Quota::default() => {
+                self.quotas.remove(&entity)
+            }
+            AccessChange::SetQuota { entity, .. } => self.quotas.insert(entity),
+            _ => false,
+        };
+    }
+}

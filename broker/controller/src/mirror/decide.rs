@@ -1,0 +1,365 @@
+//! Decides the changes of mirrors. Each can be repeated, and has no records once it is in effect.
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::{
+    ErrorCode, Failure, LeaderEpoch, TimestampMs, TopicId, TopicPartition,
+    messages::{MirrorConfig, Quota},
+};
+
+use super::{Mirror, MirrorPhase, MirrorRecord, MirroredTopic};
+use crate::{
+    access::AccessChange,
+    command::{AddPartitions, AlterTopic, Command, CreateTopic},
+    decide::alter_topic,
+    image::{Image, Topic},
+    names::check_topic_name,
+    record::MetadataRecord,
+    settings::{self, MIN_INSYNC_REPLICAS, SETTINGS},
+};
+
+const MIRRORS_MAX: usize = 32;
+const PATTERNS_MAX: usize = 1_000;
+/// Longest pattern, cluster id or reason.
+const TEXT_BYTES_MAX: usize = 1_000;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ChangeMirror {
+    /// Creates a mirror, or replaces its configuration.
+    Start {
+        mirror: String,
+        config: MirrorConfig,
+        cluster_id: String,
+        now_ms: TimestampMs,
+    },
+    Follow(FollowTopic),
+    /// Raises [`MirroredTopic::complete_ms`].
+    Complete {
+        topics: Vec<(TopicId, TimestampMs)>,
+    },
+    /// From the partition's leader: it cannot be copied any further.
+    Halt {
+        partition: TopicPartition,
+        leader_epoch: LeaderEpoch,
+        reason: String,
+    },
+    /// Changes ACLs and quotas, except those that the mirror has not created.
+    Access {
+        mirror: String,
+        changes: Vec<AccessChange>,
+    },
+    /// `None`: all topics, after which the mirror ends.
+    BeginPromotion {
+        mirror: String,
+        topics: Option<Vec<TopicId>>,
+    },
+    /// The leader of each partition has committed its barrier in these epochs.
+    EndPromotion {
+        topic: TopicId,
+        epochs: Vec<LeaderEpoch>,
+    },
+    /// Removes a mirror that is ending and has no topics left.
+    Finish {
+        mirror: String,
+    },
+    /// Deletes a mirror and its topics that are not promoted.
+    Delete {
+        mirror: String,
+        started_ms: TimestampMs,
+    },
+}
+
+/// Makes a topic like its source: creates it, or changes its settings and adds partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FollowTopic {
+    pub mirror: String,
+    /// Its id and replication factor count only for a new topic.
+    pub topic: CreateTopic,
+    pub source_id: Option<TopicId>,
+    /// Whether an ordinary topic of this name becomes the copy.
+    pub adopts: bool,
+    pub now_ms: TimestampMs,
+}
+
+impl FollowTopic {
+    pub fn new(
+        mirror: String,
+        (topic, source_id): (CreateTopic, Option<TopicId>),
+        adopts: bool,
+        now_ms: TimestampMs,
+    ) -> Self {
+        Self { mirror, topic, source_id, adopts, now_ms }
+    }
+}
+
+/// Whether a copy takes this setting from its source. Those of replication are each cluster's own.
+pub fn is_mirrored_setting(name: &str) -> bool {
+    let is_own = [MIN_INSYNC_REPLICAS, "unclean_leader_election"].contains(&name);
+    !is_own && SETTINGS.iter().any(|setting| setting.name == name && !setting.kafka.is_empty())
+}
+
+fn refusal(message: String) -> Failure {
+    Failure::new(ErrorCode::InvalidRequest, message)
+}
+
+type Decided = Result<Vec<MetadataRecord>, Failure>;
+
+impl Image {
+    /// Whether the change is in effect. Fails if the controller would refuse it.
+    pub fn has_mirror_change(&self, change: &ChangeMirror) -> Result<bool, Failure> {
+        self.decide_mirror(change).map(|records| records.is_empty())
+    }
+
+    /// Refuses a client's command that would make a copy differ from its source.
+    pub(crate) fn check_not_mirrored(&self, command: &Command) -> Result<(), Failure> {
+        let (name, verb) = match command {
+            Command::AddPartitions(add) => (&add.name, "extended"),
+            Command::AlterTopic(alter) => (&alter.name, "given other settings"),
+            _ => return Ok(()),
+        };
+        let Some(topic) = self.topic(name).filter(|it| self.mirrored(it.id).is_some()) else {
+            return Ok(());
+        };
+        if let Command::AlterTopic(alter) = command {
+            let mut changes = alter_topic::changes(alter)?.into_iter();
+            if changes
+                .all(|(it, to)| !is_mirrored_setting(&it) || topic.given.get(&it) == to.as_ref())
+            {
+                return Ok(());
+            }
+        }
+        self.refuse_mirrored(topic, verb)
+    }
+
+    pub(crate) fn decide_mirror(&self, change: &ChangeMirror) -> Decided {
+        let mut records = match change {
+            ChangeMirror::Start { mirror, config, cluster_id, now_ms } => {
+                self.start_mirror(mirror, config, cluster_id, *now_ms)?
+            }
+            ChangeMirror::Follow(follow) => self.follow_topic(follow)?,
+            ChangeMirror::Complete { topics } => {
+                let raise = |&(id, ms): &(TopicId, TimestampMs)| {
+                    let state = self.mirrored(id).filter(|it| it.complete_ms < Some(ms))?.clone();
+                    Some(topic_record(id, MirroredTopic { complete_ms: Some(ms), ..state }))
+                };
+                topics.iter().filter_map(raise).collect()
+            }
+            ChangeMirror::Halt { partition, leader_epoch, reason } => {
+                let is_leader = self.require_partition(*partition)?.1.leader_epoch == *leader_epoch;
+                let is_new = self.mirrored(partition.topic_id).is_some()
+                    && self.halted(*partition).is_none();
+                let reason = reason[..reason.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
+                let record = MirrorRecord::Halted(*partition, reason);
+                (is_leader && is_new).then(|| record.encode()).into_iter().collect()
+            }
+            ChangeMirror::Access { mirror, changes } => self.copy_access(mirror, changes)?,
+            ChangeMirror::BeginPromotion { mirror, topics } => {
+                self.begin_promotion(mirror, topics.as_deref())
+            }
+            ChangeMirror::EndPromotion { topic, epochs } => self.end_promotion(*topic, epochs)?,
+            ChangeMirror::Finish { mirror } => {
+                let is_done = self.topics_of_mirror(mirror).next().is_none();
+                self.delete_mirror(mirror, |known| known.is_ending && is_done)
+            }
+            ChangeMirror::Delete { mirror, started_ms } => {
+                self.delete_mirror(mirror, |known| known.started_ms == *started_ms)
+            }
+        };
+        self.raise_level_for(&mut records);
+        Ok(records)
+    }
+
+    fn start_mirror(
+        &self,
+        name: &str,
+        config: &MirrorConfig,
+        cluster_id: &str,
+        now_ms: TimestampMs,
+    ) -> Decided {
+        if check_topic_name(name).is_err() {
+            let message = "a mirror's name consists of letters, digits, '.', '_' and '-'";
+            return Err(refusal(message.to_owned()));
+        }
+        let texts = config.topics.iter().chain(&config.exclude).map(String::as_str);
+        let is_long = |text: &str| text.len() > TEXT_BYTES_MAX;
+        if texts.clone().count() > PATTERNS_MAX
+            || texts.chain([cluster_id, &config.source]).any(is_long)
+        {
+            return Err(refusal(format!(
+                "a mirror has at most {PATTERNS_MAX} patterns of {TEXT_BYTES_MAX} bytes; use `*`"
+            )));
+        }
+        let known = self.mirror(name);
+        match known {
+            Some(known) if known.is_ending => {
+                return Err(refusal(format!(
+                    "mirror {name} is being promoted; choose another name"
+                )));
+            }
+            Some(known) if known.cluster_id != cluster_id => {
+                let other = &known.cluster_id;
+                return Err(refusal(format!(
+                    "mirror {name} copies cluster {other}; choose another name"
+                )));
+            }
+            None if self.mirrors().count() >= MIRRORS_MAX => {
+                return Err(refusal(format!("a cluster has at most {MIRRORS_MAX} mirrors")));
+            }
+            _ => {}
+        }
+        let mirror = Mirror {
+            config: config.clone(),
+            cluster_id: cluster_id.to_owned(),
+            started_ms: known.map_or(now_ms, |known| known.started_ms),
+            is_ending: false,
+        };
+        let is_new = known != Some(&mirror);
+        let record = MirrorRecord::Mirror(name.to_owned(), Some(mirror));
+        Ok(is_new.then(|| record.encode()).into_iter().collect())
+    }
+
+    fn follow_topic(&self, follow: &FollowTopic) -> Decided {
+        let FollowTopic { mirror, topic: wanted, source_id, adopts, now_ms } = follow;
+        if self.require_mirror(mirror)?.is_ending {
+            return Ok(Vec::new());
+        }
+        let new_state = |complete_ms| MirroredTopic {
+            mirror: mirror.clone(),
+            source_id: *source_id,
+            phase: MirrorPhase::Copying,
+            since_ms: *now_ms,
+            complete_ms,
+        };
+        let Some(topic) = self.topic(&wanted.name) else {
+            let (mut records, _) = self.dispatch(&Command::CreateTopic(wanted.clone()))?;
+            records.push(topic_record(wanted.id, new_state(Some(*now_ms))));
+            return Ok(records);
+        };
+        let (state, name) = (self.mirror_state(topic.id), &topic.name);
+        match state.filter(|state| state.phase != MirrorPhase::Promoted || !adopts) {
+            Some(state) if state.mirror == *mirror && state.phase != MirrorPhase::Copying => {
+                Ok(Vec::new())
+            }
+            Some(state) if state.mirror == *mirror && state.source_id != *source_id => {
+                Err(refusal(format!(
+                    "topic {name} was deleted and created again at the source; its copy is kept, \
+                     and `tidemark mirror resync {mirror} {name}` replaces it"
+                )))
+            }
+            Some(state) if state.mirror == *mirror => self.make_like(topic, wanted),
+            Some(MirroredTopic { mirror: other, .. }) => {
+                Err(refusal(format!("topic {name} belongs to mirror {other}; exclude it")))
+            }
+            None if *adopts => {
+                let mut records = self.make_like(topic, wanted)?;
+                records.push(topic_record(topic.id, new_state(None)));
+                Ok(records)
+            }
+            None => Err(Failure::new(
+                ErrorCode::TopicExists,
+                format!(
+                    "topic {name} already exists here; exclude or delete it, or use --adopt if the \
+                     source's topic continues it"
+                ),
+            )),
+        }
+    }
+
+    /// The records that give a topic the mirrored settings and the partitions of `wanted`.
+    fn make_like(&self, topic: &Topic, wanted: &CreateTopic) -> Decided {
+        let name = topic.name.to_string();
+        if wanted.partitions < topic.partition_count() {
+            return Err(refusal(format!(
+                "topic {name} has more partitions here than at the source"
+            )));
+        }
+        let given = wanted.given.clone().unwrap_or_default();
+        let mirrored = SETTINGS.iter().map(|it| it.name).filter(|name| is_mirrored_setting(name));
+        let changed = mirrored.filter(|name| given.get(*name) != topic.given.get(*name));
+        let changes: settings::SettingChanges =
+            changed.map(|name| (name.to_owned(), given.get(name).cloned())).collect();
+        let mut records = Vec::new();
+        if !changes.is_empty() {
+            let (name, set, unset) = (name.clone(), settings::understood(&given), Vec::new());
+            let alter = AlterTopic { name, set, unset, validate_only: false, given: Some(changes) };
+            records = self.dispatch(&Command::AlterTopic(alter))?.0;
+        }
+        if wanted.partitions > topic.partition_count() {
+            let (partitions, seed, replicas) = (wanted.partitions, wanted.seed, Vec::new());
+            let add = AddPartitions { name, partitions, seed, validate_only: false, replicas };
+            records.extend(self.dispatch(&Command::AddPartitions(add))?.0);
+        }
+        Ok(records)
+    }
+
+    fn copy_access(&self, mirror: &str, changes: &[AccessChange]) -> Decided {
+        if self.require_mirror(mirror)?.is_ending {
+            return Ok(Vec::new());
+        }
+        let (access, copied) = (self.access(), self.copied_access(mirror));
+        let is_due = |change: &&AccessChange| match change {
+            AccessChange::AddRule(rule) => !access.rules.contains(rule),
+            AccessChange::RemoveRule(rule) => copied.is_some_and(|it| it.rules.contains(rule)),
+            AccessChange::SetQuota { entity, quota } => {
+                let is_copied = copied.is_some_and(|it| it.quotas.contains(entity));
+                match access.quotas.get(entity) {
+                    Some(present) => is_copied && present != quota,
+                    None => is_copied || *quota != Quota::default(),
+                }
+            }
+            _ => false,
+        };
+        let changes: Vec<_> = changes.iter().filter(is_due).cloned().collect();
+        if changes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let note = MirrorRecord::Access(mirror.to_owned(), changes.clone()).encode();
+        let (mut records, _) = self.dispatch(&Command::ChangeAccess { changes })?;
+        records.push(note);
+        Ok(records)
+    }
+
+    fn begin_promotion(&self, name: &str, only: Option<&[TopicId]>) -> Vec<MetadataRecord> {
+        let chosen: Vec<_> = match only {
+            Some(ids) => ids.to_vec(),
+            None => self.topics_of_mirror(name).map(|(topic, _)| topic.id).collect(),
+        };
+        let promote = |id: TopicId| {
+            let is_due =
+                |it: &&MirroredTopic| it.mirror == name && it.phase == MirrorPhase::Copying;
+            let state = self.mirrored(id).filter(is_due)?.clone();
+            Some(topic_record(id, MirroredTopic { phase: MirrorPhase::Promoting, ..state }))
+        };
+        let ending = self.mirror(name).filter(|mirror| only.is_none() && !mirror.is_ending);
+        let ending = ending.map(|mirror| Mirror { is_ending: true, ..mirror.clone() });
+        let ending = ending.map(|it| MirrorRecord::Mirror(name.to_owned(), Some(it)).encode());
+        chosen.into_iter().filter_map(promote).chain(ending).collect()
+    }
+
+    /// A later leader may have been elected before it knew of the promotion, and have copied more.
+    fn end_promotion(&self, id: TopicId, epochs: &[LeaderEpoch]) -> Decided {
+        let Some((topic, state)) = self.topic_by_id(id).zip(self.mirrored(id)) else {
+            return Ok(Vec::new());
+        };
+        let current = topic.partitions.iter().map(|partition| &partition.leader_epoch);
+        if state.phase != MirrorPhase::Promoting || !current.eq(epochs) {
+            let message = format!("a leader of {} has changed during its promotion", topic.name);
+            return Err(Failure::new(ErrorCode::FencedLeaderEpoch, message));
+        }
+        Ok(vec![topic_record(id, MirroredTopic { phase: MirrorPhase::Promoted, ..state.clone() })])
+    }
+
+    fn delete_mirror(&self, name: &str, is_meant: impl Fn(&Mirror) -> bool) -> Vec<MetadataRecord> {
+        if !self.mirror(name).is_some_and(is_meant) {
+            return Vec::new();
+        }
+        let topics = self.topics_of_mirror(name);
+        let deleted = topics.map(|(topic, _)| MetadataRecord::TopicDeleted { topic_id: topic.id });
+        deleted.chain([MirrorRecord::Mirror(name.to_owned(), None).encode()]).collect()
+    }
+}
+
+fn topic_record(id: TopicId, state: MirroredTopic) -> MetadataRecord {
+    MirrorRecord::Topic(id, state).encode()
+}

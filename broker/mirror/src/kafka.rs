@@ -1,0 +1,85 @@
+//! The requests that a mirror sends to its source. None of them changes anything there.
+//!
+//! The decoders of `kafka-protocol` allocate whatever an array claims, so responses are read here,
+//! in the few versions that Kafka has served since 2.6. The tests check them against that crate.
+
+mod access;
+mod cluster;
+mod groups;
+mod records;
+mod wire;
+
+use std::ops::RangeInclusive;
+
+use bytes::{BufMut as _, Bytes};
+
+pub use self::{
+    access::{Acl, DescribeAcls, DescribeQuotas, SourceQuota},
+    cluster::{
+        ApiVersions, Config, DescribeConfigs, DescribeLogDirs, Metadata, SaslAuthenticate,
+        SaslHandshake, SourceCluster, SourcePartition, SourceTopic, Versions,
+    },
+    groups::{GroupOffset, ListGroups, OffsetFetch, SourceGroup},
+    records::{Fetch, FetchResponse, Fetched, Limit, ListOffsets, Wanted},
+    wire::{Reader, ResponseError, Writer},
+};
+
+/// The error codes that a mirror tells apart.
+pub mod code {
+    pub const OFFSET_OUT_OF_RANGE: i16 = 1;
+    pub const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
+    pub const GROUP_AUTHORIZATION_FAILED: i16 = 30;
+    pub const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
+    pub const SECURITY_DISABLED: i16 = 54;
+    pub const UNSTABLE_OFFSET_COMMIT: i16 = 88;
+}
+
+/// A request, and how to read its response.
+pub trait Call {
+    const NAME: &'static str;
+    const KEY: i16;
+    const VERSIONS: RangeInclusive<i16>;
+    /// The first version with compact lengths and tagged fields (KIP-482).
+    const FLEXIBLE_FROM: i16 = i16::MAX;
+    type Response;
+
+    /// The highest version that this request can be sent in.
+    fn version_max(&self) -> i16 {
+        *Self::VERSIONS.end()
+    }
+
+    fn write(&self, out: &mut Writer);
+
+    fn read(&self, response: &mut Reader) -> Result<Self::Response, ResponseError>;
+}
+
+/// A request with its length in front.
+pub fn encode<C: Call>(call: &C, version: i16, correlation: i32) -> Bytes {
+    let mut out = Writer::new(version, false);
+    out.put_i32(0);
+    out.put_i16(C::KEY);
+    out.put_i16(version);
+    out.put_i32(correlation);
+    out.string("tidemark-mirror");
+    out.is_flexible = version >= C::FLEXIBLE_FROM;
+    out.end();
+    call.write(&mut out);
+    out.end();
+    let length = u32::try_from(out.len() - 4).expect("a request is far below 4 GiB");
+    out[..4].copy_from_slice(&length.to_be_bytes());
+    out.finish()
+}
+
+/// Reads a response without its length. Fields after those that the call needs are ignored.
+pub fn decode<C: Call>(
+    call: &C,
+    (version, correlation): (i16, i32),
+    frame: Bytes,
+) -> Result<C::Response, ResponseError> {
+    let mut response = Reader::new(frame, version, version >= C::FLEXIBLE_FROM);
+    if response.i32()? != correlation {
+        return Err(ResponseError::Malformed("it answers another request"));
+    }
+    response.end()?;
+    call.read(&mut response)
+}

@@ -1,0 +1,256 @@
+//! Logging in, and the source's brokers, topics, settings and sizes.
+
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
+
+use bytes::{BufMut as _, Bytes};
+use tidemark_protocol::{PartitionIndex, TopicId};
+
+use super::{Call, Reader, ResponseError, Writer};
+
+#[derive(Debug)]
+pub struct ApiVersions;
+
+/// The versions that a broker serves, by API key.
+#[derive(Clone, Debug, Default)]
+pub struct Versions(BTreeMap<i16, RangeInclusive<i16>>);
+
+impl Versions {
+    /// The highest version that both sides have.
+    pub fn of<C: Call>(&self, call: &C) -> Option<i16> {
+        let served = self.0.get(&C::KEY)?;
+        let version = call.version_max().min(*served.end());
+        (version >= *C::VERSIONS.start().max(served.start())).then_some(version)
+    }
+}
+
+impl Call for ApiVersions {
+    const NAME: &'static str = "ApiVersions";
+    const KEY: i16 = 18;
+    const VERSIONS: RangeInclusive<i16> = 0..=0;
+    type Response = Versions;
+
+    fn write(&self, _: &mut Writer) {}
+
+    fn read(&self, response: &mut Reader) -> Result<Versions, ResponseError> {
+        response.error(false)?;
+        let apis = response.array(|api| Ok((api.i16()?, api.i16()?..=api.i16()?)))?;
+        Ok(Versions(apis.into_iter().collect()))
+    }
+}
+
+/// Names the SASL mechanism.
+#[derive(Debug)]
+pub struct SaslHandshake(pub &'static str);
+
+impl Call for SaslHandshake {
+    const NAME: &'static str = "SaslHandshake";
+    const KEY: i16 = 17;
+    const VERSIONS: RangeInclusive<i16> = 1..=1;
+    type Response = ();
+
+    fn write(&self, out: &mut Writer) {
+        out.string(self.0);
+    }
+
+    fn read(&self, response: &mut Reader) -> Result<(), ResponseError> {
+        response.error(false)
+    }
+}
+
+/// One message of a SASL exchange, which may contain a password.
+pub struct SaslAuthenticate(pub String);
+
+impl std::fmt::Debug for SaslAuthenticate {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(Self::NAME)
+    }
+}
+
+impl Call for SaslAuthenticate {
+    const NAME: &'static str = "SaslAuthenticate";
+    const KEY: i16 = 36;
+    const VERSIONS: RangeInclusive<i16> = 1..=1;
+    type Response = Bytes;
+
+    fn write(&self, out: &mut Writer) {
+        out.length(Some(self.0.len()));
+        out.put_slice(self.0.as_bytes());
+    }
+
+    fn read(&self, response: &mut Reader) -> Result<Bytes, ResponseError> {
+        response.error(true)?;
+        response.bytes()
+    }
+}
+
+/// Asks for the brokers, and perhaps for all topics that the user may describe. It creates none.
+#[derive(Clone, Copy, Debug)]
+pub struct Metadata {
+    with_topics: bool,
+}
+
+impl Metadata {
+    pub const ALL: Self = Self { with_topics: true };
+    pub const BROKERS: Self = Self { with_topics: false };
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SourceCluster {
+    pub id: String,
+    /// Host and port.
+    pub brokers: BTreeMap<i32, (String, u16)>,
+    pub topics: BTreeMap<Arc<str>, SourceTopic>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SourceTopic {
+    /// `None` before Kafka 2.8.
+    pub id: Option<TopicId>,
+    pub is_internal: bool,
+    /// By index.
+    pub partitions: Vec<SourcePartition>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SourcePartition {
+    /// Negative if there is none.
+    pub leader: i32,
+    pub leader_epoch: i32,
+}
+
+impl Call for Metadata {
+    const NAME: &'static str = "Metadata";
+    const KEY: i16 = 3;
+    const VERSIONS: RangeInclusive<i16> = 9..=12;
+    const FLEXIBLE_FROM: i16 = 9;
+    type Response = SourceCluster;
+
+    fn write(&self, out: &mut Writer) {
+        out.length((!self.with_topics).then_some(0));
+        // No automatic creation, and no authorized operations.
+        let flags = if out.version <= 10 { 3 } else { 2 };
+        out.put_bytes(0, flags);
+    }
+
+    fn read(&self, response: &mut Reader) -> Result<SourceCluster, ResponseError> {
+        let _throttle_ms = response.i32()?;
+        let brokers = response.array(|broker| {
+            let (id, host, port) = (broker.i32()?, broker.string()?, broker.i32()?);
+            let _rack = broker.string()?;
+            Ok((id, (host, port.try_into().unwrap_or(0))))
+        })?;
+        let (id, _controller) = (response.string()?, response.i32()?);
+        let topics = response.array(topic)?.into_iter().flatten().collect();
+        Ok(SourceCluster { id, brokers: brokers.into_iter().collect(), topics })
+    }
+}
+
+/// `None` for a topic with an error, such as one that is being created.
+fn topic(topic: &mut Reader) -> Result<Option<(Arc<str>, SourceTopic)>, ResponseError> {
+    let (error, name) = (topic.i16()?, topic.string()?);
+    let id = if topic.version >= 10 { Some(topic.id()?) } else { None };
+    let is_internal = topic.u8()? != 0;
+    let mut partitions = topic.array(|partition| {
+        let (_error, index) = (partition.i16()?, partition.index()?);
+        let state = SourcePartition { leader: partition.i32()?, leader_epoch: partition.i32()? };
+        (0..3).try_for_each(|_| partition.skip_ids())?;
+        Ok((index, state))
+    })?;
+    let _operations = topic.i32()?;
+    partitions.sort_by_key(|(index, _)| *index);
+    let is_whole = partitions.iter().zip(0..).all(|((index, _), expected)| *index == expected);
+    let is_usable = error == 0 && is_whole && !partitions.is_empty();
+    let partitions = partitions.into_iter().map(|(_, state)| state).collect();
+    let id = id.filter(|id| *id != TopicId::ZERO);
+    Ok(is_usable.then(|| (name.into(), SourceTopic { id, is_internal, partitions })))
+}
+
+/// Asks for the settings of topics, or of the broker that it is sent to.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum DescribeConfigs<'a> {
+    Topics(&'a [Arc<str>]),
+    Broker(i32),
+}
+
+/// An effective setting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Config {
+    pub name: String,
+    /// `None` if it is secret or unset.
+    pub value: Option<String>,
+    /// Whether it is set nowhere.
+    pub is_default: bool,
+}
+
+impl Call for DescribeConfigs<'_> {
+    const NAME: &'static str = "DescribeConfigs";
+    const KEY: i16 = 32;
+    const VERSIONS: RangeInclusive<i16> = 2..=2;
+    /// By the resource's name: its settings, or an error code.
+    type Response = Vec<(String, Result<Vec<Config>, i16>)>;
+
+    fn write(&self, out: &mut Writer) {
+        let resource = |out: &mut Writer, kind: u8, name: &str| {
+            out.put_u8(kind);
+            out.string(name);
+            out.length(None);
+        };
+        match self {
+            Self::Topics(names) => out.array(names, |out, name| resource(out, 2, name)),
+            Self::Broker(id) => out.array(&[id], |out, id| resource(out, 4, &id.to_string())),
+        }
+        // No synonyms.
+        out.put_u8(0);
+    }
+
+    fn read(&self, response: &mut Reader) -> Result<Self::Response, ResponseError> {
+        const DEFAULT_CONFIG: u8 = 5;
+        let _throttle_ms = response.i32()?;
+        response.array(|resource| {
+            let (error, _message, _kind) = (resource.i16()?, resource.string()?, resource.u8()?);
+            let name = resource.string()?;
+            let configs = resource.array(|config| {
+                let (name, value) = (config.string()?, config.nullable_string()?);
+                let (_read_only, source, _sensitive) = (config.u8()?, config.u8()?, config.u8()?);
+                config.array(|it| Ok((it.string()?, it.string()?, it.u8()?)))?;
+                Ok(Config { name, value, is_default: source == DEFAULT_CONFIG })
+            })?;
+            Ok((name, if error == 0 { Ok(configs) } else { Err(error) }))
+        })
+    }
+}
+
+/// Asks a broker for the sizes of its replicas.
+#[derive(Debug)]
+pub struct DescribeLogDirs;
+
+impl Call for DescribeLogDirs {
+    const NAME: &'static str = "DescribeLogDirs";
+    const KEY: i16 = 35;
+    const VERSIONS: RangeInclusive<i16> = 1..=1;
+    /// Empty without the permission to describe the cluster.
+    type Response = Vec<(String, Vec<(PartitionIndex, u64)>)>;
+
+    fn write(&self, out: &mut Writer) {
+        out.length(None);
+    }
+
+    fn read(&self, response: &mut Reader) -> Result<Self::Response, ResponseError> {
+        let _throttle_ms = response.i32()?;
+        let partition = |partition: &mut Reader| {
+            let size = (partition.index()?, partition.unsigned()?.unwrap_or(0));
+            // Its lag, and whether it is a future replica.
+            partition.skip(9).map(|()| size)
+        };
+        let dirs = response.array(|dir| {
+            let (_error, _path) = (dir.i16()?, dir.string()?);
+            dir.array(|topic| Ok((topic.string()?, topic.array(partition)?)))
+        })?;
+        Ok(dirs.into_iter().flatten().collect())
+    }
+}

@@ -1,0 +1,21 @@
+//! The decisions of a copy, and the Kafka requests and responses.
+
+mod copy;
+mod wire;
+
+use bytes::Bytes;
+use tidemark_protocol::{
+    Offset,
+    batch::{BatchBuilder, Compression, stamp},
+};
+
+/// One batch, with a record for each letter.
+fn batch(base_offset: Offset, epoch: u32, letters: &str) -> Bytes {
+    let mut builder = BatchBuilder::new(Compression::None);
+    for letter in letters.bytes() {
+        builder.push(0, None, Some(&[letter]), &[]);
+    }
+    let mut bytes = builder.build().unwrap().to_vec();
+    stamp(&mut bytes, base_offset, epoch);
+    bytes.into()
+}

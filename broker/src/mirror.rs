@@ -1,0 +1,129 @@
+//! Copies topics from other clusters. See `docs/design/mirroring.md`.
+//!
+//! Every broker runs a [`copier`] for each mirror, for the partitions that it leads. One broker also
+//! runs the mirror's [`supervisor`], for everything else.
+
+mod access;
+pub(crate) mod check;
+mod client;
+mod connection;
+mod copier;
+pub(crate) mod offsets;
+pub(crate) mod progress;
+pub(crate) mod promote;
+mod source;
+mod supervisor;
+mod topics;
+pub(crate) mod verify;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
+    time::Duration,
+};
+
+use tidemark_controller::{ChangeMirror, Image, Submission};
+use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, TopicPartition};
+
+use self::{client::Client, copier::Copy, supervisor::Report};
+use crate::{coordinators::Coordinators, node::Node, process::tasks::Shutdown};
+
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// This broker's part in all mirrors.
+#[derive(Debug)]
+pub(crate) struct Mirrors {
+    node: Arc<Node>,
+    coordinators: Arc<Coordinators>,
+    states: Mutex<BTreeMap<String, Arc<State>>>,
+    /// Numbers the readings of group offsets.
+    readings: AtomicU64,
+}
+
+/// Its part in one mirror.
+#[derive(Debug, Default)]
+struct State {
+    copies: Mutex<BTreeMap<TopicPartition, Copy>>,
+    copied_bytes: AtomicU64,
+    /// Empty unless this broker is the supervisor.
+    report: Mutex<Report>,
+    /// The newest reading of group offsets that has reached this broker's coordinators.
+    newest_reading: tokio::sync::Mutex<(LeaderEpoch, u64)>,
+    /// For the next request that needs the source.
+    spare_client: Mutex<Option<Client>>,
+}
+
+impl Mirrors {
+    pub(crate) fn new(node: Arc<Node>, coordinators: Arc<Coordinators>) -> Self {
+        Self { node, coordinators, states: Mutex::default(), readings: AtomicU64::default() }
+    }
+
+    fn state(&self, name: &str) -> Arc<State> {
+        Arc::clone(lock(&self.states).entry(name.to_owned()).or_default())
+    }
+
+    /// Returns once this node's metadata has the change.
+    pub(crate) async fn submit(&self, change: ChangeMirror) -> Result<(), Failure> {
+        let is_done = |image: &Image| image.has_mirror_change(&change) == Ok(true);
+        let (submission, images) =
+            (Submission::ChangeMirror(change.clone()), self.node.images.clone());
+        self.node.control.submit_until(&submission, (images, is_done), CONTROLLER_TIMEOUT).await
+    }
+}
+
+/// Runs the tasks of each mirror for as long as it exists.
+pub(crate) async fn run(mirrors: Arc<Mirrors>, shutdown: Shutdown) {
+    let (mut images, mut newest) = (mirrors.node.images.clone(), 0);
+    let mut running: BTreeMap<(String, i64), Shutdown> = BTreeMap::new();
+    loop {
+        let image = Arc::clone(&images.borrow_and_update());
+        // A node that fetches the metadata from the beginning again has older images for a while.
+        if image.metadata_index() >= newest {
+            newest = image.metadata_index();
+            let is_gone = |(name, started_ms): &(String, i64), _: &mut Shutdown| {
+                image.mirror(name).is_none_or(|mirror| mirror.started_ms != *started_ms)
+            };
+            running.extract_if(.., is_gone).for_each(|(_, stop)| stop.start());
+            lock(&mirrors.states).retain(|name, _| image.mirror(name).is_some());
+            for (name, mirror) in image.mirrors() {
+                let key = (name.to_owned(), mirror.started_ms);
+                running.entry(key).or_insert_with(|| start(&mirrors, name, shutdown.child()));
+            }
+        }
+        drop(image);
+        if !matches!(shutdown.or_stop(images.changed()).await, Some(Ok(()))) {
+            return;
+        }
+    }
+}
+
+fn start(mirrors: &Arc<Mirrors>, name: &str, stop: Shutdown) -> Shutdown {
+    let own = || (Arc::clone(mirrors), name.to_owned(), stop.clone());
+    let (it, name, until) = own();
+    let copying = async move { until.or_stop(Box::pin(copier::run(&it, &name))).await };
+    let (it, name, until) = own();
+    let supervising = async move { until.or_stop(Box::pin(supervisor::run(&it, &name))).await };
+    mirrors.node.tasks.spawn("mirror", copying);
+    mirrors.node.tasks.spawn("mirror-supervisor", supervising);
+    stop
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The error for a problem with the source, which may pass.
+fn source_failure(problem: String) -> Failure {
+    Failure::new(ErrorCode::NotReady, problem)
+}
+
+/// The first few names, for a message.
+fn some_of<T: std::fmt::Display>(names: impl IntoIterator<Item = T>) -> String {
+    const NAMED_MAX: usize = 5;
+    let mut names = names.into_iter();
+    let named: Vec<_> = names.by_ref().take(NAMED_MAX).map(|name| name.to_string()).collect();
+    match names.count() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}

@@ -1,0 +1,378 @@
+//! Inspects a source before it is mirrored, and starts the mirror.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use tidemark_controller::{
+    CLUSTER_PARTITIONS_MAX, ChangeMirror, Image,
+    names::{check_topic_name, quote},
+    settings,
+};
+use tidemark_mirror::{
+    kafka::{Config, DescribeConfigs, DescribeLogDirs, Fetch, Limit, SourceTopic, Wanted, code},
+    parse,
+};
+use tidemark_protocol::{
+    ErrorCode, Failure, PartitionIndex,
+    limits::{BATCH_BYTES_MAX, REQUEST_PARTITIONS_MAX},
+    messages::{ChangeMirrorResponse, MirrorConfig, MirrorTopic},
+    wildcard,
+};
+use tokio::time::Instant;
+
+use super::{
+    Mirrors, access,
+    client::{Client, Origin, wanted},
+    offsets, some_of, topics,
+};
+use crate::coordinators::topics::{GROUPS, ensure};
+
+/// How long the first batches of topics are sampled for.
+const SAMPLING_TIME: Duration = Duration::from_secs(20);
+/// Below this, an outage of ordinary length makes the copy of a compacted topic stale.
+const TOMBSTONES_KEPT_MS_MIN: u64 = 3_600_000;
+/// Broker settings without a counterpart, and what that means.
+const BROKER_SETTINGS: &[(&str, &str)] = &[
+    ("super.users", "give those users ACLs, or `tidemark user grant --admin`"),
+    ("allow.everyone.if.no.acl.found", "clients need an ACL for everything here"),
+    ("ssl.principal.mapping.rules", "principals are whole certificate subjects here"),
+    ("principal.builder.class", "there are no broker plugins"),
+    ("create.topic.policy.class.name", "there are no broker plugins"),
+    ("alter.config.policy.class.name", "there are no broker plugins"),
+    ("client.quota.callback.class", "there are no broker plugins"),
+    ("delegation.token.secret.key", "there are no delegation tokens"),
+    ("sasl.kerberos.service.name", "there is no Kerberos"),
+    ("transaction.max.timeout.ms", "compare it with `transaction_timeout_max`"),
+];
+
+type Key = (Arc<str>, PartitionIndex);
+/// Names, by what was found about them.
+type Named = BTreeMap<String, Vec<String>>;
+
+struct Check<'a> {
+    mirrors: &'a Mirrors,
+    client: Client,
+    image: Arc<Image>,
+    topics: BTreeMap<Arc<str>, MirrorTopic>,
+    partitions: Vec<(Key, i32, Wanted)>,
+    blockers: Named,
+    warnings: Named,
+    response: ChangeMirrorResponse,
+}
+
+/// With `starts`, also starts the mirror unless something blocks that.
+pub(crate) async fn check(
+    mirrors: &Mirrors,
+    (name, config): (&str, MirrorConfig),
+    adopts: bool,
+    starts: bool,
+) -> Result<ChangeMirrorResponse, Failure> {
+    let (node, image) = (&mirrors.node, mirrors.node.image());
+    let cluster_id = image.mirror(name).map(|mirror| mirror.cluster_id.clone());
+    let client = Client::new(node, Origin { name: config.source.clone(), cluster_id });
+    let (topics, partitions, blockers, warnings, response) = Default::default();
+    let mut check =
+        Check { mirrors, client, image, topics, partitions, blockers, warnings, response };
+    if let Err(problem) = Box::pin(check.inspect(name, &config, adopts)).await {
+        check.response.blockers.push(problem);
+    }
+    let Check { mut client, topics, blockers, warnings, mut response, .. } = check;
+    let describe = |(why, names): (String, Vec<String>)| format!("{}: {why}", some_of(names));
+    response.blockers.extend(blockers.into_iter().map(describe));
+    response.warnings.extend(warnings.into_iter().map(describe));
+    response.topics = topics.into_values().take(REQUEST_PARTITIONS_MAX).collect();
+    if starts && response.blockers.is_empty() {
+        ensure(node, GROUPS, crate::node::TIMEOUT_MS_MAX).await?;
+        let (mirror, cluster_id) = (name.to_owned(), response.cluster_id.clone());
+        mirrors
+            .submit(ChangeMirror::Start {
+                mirror,
+                config,
+                cluster_id,
+                now_ms: node.clock.wall_ms(),
+            })
+            .await?;
+        let followed = Box::pin(topics::follow(mirrors, name, &mut client, adopts)).await;
+        let problems = followed.map_or_else(|problem| vec![problem], |it| it.problems);
+        if let Some(problem) = problems.first() {
+            let message = format!("the mirror has started, but: {problem}; run the command again");
+            return Err(Failure::new(ErrorCode::NotReady, message));
+        }
+    }
+    response.blockers.truncate(100);
+    response.warnings.truncate(100);
+    Ok(response)
+}
+
+fn note(named: &mut Named, name: &str, finding: impl Into<String>) {
+    let names = named.entry(finding.into()).or_default();
+    if names.last().is_none_or(|last| last != name) {
+        names.push(name.to_owned());
+    }
+}
+
+impl Check<'_> {
+    async fn inspect(
+        &mut self,
+        mirror: &str,
+        config: &MirrorConfig,
+        adopts: bool,
+    ) -> Result<(), String> {
+        self.client.refresh().await?;
+        let cluster = Arc::clone(&self.client.cluster);
+        self.response.cluster_id.clone_from(&cluster.id);
+        if cluster.id == self.mirrors.node.cluster_id {
+            return Err("the source is this cluster; correct its `bootstrap`".to_owned());
+        }
+        for pattern in &config.topics {
+            if !cluster.topics.keys().any(|name| wildcard::matches(pattern, name)) {
+                note(
+                    &mut self.warnings,
+                    &quote(pattern),
+                    "matches no topic that the source's user may describe",
+                );
+            }
+        }
+        if cluster.topics.is_empty() {
+            self.response
+                .warnings
+                .push("the source has no topics, or its user may describe none".to_owned());
+        }
+        for (name, source) in topics::selected(&cluster, config) {
+            self.add_topic(mirror, (name, source), adopts);
+        }
+        let new = self.partitions.iter().filter(|((name, _), ..)| self.image.topic(name).is_none());
+        if new.count() as u64 + u64::from(self.image.partition_count())
+            > CLUSTER_PARTITIONS_MAX.into()
+        {
+            return Err(format!(
+                "a cluster holds at most {CLUSTER_PARTITIONS_MAX} partitions; choose fewer topics"
+            ));
+        }
+        self.inspect_settings().await?;
+        self.inspect_logs().await?;
+        self.inspect_sizes().await?;
+        let reading =
+            offsets::read(self.mirrors, &mut self.client, &self.partitions, false).await?;
+        self.response.groups = reading.groups.len().try_into().unwrap_or(u32::MAX);
+        self.response.warnings.extend(reading.problems);
+        for group in &reading.unsupported {
+            note(
+                &mut self.warnings,
+                group,
+                "Tidemark has no share groups, and Kafka Streams must use the classic protocol",
+            );
+        }
+        self.inspect_security(config.copies_access).await
+    }
+
+    fn add_topic(&mut self, mirror: &str, (name, source): (&Arc<str>, &SourceTopic), adopts: bool) {
+        if check_topic_name(name).is_err() {
+            return note(&mut self.blockers, &quote(name), "is not a valid topic name; exclude it");
+        }
+        if let Some(local) = self.image.topic(name) {
+            let owner = self.image.mirror_state(local.id).map(|state| state.mirror.as_str());
+            match (owner, self.image.mirrored(local.id)) {
+                (Some(owner), _) if owner == mirror => {}
+                (Some(owner), Some(_)) => {
+                    note(
+                        &mut self.blockers,
+                        name,
+                        format!("belongs to mirror {owner}; exclude it"),
+                    );
+                }
+                _ if !adopts => {
+                    let finding = "already exists here; exclude or delete it, or use --adopt if the source's topic continues it";
+                    note(&mut self.blockers, name, finding);
+                }
+                _ if local.partitions.len() > source.partitions.len() => {
+                    note(&mut self.blockers, name, "has more partitions here than at the source");
+                }
+                _ => {}
+            }
+        }
+        let mut topic = MirrorTopic::default();
+        (topic.name, topic.lag_records) = (name.to_string(), Some(0));
+        topic.partitions = source.partitions.len().try_into().unwrap_or(u32::MAX);
+        for partition in 0..topic.partitions {
+            let found = wanted((name, source), partition, |_| 0);
+            self.partitions
+                .extend(found.map(|(leader, it)| ((Arc::clone(name), partition), leader, it)));
+        }
+        self.topics.insert(Arc::clone(name), topic);
+    }
+
+    async fn inspect_settings(&mut self) -> Result<(), String> {
+        let names: Vec<_> = self.topics.keys().cloned().collect();
+        for (name, configs) in topics::describe(&mut self.client, &names).await? {
+            let checked = configs.and_then(|configs| {
+                topics::mirrored_settings(&configs)
+                    .map(|_| configs)
+                    .map_err(|failure| failure.message)
+            });
+            match checked {
+                Ok(configs) => {
+                    configs_of_topic(&configs, |finding| note(&mut self.warnings, &name, finding));
+                }
+                Err(why) => note(&mut self.blockers, &name, why),
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts the offsets, looks for open transactions, and reads the first batch of each topic.
+    async fn inspect_logs(&mut self) -> Result<(), String> {
+        let starts = self.client.limits(&self.partitions, Limit::Start).await?;
+        let ends = self.client.limits(&self.partitions, Limit::HighWatermark).await?;
+        let stable = self.client.limits(&self.partitions, Limit::LastStable).await?;
+        let (began, mut sampled) = (Instant::now(), BTreeMap::new());
+        for (key, leader, wanted) in &self.partitions {
+            let topic = self.topics.get_mut(&key.0).expect("every partition has its topic");
+            let (Ok(start), Ok(end)) = (&starts[key], &ends[key]) else {
+                topic.lag_records = None;
+                note(&mut self.warnings, &key.0, "a partition is not available at the source");
+                continue;
+            };
+            topic.lag_records =
+                topic.lag_records.map(|sum| sum.saturating_add(end.saturating_sub(*start)));
+            if stable[key].as_ref().is_ok_and(|stable| stable < end) {
+                topic.undecided_partitions += 1;
+                note(
+                    &mut self.warnings,
+                    &key.0,
+                    "has an open transaction, which must end before a planned promotion",
+                );
+            }
+            let mut sample = wanted.clone();
+            sample.offset = *start;
+            let best = sampled.entry(&key.0).or_insert((false, *leader, sample.clone()));
+            if start < end && !best.0 {
+                *best = (true, *leader, sample);
+            }
+        }
+        for (name, (_, leader, sample)) in sampled {
+            if began.elapsed() > SAMPLING_TIME {
+                note(
+                    &mut self.warnings,
+                    name,
+                    "its permissions and message format were not inspected",
+                );
+                continue;
+            }
+            let (offset, sample) = (sample.offset, [sample]);
+            for (_, fetched) in
+                self.client.call(leader, Fetch::new(&sample, 1, 0)).await?.partitions
+            {
+                match fetched.map(|it| parse(it.records, offset)) {
+                    Ok(Err(halt)) => note(&mut self.blockers, name, format!("{halt}; exclude it")),
+                    Err(code::TOPIC_AUTHORIZATION_FAILED) => {
+                        note(
+                            &mut self.blockers,
+                            name,
+                            "the source's user may not read it; grant the ACL `Read` there",
+                        );
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn inspect_sizes(&mut self) -> Result<(), String> {
+        let mut sizes: BTreeMap<String, BTreeMap<PartitionIndex, u64>> = BTreeMap::new();
+        for broker in self.client.brokers() {
+            for (topic, partitions) in self.client.call(broker, DescribeLogDirs).await? {
+                let known = sizes.entry(topic).or_default();
+                for (partition, bytes) in partitions {
+                    known.entry(partition).and_modify(|it| *it = bytes.max(*it)).or_insert(bytes);
+                }
+            }
+        }
+        if sizes.is_empty() && !self.topics.is_empty() {
+            let warning = "the source's user may not describe the cluster, so sizes are unknown, and only \
+                           the groups that it may describe are copied";
+            self.response.warnings.push(warning.to_owned());
+        }
+        let mut needed = 0_u64;
+        for (name, topic) in &mut self.topics {
+            topic.size_bytes = sizes
+                .get(&**name)
+                .map(|all| all.values().fold(0_u64, |sum, it| sum.saturating_add(*it)));
+            needed = needed.saturating_add(
+                topic.size_bytes.filter(|_| self.image.topic(name).is_none()).unwrap_or(0),
+            );
+        }
+        let replicas = u64::from(topics::replication_factor(self.mirrors, &self.image));
+        let each = needed.saturating_mul(replicas) / self.image.brokers().len().max(1) as u64;
+        let free = self.mirrors.node.disk_watch.space().free_bytes;
+        if each > free {
+            let (each, free) = (each >> 20, free >> 20);
+            self.response.warnings.push(format!(
+                "each broker needs about {each} MiB, but this one has {free} MiB free"
+            ));
+        }
+        Ok(())
+    }
+
+    async fn inspect_security(&mut self, copies_access: bool) -> Result<(), String> {
+        let broker = self.client.brokers().first().copied().unwrap_or(-1);
+        for (_, configs) in self.client.call(broker, DescribeConfigs::Broker(broker)).await? {
+            let Ok(configs) = configs else {
+                let warning = "the source's broker settings were not inspected; that needs `DescribeConfigs` on its cluster";
+                self.response.warnings.push(warning.to_owned());
+                continue;
+            };
+            for config in configs.iter().filter(|config| !config.is_default) {
+                let known = BROKER_SETTINGS.iter().find(|(name, _)| *name == config.name);
+                self.response
+                    .warnings
+                    .extend(known.map(|(name, why)| format!("the source sets {name}: {why}")));
+            }
+        }
+        match access::read(&mut self.client, &self.image).await {
+            Ok(access) if copies_access => {
+                self.response.blockers.extend(access.findings.problems);
+                self.response.warnings.extend(access.findings.warnings);
+            }
+            Ok(access) if access.rules.is_empty() && access.quotas.is_empty() => {}
+            Ok(access) => {
+                let (acls, quotas) = (access.rules.len(), access.quotas.len());
+                self.response
+                    .warnings
+                    .push(format!("{acls} ACLs and {quotas} quotas are copied only with --access"));
+            }
+            Err(problem) if copies_access => return Err(problem),
+            Err(_) => self
+                .response
+                .warnings
+                .push("the source's ACLs and quotas were not inspected".to_owned()),
+        }
+        Ok(())
+    }
+}
+
+/// Reports the settings of a topic that its copy cannot honor.
+fn configs_of_topic(configs: &[Config], mut report: impl FnMut(String)) {
+    let value = |name: &str| configs.iter().find(|it| it.name == name)?.value.as_deref();
+    let number = |name: &str| value(name)?.parse::<u64>().ok();
+    if number("max.message.bytes") > Some(BATCH_BYTES_MAX as u64) {
+        report("allows batches above 32 MiB, and copying stops at the first one".to_owned());
+    }
+    if value("cleanup.policy").is_some_and(|it| it.contains("compact"))
+        && number("delete.retention.ms").is_some_and(|ms| ms < TOMBSTONES_KEPT_MS_MIN)
+    {
+        report("copying stops if it falls behind by delete.retention.ms, which is below an hour; raise it at the source".to_owned());
+    }
+    if value("compression.type").is_some_and(|it| it != "producer") {
+        report("compression.type has no effect here; compress in the producer".to_owned());
+    }
+    if value("remote.storage.enable") == Some("true") {
+        report(
+            "its size lacks the tiered part, which is copied to local disks too; see `bucket_url`"
+                .to_owned(),
+        );
+    }
+    for config in configs.iter().filter(|it| !it.is_default && settings::find(&it.name).is_err()) {
+        report(format!("the setting {} does not exist here", quote(&config.name)));
+    }
+}

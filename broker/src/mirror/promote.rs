@@ -1,0 +1,239 @@
+//! Makes a mirror's topics writable: after checking that nothing is left at the source, or by force.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use tidemark_controller::{ChangeMirror, Image, MirrorPhase, MirroredTopic, Topic};
+use tidemark_mirror::kafka::{Limit, Wanted};
+use tidemark_protocol::{
+    ErrorCode, Failure, Offset, TopicPartition, limits::REQUEST_PARTITIONS_MAX,
+    messages::ChangeMirrorResponse, wildcard,
+};
+use tokio::time::sleep;
+
+use super::{
+    Mirrors, access,
+    client::{Client, Origin, copied_partitions, source_of},
+    offsets::{self, Reading},
+    progress::{FINDINGS_MAX, Gathered, gather, halted, summary},
+    some_of,
+    supervisor::own_epoch,
+    topics,
+};
+
+/// How long the source must have had no new record and no new offset.
+const QUIET: Duration = Duration::from_secs(1);
+
+type Partitions = Vec<(TopicPartition, i32, Wanted)>;
+type Ends = BTreeMap<TopicPartition, Result<Offset, String>>;
+
+struct Promotion<'a> {
+    mirrors: &'a Mirrors,
+    name: &'a str,
+    /// Empty: all topics.
+    patterns: &'a [String],
+    response: ChangeMirrorResponse,
+}
+
+pub(crate) async fn promote(
+    mirrors: &Mirrors,
+    name: &str,
+    patterns: &[String],
+    force: bool,
+) -> Result<ChangeMirrorResponse, Failure> {
+    let image = mirrors.node.image();
+    let mirror = image.require_mirror(name)?;
+    let is_own =
+        |topic: &&Arc<Topic>| image.mirror_state(topic.id).is_some_and(|it| it.mirror == name);
+    let names = |pattern: &&String| {
+        image.topics().filter(is_own).any(|it| wildcard::matches(pattern, &it.name))
+    };
+    if let Some(pattern) = patterns.iter().find(|pattern| !names(pattern)) {
+        let message = format!("no topic of mirror {name} matches {pattern:?}");
+        return Err(Failure::new(ErrorCode::UnknownTopicOrPartition, message));
+    }
+    let mut promotion =
+        Promotion { mirrors, name, patterns, response: ChangeMirrorResponse::default() };
+    promotion.response.cluster_id.clone_from(&mirror.cluster_id);
+    let mut client = Client::new(&mirrors.node, Origin::of(mirror));
+    let mut drained = None;
+    if !force && !mirror.is_ending {
+        let epoch = own_epoch(mirrors, &image, name).ok_or_else(|| {
+            Failure::new(
+                ErrorCode::NotCoordinator,
+                format!("another broker supervises mirror {name}"),
+            )
+        })?;
+        match Box::pin(promotion.drain(&mut client, epoch)).await {
+            Ok(state) => drained = Some(state),
+            Err(mut blockers) => {
+                blockers.truncate(FINDINGS_MAX);
+                promotion.response.blockers = blockers;
+                return Ok(promotion.response);
+            }
+        }
+    }
+    promotion.open(drained.as_ref().map(|(_, ends)| ends)).await?;
+    if let Some((partitions, ends)) = drained {
+        promotion.look_back(&mut client, &partitions, &ends).await;
+    }
+    promotion.response.topics.truncate(REQUEST_PARTITIONS_MAX);
+    Ok(promotion.response)
+}
+
+impl Promotion<'_> {
+    fn chosen<'i>(&'i self, image: &'i Image) -> Vec<(&'i Arc<Topic>, &'i MirroredTopic)> {
+        let is_named = |topic: &Topic| {
+            self.patterns.is_empty()
+                || self.patterns.iter().any(|it| wildcard::matches(it, &topic.name))
+        };
+        image.topics_of_mirror(self.name).filter(|(topic, _)| is_named(topic)).collect()
+    }
+
+    /// Stores the final offsets, or says why the source is not drained. Returns its ends.
+    async fn drain(
+        &mut self,
+        client: &mut Client,
+        epoch: u32,
+    ) -> Result<(Partitions, Ends), Vec<String>> {
+        let (mirrors, name) = (self.mirrors, self.name);
+        let one = |problem| vec![problem];
+        client.refresh().await.map_err(one)?;
+        let mut findings = topics::follow(mirrors, name, client, false).await.map_err(one)?;
+        access::copy(mirrors, name, client, &mut findings).await.map_err(one)?;
+        if self.patterns.is_empty() && !findings.problems.is_empty() {
+            return Err(findings.problems);
+        }
+        let (image, cluster) = (mirrors.node.image(), Arc::clone(&client.cluster));
+        let mut chosen = self.chosen(&image);
+        chosen.retain(|(_, state)| state.phase == MirrorPhase::Copying);
+        let mut blockers = halted(&image, name, chosen.iter().map(|(topic, _)| *topic));
+        let is_alike = |(topic, state): (&Arc<Topic>, _)| {
+            source_of(&cluster, (topic, state))
+                .is_some_and(|it| it.partitions.len() == topic.partitions.len())
+        };
+        let unlike: Vec<_> =
+            chosen.iter().filter(|it| !is_alike(**it)).map(|it| &it.0.name).collect();
+        if !unlike.is_empty() {
+            blockers.push(format!(
+                "the source has deleted or replaced {}; promote those with --force",
+                some_of(unlike)
+            ));
+        }
+        let partitions = copied_partitions(&image, &cluster, chosen);
+        let ends = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
+        let before = offsets::read(mirrors, client, &partitions, true).await.map_err(one)?;
+        if blockers.is_empty() {
+            sleep(QUIET).await;
+        }
+        let reading = offsets::read(mirrors, client, &partitions, true).await.map_err(one)?;
+        let later = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
+        let gathered = gather(mirrors, name).await;
+        blockers.extend(undrained(&partitions, (&ends, &later), &gathered));
+        blockers.extend(still_committing(&before, &reading));
+        blockers.extend_from_slice(&reading.problems);
+        if !blockers.is_empty() {
+            return Err(blockers);
+        }
+        if !reading.active.is_empty() {
+            let groups = some_of(&reading.active);
+            findings.warnings.push(format!(
+                "group {groups} has members at the source; their later commits are not copied"
+            ));
+        }
+        self.response.groups = reading.groups.len().try_into().unwrap_or(u32::MAX);
+        let stored = offsets::store(mirrors, (name, epoch), reading, &gathered.partitions).await;
+        findings.warnings.extend(stored.map_err(one)?);
+        self.response.warnings = findings.warnings;
+        Ok((partitions, ends))
+    }
+
+    /// Begins the promotion, and waits for its end. With `drained`, only for topics that are in it.
+    async fn open(&mut self, drained: Option<&Ends>) -> Result<(), Failure> {
+        let (mirrors, name) = (self.mirrors, self.name);
+        let gathered = gather(mirrors, name).await;
+        let image = mirrors.node.image();
+        let mut chosen = self.chosen(&image);
+        chosen.sort_by_key(|(topic, _)| &topic.name);
+        let is_drained = |(topic, state): &(&Arc<Topic>, &MirroredTopic)| {
+            let last =
+                TopicPartition { topic_id: topic.id, partition: topic.partition_count() - 1 };
+            state.phase != MirrorPhase::Copying
+                || drained.is_none_or(|ends| ends.contains_key(&last))
+        };
+        if !chosen.iter().all(is_drained) {
+            return Err(Failure::new(
+                ErrorCode::NotReady,
+                "the source has new topics or partitions",
+            ));
+        }
+        let ids: Vec<_> = chosen.iter().map(|(topic, _)| topic.id).collect();
+        let summaries = chosen.iter().map(|(topic, _)| summary(&image, topic, &gathered)).collect();
+        let topics = (!self.patterns.is_empty()).then(|| ids.clone());
+        let is_ending = topics.is_none();
+        mirrors.submit(ChangeMirror::BeginPromotion { mirror: name.to_owned(), topics }).await?;
+        self.response.topics = summaries;
+        let is_open = |image: &Arc<Image>| {
+            ids.iter().all(|id| image.mirrored(*id).is_none())
+                && !(is_ending && image.mirror(name).is_some_and(|it| it.is_ending))
+        };
+        // An error means that the broker is stopping, and the next supervisor goes on.
+        let opened = mirrors.node.images.clone().wait_for(is_open).await.map(drop);
+        opened.map_err(|_| Failure::new(ErrorCode::NotReady, "the broker is stopping"))
+    }
+
+    /// Nothing keeps producers from writing to the source after the check, so this looks once more.
+    async fn look_back(&mut self, client: &mut Client, partitions: &Partitions, ends: &Ends) {
+        let later = client.limits(partitions, Limit::HighWatermark).await.unwrap_or_default();
+        let mut added: BTreeMap<&str, Option<u64>> = BTreeMap::new();
+        for (id, _, wanted) in partitions {
+            let (before, after) =
+                (ends[id].as_ref().ok(), later.get(id).and_then(|it| it.as_ref().ok()));
+            let more = before.zip(after).map(|(before, after)| after.saturating_sub(*before));
+            let sum = added.entry(&wanted.topic).or_insert(Some(0));
+            *sum = sum.zip(more).map(|(sum, more)| sum.saturating_add(more));
+        }
+        for topic in &mut self.response.topics {
+            topic.lag_records = added.get(topic.name.as_str()).copied().unwrap_or(Some(0));
+            topic.lag_ms = 0;
+        }
+    }
+}
+
+/// Why the copy does not end where the source does, given two readings of the source's ends.
+fn undrained(
+    partitions: &Partitions,
+    (ends, later): (&Ends, &Ends),
+    gathered: &Gathered,
+) -> Vec<String> {
+    let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (id, _, wanted) in partitions {
+        let reason = match (&ends[id], gathered.partitions.get(id)) {
+            (Err(why), _) => why.as_str(),
+            (end, _) if *end != later[id] => "the source still gets records; stop its producers",
+            (Ok(end), Some(it)) if it.is_following && it.last_stable_offset == *end => continue,
+            (Ok(end), Some(it)) if it.is_following && it.high_watermark == *end => {
+                "a transaction is open at the source"
+            }
+            _ => "the copy has not caught up",
+        };
+        by_reason.entry(reason).or_default().push(format!("{}/{}", wanted.topic, id.partition));
+    }
+    let causes = if by_reason.is_empty() { &[][..] } else { &gathered.problems };
+    let reasons = by_reason.into_iter().map(|(why, names)| format!("{}: {why}", some_of(names)));
+    reasons.chain(causes.iter().cloned()).collect()
+}
+
+/// Names the groups whose offsets differ between two readings.
+fn still_committing(
+    before: &Reading<TopicPartition>,
+    later: &Reading<TopicPartition>,
+) -> Option<String> {
+    let offsets_of =
+        |offsets: &Vec<(TopicPartition, _)>| offsets.iter().cloned().collect::<BTreeMap<_, _>>();
+    let moving = later.groups.iter().filter(|(group, offsets)| {
+        before.groups.get(*group).map(offsets_of) != Some(offsets_of(offsets))
+    });
+    let moving: Vec<_> = moving.map(|(group, _)| format!("{group:?}")).collect();
+    let groups = (!moving.is_empty()).then(|| some_of(moving))?;
+    Some(format!("group {groups} still commits at the source; stop its consumers"))
+}

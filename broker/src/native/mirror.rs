@@ -1,0 +1,53 @@
+//! The requests about mirrors.
+
+use tidemark_protocol::{
+    ErrorCode, Failure,
+    frame::Frame,
+    message::{AddedApi, AddedRequest},
+    messages::{MirrorOffsetsRequest, MirrorProgressRequest},
+};
+
+use super::{NativeHandler, invalid_header, reply::encode_added};
+use crate::{
+    connection::{Begun, Pending, ProtocolHandler as _},
+    mirror::{offsets, progress},
+    service::{
+        Guarded,
+        mirror::{change_mirror, describe_mirrors, verify_mirror},
+    },
+};
+
+pub(super) fn begin(handler: &NativeHandler, api: AddedApi, frame: &Frame) -> Begun {
+    let from_node = handler.is_node().then_some(()).ok_or_else(|| {
+        Failure::new(ErrorCode::NotAuthorized, format!("only nodes may send {}", api.name()))
+    });
+    match api {
+        AddedApi::ChangeMirror => answer(handler, frame, change_mirror),
+        AddedApi::DescribeMirrors => answer(handler, frame, describe_mirrors),
+        AddedApi::VerifyMirror => answer(handler, frame, verify_mirror),
+        AddedApi::MirrorProgress => {
+            answer(handler, frame, |broker, request: MirrorProgressRequest| async move {
+                from_node.map(|()| progress::local(&broker.mirrors, &request))
+            })
+        }
+        _ => answer(handler, frame, |broker, request: MirrorOffsetsRequest| async move {
+            from_node?;
+            offsets::receive(&broker.mirrors, request).await
+        }),
+    }
+}
+
+fn answer<R, F>(handler: &NativeHandler, frame: &Frame, verb: impl FnOnce(Guarded, R) -> F) -> Begun
+where
+    R: AddedRequest,
+    F: Future<Output = Result<R::Response, Failure>> + Send + 'static,
+{
+    let (broker, correlation) = (handler.broker.clone(), frame.correlation);
+    let request = frame.message::<R>().map_err(|error| invalid_header(&error));
+    let work = request.map(|request| verb(broker.clone(), request));
+    let pending = async move {
+        let outcome = async { work?.await }.await;
+        encode_added::<R>(&broker, correlation, &outcome)
+    };
+    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+}

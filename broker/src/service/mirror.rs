@@ -1,0 +1,96 @@
+//! Checks, starts, describes, verifies, promotes and deletes mirrors.
+
+use tidemark_controller::ChangeMirror;
+use tidemark_protocol::{
+    ErrorCode, Failure,
+    messages::{
+        ChangeMirrorRequest, ChangeMirrorResponse, DescribeMirrorsRequest, DescribeMirrorsResponse,
+        MirrorAction, Operation, VerifyMirrorRequest, VerifyMirrorResponse,
+    },
+};
+
+use super::{Guarded, timeout};
+use crate::{
+    access::CLUSTER,
+    mirror::{check::check, progress, promote::promote, verify::verify},
+};
+
+/// A mirror acts with the source's credentials, so even a check needs an administrator.
+pub(crate) async fn change_mirror(
+    broker: Guarded,
+    request: ChangeMirrorRequest,
+) -> Result<ChangeMirrorResponse, Failure> {
+    let ChangeMirrorRequest { name, action, timeout_ms, .. } = request;
+    let (mirrors, name) = (&*broker.mirrors, name.as_str());
+    let changing = async {
+        match action {
+            MirrorAction::Check { config, adopt } => {
+                check(mirrors, (name, config), adopt, false).await
+            }
+            MirrorAction::Start { config, adopt } => {
+                check(mirrors, (name, config), adopt, true).await
+            }
+            MirrorAction::Promote { topics, force } => promote(mirrors, name, &topics, force).await,
+            MirrorAction::Delete => {
+                let started_ms = broker.image().require_mirror(name)?.started_ms;
+                mirrors
+                    .submit(ChangeMirror::Delete { mirror: name.to_owned(), started_ms })
+                    .await?;
+                Ok(ChangeMirrorResponse::default())
+            }
+            _ => Err(Failure::new(ErrorCode::UnsupportedApi, "upgrade this broker")),
+        }
+    };
+    allowed(&broker, Operation::Alter, timeout_ms, changing).await
+}
+
+pub(crate) async fn describe_mirrors(
+    broker: Guarded,
+    request: DescribeMirrorsRequest,
+) -> Result<DescribeMirrorsResponse, Failure> {
+    let describing = async {
+        let (mut response, image) = (progress::describe(&broker.mirrors).await, broker.image());
+        if !broker.may(&image, Operation::Alter, CLUSTER) {
+            // Findings name topics, groups and users of both clusters.
+            for status in &mut response.mirrors {
+                status
+                    .topics
+                    .retain(|it| broker.may(&image, Operation::Describe, super::topic(&it.name)));
+                status.problems.truncate(1);
+                status
+                    .problems
+                    .fill("it has problems, which only an administrator may see".to_owned());
+                status.warnings.clear();
+            }
+        }
+        Ok(response)
+    };
+    allowed(&broker, Operation::Describe, request.timeout_ms, describing).await
+}
+
+pub(crate) async fn verify_mirror(
+    broker: Guarded,
+    request: VerifyMirrorRequest,
+) -> Result<VerifyMirrorResponse, Failure> {
+    allowed(&broker, Operation::Alter, request.timeout_ms, verify(&broker.mirrors, request)).await
+}
+
+/// Does the work if the caller may do this to the cluster.
+async fn allowed<T>(
+    broker: &Guarded,
+    operation: Operation,
+    timeout_ms: u32,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let working = async {
+        // A starting broker does not know the ACLs yet.
+        broker.await_current(timeout_ms).await?;
+        broker.require(operation, CLUSTER)?;
+        work.await
+    };
+    let working = tokio::time::timeout(timeout(timeout_ms), Box::pin(working));
+    broker.tasks.shutdown().or_stop(working).await.and_then(Result::ok).unwrap_or_else(|| {
+        let message = "timed out; the request may still take effect, see `tidemark mirror status`";
+        Err(Failure::new(ErrorCode::Timeout, message))
+    })
+}
