@@ -6,6 +6,7 @@ mod access;
 mod bucket;
 mod groups;
 mod history;
+mod mirror;
 mod operations;
 mod paged;
 mod transactions;

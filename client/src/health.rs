@@ -2,6 +2,7 @@
 
 mod backup;
 mod damage;
+mod mirror;
 mod quorum;
 
 use futures_util::future::join_all;
@@ -60,7 +61,8 @@ impl Admin {
         let brokers = join_all(serving.map(|broker| broker_state(call, broker.id)));
         let (quorum, backup) =
             (quorum::problems(call, &metadata), call.backup_of(&metadata, false));
-        let (brokers, quorum, backup) = tokio::join!(brokers, quorum, backup);
+        let (brokers, quorum, backup, mirrors) =
+            tokio::join!(brokers, quorum, backup, call.mirrors_of(&metadata));
         problems.extend(brokers.into_iter().flatten().chain(quorum));
         // Any other problem may keep followers silent, or their brokers from answering.
         if problems.is_empty() {
@@ -68,10 +70,13 @@ impl Admin {
         }
         // A broker that refuses has refused to describe itself too, which is a problem already.
         let (backup_problems, backup_note) = backup::describe(backup.unwrap_or_default());
+        let mirrors = mirrors.unwrap_or_default();
         problems.extend(backup_problems);
+        problems.extend(mirrors.iter().flat_map(mirror::problems));
+        let more_notes = backup_note.into_iter().chain(mirrors.iter().map(mirror::note));
         Ok(Health {
             problems,
-            notes: notes(&metadata).into_iter().chain(backup_note).collect(),
+            notes: notes(&metadata).into_iter().chain(more_notes).collect(),
             brokers: metadata.brokers.len(),
             topics: metadata.topics.len(),
             partitions: metadata.topics.iter().map(|topic| topic.partitions.len()).sum(),

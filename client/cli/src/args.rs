@@ -9,8 +9,8 @@ use tidemark_protocol::frame::{VERSION_MAX, VERSION_MIN};
 
 use crate::{
     commands::{
-        bench, broker, bucket, cluster, consume, group, partition, produce, profile, quota, topic,
-        txn, up, user,
+        bench, broker, bucket, cluster, consume, group, mirror, partition, produce, profile, quota,
+        topic, txn, up, user,
     },
     complete,
     exit::{CliError, EXIT_CODES_HELP, Exit},
@@ -38,6 +38,7 @@ Where to find:
   SASL users                   tidemark user create
   TLS and mTLS                 tidemark cluster secure, tidemark user grant --certificate
   backup and restore           tidemark bucket status, tidemark cluster restore, tidemark topic restore
+  migrate from Kafka, standby  tidemark mirror check, tidemark mirror start, tidemark mirror promote
   tiered storage               tidemark topic alter --set remote.storage.enable=true
   ISR, under-replication       tidemark partition list, tidemark partition describe
   fsync before acknowledging   tidemark topic alter --set durability=disk
@@ -133,6 +134,8 @@ pub(crate) enum Command {
     Broker(broker::BrokerArgs),
     /// Show the recovery point of the backup; check, list, verify and clean its bucket
     Bucket(bucket::BucketArgs),
+    /// Copy topics from Kafka or another Tidemark with their offsets: to migrate, or as a standby
+    Mirror(mirror::MirrorArgs),
     /// Check health, manage the controller quorum, set up TLS, enforce ACLs
     Cluster(cluster::ClusterArgs),
     /// Inspect partitions and their ISR, reassign replicas, elect preferred leaders
@@ -213,6 +216,7 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, CliError> {
         Command::Bench(args) => multi_threaded()?.block_on(bench::run(&session, *args)),
         Command::Broker(args) => single_threaded()?.block_on(broker::run(&session, args)),
         Command::Bucket(args) => single_threaded()?.block_on(bucket::run(&session, args)),
+        Command::Mirror(args) => single_threaded()?.block_on(mirror::run(&session, args)),
         Command::Txn(args) => single_threaded()?.block_on(txn::run(&session, args)),
         Command::Cluster(args) => single_threaded()?.block_on(cluster::run(&session, args)),
         Command::Partition(args) => single_threaded()?.block_on(partition::run(&session, args)),

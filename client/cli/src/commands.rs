@@ -6,6 +6,7 @@ pub(crate) mod bucket;
 pub(crate) mod cluster;
 pub(crate) mod consume;
 pub(crate) mod group;
+pub(crate) mod mirror;
 pub(crate) mod partition;
 pub(crate) mod produce;
 pub(crate) mod profile;

@@ -16,7 +16,7 @@ const TRANSLATIONS: &[Translation] = &[
     ("", &["create", "add", "new"], "topic create TOPIC"),
     ("", &["describe", "show", "info"], "topic describe TOPIC"),
     ("", &["config", "configs", "alter"], "topic alter TOPIC"),
-    ("", &["copy", "clone", "mirror"], "topic copy FROM TO"),
+    ("", &["copy", "clone"], "topic copy FROM TO"),
     ("", &["export", "backup", "dump"], "topic export TOPIC FILE"),
     ("", &["import", "restore", "load"], "topic import FILE"),
     ("", &["groups", "consumers"], "group list"),

@@ -4,28 +4,13 @@ use std::collections::BTreeSet;
 
 use tidemark_client::Admin;
 use tidemark_protocol::is_internal_topic;
+pub(crate) use tidemark_protocol::wildcard::matches;
 
 use crate::exit::{CliError, Exit};
 
 /// Whether the name is a pattern. No topic has a `*` in its name.
 pub(crate) fn is_pattern(name: &str) -> bool {
     name.contains('*')
-}
-
-/// Whether `name` matches `pattern`.
-pub(crate) fn matches(pattern: &str, name: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let first = parts.next().unwrap_or_default();
-    let Some(mut rest) = name.strip_prefix(first) else { return false };
-    let mut parts: Vec<&str> = parts.collect();
-    let Some(last) = parts.pop() else { return rest.is_empty() };
-    for part in parts {
-        match rest.find(part) {
-            Some(at) => rest = &rest[at + part.len()..],
-            None => return false,
-        }
-    }
-    rest.ends_with(last)
 }
 
 /// The names, with each pattern replaced by the topics that match it, apart from internal ones.

@@ -12,13 +12,7 @@ use tidemark_protocol::{
 };
 
 use super::Admin;
-use crate::{
-    error::{AdminError, ConnectError, RequestError},
-    pool::Pool,
-};
-
-/// How much longer than the broker the client waits for a step, so that it gets the broker's reason.
-const STEP_MARGIN: Duration = Duration::from_secs(2);
+use crate::error::{AdminError, ConnectError, RequestError};
 
 /// The state of a cluster's backup. See [`Admin::describe_backup`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,15 +84,9 @@ impl Admin {
         step: RestoreStep,
     ) -> Result<RestoreResponse, AdminError> {
         let controller = self.newest_metadata(Some(Vec::new())).await?.broker_id;
-        let known = self.cluster.metadata();
-        let unknown = RequestError::from(ConnectError::UnknownBroker { broker: controller });
-        let address = known.broker(controller).ok_or(unknown)?;
         let request =
             RestoreRequest::new(source.map(str::to_owned), at_ms, step, self.timeout_ms());
-        // Responses come in order, so a step would delay other requests on a shared connection.
-        let (pool, deadline) = (Pool::new(self.cluster.config().clone()), self.deadline());
-        let connection = pool.get(address, deadline).await.map_err(RequestError::from)?;
-        Ok(connection.added_request_held(&request, self.timeout, deadline + STEP_MARGIN).await?)
+        self.ask_alone(controller, &request).await
     }
 }
 

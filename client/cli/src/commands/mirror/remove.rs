@@ -1,0 +1,137 @@
+//! `tidemark mirror resync` and `tidemark mirror delete`, which both delete copies.
+
+use clap::Args;
+use serde::Serialize;
+use tidemark_client::Admin;
+use tidemark_protocol::messages::{MirrorAction, MirrorTopic};
+
+use super::{choose, explain, find};
+use crate::{
+    confirm::Consent,
+    exit::{CliError, Exit},
+    format::{
+        output::{Page, Report, Tone},
+        quantity,
+    },
+    session::Session,
+};
+
+/// Delete the copies of topics, so that the mirror copies them again
+///
+/// Use it after a copy has stopped because the source diverged or re-created the topic. Records that
+/// only the copy has are lost; `tidemark topic export` saves them.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  tidemark mirror resync kafka orders")]
+pub(crate) struct ResyncArgs {
+    /// The mirror
+    #[arg(value_name = "NAME")]
+    name: String,
+
+    /// Its topics; * matches anything
+    #[arg(value_name = "TOPIC", required = true)]
+    topics: Vec<String>,
+
+    #[command(flatten)]
+    consent: Consent,
+}
+
+/// Delete a mirror, and its topics that are not promoted
+///
+/// The source is not changed. To keep the topics, use `tidemark mirror promote` instead.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  tidemark mirror delete kafka --dry-run")]
+pub(crate) struct DeleteArgs {
+    /// The mirror
+    #[arg(value_name = "NAME")]
+    name: String,
+
+    #[command(flatten)]
+    consent: Consent,
+}
+
+#[derive(Serialize)]
+struct Removal {
+    dry_run: bool,
+    mirror: String,
+    /// Otherwise it copies the topics again.
+    mirror_deleted: bool,
+    topics: Vec<String>,
+}
+
+impl Removal {
+    /// Asks for consent, unless it is a dry run.
+    fn plan(
+        (mirror, mirror_deleted): (&str, bool),
+        topics: Vec<MirrorTopic>,
+        consent: Consent,
+    ) -> Result<Self, CliError> {
+        let topics = topics.into_iter().map(|topic| topic.name).collect();
+        let plan =
+            Self { dry_run: consent.dry_run, mirror: mirror.to_owned(), mirror_deleted, topics };
+        if !plan.dry_run {
+            consent.obtain(&format!("Delete {}?", plan.subject()))?;
+        }
+        Ok(plan)
+    }
+
+    fn subject(&self) -> String {
+        let topics = quantity::counted(self.topics.len() as u64, "read-only topic");
+        if self.mirror_deleted {
+            format!("mirror {} and its {topics}", self.mirror)
+        } else {
+            format!("{topics}, for mirror {} to copy again", self.mirror)
+        }
+    }
+}
+
+impl Report for Removal {
+    const SCHEMA: &'static str = "tidemark/mirror.delete/1";
+
+    fn page(&self, page: &mut Page) {
+        if self.dry_run {
+            page.line(&format!("would delete {}:", self.subject()), Tone::Plain);
+            self.topics.iter().for_each(|topic| page.line(&format!("  {topic}"), Tone::Plain));
+        } else {
+            page.line(&format!("deleted {}", self.subject()), Tone::Good);
+        }
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.topics.clone()
+    }
+}
+
+pub(super) async fn resync(
+    session: &Session,
+    admin: &Admin,
+    args: &ResyncArgs,
+) -> Result<Exit, CliError> {
+    let topics = choose(find(admin, &args.name).await?, &args.topics)?;
+    let plan = Removal::plan((&args.name, false), topics, args.consent)?;
+    if !plan.dry_run {
+        // A topic that was promoted while the question was open must stay.
+        for topic in choose(find(admin, &args.name).await?, &plan.topics)? {
+            admin.delete_topic(&topic.name, None).await?;
+        }
+    }
+    session.output.print(&plan)?;
+    Ok(Exit::Success)
+}
+
+pub(super) async fn delete(
+    session: &Session,
+    admin: &Admin,
+    args: &DeleteArgs,
+) -> Result<Exit, CliError> {
+    let topics = choose(find(admin, &args.name).await?, &[])?;
+    let plan = Removal::plan((&args.name, true), topics, args.consent)?;
+    if !plan.dry_run {
+        admin.change_mirror(&args.name, MirrorAction::Delete).await.map_err(explain)?;
+    }
+    session.output.print(&plan)?;
+    Ok(Exit::Success)
+}
