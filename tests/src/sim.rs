@@ -27,6 +27,7 @@ pub mod heal;
 pub mod hosts;
 mod lost_quorum;
 pub mod message;
+mod mirroring;
 mod missed_marker;
 pub mod network;
 pub mod node;

@@ -13,15 +13,24 @@ const SEEDS: u64 = 21;
 /// Only makes a hang a failure.
 const TIMEOUT: Duration = Duration::from_mins(5);
 const OPTIONS: Options =
-    Options { seconds: 12, verbosity: tidemark_tests::sim::trace::Verbosity::Hash };
+    Options { seconds: 12, verbosity: tidemark_tests::sim::trace::Verbosity::Hash, mirror: false };
 
 #[test]
 fn short_runs_are_clean() {
+    assert_clean(SEEDS, OPTIONS);
+}
+
+#[test]
+fn short_runs_with_a_mirror_are_clean() {
+    assert_clean(2, Options { mirror: true, seconds: 5, ..OPTIONS });
+}
+
+fn assert_clean(seeds: u64, options: Options) {
     keep_panics();
-    let outcomes = Batch::new(0..SEEDS, None, TIMEOUT, |seed| run(seed, &OPTIONS));
+    let outcomes = Batch::new(0..seeds, None, TIMEOUT, move |seed| run(seed, &options));
     let failed: Vec<_> = outcomes.filter_map(|it| Some((it.seed, it.failed?))).collect();
     if let Some((seed, first)) = failed.first() {
-        let explained = explain(*seed, first, &OPTIONS);
+        let explained = explain(*seed, first, &options);
         let failed: Vec<_> = failed.iter().map(|(seed, _)| seed).collect();
         // The hook of `keep_panics` would swallow the message.
         drop(std::panic::take_hook());

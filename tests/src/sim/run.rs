@@ -29,11 +29,13 @@ pub struct Options {
     /// Simulated seconds with faults, before everything is healed. Below 60 the faults come faster.
     pub seconds: u64,
     pub verbosity: Verbosity,
+    /// Two clusters, of which one mirrors the other.
+    pub mirror: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { seconds: 60, verbosity: Verbosity::Hash }
+        Self { seconds: 60, verbosity: Verbosity::Hash, mirror: false }
     }
 }
 
@@ -101,27 +103,34 @@ pub fn keep_panics() {
     }));
 }
 
-/// Runs one seed.
-pub fn run(seed: u64, options: &Options) -> Outcome {
-    let timers = Timers::default();
-    let runtime = timers.handle();
-    let _entered = runtime.enter();
-    let mut world = None;
-    let lived = catch_unwind(AssertUnwindSafe(|| {
-        let world =
-            world.insert(World::new(seed, options.seconds, Trace::new(options.verbosity), timers));
-        world.run_audited(options.seconds * SECOND).map_err(Wrong::Safety)?;
-        world.heal()?;
-        if has_bucket(seed) { world.end_with_bucket(options.seconds) } else { world.lose_quorum() }
-    }));
-    let failed = match lived {
+/// How a run has failed, if it has.
+pub(super) fn caught(live: impl FnOnce() -> Result<(), Wrong>) -> Option<Failed> {
+    match catch_unwind(AssertUnwindSafe(live)) {
         Ok(Ok(())) => None,
         Ok(Err(wrong)) => Some(Failed::Wrong(wrong)),
         Err(_panic) => {
             let (text, backtrace) = LAST_PANIC.with(RefCell::take);
             Some(Failed::Panic { text, backtrace })
         }
-    };
+    }
+}
+
+/// Runs one seed.
+pub fn run(seed: u64, options: &Options) -> Outcome {
+    let timers = Timers::default();
+    let runtime = timers.handle();
+    let _entered = runtime.enter();
+    if options.mirror {
+        return super::mirroring::run(seed, options, timers);
+    }
+    let mut world = None;
+    let failed = caught(|| {
+        let world =
+            world.insert(World::new(seed, options.seconds, Trace::new(options.verbosity), timers));
+        world.run_audited(options.seconds * SECOND).map_err(Wrong::Safety)?;
+        world.heal()?;
+        if has_bucket(seed) { world.end_with_bucket(options.seconds) } else { world.lose_quorum() }
+    });
     let Some(mut world) = world else {
         return Outcome::unfinished(seed, failed.expect("only a panic leaves no world"));
     };
@@ -162,5 +171,6 @@ pub fn explain(seed: u64, failed: &Failed, options: &Options) -> String {
 /// The command that replays a seed.
 pub fn replay(seed: u64, options: &Options) -> String {
     let bug = replay_prefix();
-    format!("{bug}cargo sim --seed {seed} --sim-seconds {}", options.seconds)
+    let mirror = if options.mirror { " --mirror" } else { "" };
+    format!("{bug}cargo sim{mirror} --seed {seed} --sim-seconds {}", options.seconds)
 }

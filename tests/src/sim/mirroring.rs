@@ -1,0 +1,32 @@
+//! Runs with two clusters, of which one mirrors the other. They check M1 to M10 of `docs/simulator.md`.
+//!
+//! An operator's script writes to the source and promotes the copy, while faults hit both clusters.
+
+mod calls;
+mod ledger;
+mod pair;
+mod script;
+mod shop;
+
+use self::pair::Pair;
+use super::{
+    run::{Failed, Options, Outcome, caught},
+    timers::Timers,
+    trace::Trace,
+};
+
+/// Runs one seed. Even ones end with a planned promotion, and odd ones with a forced one.
+pub(super) fn run(seed: u64, options: &Options, timers: Timers) -> Outcome {
+    let mut pair = Pair::new(seed, Trace::new(options.verbosity), timers);
+    let failed: Option<Failed> =
+        caught(|| script::migrate(&mut pair, options.seconds, seed.is_multiple_of(2)));
+    Outcome {
+        seed,
+        failed,
+        simulated_us: pair.core.now_us(),
+        trace_hash: pair.core.trace.hash(),
+        lines: pair.core.trace.latest().map(str::to_owned).collect(),
+        figures: pair.core.figures.clone(),
+        shape: None,
+    }
+}

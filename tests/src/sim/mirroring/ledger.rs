@@ -1,0 +1,151 @@
+//! Everything that the source has ever committed, against which each commit of the copy is checked.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tidemark_coordinator::producer_state::Marker;
+use tidemark_protocol::{
+    Offset, PartitionIndex,
+    batch::{Batch, Record, batches, is_barrier},
+};
+
+use super::{
+    calls::Place,
+    pair::Side,
+    shop::{KEYED, LOCAL, TRIMMED},
+};
+use crate::oracle::{Verdict, require, violation};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Entry {
+    record: Record,
+    producer_id: i64,
+    is_transactional: bool,
+    /// For a marker: whether it commits.
+    commits: Option<bool>,
+}
+
+#[derive(Default)]
+struct Partition {
+    /// More than one at an offset where the source has truncated its log or re-created its topic.
+    source: BTreeMap<Offset, Vec<Entry>>,
+    /// Neighbors in some log of the source.
+    successions: BTreeMap<Offset, Vec<[Entry; 2]>>,
+    /// The first offset that clients of the copy may write to.
+    local_from: Option<Offset>,
+}
+
+#[derive(Default)]
+pub(super) struct Ledger(BTreeMap<(String, PartitionIndex), Partition>);
+
+fn entries(batch: &Batch) -> impl Iterator<Item = Entry> + use<> {
+    let header = batch.header;
+    batch.records().expect("no disk corrupts data").into_iter().map(move |record| {
+        let (key, value) = (record.key.clone(), record.value.clone());
+        let marker = key.zip(value).filter(|_| header.is_control());
+        let marker = marker.and_then(|(key, value)| Marker::decode(&key, &value).ok()?);
+        Entry {
+            record,
+            producer_id: header.producer_id,
+            is_transactional: header.is_transactional(),
+            commits: marker.map(|marker| marker.commit),
+        }
+    })
+}
+
+pub(super) fn is_local(record: &Record) -> bool {
+    record.value.as_ref().is_some_and(|value| value.starts_with(LOCAL.as_bytes()))
+}
+
+impl Ledger {
+    /// Takes consecutive batches of a leader, which are committed below `end`.
+    pub(super) fn committed(
+        &mut self,
+        side: Side,
+        place: Place<'_>,
+        bytes: Bytes,
+        end: Offset,
+    ) -> Verdict {
+        if place.0.starts_with("__") {
+            return Ok(());
+        }
+        let known = self.0.entry((place.0.to_owned(), place.1)).or_default();
+        let (mut before, is_whole) = (None::<Entry>, ![KEYED, TRIMMED].contains(&place.0));
+        for batch in batches(bytes).map_while(Result::ok).filter(|it| it.header.base_offset < end) {
+            let offset = batch.header.base_offset;
+            if is_barrier(&batch) {
+                known.local_from.get_or_insert(offset);
+                continue;
+            }
+            let is_filler = batch.header.record_count == 0;
+            require(!is_filler || !is_whole, "M2", || {
+                format!("{place:?} has a filler at {offset}")
+            })?;
+            for entry in entries(&batch) {
+                let previous = before.replace(entry.clone()).filter(|_| is_whole);
+                match side {
+                    Side::East => known.add(previous, entry),
+                    Side::West => known.check(place, previous, &entry)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks what a `read_committed` consumer of the copy has got.
+    pub(super) fn check_visible(&self, place: Place<'_>, records: &[Record]) -> Verdict {
+        let Some(known) = self.0.get(&(place.0.to_owned(), place.1)) else { return Ok(()) };
+        for record in records.iter().filter(|record| !is_local(record)) {
+            let mut later = known.source.range(record.offset..).flat_map(|(_, entries)| entries);
+            let missing = || violation("M1", format!("{place:?} serves {record:?}"));
+            let entry = later.find(|it| it.record == *record).ok_or_else(missing)?;
+            let outcome =
+                later.filter(|it| it.producer_id == entry.producer_id).find_map(|it| it.commits);
+            require(!entry.is_transactional || outcome == Some(true), "M5", || {
+                format!(
+                    "{place:?} shows offset {}, which the source has not committed",
+                    record.offset
+                )
+            })?;
+        }
+        Ok(())
+    }
+}
+
+impl Partition {
+    fn add(&mut self, previous: Option<Entry>, entry: Entry) {
+        let offset = entry.record.offset;
+        let successions = self.successions.entry(offset).or_default();
+        let succession = previous.map(|previous| [previous, entry.clone()]);
+        successions.extend(succession.filter(|it| !successions.contains(it)));
+        let entries = self.source.entry(offset).or_default();
+        if !entries.contains(&entry) {
+            entries.push(entry);
+        }
+    }
+
+    fn check(&mut self, place: Place<'_>, previous: Option<Entry>, entry: &Entry) -> Verdict {
+        let offset = entry.record.offset;
+        if offset == 0 && is_local(&entry.record) {
+            // An empty log needs no barrier.
+            self.local_from = Some(0);
+        }
+        let is_promoted = self.local_from.is_some_and(|from| from <= offset);
+        if entry.commits == Some(false) {
+            // A promotion aborts what is open.
+            return Ok(());
+        }
+        require(is_local(&entry.record) == is_promoted, "M4", || {
+            format!("{place:?} is promoted at {:?}, and has {entry:?}", self.local_from)
+        })?;
+        if is_promoted {
+            return Ok(());
+        }
+        let is_known = self.source.get(&offset).is_some_and(|all| all.contains(entry));
+        require(is_known, "M1", || format!("the source never had {entry:?} in {place:?}"))?;
+        let Some(previous) = previous else { return Ok(()) };
+        let pair = [previous, entry.clone()];
+        let continues = self.successions.get(&offset).is_some_and(|all| all.contains(&pair));
+        require(continues, "M3", || format!("{place:?} joins two logs of the source at {offset}"))
+    }
+}

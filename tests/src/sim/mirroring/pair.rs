@@ -1,0 +1,221 @@
+//! Two clusters on one network, and their faults.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use tidemark_controller::Image;
+use tidemark_protocol::{NodeId, Offset, TopicPartition, messages::VoterId};
+
+use super::{calls::Call, ledger::Ledger};
+use crate::{
+    oracle::{Observed, Verdict, violation},
+    random::Random,
+    sim::{
+        core::{Core, Event, MS, Mend, Micros, SECOND},
+        network::{Address, Network},
+        node::{Input, Node, Process},
+        shape::Shape,
+        timers::Timers,
+        trace::{Trace, Who},
+    },
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    /// The source, until a fail-back.
+    East,
+    West,
+}
+
+impl Side {
+    pub(super) const fn nodes(self) -> [NodeId; 3] {
+        match self {
+            Self::East => [1, 2, 3],
+            Self::West => [11, 12, 13],
+        }
+    }
+
+    fn of(node: NodeId) -> Self {
+        if Self::East.nodes().contains(&node) { Self::East } else { Self::West }
+    }
+}
+
+pub(super) struct Pair {
+    pub(super) core: Core,
+    pub(super) net: Network,
+    shapes: [Shape; 2],
+    nodes: BTreeMap<NodeId, Node>,
+    pub(super) call: Option<Call>,
+    /// `None` during a fail-back.
+    pub(super) ledger: Option<Ledger>,
+    /// How far the ledger has read each leader's log.
+    read: BTreeMap<(NodeId, TopicPartition), Offset>,
+    pub(super) are_faults_on: bool,
+    /// Nodes that stay down.
+    pub(super) gone: Vec<NodeId>,
+}
+
+impl Pair {
+    pub(super) fn new(seed: u64, trace: Trace, timers: Timers) -> Self {
+        let mut random = Random::new(seed);
+        let shapes = [Side::East, Side::West].map(|side| Shape {
+            controllers: side.nodes().into(),
+            nodes: side.nodes().into(),
+            dead_broker_ms: 0,
+            push_bytes: 64 << 10,
+            ..Shape::draw(&mut random)
+        });
+        let mut core = Core::new(random.fork(), trace, timers);
+        let mut nodes = BTreeMap::new();
+        for (shape, cluster_id) in shapes.iter().zip(["east", "west"]) {
+            for &id in &shape.nodes {
+                let mut node = Node::new(id, &mut core, shape.flush_us);
+                node.cluster_id = cluster_id;
+                nodes.insert(id, node);
+                core.after(0, Event::Mend { mend: Mend::Start { node: id } });
+            }
+        }
+        core.after(SECOND, Event::Fault);
+        Self {
+            core,
+            net: Network::new(shapes[0].delays),
+            shapes,
+            nodes,
+            call: None,
+            ledger: Some(Ledger::default()),
+            read: BTreeMap::new(),
+            are_faults_on: false,
+            gone: Vec::new(),
+        }
+    }
+
+    /// The newest metadata of a running broker.
+    pub(super) fn image(&self, side: Side) -> Arc<Image> {
+        let running = side.nodes().into_iter().filter_map(|id| self.nodes[&id].process());
+        running.map(|it| it.broker.image()).max_by_key(|it| it.metadata_index()).unwrap_or_default()
+    }
+
+    pub(super) fn wait(&mut self, time_us: Micros) -> Verdict {
+        let until_us = self.core.now_us() + time_us;
+        while let Some(event) = self.core.next(until_us) {
+            self.step(event)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn step(&mut self, event: Event) -> Verdict {
+        let Self { core, net, .. } = self;
+        match event {
+            Event::Arrive { connection, lane } => match net.arrive(core, connection, lane) {
+                Some(it) => match it.to {
+                    Address::Node { node, life } => {
+                        return self.give(node, life, Input::Delivery(it));
+                    }
+                    Address::Client(_) => self.deliver_to_script(it),
+                },
+                None => return Ok(()),
+            },
+            Event::DialTimeout { connection } => net.dial_timeout(core, connection),
+            Event::Unacknowledged { connection, lane, since_us } => {
+                net.unacknowledged(core, connection, lane, since_us);
+            }
+            Event::Node { node, life, timer } => return self.give(node, life, Input::Timer(timer)),
+            Event::Fault => self.fault(),
+            Event::Mend { mend: Mend::Start { node } } => return self.start(node),
+            Event::Mend { mend: Mend::Unblock { pairs } } => net.unblock(core, &pairs),
+            Event::Mend { mend: Mend::Resume { node } } => {
+                let paused = self.nodes.get_mut(&node).expect("it is there");
+                let (life, backlog) = (paused.life, paused.resume());
+                return backlog.into_iter().try_for_each(|input| self.give(node, life, input));
+            }
+            other => unreachable!("a pair never queues {other:?}"),
+        }
+        Ok(())
+    }
+
+    pub(super) fn start(&mut self, id: NodeId) -> Verdict {
+        let side = Side::of(id);
+        let voters: Vec<VoterId> = side.nodes().iter().map(|id| self.nodes[id].voter()).collect();
+        let node = self.nodes.get_mut(&id).expect("it is there");
+        if node.is_up() || self.gone.contains(&id) {
+            return Ok(());
+        }
+        self.core.note(Who::Node(id), "start", [node.life, 0], String::new);
+        self.read.retain(|(reader, _), _| *reader != id);
+        let shape = &self.shapes[side as usize];
+        let started = node.start(&mut self.core, &mut self.net, shape, Some(voters));
+        started.map_err(|error| violation("start", format!("node {id} does not start: {error}")))
+    }
+
+    /// Kills a node or cuts its power, until it is started.
+    pub(super) fn kill(&mut self, id: NodeId) {
+        let node = self.nodes.get_mut(&id).expect("it is there");
+        if self.core.chance(500) {
+            node.crash(&mut self.core, &mut self.net);
+        } else {
+            node.lose_power(&mut self.core, &mut self.net);
+        }
+    }
+
+    fn give(&mut self, id: NodeId, life: u64, input: Input) -> Verdict {
+        let (side, node) = (Side::of(id), self.nodes.get_mut(&id).expect("it is there"));
+        if node.life != life {
+            return Ok(());
+        }
+        node.take_in(input, &mut self.core, &mut self.net, &self.shapes[side as usize]);
+        let Some(Process { broker, .. }) = node.process_mut() else { return Ok(()) };
+        drop(std::mem::take(&mut *broker.reports()));
+        for (replica, followers) in broker.observe() {
+            let seen = Observed::of(id, &replica, &followers);
+            let (partition, end) = (seen.partition, seen.high_watermark);
+            self.core
+                .note(Who::Node(id), "replica", [seen.log_end_offset, end], || seen.to_string());
+            let from = self.read.remove(&(id, partition)).unwrap_or(0).min(end);
+            let image = broker.image();
+            let (Some(ledger), Some(topic), Some(_)) =
+                (&mut self.ledger, image.topic_by_id(partition.topic_id), seen.led)
+            else {
+                continue;
+            };
+            self.read.insert((id, partition), end);
+            if from < end {
+                // With the record before, which shows what the new ones continue.
+                let from = from.saturating_sub(1).max(seen.log_start_offset);
+                let bytes = broker.read_log(partition, from, end);
+                ledger.committed(side, (&topic.name, partition.partition), bytes, end)?;
+                self.core.figures.check("mirror commits");
+            }
+        }
+        Ok(())
+    }
+
+    fn fault(&mut self) {
+        let pause_us = self.core.draw(200 * MS, 4 * SECOND);
+        self.core.after(pause_us, Event::Fault);
+        if !self.are_faults_on {
+            return;
+        }
+        let id = *self.core.random.pick(&[Side::East.nodes(), Side::West.nodes()].concat());
+        let (lasts_us, is_up) = (self.core.draw(10 * MS, 4 * SECOND), self.nodes[&id].is_up());
+        let (name, mend) = match self.core.draw(0, 5) {
+            0..=2 if is_up => {
+                self.kill(id);
+                ("crash", Mend::Start { node: id })
+            }
+            3 if is_up => {
+                self.nodes.get_mut(&id).expect("it is there").pause();
+                ("pause", Mend::Resume { node: id })
+            }
+            kind => {
+                // From the other cluster, or from its own, so that a deposed leader goes on copying.
+                let is_cut = |other: &NodeId| (Side::of(*other) == Side::of(id)) == (kind == 4);
+                let others = self.nodes.keys().copied().filter(|it| *it != id).filter(is_cut);
+                let pairs: Vec<_> = others.flat_map(|other| [(id, other), (other, id)]).collect();
+                self.net.block(&pairs);
+                ("partition", Mend::Unblock { pairs })
+            }
+        };
+        self.core.note(Who::Node(id), name, [lasts_us, 0], String::new);
+        self.core.figures.fault(name);
+        self.core.after(lasts_us, Event::Mend { mend });
+    }
+}

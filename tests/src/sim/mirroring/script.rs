@@ -1,0 +1,252 @@
+//! What the operator does: start a mirror, promote it as planned or by force, and perhaps fail back.
+
+use std::collections::BTreeMap;
+
+use tidemark_protocol::{
+    Offset,
+    batch::Record,
+    messages::{
+        ChangeMirrorRequest, DescribeMirrorsRequest, FetchOffsetsRequest, MirrorAction,
+        MirrorConfig, OffsetQuery,
+    },
+};
+
+use super::{
+    calls::{LONG_TIMEOUT_MS, Place, not_yet},
+    pair::{Pair, Side},
+    shop::{
+        GROUP, KEYED, LEDGER, PLACES, PLAIN, REPLACED, Shop, TRUNCATED, at_coordinator, commit,
+    },
+};
+use crate::{
+    oracle::require,
+    sim::{core::SECOND, heal::Wrong, trace::Who},
+};
+
+const MIRROR: &str = "move";
+/// Commits in both clusters.
+const LOCAL_GROUP: &str = "auditing";
+
+pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result<(), Wrong> {
+    let mut shop = Shop::open(pair)?;
+    let work = |shop: &mut Shop, pair: &mut Pair, time_us| {
+        let until_us = pair.core.now_us() + time_us;
+        while pair.core.now_us() < until_us {
+            shop.work(pair)?;
+        }
+        Ok::<_, Wrong>(())
+    };
+    let head_start_us = pair.core.draw(0, 5 * SECOND);
+    work(&mut shop, pair, head_start_us)?;
+    pair.are_faults_on = true;
+    start(pair, Side::West, &[])?;
+    for (side, offset) in [(Side::West, 0), (Side::East, 1)] {
+        pair.insist(("L10", "a commit"), |pair| commit(pair, side, LOCAL_GROUP, offset))?;
+    }
+    work(&mut shop, pair, seconds * SECOND)?;
+    let early = shop.write(pair, Side::West, PLACES[0], None)?;
+    ensure(early.is_err(), "M4", || "a mirrored topic has taken a record".to_owned())?;
+
+    if is_planned {
+        promote_as_planned(pair)?;
+    } else {
+        pair.gone = Side::East.nodes().into();
+        Side::East.nodes().into_iter().for_each(|id| pair.kill(id));
+        promote(pair, Side::West, &[], true)?;
+    }
+    check_groups(pair, &shop, is_planned)?;
+    go_on(pair, &mut shop)?;
+    if is_planned && pair.core.chance(500) {
+        fail_back(pair)?;
+    }
+    pair.are_faults_on = false;
+    await_in_sync(pair, Side::West)?;
+    if is_planned { await_in_sync(pair, Side::East) } else { Ok(()) }
+}
+
+fn await_in_sync(pair: &mut Pair, side: Side) -> Result<(), Wrong> {
+    pair.insist(("L7", "the replicas"), |pair| {
+        let image = pair.image(side);
+        let mut lagging = image.partitions().filter(|(.., it)| it.isr.len() < it.replicas.len());
+        Ok(lagging
+            .next()
+            .map_or(Ok(()), |(topic, ..)| not_yet(format!("{} is not in sync", topic.name))))
+    })
+}
+
+fn ensure(holds: bool, property: &'static str, text: impl FnOnce() -> String) -> Result<(), Wrong> {
+    require(holds, property, text).map_err(Wrong::Safety)
+}
+
+fn change(action: MirrorAction) -> ChangeMirrorRequest {
+    ChangeMirrorRequest::new(MIRROR.to_owned(), action, LONG_TIMEOUT_MS)
+}
+
+fn names(topics: &[&str]) -> Vec<String> {
+    topics.iter().map(|it| (*it).to_owned()).collect()
+}
+
+/// With `adopted`, only for those topics.
+fn start(pair: &mut Pair, side: Side, adopted: &[&str]) -> Result<(), Wrong> {
+    let source = if side == Side::West { Side::East } else { Side::West };
+    let mut config = MirrorConfig::default();
+    (config.source, config.topics) = (format!("node-{}", source.nodes()[0]), names(adopted));
+    let request = change(MirrorAction::Start { config, adopt: !adopted.is_empty() });
+    pair.core.note(Who::World, "mirror", [side as u64, 0], String::new);
+    pair.insist(("M10", "the start"), |pair| {
+        let response = pair.call_added(side, &request)?;
+        Ok(response.and_then(|it| it.blockers.first().map_or(Ok(()), not_yet)))
+    })
+}
+
+fn promote(pair: &mut Pair, side: Side, topics: &[&str], force: bool) -> Result<(), Wrong> {
+    let request = change(MirrorAction::Promote { topics: names(topics), force });
+    pair.core.note(Who::World, "promote", [side as u64, force.into()], || format!("{topics:?}"));
+    pair.core.figures.happened(if force { "forced promotions" } else { "planned promotions" });
+    let began_at = pair.image(side).metadata_index();
+    pair.insist(("M10", "the promotion"), |pair| {
+        let response = pair.call_added(side, &request)?;
+        // A response may be lost, and a broker that has just started has old metadata.
+        let image = pair.image(side);
+        let has_ended = image.mirror(MIRROR).is_none() && image.metadata_index() > began_at;
+        Ok(match response {
+            Ok(response) => response.blockers.first().map_or(Ok(()), not_yet),
+            Err(_) if has_ended => Ok(()),
+            Err(failure) => Err(failure),
+        })
+    })
+}
+
+/// The records that both sides must agree on: compaction and trims are not simultaneous.
+fn essence(place: Place<'_>, mut records: Vec<Record>, start: Offset) -> Vec<Record> {
+    records.retain(|record| record.offset >= start);
+    if place.0 != KEYED {
+        return records;
+    }
+    let newest: BTreeMap<_, _> = records.into_iter().map(|it| (it.key.clone(), it)).collect();
+    newest.into_values().filter(|record| record.value.is_some()).collect()
+}
+
+/// Whether both clusters serve the same.
+fn are_equal(pair: &mut Pair, place: Place<'_>) -> Result<bool, Wrong> {
+    let what = ("M5", &*format!("reading {place:?}"));
+    let start = pair.insist(what, |pair| pair.offset(Side::East, place, OffsetQuery::Earliest))?;
+    let east = pair.insist(what, |pair| pair.read_all(Side::East, place))?;
+    let west = pair.insist(what, |pair| pair.read_all(Side::West, place))?;
+    Ok(essence(place, east, start) == essence(place, west, start))
+}
+
+fn promote_as_planned(pair: &mut Pair) -> Result<(), Wrong> {
+    // Until the last fault has ended, an unclean election may still change the source.
+    pair.are_faults_on = false;
+    pair.wait(10 * SECOND).map_err(Wrong::Safety)?;
+    Shop::close(pair)?;
+    let mut stopped = vec![TRUNCATED];
+    for topic in [KEYED, TRUNCATED, REPLACED] {
+        let property = if topic == KEYED { "M9" } else { "M10" };
+        let has_stopped = pair.insist((property, topic), |pair| {
+            let described =
+                pair.call_added(Side::West, &DescribeMirrorsRequest::new(LONG_TIMEOUT_MS))?;
+            let problems: Vec<_> = described
+                .into_iter()
+                .flat_map(|it| it.mirrors)
+                .flat_map(|it| it.problems)
+                .collect();
+            if problems
+                .iter()
+                .any(|it| it.contains(topic) && (topic != KEYED || it.contains("tombstones")))
+            {
+                return Ok(Ok(true));
+            }
+            Ok(if are_equal(pair, (topic, 0))? {
+                Ok(false)
+            } else {
+                not_yet(format!("it differs; {problems:?}"))
+            })
+        })?;
+        pair.core.figures.happened(if has_stopped { "copies stopped" } else { "copies caught up" });
+        // An empty topic equals its empty replacement.
+        stopped.extend((has_stopped || topic == REPLACED).then_some(topic));
+    }
+    pair.are_faults_on = true;
+    promote(pair, Side::West, &stopped, true)?;
+    promote(pair, Side::West, &[], false)?;
+    for place in PLACES.into_iter().filter(|place| !stopped.contains(&place.0)) {
+        ensure(are_equal(pair, place)?, "M8", || format!("{place:?} differs after its promotion"))?;
+    }
+    Ok(())
+}
+
+fn group_offset(pair: &mut Pair, side: Side, group: &str) -> Result<Option<Offset>, Wrong> {
+    pair.insist(("L10", "a group's offset"), |pair| {
+        pair.at_leader(side, PLACES[0], |pair, _, partition| {
+            let (group, partitions) = (group.to_owned(), Some(vec![partition]));
+            let request =
+                FetchOffsetsRequest { group, member: None, partitions, require_stable: false };
+            at_coordinator(pair, side, |pair, node| {
+                let found = pair
+                    .call(node, &request, &[])?
+                    .and_then(|mut it| it.partitions.remove(0).outcome);
+                Ok(found.map(|it| it.map(|it| it.offset)))
+            })
+        })
+    })
+}
+
+fn check_groups(pair: &mut Pair, shop: &Shop, is_planned: bool) -> Result<(), Wrong> {
+    let copied = group_offset(pair, Side::West, GROUP)?;
+    let end = pair.insist(("L3", "the end"), |pair| {
+        pair.offset(Side::West, PLACES[0], OffsetQuery::Latest)
+    })?;
+    // The barrier is the last offset.
+    let most = shop.committed.min(end.saturating_sub(1));
+    ensure(copied <= Some(most), "M7", || format!("{GROUP} is at {copied:?}, beyond {most}"))?;
+    let local = group_offset(pair, Side::West, LOCAL_GROUP)?;
+    ensure(local == Some(0), "M7", || {
+        format!("{LOCAL_GROUP} has committed 0, and is at {local:?}")
+    })?;
+    if is_planned {
+        let original = group_offset(pair, Side::East, GROUP)?;
+        ensure(copied == original, "M8", || format!("{GROUP} is at {copied:?}, not {original:?}"))?;
+    }
+    Ok(())
+}
+
+/// The copy takes records, also from a producer whose id the source had given out.
+fn go_on(pair: &mut Pair, shop: &mut Shop) -> Result<(), Wrong> {
+    for place in PLACES {
+        let what = ("M6", &*format!("writing {place:?}"));
+        let author = shop.first_producer.filter(|_| place.0 != LEDGER).map(|it| (it, 0));
+        let offset = pair.insist(what, |pair| shop.write(pair, Side::West, place, author))?;
+        let what = ("M5", &*format!("reading {place:?}"));
+        let records = pair.insist(what, |pair| pair.read_all(Side::West, place))?;
+        let local: Vec<_> =
+            records.iter().filter(|it| super::ledger::is_local(it)).map(|it| it.offset).collect();
+        let is_stored = if author.is_some() { local == [offset] } else { local.contains(&offset) };
+        ensure(is_stored, "M6", || {
+            format!("{place:?} has acknowledged {offset}, and has {local:?}")
+        })?;
+        let ledger = pair.ledger.as_ref().expect("no fail-back has begun");
+        ledger.check_visible(place, &records).map_err(Wrong::Safety)?;
+        pair.core.figures.happened_times("mirrored records", records.len() as u64);
+    }
+    Ok(())
+}
+
+fn fail_back(pair: &mut Pair) -> Result<(), Wrong> {
+    pair.ledger = None;
+    let moved = pair.insist(("L3", "the end"), |pair| {
+        pair.offset(Side::West, PLACES[0], OffsetQuery::Latest)
+    })?;
+    pair.insist(("L10", "a commit"), |pair| commit(pair, Side::West, GROUP, moved))?;
+    start(pair, Side::East, &[PLAIN, LEDGER])?;
+    promote(pair, Side::East, &[], false)?;
+    pair.core.figures.happened("fail-backs");
+    for place in &PLACES[..4] {
+        ensure(are_equal(pair, *place)?, "M8", || {
+            format!("{place:?} differs after the fail-back")
+        })?;
+    }
+    let offset = group_offset(pair, Side::East, GROUP)?;
+    ensure(offset == Some(moved), "M8", || format!("{GROUP} is back at {offset:?}, not {moved}"))
+}
