@@ -250,6 +250,22 @@ groups:
           summary: "The backup of {{ $value }} partitions led by {{ $labels.instance }} is {{ $labels.state }}"
           description: Copying fails, or has not caught up since the leader was elected, so the recovery point is unknown. See `tidemark bucket status`.
 
+      - alert: TidemarkMirrorStopped
+        expr: tidemark_mirror_problems > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} does not copy everything on {{ $labels.instance }}"
+          description: A promotion would lack those records or offsets. `tidemark mirror status` names the cause and the remedy.
+
+      - alert: TidemarkMirrorBehind
+        expr: tidemark_mirror_lag_seconds > 300
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The copy of {{ $labels.topic }} is {{ $value | humanizeDuration }} behind its source"
+          description: This is expected during the first copy. Otherwise the throttle, the network or the disks are too slow.
+
   - name: tidemark-traffic
     rules:
       - alert: TidemarkProduceRefused

@@ -41,14 +41,14 @@ impl Store {
 }
 
 /// One line of 1,000 bytes for each offset, which begins with that offset.
-fn records(offsets: Range<u64>) -> String {
+pub(crate) fn records(offsets: Range<u64>) -> String {
     offsets.fold(String::new(), |mut text, offset| {
         writeln!(text, "{offset:<999}").expect("into memory");
         text
     })
 }
 
-fn produce(cli: &Cli, topic: &str, offsets: Range<u64>) {
+pub(crate) fn produce(cli: &Cli, topic: &str, offsets: Range<u64>) {
     cli.pipe(&["produce", topic, "--quiet"], records(offsets).as_bytes()).exits(0);
 }
 
@@ -59,7 +59,7 @@ fn sync(cli: &Cli) {
 
 /// The topic has exactly these records, each at its offset.
 #[track_caller]
-fn assert_holds(cli: &Cli, topic: &str, offsets: Range<u64>) {
+pub(crate) fn assert_holds(cli: &Cli, topic: &str, offsets: Range<u64>) {
     let read = cli.done(&["consume", topic, "-e", "-f", "%o %v\n", "--timeout", "1m"]);
     let mut expected = offsets.clone();
     for line in read.text().lines() {
@@ -75,7 +75,7 @@ fn cluster_id(cli: &Cli) -> Result<String> {
 }
 
 /// Polls, because no event tells what brokers do in the background.
-fn eventually(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
+pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + PATIENCE;
     while !holds()? {
         ensure!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");

@@ -16,6 +16,7 @@ mod hostile;
 mod kafka;
 mod lost_quorum;
 mod many_topics;
+mod mirror;
 mod object_stores;
 mod overload;
 mod prometheus;

@@ -120,6 +120,8 @@ const NODE_FAULTS: &[Fault] = &[
     ("SlowFlush", "tidemark_fsync_seconds_bucket{le='0.01'}", "0", 16),
     ("BackupBehind", "tidemark_bucket_lag_seconds", "631", 5),
     ("BackupFailing", "tidemark_bucket_partitions{state='failing'}", "1", 15),
+    ("MirrorStopped", "tidemark_mirror_problems", "1", 5),
+    ("MirrorBehind", "tidemark_mirror_lag_seconds", "301", 15),
     ("ProduceRefused", "tidemark_records_rejected_total{reason='DiskFull'}", "0+900x40", 11),
     ("SlowProduce", FAST_PRODUCES, "0", 16),
     ("ConnectionsRejected", "tidemark_connections_rejected_total{reason='limit'}", "0+1x40", 6),

@@ -16,6 +16,7 @@ public final class Main {
             Map.entry("consumer-group", new Handover("consumer")),
             Map.entry("groups", new Groups()),
             Map.entry("logins", new Logins()),
+            Map.entry("member", new Member()),
             Map.entry("rack", new Rack()),
             Map.entry("refused", new Refused()),
             Map.entry("settings", new Settings()),

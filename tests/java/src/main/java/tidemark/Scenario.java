@@ -1,5 +1,9 @@
 package tidemark;
 
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.List;
 import java.util.Optional;
 import java.util.Properties;
@@ -14,11 +18,18 @@ import org.apache.kafka.clients.admin.NewTopic;
 interface Scenario {
     void run(Cluster cluster, List<String> words) throws Exception;
 
-    /** Where the brokers are. Settings that a scenario does not name have the client's defaults. */
+    /** The brokers' addresses, or a {@code .properties} file with them and a login. Other settings have the client's defaults. */
     record Cluster(String bootstrap) {
         Properties client(String... settings) {
             var properties = new Properties();
             properties.put("bootstrap.servers", bootstrap);
+            if (bootstrap.endsWith(".properties")) {
+                try (var file = Files.newInputStream(Path.of(bootstrap))) {
+                    properties.load(file);
+                } catch (IOException error) {
+                    throw new UncheckedIOException(error);
+                }
+            }
             for (int at = 0; at < settings.length; at += 2) {
                 properties.put(settings[at], settings[at + 1]);
             }

@@ -24,7 +24,7 @@ import org.apache.kafka.streams.state.Stores;
 
 /**
  * An application that counts words, exactly once. It ends, and another one without any state goes on counting where it was: it
- * restores the counts from the topic of their changes.
+ * restores the counts from the topic of their changes. With the word 1 or 2, only that one of them runs.
  */
 final class Streams implements Scenario {
     private static final String WORDS = "words";
@@ -35,14 +35,17 @@ final class Streams implements Scenario {
 
     @Override
     public void run(Cluster cluster, List<String> words) throws Exception {
-        cluster.createTopic(WORDS, 2);
-        cluster.createTopic(COUNTS, 1);
+        var lives = words.isEmpty() ? List.of(1, 2) : List.of(Integer.parseInt(words.get(0)));
+        if (lives.contains(1)) {
+            cluster.createTopic(WORDS, 2);
+            cluster.createTopic(COUNTS, 1);
+        }
         var settings = cluster.client("isolation.level", "read_committed");
         try (var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new LongDeserializer())) {
             var counts = new TopicPartition(COUNTS, 0);
             consumer.assign(List.of(counts));
             consumer.seekToBeginning(List.of(counts));
-            for (int life = 1; life <= 2; life++) {
+            for (int life : lives) {
                 count(cluster, consumer, (long) life * RECORDS / VOCABULARY.size());
             }
         }
@@ -71,7 +74,8 @@ final class Streams implements Scenario {
             while (VOCABULARY.stream().anyMatch(word -> found.getOrDefault(word, 0L) < expected)) {
                 Scenario.check(System.nanoTime() < deadline, found + " of " + expected + ", " + application.state());
                 for (var record : consumer.poll(Duration.ofMillis(100))) {
-                    found.put(record.key(), record.value());
+                    Long before = found.put(record.key(), record.value());
+                    Scenario.check(before == null || before < record.value(), "state was lost: " + record);
                 }
             }
             Scenario.check(found.values().stream().allMatch(count -> count == expected), "too often: " + found);

@@ -1,0 +1,231 @@
+"""Migrates a loaded Kafka with the commands of "Migrating from Kafka", while brokers on both sides die. Prints `ok` at the end.
+
+    .ci/long migration
+
+It needs confluent-kafka, and tests/python/bucket on the module path.
+"""
+
+import argparse
+import contextlib
+import faulthandler
+import shlex
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from applications import ABORTED, COMPACTED, PARTITIONS, TOPICS, TRANSACTIONAL, Record, consume, load, read
+from clusters import NODES, PASSWORDS, Kafka, Settings, Tidemark
+from confluent_kafka import KafkaError, Producer, TopicPartition
+from confluent_kafka.admin import (
+    AclBinding,
+    AclOperation,
+    AclPermissionType,
+    AdminClient,
+    NewPartitions,
+    NewTopic,
+    ResourcePatternType,
+    ResourceType,
+)
+from processes import PATIENCE_S, wait_until
+
+PAGE = Path(__file__).resolve().parents[3] / "docs/operations/migrating-from-kafka.md"
+DEADLINE_S = 900
+LOG_LINES_SHOWN = 30
+# What the page asks for the mirror's user, and what the applications need.
+ACLS = [
+    ("mirror", ResourceType.TOPIC, "*", [AclOperation.READ, AclOperation.DESCRIBE_CONFIGS]),
+    ("mirror", ResourceType.GROUP, "*", [AclOperation.DESCRIBE]),
+    ("mirror", ResourceType.BROKER, "kafka-cluster", [AclOperation.DESCRIBE, AclOperation.DESCRIBE_CONFIGS]),
+    ("shop", ResourceType.TOPIC, "*", [AclOperation.ALL]),
+    ("shop", ResourceType.GROUP, "*", [AclOperation.READ]),
+    ("shop", ResourceType.TRANSACTIONAL_ID, "*", [AclOperation.WRITE]),
+    ("guest", ResourceType.TOPIC, "orders", [AclOperation.DESCRIBE_CONFIGS, AclOperation.DESCRIBE]),
+]
+Place = tuple[int, int]
+
+
+def places(records: list[Record]) -> list[Place]:
+    return [(record.partition, record.offset) for record in records]
+
+
+def newest(records: list[Record]) -> dict[bytes | None, Record]:
+    """What compaction keeps. Each side compacts on its own schedule."""
+    return {record.key: record for record in records}
+
+
+class Migration:
+    def __init__(self, kafka: Kafka, tidemark: Tidemark, java: list[str]) -> None:
+        self.kafka, self.tidemark, self.java_main = kafka, tidemark, java
+        self.admin, self.old = AdminClient(kafka.administrator), kafka.librdkafka("shop")
+        self.new: Settings = {}
+        self.commands = [line[2:] for line in PAGE.read_text().splitlines() if line.startswith("$ tidemark ")]
+        self.unused = set(self.commands)
+
+    def documented(self, beginning: str, code: int = 0, stdin: str = "") -> str:
+        """Runs the page's first command that begins like this."""
+        command = next(it for it in self.commands if it.startswith(f"tidemark {beginning}"))
+        self.unused.discard(command)
+        return self.tidemark.cli(*shlex.split(command)[1:], code=code, stdin=stdin)
+
+    def java(self, scenario: str, settings: Path, *words: str) -> list[str]:
+        done = subprocess.run([*self.java_main, scenario, str(settings), *words], capture_output=True, text=True)
+        assert done.stdout.endswith("ok\n"), done.stdout[-1000:] + done.stderr[-3000:]
+        return done.stdout.splitlines()[:-1]
+
+    def java_group(self, settings: Path, count: int) -> list[Place]:
+        lines = self.java("member", settings, "orders", str(count))
+        return [(int(partition), int(offset)) for partition, offset in map(str.split, lines)]
+
+    def prepare(self) -> None:
+        allow, literal = AclPermissionType.ALLOW, ResourcePatternType.LITERAL
+        acls = [AclBinding(kind, name, literal, f"User:{user}", "*", it, allow) for user, kind, name, all in ACLS for it in all]
+        wait_until("three brokers", lambda: len(self.admin.list_topics(timeout=PATIENCE_S).brokers) == len(NODES))
+        topics = [NewTopic(name, PARTITIONS, config=config) for name, config in TOPICS.items()]
+        for future in [*self.admin.create_acls(acls).values(), *self.admin.create_topics(topics).values()]:
+            future.result()
+        self.tidemark.add_source("kafka", self.kafka, "mirror", PASSWORDS["mirror"])
+
+    def trim(self, *offsets: int) -> None:
+        before = [TopicPartition("trimmed", *place) for place in enumerate(offsets)]
+
+        def is_trimmed() -> bool:
+            # A client does not look for new leaders before it trims.
+            admin = AdminClient(self.kafka.administrator)
+            errors = [it.exception() for it in admin.delete_records(before).values() if it.exception()]
+            print(*errors, end="", file=sys.stderr)
+            return not errors
+
+        wait_until("the trim", is_trimmed)
+
+    def check_refusals(self) -> None:
+        tidemark = self.tidemark
+        tidemark.add_source("typo", self.kafka, "mirror", PASSWORDS["shop"])
+        assert "password" in tidemark.cli("mirror", "start", "typo", code=4)
+        tidemark.add_source("guest", self.kafka, "guest", PASSWORDS["guest"])
+        assert "grant the ACL `Read`" in tidemark.cli("mirror", "start", "guest", "--topics", "orders", code=4)
+        tidemark.cli("topic", "create", "orders")
+        tidemark.cli("produce", "orders", stdin="mine\n")
+        assert "orders: already exists here" in self.documented("mirror start", code=4)
+        assert tidemark.cli("consume", "orders", "-e").startswith("mine\n")
+        tidemark.cli("topic", "delete", "orders", "--yes")
+        assert "no mirrors" in tidemark.cli("mirror", "status")
+
+    def await_copied(self, *topics: str) -> None:
+        def has_caught_up() -> bool:
+            status = self.tidemark.status("kafka")
+            current = {it["name"] for it in status.get("topics", []) if it["lag_records"] is not None and it["lag_ms"] < 2000}
+            return current >= {*TOPICS, *topics} and not status["problems"]
+
+        wait_until("the mirror", has_caught_up)
+
+    def await_in_sync(self) -> None:
+        def is_in_sync(admin: AdminClient) -> bool:
+            topics = admin.list_topics(timeout=PATIENCE_S).topics.values()
+            return all(len(it.isrs) == len(it.replicas) for topic in topics for it in topic.partitions.values())
+
+        wait_until("all replicas", lambda: is_in_sync(self.admin) and is_in_sync(AdminClient(self.new)))
+
+    def copy_under_load(self) -> None:
+        self.java("streams", self.kafka.java_settings("shop"), "1")
+        with load(self.old):
+            self.check_refusals()
+            self.trim(3, 5, 7)
+            assert "ready to copy" in self.documented("mirror check")
+            self.documented("mirror start")
+            self.documented("user create", stdin=PASSWORDS["shop"])
+            lines = (self.tidemark.directory / "shop/librdkafka.conf").read_text().splitlines()
+            self.new = {**dict(line.split("=", 1) for line in lines), "log_level": 2}
+            self.kafka.kill(2)
+            self.tidemark.kill(1)
+            self.await_copied()
+            self.kafka.start(2)
+            self.tidemark.start(1)
+            self.admin.create_topics([NewTopic("late", 1)])["late"].result()
+            self.await_copied("late")
+            self.admin.create_partitions([NewPartitions("late", 2)])["late"].result()
+            self.trim(9, 11, 13)
+            self.await_in_sync()
+            self.tidemark.kill(2)
+            self.await_copied()
+            self.tidemark.start(2)
+            self.check_read_only()
+            assert "orders" in self.documented("mirror delete")
+            assert "stop its producers" in self.tidemark.cli("mirror", "promote", "kafka", "--timeout", "10s", code=4)
+
+    def check_read_only(self) -> None:
+        errors: list[KafkaError] = []
+        producer = Producer(self.new)
+        producer.produce("orders", b"too early", on_delivery=lambda error, _: errors.append(error))
+        assert producer.flush(PATIENCE_S) == 0 and errors[0], "a mirrored topic took a record"
+
+    def compare(self) -> None:
+        for topic, config in TOPICS.items():
+            for isolation in ["read_committed", *(["read_uncommitted"] if topic in TRANSACTIONAL else [])]:
+                old, new = read(self.old, topic, isolation), read(self.new, topic, isolation)
+                assert old and (newest(old) == newest(new) if config is COMPACTED else old == new), f"{topic}, {isolation}"
+                has_aborted = any((record.value or b"").startswith(ABORTED) for record in new)
+                assert topic != "payments" or has_aborted == (isolation == "read_uncommitted")
+        assert read(self.new, "trimmed")[0].offset == 9
+        assert "1d" in self.tidemark.cli("topic", "describe", "orders")
+
+    def cut_over(self) -> None:
+        java_settings = self.tidemark.directory / "shop/java.properties"
+        librdkafka, java = places(consume(self.old, "orders", 50)), self.java_group(self.kafka.java_settings("shop"), 50)
+        self.await_copied()
+        self.await_in_sync()
+        assert "orders" in self.documented("mirror status")
+        self.kafka.kill(3)
+        self.documented("mirror verify")
+        self.tidemark.kill(3)
+        self.documented("mirror promote")
+        assert "no mirrors" in self.tidemark.cli("mirror", "status")
+        self.compare()
+
+        before = len(read(self.new, "payments"))
+        # These producers get the ids that Kafka's had.
+        with load(self.new):
+            self.tidemark.start(3)
+        self.java("streams", java_settings, "2")
+        assert len(read(self.new, "payments")) > before
+        orders = read(self.new, "orders")
+        assert sorted(librdkafka + places(consume(self.new, "orders"))) == places(orders), "librdkafka's group"
+        assert sorted(java + self.java_group(java_settings, len(orders) - len(java))) == places(orders), "Java's group"
+        stored = [10, 20, 30]
+        assert read(self.new, "orders", starts=stored) == [it for it in orders if it.offset >= stored[it.partition]]
+
+    def check_secrecy(self) -> None:
+        files = [path for node in NODES for path in (self.tidemark.directory / f"tidemark-{node}").rglob("*") if path.is_file()]
+        metadata = [path for path in files if "topics" not in path.parts and "journal" not in str(path)]
+        assert metadata
+        for text in [self.tidemark.printed.encode(), *(it.read_bytes() for it in [*metadata, *map(self.tidemark.log, NODES)])]:
+            assert PASSWORDS["mirror"].encode() not in text and PASSWORDS["guest"].encode() not in text
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", type=Path, help="the directory with tidemark and tidemarkd")
+    parser.add_argument("jars", help="Kafka's class path")
+    parser.add_argument("java", nargs=argparse.REMAINDER, help="the command that runs a scenario of tests/java")
+    arguments = parser.parse_args()
+    faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
+    with tempfile.TemporaryDirectory() as name, contextlib.ExitStack() as stack:
+        directory = Path(name)
+        try:
+            kafka, tidemark = Kafka(directory, arguments.jars, stack), Tidemark(directory, arguments.programs.resolve(), stack)
+            migration = Migration(kafka, tidemark, arguments.java)
+            migration.prepare()
+            migration.copy_under_load()
+            migration.cut_over()
+            migration.check_secrecy()
+            assert not migration.unused, f"the page has untested commands: {migration.unused}"
+        except BaseException:
+            for log in sorted(directory.glob("*.log")):
+                lines = [line[:400] for line in log.read_text(errors="replace").splitlines() if " DEBUG " not in line]
+                print(f"--- {log.name}", *lines[-LOG_LINES_SHOWN:], sep="\n", file=sys.stderr)
+            raise
+    print("ok")
+
+
+if __name__ == "__main__":
+    main()
