@@ -1,5 +1,7 @@
 //! The decisions of a copy, and the Kafka requests and responses.
 
+#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
 mod copy;
 mod wire;
 

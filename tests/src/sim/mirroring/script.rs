@@ -67,10 +67,10 @@ pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result
 fn await_in_sync(pair: &mut Pair, side: Side) -> Result<(), Wrong> {
     pair.insist(("L7", "the replicas"), |pair| {
         let image = pair.image(side);
-        let mut lagging = image.partitions().filter(|(.., it)| it.isr.len() < it.replicas.len());
-        Ok(lagging
-            .next()
-            .map_or(Ok(()), |(topic, ..)| not_yet(format!("{} is not in sync", topic.name))))
+        let mut lagging = image
+            .topics()
+            .filter(|topic| topic.partitions.iter().any(|it| it.isr.len() < it.replicas.len()));
+        Ok(lagging.next().map_or(Ok(()), |topic| not_yet(format!("{} is not in sync", topic.name))))
     })
 }
 
