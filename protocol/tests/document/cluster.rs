@@ -275,6 +275,10 @@ fn mirrors(all: &mut Vec<Sample>) {
         &VerifyMirrorRequest::new(partition, 42, 30_000),
         VerifyMirrorResponse::default(),
     );
+    part(all, &MirrorConfig::default());
+    part(all, &MirrorTopic::default());
+    part(all, &MirrorStatus::default());
+    part(all, &CopyProgress::default());
     let mut progress = MirrorProgressResponse::default();
     progress.partitions.push((partition, CopyProgress::default()));
     added_api(all, &MirrorProgressRequest::new(name(), None), progress);
