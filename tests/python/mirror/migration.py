@@ -14,7 +14,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from applications import ABORTED, COMPACTED, PARTITIONS, TOPICS, TRANSACTIONAL, Record, consume, load, read
+from applications import ABORTED, COMPACTED, PARTITIONS, TOPICS, Record, consume, load, read
 from clusters import NODES, PASSWORDS, Kafka, Settings, Tidemark
 from confluent_kafka import KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import (
@@ -161,7 +161,8 @@ class Migration:
 
     def compare(self) -> None:
         for topic, config in TOPICS.items():
-            for isolation in ["read_committed", *(["read_uncommitted"] if topic in TRANSACTIONAL else [])]:
+            # Compaction also removes aborted records.
+            for isolation in ["read_committed", *([] if config is COMPACTED else ["read_uncommitted"])]:
                 old, new = read(self.old, topic, isolation), read(self.new, topic, isolation)
                 assert old and (newest(old) == newest(new) if config is COMPACTED else old == new), f"{topic}, {isolation}"
                 has_aborted = any((record.value or b"").startswith(ABORTED) for record in new)
