@@ -37,7 +37,7 @@ def parse_options() -> argparse.Namespace:
 class Benchmark:
     def __init__(self, options: argparse.Namespace, directory: Path, source: Cluster) -> None:
         self.options, self.directory, self.source = options, directory, source
-        self.producer = Producer({"bootstrap.servers": source.bootstrap, "linger.ms": 0})
+        self.producer = Producer({"bootstrap.servers": source.bootstrap, "linger.ms": 0, "log_level": 0})
         (directory / "kafka.toml").write_text(f"bootstrap = {source.bootstrap.split(',')}\n")
 
     def fill(self, topic: str, partitions: int, records: int) -> None:

@@ -46,6 +46,7 @@ class Benchmark:
     def __init__(self, options: argparse.Namespace, directory: Path) -> None:
         self.options, self.directory = options, directory
         self.url = ""
+        self.last_records: set[str] = set()
 
     def tidemark(self, *arguments: object) -> str:
         brokers = ",".join(address(self.options.port, node) for node in NODES)
@@ -115,20 +116,25 @@ class Benchmark:
                 cluster.create_topic("lost", partitions, replicated=True)
                 self.tidemark("bench", "produce", "--topic", "lost", "--records", self.options.mib * 1024)
                 self.tidemark("bucket", "status", "--sync")
+                self.last_records = self.read_last()
             started = time.monotonic()
             with self.cluster(has_bucket=True):
                 self.tidemark("cluster", "restore", "--yes")
                 yield started
 
+    def read_last(self) -> set[str]:
+        """The partition and offset of each last record. The producer may have left some partitions empty."""
+        return set(self.tidemark("consume", "lost", "--offset=-1", "--exit-at-end", "--format", "%p@%o\\n").split())
+
     def restore(self) -> None:
         partitions = self.options.partitions
         with self.restored(partitions) as started:
             returned = time.monotonic() - started
-            read = self.tidemark("consume", "lost", "--offset=-1", "--exit-at-end", "--format", "%p\\n").split()
+            read = self.read_last()
             served = time.monotonic() - started
-        if len(set(read)) != partitions:
-            raise BenchmarkError(f"only {len(set(read))} of {partitions} partitions have records; raise --mib")
-        print(f"restore: done {returned:.1f} s after the nodes started; every partition has served a record at {served:.1f} s")
+        if read != self.last_records:
+            raise BenchmarkError(f"{len(read ^ self.last_records)} last records differ after the restore")
+        print(f"restore: done {returned:.1f} s after the nodes started; {len(read)} partitions served a record by {served:.1f} s")
 
     def read(self) -> None:
         through_broker, direct = [], []

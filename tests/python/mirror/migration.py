@@ -150,6 +150,7 @@ class Migration:
             self.await_copied()
             self.tidemark.start(2)
             self.check_read_only()
+            self.check_only_administrators()
             assert "orders" in self.documented("mirror delete")
             assert "stop its producers" in self.tidemark.cli("mirror", "promote", "kafka", "--timeout", "10s", code=4)
 
@@ -158,6 +159,15 @@ class Migration:
         producer = Producer(self.new)
         producer.produce("orders", b"too early", on_delivery=lambda error, _: errors.append(error))
         assert producer.flush(PATIENCE_S) == 0 and errors[0], "a mirrored topic took a record"
+
+    def check_only_administrators(self) -> None:
+        tidemark, administrator = self.tidemark, self.tidemark.variables
+        tidemark.variables = {"TIDEMARK_BROKERS": administrator["TIDEMARK_BROKERS"]}
+        login = ["--login", "shop/tidemark.toml", "--ca", "shop/ca.pem"]
+        tidemark.cli(*login, "topic", "describe", "orders")
+        for verb in ("check", "start"):
+            assert "alter cluster" in tidemark.cli(*login, "mirror", verb, "other", "--source", "kafka", code=None)
+        tidemark.variables = administrator
 
     def compare(self) -> None:
         for topic, config in TOPICS.items():
