@@ -12,6 +12,7 @@ use tidemark_tests::{
 /// fails.
 const ARROWS: &[(&str, &str, &[&str])] = &[
     ("protocol", "protocol", &[]),
+    ("schema", "protocol/schema", &[]),
     ("storage", "storage", &["protocol"]),
     ("bucket", "storage/bucket", &["protocol"]),
     ("replication", "broker/replication", &["protocol"]),
@@ -39,7 +40,8 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
     ),
 ];
 /// The crates without I/O, clocks and threads.
-const PURE: &[&str] = &["protocol", "broker/replication", "broker/coordinator", "broker/mirror"];
+const PURE: &[&str] =
+    &["protocol", "protocol/schema", "broker/replication", "broker/coordinator", "broker/mirror"];
 const FILE_LINES_MAX: usize = 600;
 const LICENSES: &[&str] = &[
     "Apache-2.0",

@@ -1,0 +1,242 @@
+//! Avro, Protobuf and JSON Schema: parsing, printing, compatibility, and records to and from JSON.
+//!
+//! Schemas and payloads are untrusted. Work, memory and recursion are bounded by [`limits`], and
+//! nothing is ever read from a file or the network.
+
+pub mod limits;
+pub mod wire;
+
+mod avro;
+mod budget;
+mod compatibility;
+mod error;
+mod json;
+mod json_schema;
+mod protobuf;
+mod scalar;
+
+use std::fmt;
+
+use sha2::{Digest, Sha256};
+
+use crate::{avro::Avro, compatibility::Report, json_schema::JsonSchema, protobuf::Protobuf};
+pub use crate::{
+    compatibility::{Incompatibility, Policy},
+    error::{ErrorKind, SchemaError},
+};
+
+/// A schema language.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Format {
+    Avro,
+    Protobuf,
+    Json,
+}
+
+impl Format {
+    pub const ALL: [Self; 3] = [Self::Avro, Self::Protobuf, Self::Json];
+
+    /// The registry's `schemaType`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Avro => "AVRO",
+            Self::Protobuf => "PROTOBUF",
+            Self::Json => "JSON",
+        }
+    }
+
+    /// The inverse of [`name`](Self::name), ignoring case.
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|format| format.name().eq_ignore_ascii_case(name))
+    }
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.pad(self.name())
+    }
+}
+
+/// A schema that another one refers to.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Dependency<'a> {
+    /// An Avro full name, an import path or a `$ref` URL.
+    pub name: &'a str,
+    pub text: &'a str,
+}
+
+impl<'a> Dependency<'a> {
+    pub fn new(name: &'a str, text: &'a str) -> Self {
+        Self { name, text }
+    }
+}
+
+/// A parsed schema, with everything that it refers to.
+pub struct Schema {
+    text: String,
+    fingerprint: [u8; 16],
+    model: Model,
+}
+
+enum Model {
+    Avro(Avro),
+    Protobuf(Protobuf),
+    Json(JsonSchema),
+}
+
+/// What the parser of a format returns.
+struct Parsed<T> {
+    model: T,
+    text: String,
+    /// Equal for schemas that count as the same version of a subject.
+    identity: String,
+}
+
+impl Schema {
+    /// `dependencies` are the transitive references, each before those that refer to it.
+    /// Protobuf is `.proto` text or a `FileDescriptorProto` in base64.
+    pub fn parse(
+        format: Format,
+        text: &str,
+        dependencies: &[Dependency<'_>],
+    ) -> Result<Self, SchemaError> {
+        limits::check_sizes(text, dependencies)?;
+        match format {
+            Format::Avro => Self::new(Avro::parse(text, dependencies)?, Model::Avro),
+            Format::Protobuf => Self::new(Protobuf::parse(text, dependencies)?, Model::Protobuf),
+            Format::Json => Self::new(JsonSchema::parse(text, dependencies)?, Model::Json),
+        }
+    }
+
+    fn new<T>(parsed: Parsed<T>, wrap: fn(T) -> Model) -> Result<Self, SchemaError> {
+        // Printing can lengthen a schema, and what is stored must parse again.
+        limits::check_sizes(&parsed.text, &[])?;
+        let model = wrap(parsed.model);
+        let mut schema = Self { text: parsed.text, fingerprint: [0; 16], model };
+        let digest = Sha256::new().chain_update(schema.format().name());
+        schema.fingerprint.copy_from_slice(&digest.chain_update(parsed.identity).finalize()[..16]);
+        Ok(schema)
+    }
+
+    pub fn format(&self) -> Format {
+        match self.model {
+            Model::Avro(_) => Format::Avro,
+            Model::Protobuf(_) => Format::Protobuf,
+            Model::Json(_) => Format::Json,
+        }
+    }
+
+    /// The text that a registry stores. Parsing it gives the same text again.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// The text that a registry stores with `normalize=true`.
+    pub fn normalized_text(&self) -> String {
+        match &self.model {
+            Model::Avro(avro) => avro.normalized_text(),
+            Model::Protobuf(protobuf) => protobuf.normalized_text.clone(),
+            Model::Json(json) => json.normalized_text.clone(),
+        }
+    }
+
+    /// Equal for schemas that count as the same version of a subject. It covers the content of
+    /// dependencies. It may change between releases, so do not store it.
+    pub fn fingerprint(&self) -> [u8; 16] {
+        self.fingerprint
+    }
+
+    /// For Protobuf, the `FileDescriptorProto` in base64.
+    pub fn serialized(&self) -> Option<String> {
+        match &self.model {
+            Model::Protobuf(protobuf) => Some(protobuf.serialized()),
+            Model::Avro(_) | Model::Json(_) => None,
+        }
+    }
+
+    /// Refuses Avro defaults that do not fit their field. [`parse`](Self::parse) accepts them,
+    /// because old registries hold such schemas.
+    pub fn check_defaults(&self) -> Result<(), SchemaError> {
+        match &self.model {
+            Model::Avro(avro) => avro.check_defaults(),
+            Model::Protobuf(_) | Model::Json(_) => Ok(()),
+        }
+    }
+
+    /// An estimate, for bounded caches.
+    pub fn memory_bytes(&self) -> usize {
+        let model = match &self.model {
+            Model::Avro(avro) => avro.memory_bytes(),
+            Model::Protobuf(protobuf) => protobuf.memory_bytes(),
+            Model::Json(json) => json.memory_bytes(),
+        };
+        size_of::<Self>() + self.text.capacity() + model
+    }
+
+    /// Why this schema cannot read data written with `writer`; empty if it can.
+    pub fn reads(&self, writer: &Self, policy: Policy) -> Vec<Incompatibility> {
+        if self.fingerprint == writer.fingerprint {
+            return Vec::new();
+        }
+        let mut report = Report::default();
+        let is_compatible = match (&self.model, &writer.model) {
+            (Model::Avro(reader), Model::Avro(writer)) => reader.reads(writer, &mut report),
+            (Model::Protobuf(reader), Model::Protobuf(writer)) => reader.reads(writer, &mut report),
+            (Model::Json(reader), Model::Json(writer)) => reader.reads(writer, policy, &mut report),
+            _ => report.refuse(format_args!(
+                "the reader is {} and the writer {}; use a new subject for another format",
+                self.format(),
+                writer.format()
+            )),
+        };
+        report.finish(is_compatible)
+    }
+
+    /// A payload as JSON on one line. `payload` is what [`wire::split`] returns.
+    pub fn decode(&self, payload: &[u8]) -> Result<String, SchemaError> {
+        match &self.model {
+            Model::Avro(avro) => avro.decode(payload),
+            Model::Protobuf(protobuf) => protobuf.decode(payload),
+            Model::Json(_) => json_schema::minify(payload),
+        }
+    }
+
+    /// JSON as a valid payload. `message` names a Protobuf message; the default is the first.
+    pub fn encode(&self, json: &str, message: Option<&str>) -> Result<Vec<u8>, SchemaError> {
+        match &self.model {
+            Model::Avro(avro) => avro.encode(json),
+            Model::Protobuf(protobuf) => protobuf.encode(json, message),
+            Model::Json(schema) => {
+                let payload = json_schema::minify(json.as_bytes())?.into_bytes();
+                schema.validate(&payload).map(|()| payload)
+            }
+        }
+    }
+
+    /// Checks a whole payload against the schema.
+    pub fn validate(&self, payload: &[u8]) -> Result<(), SchemaError> {
+        match &self.model {
+            Model::Avro(avro) => avro.validate(payload),
+            Model::Protobuf(protobuf) => protobuf.validate(payload),
+            Model::Json(json) => json.validate(payload),
+        }
+    }
+
+    /// Fails if [`validate`](Self::validate) would fail for every payload. For JSON Schema, the
+    /// first call of either compiles the validator.
+    pub fn can_validate(&self) -> Result<(), SchemaError> {
+        match &self.model {
+            Model::Avro(_) => Ok(()),
+            Model::Protobuf(protobuf) => protobuf.can_validate(),
+            Model::Json(json) => json.validator().map(drop),
+        }
+    }
+}
+
+impl fmt::Debug for Schema {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = formatter.debug_struct("Schema");
+        fields.field("format", &self.format()).field("text", &self.text).finish_non_exhaustive()
+    }
+}

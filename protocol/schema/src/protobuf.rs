@@ -1,0 +1,69 @@
+//! Protobuf: `protox` and `prost-reflect` parse and resolve a file, and the rest works on a table
+//! of its messages.
+//!
+//! Records do not go through `DynamicMessage`, which allocates for every field without a bound.
+
+mod builtin;
+mod compare;
+mod decode;
+mod encode;
+mod guard;
+mod load;
+mod options;
+mod print;
+mod table;
+mod validate;
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+
+use self::table::{Message, MessageId, Table};
+use crate::{
+    SchemaError,
+    error::{invalid_data, unsupported},
+    scalar::BASE64,
+};
+
+pub(crate) struct Protobuf {
+    pub(crate) normalized_text: String,
+    descriptor: Vec<u8>,
+    package: String,
+    table: Table,
+    /// The top-level messages, in the order that message indexes count them.
+    roots: Vec<MessageId>,
+    by_name: BTreeMap<String, MessageId>,
+}
+
+impl Protobuf {
+    pub(crate) fn serialized(&self) -> String {
+        BASE64.encode(&self.descriptor)
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.normalized_text.capacity() + self.descriptor.capacity() + self.table.memory_bytes()
+    }
+
+    pub(crate) fn can_validate(&self) -> Result<(), SchemaError> {
+        self.find_message(None).map(drop)
+    }
+
+    /// A message of this file by its full name or the end of it, or else the first.
+    fn find_message(&self, name: Option<&str>) -> Result<&Message, SchemaError> {
+        let Some(name) = name.map(|name| name.trim_start_matches('.')) else {
+            let first = self.roots.first().map(|id| &self.table.messages[*id]);
+            return first.ok_or_else(|| unsupported!("the schema defines no message; add one"));
+        };
+        let own = self.table.messages.iter().filter(|message| !message.indexes.is_empty());
+        let (in_package, ending) = (format!("{}.{name}", self.package), format!(".{name}"));
+        if let Some(exact) = own.clone().find(|it| it.name == name || it.name == in_package) {
+            return Ok(exact);
+        }
+        let mut matches = own.filter(|message| message.name.ends_with(&ending));
+        match (matches.next(), matches.next()) {
+            (Some(message), None) => Ok(message),
+            (None, _) => Err(invalid_data!("the schema defines no message `{name}`")),
+            _ => Err(invalid_data!("several messages are named `{name}`; give the full name")),
+        }
+    }
+}
