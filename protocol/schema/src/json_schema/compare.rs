@@ -40,6 +40,7 @@ impl JsonSchema {
             verdicts: BTreeMap::new(),
             assumed: Vec::new(),
             patterns: BTreeMap::new(),
+            cursors: BTreeMap::new(),
         };
         check.pair(self.root, writer.root, EVERY_TYPE)
     }
@@ -59,6 +60,8 @@ struct Check<'a, 'r> {
     /// The pairs that count as compatible, in order. If one fails, so may those after it.
     assumed: Vec<Question>,
     patterns: BTreeMap<&'a str, Option<Regex>>,
+    /// For a list of branches, by its address, the one that matched last.
+    cursors: BTreeMap<*const NodeId, usize>,
 }
 
 impl<'a> Check<'a, '_> {
@@ -96,6 +99,11 @@ impl<'a> Check<'a, '_> {
     /// The writer is the intersection of its parts, so it is enough to read one of them.
     fn any_way(&mut self, reader: NodeId, writer: NodeId, types: Types) -> bool {
         let (written, start) = (&self.writers[writer], self.report.mark());
+        if self.excludes_overlap(reader, written) {
+            return self.report.refuse(format_args!(
+                "the reader has `oneOf` where the writer has `anyOf`; keep `anyOf`"
+            ));
+        }
         let mut verdict = written.list("allOf").iter().any(|part| self.pair(reader, *part, types))
             || alternatives(written).any(|all| all.iter().all(|it| self.pair(reader, *it, types)));
         if !verdict {
@@ -117,6 +125,24 @@ impl<'a> Check<'a, '_> {
         verdict
     }
 
+    /// Whether the writer allows a value to match several branches, and the reader may not.
+    fn excludes_overlap(&mut self, reader: NodeId, writer: &Node) -> bool {
+        let read = &self.readers[reader];
+        if writer.list("anyOf").len() < 2
+            || !writer.list("oneOf").is_empty()
+            || !read.list("anyOf").is_empty()
+        {
+            return false;
+        }
+        let mut seen = 0;
+        read.list("oneOf").iter().map(|id| &self.readers[*id]).any(|branch| {
+            self.report.spend(branch.weight / 8);
+            let overlap = seen & types_of(branch);
+            seen |= types_of(branch);
+            overlap != 0
+        })
+    }
+
     fn every_part(&mut self, reader: NodeId, writer: NodeId, types: Types) -> bool {
         if reader == NOTHING {
             return self.report.refuse(format_args!("the reader allows no value here; allow it"));
@@ -132,15 +158,6 @@ impl<'a> Check<'a, '_> {
         }
         for part in read.list("allOf") {
             verdict &= self.pair(*part, writer, types);
-        }
-        if !read.list("oneOf").is_empty()
-            && read.list("anyOf").is_empty()
-            && written.list("oneOf").is_empty()
-            && written.list("anyOf").len() > 1
-        {
-            verdict = self.report.refuse(format_args!(
-                "the reader has `oneOf` where the writer has `anyOf`; keep `anyOf`"
-            ));
         }
         for branches in alternatives(read) {
             let mark = self.report.mark();
@@ -165,17 +182,26 @@ impl<'a> Check<'a, '_> {
             let mark = self.report.mark();
             let is_read = self.pair(NOTHING, writer, one) || {
                 self.report.rewind(mark);
-                branches.iter().any(|branch| {
-                    self.report.spend(1 + self.readers[*branch].weight / 8)
-                        && types_of(&self.readers[*branch]) & one != 0
-                        && self.pair(*branch, writer, one)
-                })
+                self.any_branch(branches, writer, one)
             };
             if is_read {
                 self.report.rewind(mark);
             }
             is_read
         })
+    }
+
+    /// Branches usually keep their order, so the search starts where the last one ended.
+    fn any_branch(&mut self, branches: &[NodeId], writer: NodeId, types: Types) -> bool {
+        let start = self.cursors.get(&branches.as_ptr()).copied().unwrap_or(0);
+        let found = (start..branches.len()).chain(0..start).find(|index| {
+            let branch = &self.readers[branches[*index]];
+            self.report.spend(1 + branch.weight / 8)
+                && types_of(branch) & types != 0
+                && self.pair(branches[*index], writer, types)
+        });
+        self.cursors.extend(found.map(|index| (branches.as_ptr(), index)));
+        found.is_some()
     }
 
     fn conditions(&mut self, reader: &'a Node, writer: &'a Node, types: Types) -> bool {

@@ -9,6 +9,8 @@ use crate::{SchemaError, budget::Budget, error::too_large};
 const DEPTH_MAX: usize = 100;
 /// Subschemas that apply to one value.
 const EXPANSION_MAX: usize = 20_000;
+/// A visit that fails leaves an error behind, so this also bounds memory.
+pub(super) const STEPS_PER_VISIT: usize = 8;
 
 /// Refuses a graph in which even a scalar could take too long.
 pub(super) fn check_expansion(nodes: &[Node]) -> Result<(), SchemaError> {
@@ -55,7 +57,7 @@ impl Estimate<'_> {
             return Err(too_large!("the data is nested too deeply for its schema; flatten it"));
         }
         let node = &self.nodes[id];
-        self.budget.spend(1 + node.weight / 16)?;
+        self.budget.spend(STEPS_PER_VISIT + node.weight / 16)?;
         node.in_place().try_for_each(|child| self.visit(child, value, depth + 1))?;
         let text_steps = |text: &str| text.len().saturating_mul(1 + self.pattern_steps[id]) / 64;
         match value {

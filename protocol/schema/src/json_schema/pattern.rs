@@ -4,7 +4,6 @@ use regex::{Regex, RegexBuilder};
 
 use crate::{SchemaError, error::unsupported};
 
-/// `boon` parses a pattern again for each class that it translates.
 const PATTERN_BYTES_MAX: usize = 1024;
 const COMPILED_BYTES: [usize; 3] = [8 << 10, 64 << 10, 1 << 20];
 
@@ -24,8 +23,9 @@ pub(super) fn compile(pattern: &str) -> Result<(Regex, usize), SchemaError> {
     })
 }
 
-/// In ECMA 262, digits and word characters are ASCII.
-fn translate(pattern: &str) -> String {
+/// In ECMA 262, digits and word characters are ASCII. `boon` would translate classes too, but in
+/// quadratic time.
+pub(super) fn translate(pattern: &str) -> String {
     let (mut text, mut characters) = (String::new(), pattern.chars());
     while let Some(character) = characters.next() {
         if character != '\\' {
@@ -37,6 +37,8 @@ fn translate(pattern: &str) -> String {
             Some('D') => text.push_str("[^0-9]"),
             Some('w') => text.push_str("[0-9A-Za-z_]"),
             Some('W') => text.push_str("[^0-9A-Za-z_]"),
+            Some('s') => text.push_str(r"[\p{White_Space}\x{feff}]"),
+            Some('S') => text.push_str(r"[^\p{White_Space}\x{feff}]"),
             Some('c') if characters.as_str().starts_with(|it: char| it.is_ascii_alphabetic()) => {
                 let letter = characters.next().and_then(|letter| u8::try_from(letter).ok());
                 text.extend(letter.map(|letter| char::from(letter % 32)));

@@ -1,7 +1,7 @@
 //! Validation by `boon`. It is given one document generated from the graph, so that it resolves
 //! no URL, and does no work that [`cost`] has not counted.
 
-use std::error::Error;
+use std::{collections::BTreeMap, error::Error};
 
 use boon::{Compiler, Draft, SchemaIndex, Schemas, UrlLoader, ValidationError};
 use serde::de::IgnoredAny;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     Children, JsonSchema, Node, NodeId,
-    cost::{self, Estimate},
+    cost::{self, Estimate, STEPS_PER_VISIT},
     pattern,
 };
 use crate::{
@@ -27,9 +27,10 @@ const PATTERNS_BYTES_MAX: usize = 16 << 20;
 /// How deep subschemas are written inside each other, since checking the document recurses.
 const INLINE_DEPTH_MAX: usize = 4;
 const TREE_BYTES_MAX: usize = 32 << 20;
-const STEPS_MAX: usize = 2_000_000;
+/// Pairs of a subschema and a value.
+const VISITS_MAX: usize = 250_000;
 /// Explaining a failure keeps an error for every step, so a costly payload gets no explanation.
-const EXPLAINED_STEPS_MAX: usize = 5000;
+const EXPLAINED_STEPS_MAX: usize = 10_000 * STEPS_PER_VISIT;
 
 pub(crate) struct Validator {
     schemas: Schemas,
@@ -59,7 +60,8 @@ impl JsonSchema {
         }
         let value: Value = serde_json::from_slice(payload).map_err(|error| not_json(&error))?;
         // Every value may meet every branch of a wide `oneOf`.
-        let steps = (payload.len().saturating_mul(32) + 4096 + 8 * self.nodes.len()).min(STEPS_MAX);
+        let visits = payload.len().saturating_mul(32).saturating_add(4096 + 8 * self.nodes.len());
+        let steps = visits.min(VISITS_MAX) * STEPS_PER_VISIT;
         let budget = Budget::new(steps, "validating the payload takes too much work; simplify it");
         let mut estimate =
             Estimate { nodes: &self.nodes, pattern_steps: &validator.pattern_steps, budget };
@@ -137,10 +139,16 @@ impl Writer<'_> {
     fn definition(&mut self, id: NodeId, depth: usize) -> Value {
         let node = &self.nodes[id];
         let mut object = node.assertions.clone();
+        if let Some(Value::String(text)) = object.get_mut("pattern") {
+            *text = pattern::translate(text);
+        }
         for (keyword, children) in &node.children {
             let value = match children {
                 Children::One(id) => self.reference(*id, depth),
                 Children::List(ids) => ids.iter().map(|id| self.reference(*id, depth)).collect(),
+                Children::Named(ids) if *keyword == "patternProperties" => {
+                    self.patterns(ids, depth)
+                }
                 Children::Named(ids) => {
                     ids.iter().map(|(name, id)| (name, self.reference(*id, depth))).collect()
                 }
@@ -148,6 +156,18 @@ impl Writer<'_> {
             object.insert((*keyword).to_owned(), value);
         }
         Value::Object(object)
+    }
+
+    fn patterns(&mut self, ids: &BTreeMap<String, NodeId>, depth: usize) -> Value {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        // Different patterns may translate to the same one.
+        for (text, id) in ids {
+            groups.entry(pattern::translate(text)).or_default().push(self.reference(*id, depth));
+        }
+        let merge = |mut group: Vec<Value>| {
+            if group.len() == 1 { group.remove(0) } else { json!({ "allOf": group }) }
+        };
+        groups.into_iter().map(|(text, group)| (text, merge(group))).collect()
     }
 }
 

@@ -139,6 +139,13 @@ impl Guard<'_> {
     ) -> Result<(), SchemaError> {
         self.name(field.name(), scope)?;
         limits::check_name(field.json_name().len())?;
+        // `prost-reflect` panics on an octal escape above 255, and on `\x` before non-ASCII text.
+        let escapes = field.default_value().replace(r"\\", "  ");
+        let is_too_large = |it: &[u8]| matches!(it, [b'\\', b'4'..=b'7', b'0'..=b'7', b'0'..=b'7']);
+        let is_invalid = !escapes.is_ascii() || escapes.as_bytes().windows(4).any(is_too_large);
+        if field.r#type() == Type::Bytes && is_invalid {
+            return Err(invalid_schema!("the default of `{}` has an invalid escape", field.name()));
+        }
         let is_named = matches!(field.r#type(), Type::Message | Type::Enum | Type::Group);
         if is_named && field.type_name().is_empty()
             || field.oneof_index.is_some_and(|it| !usize::try_from(it).is_ok_and(|it| it < oneofs))

@@ -14,7 +14,7 @@ use super::{
     guard::{self, Guard},
     print::print,
     table::Table,
-    validate::Validator,
+    validate::{Validator, take_tag, take_value},
 };
 use crate::{
     Dependency, ErrorKind, Parsed, SchemaError,
@@ -39,6 +39,7 @@ impl Protobuf {
             pool: DescriptorPool::new(),
             tokens: Budget::new(TOKENS_MAX, TOO_MUCH),
             elements: Budget::for_elements(),
+            public_paths: BTreeMap::new(),
         };
         let mut imports = BTreeMap::new();
         // Clients upload whichever release of the well-known types they have.
@@ -46,6 +47,9 @@ impl Protobuf {
         for Dependency { name, text } in dependencies.iter().filter(is_own) {
             let printed = loader.add(name, text).and_then(|file| print(&file, false));
             imports.insert(name, printed.map_err(|error| error.in_dependency(name))?);
+        }
+        if imports.contains_key(&ROOT_NAME) {
+            return Err(invalid_schema!("a reference cannot be named `{ROOT_NAME}`; rename it"));
         }
         let mut given = loader.clone();
         let mut file = given.add(ROOT_NAME, text)?;
@@ -80,25 +84,27 @@ struct Loader {
     pool: DescriptorPool,
     tokens: Budget,
     elements: Budget,
+    /// For a file, the work of following the chains of `import public` that start at it.
+    public_paths: BTreeMap<String, usize>,
 }
 
 impl Loader {
     fn add(&mut self, name: &str, text: &str) -> Result<FileDescriptor, SchemaError> {
         limits::check_name(name.len())?;
         // Text that declares anything has a `;` or a brace, so it is not base64.
-        let mut encoded = BASE64.decode(text.trim()).ok().filter(|bytes| !bytes.is_empty());
+        let encoded = BASE64.decode(text.trim()).ok().filter(|bytes| !bytes.is_empty());
         let mut file = match &encoded {
             Some(bytes) => self.decode(bytes)?,
             None => self.parse(name, text)?,
         };
         Guard { elements: &mut self.elements }.file(&file)?;
         file.dependency.iter().try_for_each(|import| self.import(import))?;
-        let added = if let Some(bytes) = &mut encoded {
-            // Encoding `file` again would lose custom options. Of two names, the last counts.
-            prost::encoding::string::encode(1, &name.to_owned(), bytes);
-            self.pool.decode_file_descriptor_proto(bytes.as_slice())
+        self.count_imports(name, &file)?;
+        // Source locations are dropped: rewriting those of options takes quadratic time.
+        let added = if let Some(bytes) = encoded {
+            // Encoding `file` again would lose custom options.
+            self.pool.decode_file_descriptor_proto(renamed(&bytes, name)?.as_slice())
         } else {
-            // Rewriting the locations of options takes quadratic time.
             file.source_code_info = None;
             self.pool.add_file_descriptor_proto(file)
         };
@@ -106,7 +112,24 @@ impl Loader {
         self.pool.get_file_by_name(name).ok_or_else(|| invalid_schema!("`{name}` is no file name"))
     }
 
+    /// `prost-reflect` follows every chain of public imports, and their number can be exponential.
+    fn count_imports(&mut self, name: &str, file: &FileDescriptorProto) -> Result<(), SchemaError> {
+        let paths = |import: &String| 1 + self.public_paths.get(import).unwrap_or(&0);
+        // Each visit to a file compares all its imports with all its public ones.
+        let mut public = file.dependency.len() * (1 + file.public_dependency.len()) / 16;
+        for index in &file.public_dependency {
+            let import = usize::try_from(*index).ok().and_then(|index| file.dependency.get(index));
+            let count = paths(import.ok_or_else(|| invalid_schema!("there is no import {index}"))?);
+            self.tokens.spend(count)?;
+            public += count;
+        }
+        file.dependency.iter().try_for_each(|import| self.tokens.spend(paths(import)))?;
+        self.public_paths.entry(name.to_owned()).or_insert(public);
+        Ok(())
+    }
+
     fn parse(&mut self, name: &str, text: &str) -> Result<FileDescriptorProto, SchemaError> {
+        let text = text.trim_start_matches('\u{feff}');
         guard::check_text(text, &mut self.tokens)?;
         File::from_source(name, text).map(Into::into).map_err(|error| {
             if text.lines().any(|line| line.trim_start().starts_with("edition")) {
@@ -155,6 +178,23 @@ impl Loader {
         file.dependency.iter().try_for_each(|import| self.import(import))?;
         self.pool.add_file_descriptor_proto(file).map_err(|error| invalid_schema!("{error}"))
     }
+}
+
+/// An encoded `FileDescriptorProto` with another name, and without source locations.
+fn renamed(mut input: &[u8], name: &str) -> Result<Vec<u8>, SchemaError> {
+    const NAME: u32 = 1;
+    const SOURCE_CODE_INFO: u32 = 9;
+    let mut output = Vec::new();
+    prost::encoding::string::encode(NAME, &name.to_owned(), &mut output);
+    while !input.is_empty() {
+        let start = input;
+        let (number, wire_type) = take_tag(&mut input)?;
+        take_value(&mut input, number, wire_type, 0)?;
+        if ![NAME, SOURCE_CODE_INFO].contains(&number) {
+            output.extend(&start[..start.len() - input.len()]);
+        }
+    }
+    Ok(output)
 }
 
 fn well_known(name: &str) -> Option<File> {

@@ -4,10 +4,19 @@ use prost_reflect::{DynamicMessage, Kind, Value};
 
 use crate::{json::put, limits::SCHEMA_BYTES_MAX};
 
-/// In the order of their numbers. It stops early once the text is too large to store.
-pub(super) fn assignments(options: &DynamicMessage) -> Vec<String> {
+/// For a file in `package`, sorted by name. It stops early once the text is too large to store.
+pub(super) fn assignments(options: &DynamicMessage, package: &str) -> Vec<String> {
+    let extension = |name: &str| {
+        // Clients look for options under their usual names, so the dot is added only where an
+        // inner scope may hide the first part.
+        let is_plain = name.split_once('.').is_some_and(|(first, _)| {
+            first.starts_with(char::is_lowercase)
+                && !package.split('.').skip(1).any(|it| it == first)
+        });
+        format!("({}{name})", if is_plain { "" } else { "." })
+    };
     let (mut assignments, mut bytes) = (Vec::new(), 0);
-    for_each_member(options, ['(', ')'], &mut |name, kind, value| {
+    for_each_member(options, &extension, &mut |name, kind, value| {
         if bytes <= SCHEMA_BYTES_MAX {
             let mut text = format!("{name} = ");
             print_value(&mut text, kind, value);
@@ -15,13 +24,15 @@ pub(super) fn assignments(options: &DynamicMessage) -> Vec<String> {
             assignments.push(text);
         }
     });
+    // The values of a repeated option keep their order.
+    assignments.sort_by(|left, right| left.split(' ').next().cmp(&right.split(' ').next()));
     assignments
 }
 
 /// Visits each element of a list or a map on its own.
 fn for_each_member(
     message: &DynamicMessage,
-    [open, close]: [char; 2],
+    extension: &dyn Fn(&str) -> String,
     visit: &mut dyn FnMut(&str, &Kind, &Value),
 ) {
     let fields = message.fields().map(|(field, value)| {
@@ -31,10 +42,9 @@ fn for_each_member(
         };
         (name, field.kind(), value)
     });
-    let dot = if open == '(' { "." } else { "" };
-    let extensions = message.extensions().map(|(field, value)| {
-        (format!("{open}{dot}{}{close}", field.full_name()), field.kind(), value)
-    });
+    let extensions = message
+        .extensions()
+        .map(|(field, value)| (extension(field.full_name()), field.kind(), value));
     for (name, kind, value) in fields.chain(extensions) {
         match (value, &kind) {
             (Value::List(items), _) => items.iter().for_each(|item| visit(&name, &kind, item)),
@@ -71,7 +81,7 @@ fn print_value(text: &mut String, kind: &Kind, value: &Value) {
         },
         Value::Message(message) => {
             text.push('{');
-            for_each_member(message, ['[', ']'], &mut |name, kind, value| {
+            for_each_member(message, &|name| format!("[{name}]"), &mut |name, kind, value| {
                 if text.len() <= SCHEMA_BYTES_MAX {
                     let comma = if text.ends_with('{') { "" } else { "," };
                     put!(*text, "{comma} {name}: ");

@@ -29,10 +29,16 @@ const FIELD_NUMBER_MAX: i64 = (1 << 29) - 1;
 
 type Printed = Result<(), SchemaError>;
 
-/// Normalizing sorts imports, options, fields and enum values.
+/// Normalizing sorts imports, fields and enum values. Options are always sorted.
 pub(super) fn print(file: &FileDescriptor, is_normalized: bool) -> Result<String, SchemaError> {
     let is_proto3 = file.syntax() == Syntax::Proto3;
-    let mut printer = Printer { text: String::new(), depth: 0, is_proto3, is_normalized };
+    let mut printer = Printer {
+        package: file.package_name(),
+        text: String::new(),
+        depth: 0,
+        is_proto3,
+        is_normalized,
+    };
     printer.header(file)?;
     let extensions: Vec<_> = file.extensions().collect();
     let mut scope = Scope::new(file.messages(), &[], &extensions);
@@ -92,14 +98,15 @@ impl Scope {
     }
 }
 
-struct Printer {
+struct Printer<'a> {
+    package: &'a str,
     text: String,
     depth: usize,
     is_proto3: bool,
     is_normalized: bool,
 }
 
-impl Printer {
+impl Printer<'_> {
     fn header(&mut self, file: &FileDescriptor) -> Printed {
         self.line(format_args!("syntax = \"proto{}\";", 2 + u8::from(self.is_proto3)))?;
         if !file.package_name().is_empty() {
@@ -124,7 +131,7 @@ impl Printer {
             self.line(format_args!("import {modifier}{};", quote(name.as_bytes())))?;
         }
         let options = file.options();
-        if !assignments(&options).is_empty() {
+        if !assignments(&options, self.package).is_empty() {
             self.text.push('\n');
         }
         self.options(&options)
@@ -219,7 +226,7 @@ impl Printer {
             Label::Optional if self.is_proto3 && !proto.proto3_optional() => "",
             Label::Optional => "optional ",
         };
-        let mut options = self.sorted_options(&member.options);
+        let mut options = assignments(&member.options, self.package);
         let json_name = proto.json_name.as_ref().filter(|_| proto.extendee.is_none());
         if let Some(name) = json_name.filter(|name| **name != camel_case(proto.name())) {
             options.insert(0, format!("json_name = {}", quote(name.as_bytes())));
@@ -264,7 +271,7 @@ impl Printer {
             rest.sort_by_key(prost_reflect::EnumValueDescriptor::number);
         }
         for value in values {
-            let options = bracketed(&self.sorted_options(&value.options()));
+            let options = bracketed(&assignments(&value.options(), self.package));
             self.line(format_args!("{} = {}{options};", value.name(), value.number()))?;
         }
         self.close()
@@ -315,17 +322,8 @@ impl Printer {
     }
 
     fn options(&mut self, options: &DynamicMessage) -> Printed {
-        let options = self.sorted_options(options);
+        let options = assignments(options, self.package);
         options.iter().try_for_each(|option| self.line(format_args!("option {option};")))
-    }
-
-    /// By name only: the values of a repeated option keep their order.
-    fn sorted_options(&self, options: &DynamicMessage) -> Vec<String> {
-        let mut options = assignments(options);
-        if self.is_normalized {
-            options.sort_by(|left, right| left.split(' ').next().cmp(&right.split(' ').next()));
-        }
-        options
     }
 
     fn open(&mut self, head: fmt::Arguments<'_>) -> Printed {

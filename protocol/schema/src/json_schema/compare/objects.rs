@@ -10,7 +10,11 @@ use crate::json_schema::pattern;
 impl<'a> Check<'a, '_> {
     pub(super) fn object(&mut self, reader: &'a Node, writer: &'a Node) -> bool {
         let (read, written) = (reader.named("properties"), writer.named("properties"));
-        if !self.report.spend(read.len() + written.len() + reader.weight + writer.weight) {
+        let keys = ["properties", "patternProperties", "dependentSchemas"]
+            .into_iter()
+            .flat_map(|it| reader.named(it).keys().chain(writer.named(it).keys()));
+        let steps: usize = keys.map(|key| 1 + key.len() / 64).sum();
+        if !self.report.spend(steps + reader.weight + writer.weight) {
             return false;
         }
         let [needed, present] = [reader, writer].map(|node| names(node.assertions.get("required")));
