@@ -59,6 +59,8 @@ struct Encoder<'a> {
     /// Whether the output is used. If not, a default that is checked on its own is not expanded
     /// inside another, and the size of a `fixed` is not checked, as in Java.
     is_writing: bool,
+    /// How often a value has fitted two branches.
+    ambiguities: usize,
 }
 
 impl<'a> Encoder<'a> {
@@ -69,6 +71,7 @@ impl<'a> Encoder<'a> {
             bytes_max: limits::output_bytes(input_bytes),
             budget: Budget::for_encoding(input_bytes),
             is_writing,
+            ambiguities: 0,
         }
     }
 
@@ -213,15 +216,20 @@ impl<'a> Encoder<'a> {
                 break;
             }
             put_count(&mut self.output, index);
+            let ambiguities = self.ambiguities;
             match (self.value(branches[index], value, source, depth), &chosen) {
                 (Err(error), _) if error.kind() == ErrorKind::TooLarge => return Err(error),
                 (Err(error), _) => {
                     self.budget.spend(STEPS_PER_FAILURE)?;
                     self.output.truncate(start);
-                    failure.get_or_insert(error);
+                    // A branch that is only ambiguous inside is probably the one that was meant.
+                    if failure.is_none() || self.ambiguities > ambiguities {
+                        failure = Some(error);
+                    }
                 }
                 (Ok(()), None) => chosen = Some((rank, index, self.output.split_off(start))),
                 (Ok(()), Some((_, other, _))) => {
+                    self.ambiguities += 1;
                     let [first, second] = [*other, index].map(|it| types[branches[it]].name());
                     return Err(invalid_data!(
                         "the value fits both `{first}` and `{second}`; name the branch, as in \

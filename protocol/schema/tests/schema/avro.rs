@@ -166,6 +166,10 @@ fn a_union_takes_the_best_branch_or_asks_for_its_name() {
     }
     assert_refused(schema.encode("\"A\"", None), "fits both `string` and `a.E`");
     assert_refused(schema.encode("true", None), "expected one of");
+    let nested = parse(
+        "[{'type':'map','values':'int'},{'type':'record','name':'R','fields':[{'name':'a','type':['string','bytes']}]}]",
+    );
+    assert_refused(nested.encode(&quoted("{'a':'AQI='}"), None), "at /a: the value fits both");
 }
 
 #[test]
