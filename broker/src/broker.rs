@@ -19,6 +19,7 @@ use crate::{
     mirror::Mirrors,
     node::Node,
     quotas::Quotas,
+    registry::Registry,
     replicas::Sessions,
 };
 
@@ -33,6 +34,7 @@ pub(crate) struct Broker {
     /// How far consumer groups are behind.
     pub(crate) lag: Arc<LagWatch>,
     pub(crate) mirrors: Arc<Mirrors>,
+    pub(crate) registry: Registry,
     /// Followers of the partitions that this broker leads.
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) quotas: Quotas,

@@ -11,7 +11,7 @@ use std::{
 
 use tidemark_bucket::{Bucket, CloudStore};
 use tidemark_controller::{BucketConfig, Topic};
-use tidemark_protocol::is_internal_topic;
+use tidemark_protocol::{ids::REGISTRY_TOPIC, is_internal_topic};
 use tokio::sync::Notify;
 
 use self::metered::{Metered, Unusable};
@@ -106,7 +106,7 @@ pub(crate) fn open(config: &Config) -> Option<Bucket> {
 
 /// Whether partitions of this name can be in the bucket.
 pub(crate) fn is_copyable(topic: &str) -> bool {
-    !is_internal_topic(topic) || topic == GROUPS_TOPIC
+    !is_internal_topic(topic) || [GROUPS_TOPIC, REGISTRY_TOPIC].contains(&topic)
 }
 
 pub(crate) fn is_copied(topic: &Topic) -> bool {

@@ -5,7 +5,7 @@
 //! a state machine, driven by [`task`]. A coordinator's decisions are appended to its partition,
 //! and responses are sent only once they are committed. When an append fails or leadership ends,
 //! the coordinator is dropped and all waiting requests get `NotCoordinator`; its successor replays
-//! the log. Only [`groups`] and [`transactions`] know about groups and transactions.
+//! the log. Only [`groups`], [`transactions`] and [`registry`] know about their kinds.
 
 pub(crate) mod active;
 pub(crate) mod groups;
@@ -14,6 +14,7 @@ pub(crate) mod host;
 pub(crate) mod load;
 pub(crate) mod markers;
 pub(crate) mod producer_ids;
+mod registry;
 mod task;
 #[cfg(test)]
 mod testing;
@@ -32,7 +33,7 @@ use std::{
 
 use tidemark_controller::Image;
 use tidemark_coordinator::{
-    Decision, GroupCoordinator, Now, Token, TransactionCoordinator,
+    Decision, GroupCoordinator, Now, RegistryCoordinator, Token, TransactionCoordinator,
     record::{LoadError, Record},
 };
 use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex};
@@ -174,27 +175,31 @@ pub(crate) struct Coordinators {
     pub(crate) node: Arc<Node>,
     pub(crate) groups: Handle<GroupCoordinator>,
     pub(crate) transactions: Handle<TransactionCoordinator>,
+    pub(crate) registry: Handle<RegistryCoordinator>,
     pub(crate) held_heartbeats: HeldHeartbeats,
     pub(crate) producer_ids: ProducerIdBlocks,
 }
 
 impl Coordinators {
     /// The coordinators, and the mailboxes from which their hosts take requests.
-    pub(crate) fn new(
-        node: Arc<Node>,
-    ) -> (Self, Mailbox<GroupCoordinator>, Mailbox<TransactionCoordinator>) {
+    pub(crate) fn new(node: Arc<Node>) -> (Self, Mailboxes) {
+        let (registry, registry_in) = channel();
         let (groups, groups_in) = channel();
         let (transactions, transactions_in) = channel();
         let coordinators = Self {
             node,
             groups,
             transactions,
+            registry,
             held_heartbeats: HeldHeartbeats::default(),
             producer_ids: ProducerIdBlocks::default(),
         };
-        (coordinators, groups_in, transactions_in)
+        (coordinators, (groups_in, transactions_in, registry_in))
     }
 }
+
+type Mailboxes =
+    (Mailbox<GroupCoordinator>, Mailbox<TransactionCoordinator>, Mailbox<RegistryCoordinator>);
 
 /// What a host takes its requests from.
 pub(crate) struct Mailbox<C: Coordinator> {

@@ -10,6 +10,7 @@ pub mod server;
 pub mod simulation;
 
 mod access;
+mod api;
 mod background;
 mod broker;
 mod bucket;
@@ -33,6 +34,7 @@ mod partitions;
 pub mod process;
 pub mod program;
 mod quotas;
+mod registry;
 mod replicas;
 mod service;
 mod tls;

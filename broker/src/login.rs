@@ -4,6 +4,7 @@
 //! They are independent of both wire protocols, and use no socket or clock. Randomness and users
 //! are passed as arguments. [`Logins`] wraps them.
 
+mod authorization;
 mod host;
 mod issuer;
 mod known;
@@ -19,6 +20,7 @@ use tidemark_controller::access::Access;
 use tidemark_protocol::{TimestampMs, messages::Mechanism};
 
 pub(crate) use self::{
+    authorization::of_authorization,
     host::Logins,
     issuer::{IssuerConfig, Issuers},
     session::{Answer, Session, Told},

@@ -27,7 +27,8 @@ pub(crate) const CONNECTION_RESERVE_BYTES: usize = 32 << 10;
 pub(crate) const INLINE_DECOMPRESSION_BYTES_MIN: usize = 2 << 20;
 const INLINE_DECOMPRESSION_BYTES_MAX: usize = 16 << 20;
 
-/// The pools. Those for the bucket share a quarter of the budget if there is one, and the others the rest.
+/// The pools. Those for the bucket share a quarter of the budget if there is one, those for HTTP and schemas a tenth, and the
+/// others the rest.
 #[derive(Debug)]
 pub(crate) struct Memory {
     /// Large read buffers, in use or cached. Nothing waits for them: a connection without one uses the next two pools.
@@ -50,6 +51,10 @@ pub(crate) struct Memory {
     pub(crate) fetch_sessions: Pool,
     /// What other nodes have sent. No client can use it.
     pub(crate) replication: Pool,
+    /// Bodies, responses and streams of HTTP on the data port.
+    pub(crate) api: Pool,
+    /// The caches of schemas. Nothing waits for it: they evict to stay within it.
+    pub(crate) schemas: Pool,
     /// Objects from the bucket, until the last response with a part of one is sent. This pool and the
     /// next two have no capacity without a bucket.
     pub(crate) bucket_reads: Pool,
@@ -86,8 +91,9 @@ impl Memory {
         let budget_bytes = usize::try_from(config.added.memory_bytes).unwrap_or(usize::MAX);
         let bucket_bytes = if config.added.bucket_url.is_some() { budget_bytes / 4 } else { 0 };
         let bucket_share = |percent| Pool::new(bucket_bytes / 100 * percent, Queue::Fifo);
-        let share =
-            |percent, queue| Pool::new((budget_bytes - bucket_bytes) / 100 * percent, queue);
+        let (api_bytes, schemas_bytes) = (budget_bytes / 100 * 8, budget_bytes / 100 * 2);
+        let rest_bytes = budget_bytes - bucket_bytes - api_bytes - schemas_bytes;
+        let share = |percent, queue| Pool::new(rest_bytes / 100 * percent, queue);
         let decompression = share(10, Queue::Fifo);
         let inline_bytes = decompression.capacity_bytes() / config.network_threads as usize;
         // Each keeps a core busy, so however large the budget is, they get half as many as the network threads.
@@ -106,6 +112,8 @@ impl Memory {
             compaction: share(5, Queue::Fifo),
             fetch_sessions: share(5, Queue::Fifo),
             replication: share(10, Queue::Fifo),
+            api: Pool::new(api_bytes, Queue::Fifo),
+            schemas: Pool::new(schemas_bytes, Queue::Fifo),
             bucket_reads: bucket_share(55),
             bucket_index: bucket_share(5),
             bucket_writes: bucket_share(40),
@@ -183,6 +191,8 @@ impl Memory {
             ("compaction", &self.compaction),
             ("fetch_sessions", &self.fetch_sessions),
             ("replication", &self.replication),
+            ("api", &self.api),
+            ("schemas", &self.schemas),
             ("bucket_reads", &self.bucket_reads),
             ("bucket_index", &self.bucket_index),
             ("bucket_writes", &self.bucket_writes),

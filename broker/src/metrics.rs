@@ -4,6 +4,7 @@
 //! separate. The data path uses preregistered handles ([`RequestMetrics`], [`TopicMetrics`]);
 //! everything else is read at scrape time ([`ScrapeSource`]). All names are in [`table`].
 
+mod api;
 mod bucket;
 pub mod cluster;
 pub mod connections;
@@ -29,9 +30,9 @@ use tidemark_protocol::{message::Api, messages::DescribeHistoryResponse};
 
 pub(crate) use self::requests::Timing;
 use self::{
-    bucket::BucketMetrics, cluster::ClusterMetrics, connections::ConnectionMetrics,
-    groups::GroupMetrics, kafka::KafkaMetrics, logins::LoginMetrics, registry::Registry,
-    traffic::Topics, transactions::TransactionMetrics,
+    api::GatewayMetrics, bucket::BucketMetrics, cluster::ClusterMetrics,
+    connections::ConnectionMetrics, groups::GroupMetrics, kafka::KafkaMetrics,
+    logins::LoginMetrics, registry::Registry, traffic::Topics, transactions::TransactionMetrics,
 };
 pub use self::{
     disk::DiskMetrics,
@@ -63,6 +64,7 @@ struct Inner {
     logins: LoginMetrics,
     connections: ConnectionMetrics,
     disk: DiskMetrics,
+    api: GatewayMetrics,
     bucket: BucketMetrics,
     cluster: ClusterMetrics,
     groups: GroupMetrics,
@@ -90,6 +92,7 @@ impl Metrics {
             logins: LoginMetrics::new(&registry),
             connections: ConnectionMetrics::new(&registry),
             disk: DiskMetrics::new(&registry),
+            api: GatewayMetrics::new(&registry),
             bucket: BucketMetrics::new(&registry),
             cluster: ClusterMetrics::new(&registry),
             groups: GroupMetrics::new(&registry),
@@ -121,6 +124,10 @@ impl Metrics {
 
     pub fn disk(&self) -> &DiskMetrics {
         &self.inner.disk
+    }
+
+    pub(crate) fn api(&self) -> &GatewayMetrics {
+        &self.inner.api
     }
 
     pub(crate) fn bucket(&self) -> &BucketMetrics {

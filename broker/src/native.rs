@@ -16,6 +16,7 @@ mod members;
 mod metadata;
 mod mirror;
 mod produce;
+mod registry;
 mod relay;
 mod replicate;
 mod reply;
@@ -264,6 +265,8 @@ impl NativeHandler {
             Some(AddedApi::ProbeAddress) => cluster::probe_address(self, frame),
             Some(AddedApi::DescribeHistory) => history::begin(self, frame),
             Some(AddedApi::DescribeBucket) => bucket::describe(self, frame),
+            Some(AddedApi::Registry) => registry::begin(self, frame),
+            Some(AddedApi::RegistryStore) => registry::begin_store(self, frame),
             Some(AddedApi::Restore) => bucket::restore(self, frame),
             Some(
                 api @ (AddedApi::ChangeMirror

@@ -35,6 +35,7 @@ use self::{
     starting::{Hosts, Start},
 };
 use crate::{
+    api::Api,
     broker::Broker,
     config::{Config, listeners::Listener},
     disk::Disk,
@@ -210,7 +211,7 @@ impl Server {
 
     /// Gives the controller, the flusher and the shards their threads.
     fn start_threads(&self, workers: Workers) -> io::Result<Hosts> {
-        let Workers { controller, shards, groups, transactions } = workers;
+        let Workers { controller, shards, hosts } = workers;
         let Self { broker, threads, flusher, .. } = self;
         if let Some(controller) = controller {
             // The thread cannot report an error, but then every request through its handle fails.
@@ -230,8 +231,9 @@ impl Server {
         }
         let shutdown = || broker.tasks.shutdown().clone();
         Ok(Hosts {
-            groups: groups.run(shutdown()).boxed(),
-            transactions: transactions.run(shutdown()).boxed(),
+            groups: hosts.groups.run(shutdown()).boxed(),
+            transactions: hosts.transactions.run(shutdown()).boxed(),
+            registry: hosts.registry.run(shutdown()).boxed(),
         })
     }
 
@@ -250,8 +252,13 @@ impl Server {
         broker.tasks.spawn("places", async move {
             following.places.follow(following.images.clone(), stop).await;
         });
+        let api = broker.config.added.api.then(|| {
+            let (own, hosts) =
+                (console::local(address).to_string(), console::api_hosts(&broker.config));
+            Arc::new(Api::new(Arc::clone(broker), own, hosts))
+        });
         for socket in sockets {
-            broker.tasks.spawn("listener", listener::run(socket, Arc::clone(broker)));
+            broker.tasks.spawn("listener", listener::run(socket, Arc::clone(broker), api.clone()));
         }
         tracing::info!(%address, "listening");
         for Listener { name, bound, advertised } in &broker.listeners {

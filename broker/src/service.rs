@@ -17,11 +17,13 @@ pub(crate) mod offset_for_epoch;
 pub(crate) mod pages;
 pub(crate) mod produce;
 pub(crate) mod record_times;
+pub(crate) mod registry;
 pub(crate) mod subscribe;
 pub(crate) mod throttle;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 pub(crate) mod validate;
+mod validate_schemas;
 
 use tidemark_controller::{Answer, BucketConfig};
 use tidemark_protocol::{

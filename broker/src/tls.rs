@@ -244,13 +244,28 @@ impl Tls {
         socket: TcpStream,
         reached: SocketAddr,
     ) -> io::Result<(server::TlsStream<TcpStream>, Identity)> {
+        self.accept_with(socket, reached, &[]).await
+    }
+
+    /// Like [`Self::accept`], and agrees by ALPN on the first of these protocols that the client offers. A
+    /// client that offers only others is still accepted.
+    pub(crate) async fn accept_with(
+        &self,
+        socket: TcpStream,
+        reached: SocketAddr,
+        protocols: &[&[u8]],
+    ) -> io::Result<(server::TlsStream<TcpStream>, Identity)> {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
         let (hello, keys) = (begun.client_hello(), self.keys());
-        let offered =
-            hello.alpn().is_some_and(|mut offered| offered.any(|one| one == MEMBER_PROTOCOL));
-        if !offered {
+        let is_offered =
+            |name: &[u8]| hello.alpn().is_some_and(|mut offered| offered.any(|one| one == name));
+        if !is_offered(MEMBER_PROTOCOL) {
             let config = keys.for_client(&hello, reached.ip(), &self.hosts, &self.clock);
-            let stream = begun.into_stream(config.map_err(io::Error::other)?).await?;
+            let mut config = config.map_err(io::Error::other)?;
+            if let Some(agreed) = protocols.iter().find(|name| is_offered(name)) {
+                Arc::make_mut(&mut config).alpn_protocols = vec![agreed.to_vec()];
+            }
+            let stream = begun.into_stream(config).await?;
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             // Whatever other names it has: the authority may be one that does not know this cluster.
             let identity = shown.map_or(Identity::Anonymous, |shown| keys.identify(shown));

@@ -32,10 +32,10 @@ fn the_settings_table_is_the_list_of_settings() {
 
 #[test]
 fn the_topic_settings_table_is_the_controllers() {
-    let rows = topics::SETTINGS
-        .iter()
-        .chain(topics::BUCKET)
-        .map(|setting| format!("| `{}` | `{}` | {} |", setting.name, setting.default, setting.doc));
+    let rows =
+        topics::SETTINGS.iter().chain(topics::BUCKET).chain(topics::SCHEMAS).map(|setting| {
+            format!("| `{}` | `{}` | {} |", setting.name, setting.default, setting.doc)
+        });
     let head = "| Setting | Default | Meaning |\n|---|---|---|";
     assert_in(&page("operations/settings.md"), "topic-settings", head, rows);
 }

@@ -9,6 +9,7 @@ mod history;
 mod mirror;
 mod operations;
 mod paged;
+mod registry;
 mod transactions;
 
 use std::{

@@ -17,6 +17,7 @@ use crate::{
     },
     record::{Delivered, ProducerRecord},
     security::Security,
+    send_all::send_all,
 };
 
 /// A connection to a cluster. Clones share connections and metadata.
@@ -141,6 +142,26 @@ impl Client {
     /// Outside a Tokio runtime.
     pub async fn send(&self, record: ProducerRecord) -> Result<Delivered, ProduceError> {
         self.producer(ProducerConfig::default()).send(record).await?.await
+    }
+
+    /// Writes the records in batches that no other call shares, and returns the outcome of each. It is
+    /// meant for gateways: one caller's invalid record fails no other caller's. The records' `acks` and
+    /// `durability` are ignored.
+    ///
+    /// `idempotency_key` is a hash of whatever identifies the write, including its records. A write that
+    /// is repeated with the same key, by any client, appends nothing and returns the first offsets, as
+    /// long as the partition count is unchanged and the partition remembers the key. Without a key, an
+    /// attempt whose outcome is unknown is not retried.
+    ///
+    /// # Errors
+    /// `Err` itself only if nothing was sent. The call takes at most
+    /// [`request_timeout`](ClientConfig::request_timeout).
+    pub async fn send_all(
+        &self,
+        records: &[ProducerRecord],
+        idempotency_key: Option<u64>,
+    ) -> Result<Vec<Result<Delivered, ProduceError>>, ProduceError> {
+        send_all(&self.cluster, records, idempotency_key).await
     }
 
     /// A consumer of all partitions that the topic has now.

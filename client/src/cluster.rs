@@ -396,6 +396,24 @@ impl Cluster {
         self.control.get(address, deadline).await?.added_request(request, deadline).await
     }
 
+    /// Sends a request of an added API to the first broker that accepts a connection, once.
+    pub(crate) async fn ask_added<R: AddedRequest>(
+        &self,
+        request: &R,
+        wait: Duration,
+    ) -> Result<R::Response, RequestError> {
+        let (deadline, mut last) = (Instant::now() + wait, ConnectError::NoBootstrap);
+        for address in self.candidates(&Target::Any)? {
+            match self.control.get(&address, deadline).await {
+                Ok(connection) => {
+                    return connection.added_request_held(request, wait, deadline).await;
+                }
+                Err(error) => last = error,
+            }
+        }
+        Err(last.into())
+    }
+
     /// The addresses to try, in order.
     fn candidates(&self, target: &Target) -> Result<Vec<Arc<str>>, ConnectError> {
         let metadata = self.metadata();

@@ -9,11 +9,12 @@ mod commits;
 mod config;
 mod member;
 mod place_notice;
+mod polled;
 mod rebalance;
 mod starts;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{
         Arc,
@@ -37,6 +38,7 @@ use self::{
     commits::{COMMITS_QUEUED_MAX, Commit, CommitGeneration, Committer},
     member::{Member, MemberState, Membership, Processing, ReadSet},
     place_notice::PlaceNotice,
+    polled::Polled,
     starts::{Finder, Search},
 };
 pub use self::{
@@ -48,7 +50,7 @@ use crate::{
     consumer::{Consumer, ConsumerConfig, OutOfRange, Position},
     coordinator::Coordinator,
     error::GroupError,
-    record::ConsumedRecord,
+    record::{ConsumedBatch, ConsumedRecord},
     tasks,
 };
 
@@ -93,6 +95,8 @@ pub struct GroupConsumer {
     commit_failed: Arc<AtomicBool>,
     next_auto_commit: Option<Instant>,
     on_rebalance: Option<OnRebalance>,
+    /// The partitions that the program has let go. `None`: it need not be asked.
+    released: Option<BTreeSet<TopicPartition>>,
     place_notice: PlaceNotice,
     closing: CancellationToken,
     member: Option<JoinHandle<()>>,
@@ -188,6 +192,7 @@ impl GroupConsumer {
             commit_failed,
             next_auto_commit: config.auto_commit.map(|every| Instant::now() + every),
             on_rebalance: None,
+            released: None,
             place_notice: PlaceNotice::default(),
             closing,
             member: Some(tasks::spawn("group-member", &group, member.run())),
@@ -241,6 +246,18 @@ impl GroupConsumer {
     /// Poll again after a retriable error. After others the program must decide; see
     /// [`GroupError`].
     pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<ConsumedRecord>, GroupError> {
+        self.poll_for(max_wait).await
+    }
+
+    /// Like [`GroupConsumer::poll`], but returns whole batches, as [`Consumer::poll_batches`] does.
+    pub async fn poll_batches(
+        &mut self,
+        max_wait: Duration,
+    ) -> Result<Vec<ConsumedBatch>, GroupError> {
+        self.poll_for(max_wait).await
+    }
+
+    async fn poll_for<T: Polled>(&mut self, max_wait: Duration) -> Result<Vec<T>, GroupError> {
         let deadline = Instant::now() + max_wait;
         let processing = self.processing.clone();
         processing.set(None);
@@ -248,6 +265,9 @@ impl GroupConsumer {
         self.auto_commit();
         loop {
             self.apply_assignment().await?;
+            if self.holds_revocation() {
+                return Ok(Vec::new());
+            }
             let left = deadline.saturating_duration_since(Instant::now());
             tokio::select! {
                 biased;
@@ -259,7 +279,7 @@ impl GroupConsumer {
                         return Err(error);
                     }
                 },
-                records = self.consumer.poll(left), if !self.owned.is_empty() => {
+                records = T::poll(&mut self.consumer, left), if !self.owned.is_empty() => {
                     let records = records?;
                     if self.is_lost() {
                         // Another member may have these records already. The positions are past them, so the partitions

@@ -64,6 +64,7 @@ pub mod quantity;
 mod record;
 mod routes;
 mod security;
+mod send_all;
 mod tasks;
 pub mod testing;
 

@@ -26,9 +26,9 @@ use tidemark_protocol::{
         PagedDescribeTopicRequest, PagedFetchMetadataRequest, PagedLogDirsRequest,
         PagedMetadataRequest, PlanMovesRequest, ProbeAddressRequest, ProduceRequest, PushHeader,
         QuorumHelloRequest, QuorumMessageRequest, QuorumWithLevelsRequest, RackFetchRequest,
-        RackSubscribeRequest, ReassignPartitionsRequest, RelayRequest, RemoveMemberRequest,
-        ReplicateRequest, RestoreRequest, SeekGroupRequest, SeekHistoryRequest, UndoSeekRequest,
-        VerifyMirrorRequest, WriteMarkersRequest,
+        RackSubscribeRequest, ReassignPartitionsRequest, RegistryRequest, RegistryStoreRequest,
+        RelayRequest, RemoveMemberRequest, ReplicateRequest, RestoreRequest, SeekGroupRequest,
+        SeekHistoryRequest, UndoSeekRequest, VerifyMirrorRequest, WriteMarkersRequest,
     },
     quantity::{parse_bytes, parse_duration_ms},
 };
@@ -131,6 +131,10 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
         }
         Some(AddedApi::MirrorOffsets) => {
             added_request_or_response::<MirrorOffsetsRequest>(kind, header);
+        }
+        Some(AddedApi::Registry) => added_request_or_response::<RegistryRequest>(kind, header),
+        Some(AddedApi::RegistryStore) => {
+            added_request_or_response::<RegistryStoreRequest>(kind, header);
         }
         _ => {}
     }

@@ -11,13 +11,15 @@ mod records;
 mod validate;
 mod varint;
 
+use std::ops::ControlFlow;
+
 use bytes::{Bytes, BytesMut};
 
 pub use builder::BatchBuilder;
 pub use filler::{barrier, fillers, is_barrier};
 pub use header::{BatchHeader, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, TimestampType};
 use header::{CONTROL_BIT, TIMESTAMP_TYPE_BIT, TRANSACTIONAL_BIT};
-pub use records::{Record, RecordHeader, Records};
+pub use records::{Record, RecordHeader, RecordParts, Records};
 
 pub use crate::compression::Compression;
 use crate::{ErrorCode, LeaderEpoch, Offset, TimestampMs, compression::CompressionError};
@@ -119,6 +121,23 @@ impl Batch {
     /// Like [`Self::iter_records`], unless the records decompress to more than `limit_bytes`.
     pub fn iter_records_within(&self, limit_bytes: usize) -> Result<Records, BatchError> {
         Records::new(self, limit_bytes)
+    }
+
+    /// Shows each record to `visit` without allocating for it, until that breaks.
+    pub fn visit_records<B>(
+        &self,
+        mut visit: impl FnMut(RecordParts<'_>) -> ControlFlow<B>,
+    ) -> Result<ControlFlow<B>, BatchError> {
+        let bytes = records::decompressed(self, usize::MAX)?;
+        let mut rest = &bytes[..];
+        for index in 0..self.header.record_count {
+            let fields = records::Fields::read(&mut rest);
+            let fields = fields.map_err(|reason| BatchError::Record { index, reason })?;
+            if let flow @ ControlFlow::Break(_) = visit(fields.parts()) {
+                return Ok(flow);
+            }
+        }
+        Ok(ControlFlow::Continue(()))
     }
 
     /// All records at once.

@@ -203,6 +203,31 @@ error_codes! {
     UnknownTransaction = 149, false;
     /// The partition is not verified as part of the transaction, or no longer; verify again.
     TransactionUnverified = 150, true;
+
+    /// The schema registry has no such subject.
+    UnknownSubject = 200, false;
+    /// The subject has no such version.
+    UnknownSchemaVersion = 201, false;
+    /// No schema has this id, or the subject does not have this schema.
+    UnknownSchema = 202, false;
+    /// The name breaks the rules for subjects.
+    InvalidSubject = 203, false;
+    /// The schema cannot be parsed, or one of its references does not exist.
+    InvalidSchema = 204, false;
+    /// The schema breaks the subject's compatibility level.
+    IncompatibleSchema = 205, false;
+    /// A schema, a subject or the registry is over its limit.
+    SchemaTooLarge = 206, false;
+    /// Another schema has a reference to the version.
+    SchemaReferenced = 207, false;
+    /// The subject or version is soft-deleted already.
+    SchemaAlreadyDeleted = 208, false;
+    /// The subject or version must be soft-deleted before it is deleted permanently.
+    SchemaNotDeleted = 209, false;
+    /// The subject's mode forbids the change, or an import would replace an id or a version.
+    RegistryForbids = 210, false;
+    /// The subject changed while a schema was checked against it; nothing was registered.
+    RegistryChanged = 211, true;
 }
 
 impl Serialize for ErrorCode {

@@ -27,6 +27,18 @@ pub type TimestampMs = i64;
 /// "No timestamp", as Kafka writes it.
 pub const NO_TIMESTAMP: TimestampMs = -1;
 
+/// The internal topic of the schema registry. Earlier releases left all other names to users, so it has
+/// one that they are unlikely to have chosen.
+pub const REGISTRY_TOPIC: &str = "__tidemark_registry";
+
+/// The first producer id of [keyed writes](is_keyed_producer). The controller allocates none so high.
+pub const KEYED_PRODUCER_ID_MIN: i64 = 1 << 62;
+
+/// Whether a producer id was derived from an idempotency key, and stands for a single batch.
+pub const fn is_keyed_producer(producer_id: i64) -> bool {
+    producer_id >= KEYED_PRODUCER_ID_MIN
+}
+
 /// Whether a topic is one of the cluster's own, or has the name of one of Kafka's, which its tools
 /// would take for that. Clients can only read it, no pattern of a subscription matches it, and its
 /// records may use the part of the disk that is reserved for coordinators.
@@ -37,6 +49,7 @@ pub fn is_internal_topic(name: &str) -> bool {
         name,
         "__groups"
             | "__transactions"
+            | REGISTRY_TOPIC
             | "__consumer_offsets"
             | "__transaction_state"
             | "__share_group_state"

@@ -20,6 +20,7 @@ pub mod messages;
 pub mod partitioner;
 pub mod quantity;
 pub mod scram;
+pub mod subject;
 pub mod wildcard;
 
 pub use compression::Compression;

@@ -195,6 +195,10 @@ apis! {
     MirrorProgress = 99, "mirror_progress";
     /// Store a source's group offsets: [`crate::messages::MirrorOffsetsRequest`].
     MirrorOffsets = 100, "mirror_offsets";
+    /// Read or change the schema registry: [`crate::messages::RegistryRequest`].
+    Registry = 101, "registry";
+    /// The same, asked of its coordinator: [`crate::messages::RegistryStoreRequest`].
+    RegistryStore = 102, "registry_store";
 }
 
 #[cfg(test)]

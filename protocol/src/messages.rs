@@ -19,7 +19,9 @@ mod offsets;
 mod operations;
 mod pages;
 mod racks;
+mod registry;
 mod replica;
+mod schemas;
 mod transactions;
 
 pub use access::*;
@@ -38,5 +40,7 @@ pub use offsets::*;
 pub use operations::*;
 pub use pages::*;
 pub use racks::*;
+pub use registry::*;
 pub use replica::*;
+pub use schemas::*;
 pub use transactions::*;

@@ -167,7 +167,7 @@ fn the_tables_of_apis_and_kinds_are_complete() {
         assert_eq!(row[1], name, "{row:?}");
         let link = format!("[`{structure}Request`](#{}request)", structure.to_lowercase());
         assert_eq!(row[2], link, "{row:?}");
-        let response = format!("{structure}Response");
+        let response = format!("{}Response", structure.replace("RegistryStore", "Registry"));
         let response = if answered.contains(&response) { &response } else { "none" };
         assert_eq!(row[3], response, "{row:?}");
     }

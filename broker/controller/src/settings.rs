@@ -8,6 +8,7 @@
 mod bucket;
 mod kind;
 mod quantity;
+mod schemas;
 mod table;
 
 use std::{borrow::Cow, collections::BTreeMap};
@@ -28,7 +29,8 @@ use self::table::{
 pub use self::{
     bucket::BucketConfig,
     kind::{NONE, UNLIMITED, ValueType},
-    table::{BUCKET, FORMER, MIN_INSYNC_REPLICAS, SETTINGS, Setting, WITHOUT_EFFECT},
+    schemas::{REGISTRY, SchemaRule, SchemaRules, SubjectStrategy},
+    table::{BUCKET, FORMER, MIN_INSYNC_REPLICAS, SCHEMAS, SETTINGS, Setting, WITHOUT_EFFECT},
 };
 use crate::names::{did_you_mean, quote};
 
@@ -270,12 +272,14 @@ pub(crate) fn needs_tiering(name: &str, value: &str) -> bool {
 pub fn find(name: &str) -> Result<&'static Setting, Failure> {
     let (ours, kafkas) = (name.replace('.', "_"), name.replace('_', "."));
     let is_named = |it: &&Setting| it.name == ours || (it.kafka == kafkas && !kafkas.is_empty());
-    let mut known = SETTINGS.iter().chain(BUCKET).chain(WITHOUT_EFFECT).chain(FORMER);
+    let mut known =
+        SETTINGS.iter().chain(BUCKET).chain(SCHEMAS).chain(WITHOUT_EFFECT).chain(FORMER);
     known.find(is_named).ok_or_else(|| unknown(name))
 }
 
 fn unknown(name: &str) -> Failure {
-    let names = SETTINGS.iter().chain(BUCKET).flat_map(|setting| [setting.name, setting.kafka]);
+    let known = SETTINGS.iter().chain(BUCKET).chain(SCHEMAS);
+    let names = known.flat_map(|setting| [setting.name, setting.kafka]);
     let suggestion = did_you_mean(name, names);
     refusal(format!("unknown topic setting {}.{suggestion}", quote(name)))
 }
@@ -305,7 +309,7 @@ pub fn describe(shown: &TopicSettings) -> Vec<SettingValue> {
             doc: setting.doc.to_owned(),
         }
     };
-    let others = BUCKET.iter().chain(WITHOUT_EFFECT).chain(FORMER);
+    let others = BUCKET.iter().chain(SCHEMAS).chain(WITHOUT_EFFECT).chain(FORMER);
     let others = others.filter(|setting| shown.contains_key(setting.name));
     SETTINGS.iter().chain(others).map(describe_one).collect()
 }

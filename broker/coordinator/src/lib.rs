@@ -1,5 +1,5 @@
-//! Consumer groups, committed offsets and transactions, as pure state machines over a replicated
-//! log.
+//! Consumer groups, committed offsets, transactions and the schema registry, as pure state machines
+//! over a replicated log.
 //!
 //! A coordinator is a function from a request to records and a response. The records go into the
 //! coordinator's partition of an internal compacted topic. The broker holds the response until
@@ -20,7 +20,7 @@
 //! loaded without a contradiction.
 //!
 //! Reading order: [`record`], [`decision`], [`topics`], [`groups`], [`transactions`],
-//! [`producer_state`].
+//! [`producer_state`], [`registry`].
 
 pub mod deadlines;
 pub mod decision;
@@ -31,6 +31,7 @@ pub mod pattern;
 pub mod producer_ids;
 pub mod producer_state;
 pub mod record;
+pub mod registry;
 pub mod topics;
 pub mod transactions;
 
@@ -40,6 +41,7 @@ pub use pattern::Pattern;
 pub use producer_ids::ProducerIds;
 pub use producer_state::ProducerStates;
 pub use record::{LoadError, Record};
+pub use registry::{RegistryCoordinator, RegistryLoader};
 pub use topics::{Topic, Topics};
 pub use transactions::{TransactionConfig, TransactionCoordinator, TransactionLoader};
 

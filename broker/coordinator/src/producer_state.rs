@@ -16,7 +16,7 @@ mod verification;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::{Offset, TimestampMs, batch::BatchHeader};
+use tidemark_protocol::{Offset, TimestampMs, batch::BatchHeader, ids::is_keyed_producer};
 
 use self::verification::Verifications;
 pub use self::{
@@ -101,6 +101,9 @@ struct LogState {
     open: BTreeMap<Offset, ProducerId>,
     /// Producers without an open transaction, by last offset: an index over `producers`.
     idle: BTreeSet<(Offset, ProducerId)>,
+    /// The same for the ids of keyed writes. They have a limit of their own, or they would evict
+    /// producers that are still running.
+    keyed: BTreeSet<(Offset, ProducerId)>,
 }
 
 impl Default for ProducerStates {
@@ -172,8 +175,8 @@ impl ProducerStates {
     /// Applies a [barrier](tidemark_protocol::batch::barrier), after [`Self::replay`]: forgets all
     /// producers, but not their ended transactions.
     pub fn forget_producers(&mut self) {
-        let LogState { producers, open, idle, .. } = &mut self.log;
-        (*producers, *open, *idle) = Default::default();
+        let LogState { producers, open, idle, keyed, .. } = &mut self.log;
+        (*producers, *open, *idle, *keyed) = Default::default();
         self.verifications = Verifications::default();
     }
 
@@ -205,7 +208,12 @@ impl ProducerStates {
     }
 
     fn remove_surplus(&mut self) {
-        while self.log.producers.len() > self.producers_max {
+        while self.log.keyed.len() > self.producers_max
+            && let Some((_, producer_id)) = self.log.keyed.first().copied()
+        {
+            self.log.remove(producer_id);
+        }
+        while self.log.producers.len() - self.log.keyed.len() > self.producers_max {
             let Some((_, producer_id)) = self.log.idle.first().copied() else { return };
             self.log.remove(producer_id);
         }
@@ -263,7 +271,7 @@ impl LogState {
             Some(producer) => producer,
             None => Producer {
                 epoch: header.producer_epoch,
-                batches: VecDeque::new(),
+                batches: VecDeque::with_capacity(1),
                 coordinator_epoch: -1,
                 transaction_start: None,
                 transaction_start_ms: 0,
@@ -281,13 +289,17 @@ impl LogState {
         producer
     }
 
+    fn idle_index(&mut self, producer_id: ProducerId) -> &mut BTreeSet<(Offset, ProducerId)> {
+        if is_keyed_producer(producer_id) { &mut self.keyed } else { &mut self.idle }
+    }
+
     fn insert(&mut self, producer_id: ProducerId, producer: Producer) {
         match producer.transaction_start {
             Some(first_offset) => {
                 self.open.insert(first_offset, producer_id);
             }
             None => {
-                self.idle.insert((producer.last_offset, producer_id));
+                self.idle_index(producer_id).insert((producer.last_offset, producer_id));
             }
         }
         self.producers.insert(producer_id, producer);
@@ -300,7 +312,7 @@ impl LogState {
                 self.open.remove(&first_offset);
             }
             None => {
-                self.idle.remove(&(producer.last_offset, producer_id));
+                self.idle_index(producer_id).remove(&(producer.last_offset, producer_id));
             }
         }
         Some(producer)

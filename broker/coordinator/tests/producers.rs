@@ -12,7 +12,7 @@ use tidemark_coordinator::{
         Admission, BATCHES_KEPT, Content, Marker, MarkerAdmission, MarkerOrigin, Verification,
     },
 };
-use tidemark_protocol::{ErrorCode, batch::BatchHeader};
+use tidemark_protocol::{ErrorCode, batch::BatchHeader, ids::KEYED_PRODUCER_ID_MIN};
 
 const TRANSACTIONAL: u16 = 0x10;
 
@@ -59,6 +59,17 @@ fn produce(states: &mut ProducerStates, header: &BatchHeader) -> Result<Admissio
 fn end(states: &mut ProducerStates, producer: (i64, i16), commit: bool) {
     let marker = Marker { commit, coordinator_epoch: 1 };
     append(states, &transactional(producer, -1), Content::Marker(marker));
+}
+
+#[test]
+fn keyed_writes_evict_each_other_and_no_producer() {
+    let mut states = ProducerStates::with_producers_max(2);
+    let keyed = [0, 1, 2].map(|n| KEYED_PRODUCER_ID_MIN + n);
+    for id in [1].into_iter().chain(keyed) {
+        produce(&mut states, &batch((id, 0), 0, 1)).unwrap();
+    }
+    let is_new = |id| states.check(&batch((id, 0), 0, 1), None) == Ok(Admission::Append);
+    assert_eq!((is_new(1), keyed.map(is_new)), (false, [true, false, false]));
 }
 
 #[test]

@@ -8,8 +8,8 @@
 use super::listeners::NamedAddresses;
 use super::value::{
     Address, Bytes, ConsoleAccess, Controllers, Count, DirPath, Hosts, Kind, LogFormat, LogLevel,
-    Memory, OptionalAddress, OptionalBucket, OptionalDirPath, OptionalText, Roles, Switch, Threads,
-    Time,
+    Memory, OptionalAddress, OptionalBucket, OptionalDirPath, OptionalText, Origins, Roles, Switch,
+    Threads, Time,
 };
 
 /// One setting, as text.
@@ -292,6 +292,14 @@ settings! {
         /// addresses and credentials. Every broker needs the same files, and reads them at each
         /// connection.
         sources_dir: OptionalDirPath = "";
+        /// Whether the data port also serves the schema registry and the HTTP and gRPC API.
+        api: Switch = "true";
+        /// Additional host names at which they can be used without authentication, such as that of a
+        /// load balancer, separated by commas. Other names are rejected to prevent DNS rebinding.
+        api_hosts: Hosts = "";
+        /// The origins of web pages that may use them, such as `https://shop.example.com`, separated
+        /// by commas. Requests from all other pages are rejected.
+        api_origins: Origins = "";
     }
 }
 

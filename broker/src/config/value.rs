@@ -203,6 +203,32 @@ impl Kind for OptionalAddress {
     }
 }
 
+/// Origins of web pages, separated by commas, as browsers send them.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Origins;
+
+impl Kind for Origins {
+    type Value = Vec<String>;
+    const PLACEHOLDER: &'static str = "ORIGIN,...";
+
+    fn parse(text: &str) -> Result<Vec<String>, String> {
+        let origin = |text: &str| {
+            let url =
+                url::Url::parse(text).ok().filter(|it| it.path() == "/" && !text.contains('*'));
+            let origin = url.map(|url| url.origin()).filter(url::Origin::is_tuple);
+            origin.map(|it| it.ascii_serialization()).ok_or_else(|| {
+                format!("must list origins such as https://shop.example.com, without a path or wildcard, not `{text}`")
+            })
+        };
+        text.split(',').map(str::trim).filter(|it| !it.is_empty()).map(origin).collect()
+    }
+
+    fn render(value: &Vec<String>) -> String {
+        value.join(",")
+    }
+}
+
 /// DNS names and IP addresses, separated by commas. Names are converted to lower case.
 #[derive(Debug)]
 #[non_exhaustive]

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use tidemark_controller::{Command, CreateTopic, Image, Topic};
 use tidemark_protocol::{
-    ErrorCode, Failure, PartitionIndex, TopicId, messages::TopicSettings,
+    ErrorCode, Failure, PartitionIndex, TopicId, ids::REGISTRY_TOPIC, messages::TopicSettings,
     partitioner::partition_for_key,
 };
 use tokio::sync::watch;
@@ -55,7 +55,7 @@ pub(crate) async fn ensure(node: &Node, name: &str, timeout_ms: u32) -> Result<T
     let command = CreateTopic {
         name: name.to_owned(),
         id: TopicId(node.tasks.random_id().into_bytes()),
-        partitions: PARTITIONS,
+        partitions: if name == REGISTRY_TOPIC { 1 } else { PARTITIONS },
         replication_factor: u16::try_from(replicas).expect("at most three"),
         settings: settings(replicas),
         seed: node.tasks.random_seed(),

@@ -213,7 +213,7 @@ metrics! {
         "High watermark, up to which consumers can read. Only with ?collect[]=partition.";
 
     COORDINATORS = Kind::Gauge, "tidemark_coordinators" ["kind", "state"]
-        "Coordinators on this broker, one for each partition of an internal topic that it leads, by kind (groups, transactions) and state: serving, loading (or waiting for the ISR to reach its minimum size), broken (the log cannot be read).";
+        "Coordinators on this broker, one for each partition of an internal topic that it leads, by kind (groups, transactions, registry) and state: serving, loading (or waiting for the ISR to reach its minimum size), broken (the log cannot be read).";
     GROUP_COMMITS = Kind::Counter, "tidemark_group_commits_total" []
         "Consumer group offsets committed on this broker, counted per partition.";
     GROUP_LAG_RECORDS = Kind::Gauge, "tidemark_group_lag_records" ["group", "topic"]
@@ -300,6 +300,8 @@ metrics! {
         "Partitions led here that are not being copied, and problems of the supervisor.";
     MIRROR_BYTES = Kind::Counter, "tidemark_mirror_copied_bytes_total" ["mirror"]
         "Bytes of record batches copied from the source.";
+    API_REQUESTS = Kind::Counter, "tidemark_api_requests_total" ["api", "outcome"]
+        "Requests over HTTP on the data port, by API (registry, http, grpc) and outcome: ok, refused (the caller's error, or backpressure), failed. A stream counts when it begins.";
     SCRUBBED_BYTES = Kind::Counter, "tidemark_scrubbed_bytes_total" []
         "Bytes that the scrubber has read from disk and verified.";
     CHECKSUM_FAILURES = Kind::Counter, "tidemark_checksum_failures_total" []

@@ -49,6 +49,9 @@ fn user(broker: &Guarded, frame: &Frame) -> Result<(Identity, IpAddr), Failure> 
     let invalid = |message| Failure::new(ErrorCode::InvalidRequest, message);
     let address: IpAddr =
         request.address.parse().map_err(|_| invalid("`address` is not an IP address"))?;
+    if request.is_anonymous {
+        return Ok((Identity::Anonymous, address.to_canonical()));
+    }
     let name = request.user.as_str();
     if ["", ANY, ANONYMOUS].contains(&name) || name.len() > NAME_BYTES_MAX {
         return Err(invalid("`user` is not a valid user name"));

@@ -3,7 +3,7 @@
 
 use tidemark_protocol::{
     frame::{FRAME_PREFIX_BYTES, FrameKind},
-    message::Api,
+    message::{AddedApi, Api},
 };
 
 use super::NativeHandler;
@@ -18,7 +18,9 @@ pub(super) fn inspect(handler: &mut NativeHandler, head: &[u8], frame_bytes: usi
     if kind != FrameKind::Request.number() {
         return Inspection::Plain;
     }
-    match Api::from_number(u16::from_be_bytes([api_high, api_low])) {
+    let number = u16::from_be_bytes([api_high, api_low]);
+    match Api::from_number(number) {
+        None if number == AddedApi::Registry.number() => Inspection::LargeResponse,
         Some(Api::Produce) if handler.broker.has_quotas() => {
             reserve_produce(&handler.broker, "", frame_bytes, &mut handler.reservation)
                 .map_or(Inspection::Plain, Inspection::Throttled)

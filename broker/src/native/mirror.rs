@@ -37,7 +37,11 @@ pub(super) fn begin(handler: &NativeHandler, api: AddedApi, frame: &Frame) -> Be
     }
 }
 
-fn answer<R, F>(handler: &NativeHandler, frame: &Frame, verb: impl FnOnce(Guarded, R) -> F) -> Begun
+pub(super) fn answer<R, F>(
+    handler: &NativeHandler,
+    frame: &Frame,
+    verb: impl FnOnce(Guarded, R) -> F,
+) -> Begun
 where
     R: AddedRequest,
     F: Future<Output = Result<R::Response, Failure>> + Send + 'static,

@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::AtomicU64};
 
 use tidemark_bucket::Bucket;
 use tidemark_controller::IncarnationId;
-use tidemark_coordinator::{GroupCoordinator, TransactionCoordinator};
+use tidemark_coordinator::{GroupCoordinator, RegistryCoordinator, TransactionCoordinator};
 use tidemark_protocol::{DirectoryId, messages::WantedState};
 use tidemark_storage::{Checkpoints, DataDir};
 use tokio::sync::watch;
@@ -41,6 +41,7 @@ use crate::{
         tasks::Tasks,
     },
     quotas::Quotas,
+    registry::Registry,
     replicas::{ReplicaNetwork, Sessions, Streams},
     tls::Tls,
 };
@@ -69,8 +70,13 @@ pub(crate) struct Workers {
     /// `None`: the node has no controller role.
     pub(crate) controller: Option<Runner>,
     pub(crate) shards: Vec<Shard>,
+    pub(crate) hosts: HostTasks,
+}
+
+pub(crate) struct HostTasks {
     pub(crate) groups: HostTask<GroupCoordinator>,
     pub(crate) transactions: HostTask<TransactionCoordinator>,
+    pub(crate) registry: HostTask<RegistryCoordinator>,
 }
 
 impl Server {
@@ -133,7 +139,7 @@ impl Server {
             config,
         });
         streams.start(&node);
-        let (broker, groups, transactions) = broker_on(&node, sessions);
+        let (broker, hosts) = broker_on(&node, sessions);
         node.metrics.add_source(&broker);
 
         let dirs = log_dirs(&data_dir, environment.open_segments_max);
@@ -149,7 +155,7 @@ impl Server {
                 isr_changes,
                 verifications,
             },
-            Workers { controller: plane.controller, shards, groups, transactions },
+            Workers { controller: plane.controller, shards, hosts },
         ))
     }
 }
@@ -184,19 +190,20 @@ fn recover(
 }
 
 /// The broker on top of a node, and the tasks of its coordinators.
-fn broker_on(
-    node: &Arc<Node>,
-    sessions: Arc<Sessions>,
-) -> (Arc<Broker>, HostTask<GroupCoordinator>, HostTask<TransactionCoordinator>) {
-    let (coordinators, groups, transactions) = Coordinators::new(Arc::clone(node));
+fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTasks) {
+    let (coordinators, (groups, transactions, registry)) = Coordinators::new(Arc::clone(node));
     let (node, coordinators) = (Arc::clone(node), Arc::new(coordinators));
-    let groups = HostTask::new(Arc::clone(&coordinators), groups);
-    let transactions = HostTask::new(Arc::clone(&coordinators), transactions);
+    let hosts = HostTasks {
+        groups: HostTask::new(Arc::clone(&coordinators), groups),
+        transactions: HostTask::new(Arc::clone(&coordinators), transactions),
+        registry: HostTask::new(Arc::clone(&coordinators), registry),
+    };
     let logins = Logins::new(&node.clock, &node.metrics, &node.tasks);
     let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
     let (places, read_buffers) = (Places::default(), BufferPool::new(Arc::clone(&node.memory)));
     let broker = Broker {
         mirrors: Arc::new(Mirrors::new(Arc::clone(&node), Arc::clone(&coordinators))),
+        registry: Registry::new(Arc::clone(&coordinators)),
         node,
         coordinators,
         lag,
@@ -208,5 +215,5 @@ fn broker_on(
         fetch_sessions_created: 0.into(),
         read_buffers,
     };
-    (Arc::new(broker), groups, transactions)
+    (Arc::new(broker), hosts)
 }

@@ -40,7 +40,7 @@ use crate::{
         health::{Health, Reason},
         tasks::{Shutdown, Tasks},
     },
-    server::greeting::{Greeted, Spoken, begin},
+    server::greeting::{Greeted, Opened, Spoken, begin},
     tls::Tls,
 };
 
@@ -249,9 +249,9 @@ async fn serve(
     shutdown: Shutdown,
 ) {
     let Ok(reached) = stream.local_addr() else { return };
-    let greeting = begin(stream, tls.as_deref(), reached, |_| None);
+    let greeting = begin(stream, (tls.as_deref(), false), reached, |_| None);
     let Greeted { stream, spoken, received, identity } = match shutdown.or_stop(greeting).await {
-        Some(Ok(Ok(greeted))) => greeted,
+        Some(Ok(Ok(Opened::Framed(greeted)))) => greeted,
         Some(Ok(Err(error))) => {
             tracing::debug!(%error, "connection refused before this node belonged to a cluster");
             return;

@@ -32,6 +32,13 @@ fn hosts(config: &Config) -> impl Iterator<Item = String> {
     hosts.chain(config.added.console_hosts.iter().chain(&config.added.tls_names).cloned())
 }
 
+/// The same for HTTP on the data port.
+pub(super) fn api_hosts(config: &Config) -> Vec<String> {
+    let addresses = config.added.advertised_listeners.values().chain([&config.listen]);
+    let listeners = addresses.filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()));
+    hosts(config).chain(listeners).chain(config.added.api_hosts.iter().cloned()).collect()
+}
+
 fn access(config: &Config) -> Access {
     match config.console {
         ConsoleAccess::Off => Access::Off,

@@ -4,13 +4,15 @@ use std::{net::SocketAddr, time::Duration};
 
 use bytes::BytesMut;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite},
+    io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt, AsyncWrite},
     net::TcpStream,
     time::{Instant, error::Elapsed, timeout, timeout_at},
 };
+use tokio_util::either::Either;
 
 use crate::{
     access::Identity,
+    api::connection::{ALPN, Socket, Version},
     connection::{Stream, TlsSession},
     native::{GreetError, greet},
     tls::Tls,
@@ -43,7 +45,13 @@ pub(crate) struct Greeted {
     pub(crate) identity: Identity,
 }
 
-/// The protocol of a connection.
+/// A connection that has shown what it speaks.
+pub(super) enum Opened {
+    Framed(Greeted),
+    Http(Socket, Version, Identity),
+}
+
+/// The framed protocol of a connection.
 pub(crate) enum Spoken {
     Native,
     Kafka,
@@ -56,23 +64,30 @@ pub(crate) enum Spoken {
 /// connect long before they have a request. `None`: the client has to authenticate first.
 pub(super) async fn begin(
     socket: TcpStream,
-    tls: Option<&Tls>,
+    (tls, serves_http): (Option<&Tls>, bool),
     reached: SocketAddr,
     silence: impl Fn(&Identity) -> Option<Duration>,
-) -> Result<Result<Greeted, GreetError>, Elapsed> {
+) -> Result<Result<Opened, GreetError>, Elapsed> {
     let mut first = [0; PROXY_SIGNATURES[1].len()];
     let patience = silence(&Identity::Anonymous).unwrap_or(GREETING_TIMEOUT);
     let first = match timeout(patience, socket.peek(&mut first)).await? {
         Ok(count) if PROXY_SIGNATURES.iter().any(|it| first[..count].starts_with(it)) => {
             return Ok(Err(GreetError::Preface(PROXY_REFUSAL.to_owned())));
         }
-        Ok(count) => first[..count].first().copied(),
+        Ok(count) => &first[..count],
         Err(error) => return Ok(Err(error.into())),
     };
-    match (first, tls) {
-        (Some(TLS_FIRST_BYTE), Some(tls)) => begin_secure(socket, tls, reached, silence).await,
+    if let Some(version) = Version::detect(first).filter(|_| serves_http) {
+        return Ok(Ok(Opened::Http(Either::Left(socket), version, Identity::Anonymous)));
+    }
+    match (first.first().copied(), tls) {
+        (Some(TLS_FIRST_BYTE), Some(tls)) => {
+            begin_secure(socket, (tls, serves_http), reached, silence).await
+        }
         (Some(TLS_FIRST_BYTE), None) => Ok(Err(GreetError::TlsIsOff)),
-        _ => timeout(GREETING_TIMEOUT, begin_plain(socket, first)).await,
+        (first, _) => {
+            Ok(timeout(GREETING_TIMEOUT, begin_plain(socket, first)).await?.map(Opened::Framed))
+        }
     }
 }
 
@@ -89,21 +104,30 @@ async fn begin_plain(mut socket: TcpStream, first: Option<u8>) -> Result<Greeted
 
 async fn begin_secure(
     socket: TcpStream,
-    tls: &Tls,
+    (tls, serves_http): (&Tls, bool),
     reached: SocketAddr,
     silence: impl Fn(&Identity) -> Option<Duration>,
-) -> Result<Result<Greeted, GreetError>, Elapsed> {
+) -> Result<Result<Opened, GreetError>, Elapsed> {
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-    let (mut stream, identity) = match timeout_at(deadline, tls.accept(socket, reached)).await? {
+    let accepting = tls.accept_with(socket, reached, if serves_http { &ALPN } else { &[] });
+    let (mut stream, identity) = match timeout_at(deadline, accepting).await? {
         Ok(accepted) => accepted,
         Err(error) => return Ok(Err(GreetError::Handshake(error))),
     };
     let deadline =
         silence(&identity).map_or(deadline, |silence| deadline.max(Instant::now() + silence));
+    match timeout_at(deadline, stream.fill_buf()).await?.map(Version::detect) {
+        Ok(Some(version)) if serves_http => {
+            return Ok(Ok(Opened::Http(Either::Right(Box::new(stream)), version, identity)));
+        }
+        Ok(_) => {}
+        Err(error) => return Ok(Err(error.into())),
+    }
     let detected = timeout_at(deadline, detect(&mut stream)).await?;
     let (socket, session) = stream.into_inner();
     let stream = Stream::Tls(Box::new(TlsSession::new(socket, session)));
-    Ok(detected.map(|(spoken, received)| Greeted { stream, spoken, received, identity }))
+    Ok(detected
+        .map(|(spoken, received)| Opened::Framed(Greeted { stream, spoken, received, identity })))
 }
 
 /// Tells the protocols apart on a stream that cannot peek. Returns what it has read of the first

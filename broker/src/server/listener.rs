@@ -21,6 +21,7 @@ use tokio::{
 
 use crate::{
     access::{Allowance, Caller, Identity, Place},
+    api::{self, Api},
     broker::Broker,
     config::Config,
     connection::{Closed, Connection, Limits, PUSHES_QUEUED_MAX, Stream},
@@ -29,7 +30,7 @@ use crate::{
     native::{GreetError, NativeHandler},
     process::tasks::Shutdown,
     quotas::Admitted,
-    server::greeting::{Greeted, Spoken, begin},
+    server::greeting::{Greeted, Opened, Spoken, begin},
 };
 
 /// Connections that the kernel queues until the broker accepts them.
@@ -71,7 +72,7 @@ fn bind_one(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Serves until shutdown.
-pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>) {
+pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>, api: Option<Arc<Api>>) {
     let shutdown = broker.tasks.shutdown().clone();
     let nodes = Arc::<Nodes>::default();
     let mut failing = false;
@@ -79,7 +80,7 @@ pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>) {
         match accepted {
             Ok((stream, peer)) => {
                 failing = false;
-                admit(&broker, &nodes, stream, peer);
+                admit((&broker, api.clone()), &nodes, stream, peer);
             }
             Err(error) => {
                 // Logged once, not ten times a second for as long as it lasts.
@@ -111,7 +112,12 @@ impl Nodes {
     }
 }
 
-fn admit(broker: &Arc<Broker>, nodes: &Arc<Nodes>, stream: TcpStream, peer: SocketAddr) {
+fn admit(
+    (broker, api): (&Arc<Broker>, Option<Arc<Api>>),
+    nodes: &Arc<Nodes>,
+    stream: TcpStream,
+    peer: SocketAddr,
+) {
     let connections = broker.metrics.connections();
     let (count, max) = (connections.open_count(), u64::from(broker.config.max_connections));
     let is_full = count >= max && !broker.makes_room();
@@ -133,7 +139,7 @@ fn admit(broker: &Arc<Broker>, nodes: &Arc<Nodes>, stream: TcpStream, peer: Sock
         }
         let admission = await_connection_quota(&broker, &nodes, peer);
         if let Some(Some(admitted)) = broker.tasks.shutdown().or_stop(admission).await {
-            serve(broker, (stream, peer), (open, admitted), (leave, place)).await;
+            serve((broker, api), (stream, peer), (open, admitted), (leave, place)).await;
         }
     });
 }
@@ -168,7 +174,7 @@ fn refuse_more(broker: &Broker, peer: SocketAddr) {
 
 /// `leave`: started when the broker stops, or sends the owner of the place away.
 async fn serve(
-    broker: Arc<Broker>,
+    (broker, api): (Arc<Broker>, Option<Arc<Api>>),
     (stream, peer): (TcpStream, SocketAddr),
     (open, admitted): (OpenConnection, Admitted),
     (leave, place): (Shutdown, Place),
@@ -188,10 +194,23 @@ async fn serve(
             *identity == Identity::Anonymous && broker.allowance() == Allowance::Nothing;
         (!must_log_in).then_some(broker.config.idle_timeout)
     };
-    let greeting = begin(stream, broker.tls.as_deref(), local_address, silence);
+    let greeting = begin(stream, (broker.tls.as_deref(), api.is_some()), local_address, silence);
     let greeted = match leave.or_stop(greeting).await {
         None => return connections.ended(ending(&stopped(&broker))),
-        Some(Ok(Ok(greeted))) => greeted,
+        Some(Ok(Ok(Opened::Framed(greeted)))) => greeted,
+        Some(Ok(Ok(Opened::Http(socket, version, identity)))) => {
+            let Some(api) = api.filter(|_| admitted == Admitted::Anyone) else {
+                return refuse_over_quota(&broker, peer);
+            };
+            let caller = Caller { local_address, peer_ip: peer.ip(), identity };
+            let serving =
+                api::connection::serve(&api, (socket, version), (caller, peer), (leave, place));
+            return ended(
+                &broker,
+                peer,
+                &Box::pin(serving).await.unwrap_or_else(|| stopped(&broker)),
+            );
+        }
         Some(Ok(Err(error))) => return refuse(&broker, peer, &error),
         Some(Err(_elapsed)) => {
             tracing::info!(%peer, "connection closed: the client sent no protocol preface");
@@ -235,6 +254,10 @@ pub(crate) async fn serve_requests(
                 .await
         }
     };
+    ended(broker, peer, &closed);
+}
+
+fn ended(broker: &Broker, peer: SocketAddr, closed: &Closed) {
     let lacks_memory =
         matches!(closed, Closed::SlowRequest | Closed::SlowResponse | Closed::NoMemory);
     if lacks_memory {
@@ -245,7 +268,7 @@ pub(crate) async fn serve_requests(
     } else {
         tracing::debug!(%peer, reason = %closed, "connection closed");
     }
-    broker.metrics.connections().ended(ending(&closed));
+    broker.metrics.connections().ended(ending(closed));
 }
 
 /// Why a connection ends that was told to stop.

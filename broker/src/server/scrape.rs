@@ -120,6 +120,7 @@ impl Broker {
         let kinds = [
             ("groups", self.coordinators.groups.counts()),
             ("transactions", self.coordinators.transactions.counts()),
+            ("registry", self.coordinators.registry.counts()),
         ];
         for (kind, counts) in kinds {
             let Counts { serving, loading, broken } = counts;

@@ -47,6 +47,7 @@ pub(crate) struct Start {
 pub(crate) struct Hosts {
     pub(crate) groups: BoxFuture<'static, ()>,
     pub(crate) transactions: BoxFuture<'static, ()>,
+    pub(crate) registry: BoxFuture<'static, ()>,
 }
 
 impl Start {
@@ -123,6 +124,7 @@ impl Server {
         tasks.spawn("assignments", assignments.run(broker.images.clone(), shutdown()));
         tasks.spawn("groups", hosts.groups);
         tasks.spawn("transactions", hosts.transactions);
+        tasks.spawn("registry", hosts.registry);
         tasks.spawn("verifications", join::verify_all(Arc::clone(broker), verifications));
         tasks.spawn("isr", isr_changes.run(node(), shutdown()));
         tasks.spawn("relinquish", leader_handoff::run(node(), shutdown()));

@@ -2,6 +2,7 @@
 
 mod groups;
 mod restore;
+mod schemas;
 mod source;
 
 use tidemark_protocol::{

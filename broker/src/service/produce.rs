@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use tidemark_controller::Image;
+use tidemark_controller::{Image, settings::SchemaRules};
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TimestampMs, TopicPartition,
     batch::{Batch, TimestampType, batches},
@@ -21,6 +21,7 @@ use super::{
     record_times::RefusedRecord,
     refuse_internal, transactional_id as named,
     validate::{BatchRejection, Expansion, validate},
+    validate_schemas::validate_schemas,
 };
 use crate::{
     broker::Broker,
@@ -91,6 +92,9 @@ pub(crate) struct PartitionData {
     pub(crate) batches: Bytes,
 }
 
+/// A partition, its batches, and the schemas that they still have to be validated against.
+type Admitted = (Arc<PartitionView>, Batches, Option<SchemaRules>);
+
 enum Submitted {
     Refused(BatchRejection),
     Queued {
@@ -106,8 +110,8 @@ enum Submitted {
 pub(crate) struct Producing(PerPartition<(TopicPartition, Submitted)>);
 
 /// Submits the batches to their shards, in call order. Waits only for room in the shards'
-/// mailboxes, for a pending leadership change to this broker, and for the memory to decompress very
-/// large batches.
+/// mailboxes, for a pending leadership change to this broker, for the memory to decompress very large
+/// batches, and for schemas that this broker has not cached.
 pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Produce) -> Producing {
     let mut queued_at = produce.received_at;
     let led = produce.partition_data.iter().map(|data| broker.partitions.led(data.partition));
@@ -126,12 +130,20 @@ pub(crate) async fn begin(broker: &Guarded, mut image: Arc<Image>, produce: Prod
         let id = data.partition;
         let producer = (transactional_id.as_ref(), produce.protocol);
         let mut admitted = admit((broker, &image), data, led, producer, &mut expansion);
-        if expansion.take_exceeded() {
+        let is_large = expansion.take_exceeded();
+        if is_large {
             admitted = Box::pin(admit_large((broker, &image), data, producer)).await;
         } else if expansion.take_yield() {
             yield_now().await;
         }
-        let (view, batches) = match admitted {
+        if let Ok((_, batches, Some(rules))) = &admitted
+            && let Some(topic) = image.topic_by_id(id.topic_id)
+            && let Err(refusal) =
+                Box::pin(validate_schemas(broker, (topic, *rules), batches, is_large)).await
+        {
+            admitted = Err(refusal);
+        }
+        let (view, batches, _) = match admitted {
             Ok(admitted) => admitted,
             Err(refusal) => {
                 let records = claimed_records(&data.batches);
@@ -225,7 +237,7 @@ async fn admit_large(
     (broker, image): (&Guarded, &Arc<Image>),
     data: &PartitionData,
     (transactional_id, protocol): (Option<&Arc<str>>, Protocol),
-) -> Result<(Arc<PartitionView>, Batches), BatchRejection> {
+) -> Result<Admitted, BatchRejection> {
     let owned = (broker.clone(), Arc::clone(image), data.clone(), transactional_id.cloned());
     let work = move || {
         let (broker, image, data, transactional_id) = owned;
@@ -243,7 +255,7 @@ fn admit(
     led: Option<Arc<PartitionView>>,
     (transactional_id, protocol): (Option<&Arc<str>>, Protocol),
     expansion: &mut Expansion,
-) -> Result<(Arc<PartitionView>, Batches), BatchRejection> {
+) -> Result<Admitted, BatchRejection> {
     let id = data.partition;
     broker.require_id(image, Operation::Write, id.topic_id)?;
     let topic = image.topic_by_id(id.topic_id).ok_or_else(|| unknown_partition(id))?;
@@ -275,7 +287,7 @@ fn admit(
         let message = "transactional batches of several producers cannot be in one request";
         return Err(Failure::new(ErrorCode::InvalidRequest, message).into());
     }
-    Ok((view, batches))
+    Ok((view, batches, SchemaRules::of(&topic.given)))
 }
 
 /// The number of records that rejected batches claim to have, for the metrics.

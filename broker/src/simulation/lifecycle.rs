@@ -121,15 +121,16 @@ impl SimBroker {
             tasks,
         };
         // Tasks hold the sandbox that holds them, so they do not go by themselves.
-        let (server, start, Workers { controller, shards, groups, transactions }) =
+        let (server, start, Workers { controller, shards, hosts }) =
             Server::assemble(data_dir, settings, environment)
                 .inspect_err(|_| lock(&sandbox.state).spawned.clear())?;
         let applied = controller.iter().flat_map(|it| recovered(it.quorum()));
         lock(&sandbox.reports).metadata.extend(applied);
         let broker = || Arc::clone(&server.broker);
         let hosts = Hosts {
-            groups: shadows::host(broker(), groups, Arc::clone(&sandbox)).boxed(),
-            transactions: shadows::host(broker(), transactions, Arc::clone(&sandbox)).boxed(),
+            groups: shadows::host(broker(), hosts.groups, Arc::clone(&sandbox)).boxed(),
+            transactions: shadows::host(broker(), hosts.transactions, Arc::clone(&sandbox)).boxed(),
+            registry: shadows::host(broker(), hosts.registry, Arc::clone(&sandbox)).boxed(),
         };
         let committed = lock(&sandbox.state).committed.take().expect("a node has metadata");
         let this = Self {

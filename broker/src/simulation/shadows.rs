@@ -3,7 +3,9 @@
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 
-use tidemark_coordinator::{GroupCoordinator, LoadError, TransactionCoordinator};
+use tidemark_coordinator::{
+    GroupCoordinator, LoadError, RegistryCoordinator, TransactionCoordinator,
+};
 use tokio::task::yield_now;
 
 use super::sandbox::{SimSandbox, lock};
@@ -32,6 +34,12 @@ impl Compare for GroupCoordinator {
 }
 
 impl Compare for TransactionCoordinator {
+    fn difference(&self, shadow: Self::Loader) -> Option<String> {
+        difference(self.state(), shadow.state())
+    }
+}
+
+impl Compare for RegistryCoordinator {
     fn difference(&self, shadow: Self::Loader) -> Option<String> {
         difference(self.state(), shadow.state())
     }

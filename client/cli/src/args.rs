@@ -10,7 +10,7 @@ use tidemark_protocol::frame::{VERSION_MAX, VERSION_MIN};
 use crate::{
     commands::{
         bench, broker, bucket, cluster, consume, group, mirror, partition, produce, profile, quota,
-        topic, txn, up, user,
+        schema, topic, txn, up, user,
     },
     complete,
     exit::{CliError, EXIT_CODES_HELP, Exit},
@@ -39,6 +39,7 @@ Where to find:
   TLS and mTLS                 tidemark cluster secure, tidemark user grant --certificate
   backup and restore           tidemark bucket status, tidemark cluster restore, tidemark topic restore
   migrate from Kafka, standby  tidemark mirror check, tidemark mirror start, tidemark mirror promote
+  schema registry              tidemark schema register, tidemark schema import, tidemark consume --decode
   tiered storage               tidemark topic alter --set remote.storage.enable=true
   ISR, under-replication       tidemark partition list, tidemark partition describe
   fsync before acknowledging   tidemark topic alter --set durability=disk
@@ -128,6 +129,8 @@ pub(crate) enum Command {
     Consume(Box<consume::ConsumeArgs>),
     /// Inspect consumer groups and their lag, reset offsets, remove members
     Group(group::GroupArgs),
+    /// Register, list, check and import schemas: Avro, Protobuf and JSON Schema
+    Schema(schema::SchemaArgs),
     /// Measure throughput and latency
     Bench(Box<bench::BenchArgs>),
     /// List, describe, drain (decommission) and remove brokers
@@ -213,6 +216,7 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, CliError> {
         Command::Produce(args) => multi_threaded()?.block_on(produce::run(&session, *args)),
         Command::Consume(args) => multi_threaded()?.block_on(consume::run(&session, *args)),
         Command::Group(args) => single_threaded()?.block_on(group::run(&session, args)),
+        Command::Schema(args) => single_threaded()?.block_on(schema::run(&session, args)),
         Command::Bench(args) => multi_threaded()?.block_on(bench::run(&session, *args)),
         Command::Broker(args) => single_threaded()?.block_on(broker::run(&session, args)),
         Command::Bucket(args) => single_threaded()?.block_on(bucket::run(&session, args)),

@@ -12,6 +12,7 @@ pub(crate) mod produce;
 pub(crate) mod profile;
 pub(crate) mod quota;
 pub(crate) mod restore;
+pub(crate) mod schema;
 pub(crate) mod topic;
 pub(crate) mod txn;
 pub(crate) mod up;

@@ -6,7 +6,7 @@ use std::fmt;
 
 use tidemark_protocol::{ErrorCode, Failure};
 
-use crate::format::output;
+use crate::{format::output, position::PositionError};
 
 /// Exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,12 +105,21 @@ impl CliError {
     }
 }
 
+impl From<PositionError> for CliError {
+    fn from(PositionError { message, hint, .. }: PositionError) -> Self {
+        Self { exit: Exit::Usage, message, hint: hint.map(str::to_owned) }
+    }
+}
+
 fn exit_for(code: ErrorCode) -> Exit {
     match code {
         ErrorCode::UnknownTopicOrPartition
         | ErrorCode::UnknownBroker
         | ErrorCode::UnknownGroup
         | ErrorCode::UnknownMember
+        | ErrorCode::UnknownSubject
+        | ErrorCode::UnknownSchemaVersion
+        | ErrorCode::UnknownSchema
         | ErrorCode::UnknownSeek => Exit::NotFound,
         ErrorCode::TopicExists
         | ErrorCode::OffsetOutOfRange
@@ -122,11 +131,17 @@ fn exit_for(code: ErrorCode) -> Exit {
         | ErrorCode::GroupNotEmpty
         | ErrorCode::GroupFull
         | ErrorCode::UnreleasedInstance
+        | ErrorCode::IncompatibleSchema
+        | ErrorCode::SchemaReferenced
+        | ErrorCode::SchemaAlreadyDeleted
+        | ErrorCode::SchemaNotDeleted
+        | ErrorCode::RegistryForbids
         | ErrorCode::FencedInstance => Exit::Conflict,
         ErrorCode::InvalidTopicName
         | ErrorCode::InvalidPartitions
         | ErrorCode::InvalidConfig
         | ErrorCode::InvalidGroup
+        | ErrorCode::InvalidSubject
         | ErrorCode::InvalidRegex
         | ErrorCode::UnknownAssignor
         | ErrorCode::TooLarge
@@ -140,6 +155,12 @@ fn hint_for(code: ErrorCode) -> Option<&'static str> {
     Some(match code {
         ErrorCode::UnknownTopicOrPartition => {
             "`tidemark topic list` shows all topics, `tidemark topic create` creates one"
+        }
+        ErrorCode::UnknownSubject => {
+            "`tidemark schema list` shows all subjects, `tidemark schema register` creates one"
+        }
+        ErrorCode::IncompatibleSchema => {
+            "change the schema, or the level with `tidemark schema config SUBJECT --compatibility`"
         }
         ErrorCode::UnknownGroup => "`tidemark group list` shows all groups",
         ErrorCode::UnknownTransaction => "`tidemark txn list` shows all transactional ids",

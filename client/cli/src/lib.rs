@@ -16,13 +16,13 @@ mod names;
 mod pattern;
 mod placement;
 mod plugin;
-mod position;
 mod security;
 mod session;
 mod stop;
 mod watch;
 
 use std::process::ExitCode;
+use tidemark_formats::position;
 
 use clap::CommandFactory as _;
 

@@ -28,7 +28,7 @@ pub(crate) async fn check(
 ) -> Response {
     let headers = request.headers();
     let is_change = request.method() != Method::GET && request.method() != Method::HEAD;
-    if request.extensions().get::<User>().is_none() && !is_own_host(headers, &console.hosts) {
+    if request.extensions().get::<User>().is_none() && !has_own_host(headers, &console.hosts) {
         let message = "unknown host name, rejected to prevent DNS rebinding: add it to the broker's \
              setting `console_hosts`, or open the console by its IP address";
         return Failure::new(StatusCode::FORBIDDEN, message).into_response();
@@ -41,11 +41,15 @@ pub(crate) async fn check(
     next.run(request).await
 }
 
+/// HTTP/1.0 has no such header.
+fn has_own_host(headers: &HeaderMap, configured: &[String]) -> bool {
+    let host = headers.get(header::HOST).map(|host| host.to_str());
+    host.is_none_or(|host| host.is_ok_and(|host| is_own_host(host, configured)))
+}
+
 /// Whether the browser was sent here by an address, or by a name that no other site can own: one without a dot, in
 /// a domain for private networks, or among the `configured` ones.
-fn is_own_host(headers: &HeaderMap, configured: &[String]) -> bool {
-    let Some(host) = headers.get(header::HOST) else { return true };
-    let Ok(host) = host.to_str() else { return false };
+pub fn is_own_host(host: &str, configured: &[String]) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => return rest.split(']').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok()),
         None => host.split(':').next().unwrap_or_default(),
@@ -67,7 +71,7 @@ mod tests {
     fn names_that_a_foreign_site_could_own_are_refused() {
         let is_own = |host: &str| {
             let host = HeaderValue::from_str(host).unwrap();
-            is_own_host(&HeaderMap::from_iter([(header::HOST, host)]), &["ui.example".to_owned()])
+            has_own_host(&HeaderMap::from_iter([(header::HOST, host)]), &["ui.example".to_owned()])
         };
         for host in ["127.0.0.1:9644", "[::1]:9644", "10.0.0.7", "localhost:1", "broker-1:9644"] {
             assert!(is_own(host), "{host}");
@@ -77,6 +81,6 @@ mod tests {
         for host in ["evil.example:9644", "127.0.0.1.evil.example", "localhost.evil.example"] {
             assert!(!is_own(host), "{host}");
         }
-        assert!(is_own_host(&HeaderMap::new(), &[]), "HTTP/1.0 has no such header");
+        assert!(has_own_host(&HeaderMap::new(), &[]), "HTTP/1.0 has no such header");
     }
 }

@@ -38,16 +38,19 @@ use axum::{
     routing::{get, post},
 };
 use tidemark_client::{Client, ClientConfig, Security};
+use tidemark_formats::schemas::Schemas;
 use tidemark_protocol::messages::{ActForRequest, DescribeHistoryResponse};
 use tokio::sync::Semaphore;
 
 use self::{clients::Clients, failure::Failure, history::History, lags::Lags};
-pub use self::{history::Totals, session::User};
+pub use self::{guard::is_own_host, history::Totals, session::User};
 
 /// Longest wait for the cluster's answer to one request of the page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pages that read records at the same time. More wait: a search reads much.
 const READERS_MAX: usize = 4;
+/// The cache of parsed schemas.
+const SCHEMAS_BYTES_MAX: usize = 4 << 20;
 
 /// What the console lets its users do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,6 +93,7 @@ struct Shared {
     security_dir: Option<PathBuf>,
     clients: Mutex<Clients>,
     readers: Semaphore,
+    schemas: Arc<Schemas>,
     history: Mutex<History>,
     lags: Mutex<Lags>,
 }
@@ -132,6 +136,7 @@ impl Console {
             security_dir,
             clients: Mutex::default(),
             readers: Semaphore::new(READERS_MAX),
+            schemas: Schemas::new(SCHEMAS_BYTES_MAX),
             history: Mutex::default(),
             lags: Mutex::default(),
         };

@@ -5,6 +5,7 @@
 //! limited time, returns its matches so far, and resumes on the next request.
 
 mod backwards;
+mod decode;
 mod range;
 mod view;
 
@@ -18,6 +19,7 @@ use tokio::{sync::SemaphorePermit, time::Instant};
 pub(crate) use self::range::read_one;
 use self::{
     backwards::Backwards,
+    decode::Decoding,
     range::read,
     view::{Filter, RecordView},
 };
@@ -115,13 +117,14 @@ pub(crate) async fn list(session: Session, Query(query): Query<ListQuery>) -> An
     let mut filter = Filter::new(&query.search, &query.field);
     let limit = query.limit.unwrap_or(50).clamp(1, RECORDS_MAX);
     let mut backwards = Backwards::new(&starts, &ends, limit, filter.is_some());
+    let mut decoding = Decoding::new(&session, &client);
     while let Some(windows) = backwards.wanted() {
         if Instant::now() >= until {
             break;
         }
-        let read = read(&client, &query.topic, &windows, |record| {
+        let read = read(&client, &query.topic, &windows, &mut decoding, |record| {
             let is_match = filter.as_mut().is_none_or(|filter| filter.matches(&record));
-            backwards.take(&record, is_match.then(|| RecordView::new(&record, extent)));
+            backwards.take(&record.record, is_match.then(|| RecordView::new(&record, extent)));
         });
         read.await?;
         backwards.loaded(&windows);
@@ -177,8 +180,8 @@ pub(crate) async fn follow(session: Session, Query(query): Query<FollowQuery>) -
         }
     }
     let mut filter = Filter::new(&query.search, &query.field);
-    let mut records = Vec::new();
-    let read = read(&client, &query.topic, &windows, |record| {
+    let (mut records, mut decoding) = (Vec::new(), Decoding::new(&session, &client));
+    let read = read(&client, &query.topic, &windows, &mut decoding, |record| {
         if filter.as_mut().is_none_or(|filter| filter.matches(&record)) {
             records.push(RecordView::new(&record, IN_LIST));
         }
@@ -199,7 +202,7 @@ pub(crate) async fn show(session: Session, Query(place): Query<Place>) -> Answer
     let _permit = permit(&session).await?;
     let client = session.client().await?;
     let record = read_one(&client, &place.topic, place.partition, place.offset).await?;
-    answer(&RecordView::new(&record, ALONE))
+    answer(&RecordView::new(&Decoding::new(&session, &client).decode(record).await, ALONE))
 }
 
 async fn permit(session: &Session) -> Result<SemaphorePermit<'_>, Failure> {

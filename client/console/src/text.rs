@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use serde::Serialize;
+use tidemark_formats::schemas::Decoded;
 
 /// Most bytes to show of one key, value or header.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +26,12 @@ pub(crate) struct TextView {
     size: usize,
     /// Whether there is more than is shown.
     is_cut: bool,
+    /// The schema by which `text` was decoded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schema_id: Option<u32>,
+    /// Why it was not decoded, although it seems to name a schema.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    undecoded: Option<String>,
 }
 
 impl TextView {
@@ -45,7 +52,20 @@ impl TextView {
             (None, Some(hex(shown)), shown.len())
         };
         let is_cut = shown < bytes.len();
-        Self { text, hex, size: bytes.len(), is_cut }
+        Self { text, hex, size: bytes.len(), is_cut, schema_id: None, undecoded: None }
+    }
+
+    /// Shows the JSON that `bytes` were decoded to, if they were.
+    pub(crate) fn decoded(bytes: &[u8], decoded: &Decoded, extent: Extent) -> Self {
+        match decoded {
+            Decoded::Json { schema_id, json } => {
+                Self { schema_id: Some(*schema_id), ..Self::new(json.as_bytes(), extent) }
+            }
+            Decoded::Failed(reason) => {
+                Self { undecoded: Some(reason.clone()), ..Self::new(bytes, extent) }
+            }
+            _ => Self::new(bytes, extent),
+        }
     }
 
     /// Bytes of memory for what it shows.

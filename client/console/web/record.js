@@ -7,8 +7,32 @@ import { Dialog, Problem, api, html, query, useApi } from './parts.js';
 /** Text, or the digits of bytes that are none. */
 export const plain = (text) => (text == null ? null : text.text ?? text.hex);
 
+/** A number as it was written: JavaScript would round one of 64 bits. */
+class Digits {
+  constructor(source) {
+    this.source = source;
+  }
+}
+
+/** Parses JSON, with each number as `Digits`. Returns undefined for other text. */
+function parseExactly(text) {
+  // Each string gets the prefix `s`, and each number becomes a string with the prefix `n`.
+  const tag = (token) => (token[0] === '"' ? `"s${token.slice(1)}` : `"n${token}"`);
+  const untag = (_, value) => {
+    if (typeof value !== 'string') return value;
+    return value[0] === 'n' ? new Digits(value.slice(1)) : value.slice(1);
+  };
+  try {
+    JSON.parse(text);
+    return JSON.parse(text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g, tag), untag);
+  } catch {
+    return undefined;
+  }
+}
+
 /** JSON in colours, folded below the second level. */
 function Json({ value, level = 0 }) {
+  if (value instanceof Digits) return html`<span class="json-number">${value.source}</span>`;
   if (value === null || typeof value !== 'object') {
     return html`<span class="json-${value === null ? 'null' : typeof value}">${visible(JSON.stringify(value))}</span>`;
   }
@@ -19,7 +43,7 @@ function Json({ value, level = 0 }) {
   return html`<details open=${level < 2} class="json">
     <summary>${open}<span class="folded"> ${counted(entries.length, isList ? 'item' : 'field')} ${close}</span></summary>
     <div>${entries.map(([name, one]) => html`<div key=${name}>
-      ${!isList && html`<span class="json-key">${visible(JSON.stringify(name))}</span>: `}<${Json} value=${one} level=${level + 1} />
+      ${!isList && html`<span class="json-key">${visible(JSON.stringify(name.slice(1)))}</span>: `}<${Json} value=${one} level=${level + 1} />
     </div>`)}</div>${close}
   </details>`;
 }
@@ -40,19 +64,14 @@ function dump(hex) {
 
 function Value({ name, text }) {
   if (text == null) return html`<p><em>no ${name}</em></p>`;
-  let value;
-  if (text.text != null && /^\s*[[{]/.test(text.text) && !text.is_cut) {
-    try {
-      value = JSON.parse(text.text);
-    } catch {
-      // It only looks like JSON.
-    }
-  }
+  const value = text.text != null && /^\s*[[{]/.test(text.text) && !text.is_cut ? parseExactly(text.text) : undefined;
   const shown = value === undefined
     ? html`<pre>${text.text == null ? dump(text.hex) : escaped(text.text)}</pre>
       ${!isPrintable(text.text ?? '') && html`<p><em>unprintable characters are escaped</em></p>`}`
     : html`<div class="tree"><${Json} value=${value} /></div>`;
-  return html`${shown}${text.is_cut && html`<p><em>truncated: the full ${name} is ${bytes(text.size)}</em></p>`}`;
+  return html`${shown}${text.is_cut && html`<p><em>truncated: the full ${name} is ${bytes(text.size)}</em></p>`}
+    ${text.schema_id != null && html`<p><em>decoded with schema ${text.schema_id}</em></p>`}
+    ${text.undecoded && html`<p><em>not decoded: ${escaped(text.undecoded)}</em></p>`}`;
 }
 
 /** A record in full. `listed`: as the list has it, with long texts cut. */
@@ -91,7 +110,7 @@ const parseHeaders = (text) =>
 
 /** Writes a new record, or an old one again: as it was, byte for byte, or changed. */
 export function WriteDialog({ topic, original, record, onClose }) {
-  const isText = !record || !record.is_cut && [record.key, record.value, ...record.headers.map(([, value]) => value)].every((text) => text == null || (text.text != null && isPrintable(text.text)));
+  const isText = !record || !record.is_cut && [record.key, record.value, ...record.headers.map(([, value]) => value)].every((text) => text == null || (text.text != null && text.schema_id == null && isPrintable(text.text)));
   const [isSame, setSame] = useState(Boolean(original));
   const [state, setState] = useState({});
   const send = async (event) => {

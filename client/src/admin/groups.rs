@@ -11,9 +11,9 @@ use tidemark_protocol::{
     messages::{
         CommitOffsetsRequest, CoordinatorKind, DeleteGroupRequest, DeleteOffsetsRequest,
         DescribeGroupRequest, DescribeGroupResponse, DescribeLagRequest, FetchOffsetsRequest,
-        FetchedOffset, GroupLag, GroupListing, GroupSeek, ListGroupsRequest, MetadataRequest,
-        OffsetToCommit, RemoveMemberRequest, SeekGroupRequest, SeekHistoryRequest, SeekTarget,
-        UnavailableGroups, UndoSeekRequest,
+        FetchedOffset, GroupLag, GroupListing, GroupMember, GroupSeek, ListGroupsRequest,
+        MetadataRequest, OffsetToCommit, RemoveMemberRequest, SeekGroupRequest, SeekHistoryRequest,
+        SeekTarget, UnavailableGroups, UndoSeekRequest,
     },
 };
 
@@ -129,9 +129,19 @@ impl Admin {
         group: &str,
         offsets: Vec<OffsetToCommit>,
     ) -> Result<Vec<Result<(), Failure>>, AdminError> {
+        self.commit_offsets_as(group, None, offsets).await
+    }
+
+    /// Like [`Self::commit_offsets`], on behalf of a member that runs elsewhere. The group accepts its
+    /// current or previous epoch, for the partitions that it holds.
+    pub async fn commit_offsets_as(
+        &self,
+        group: &str,
+        member: Option<GroupMember>,
+        offsets: Vec<OffsetToCommit>,
+    ) -> Result<Vec<Result<(), Failure>>, AdminError> {
         let timeout_ms = self.timeout_ms();
-        let request =
-            CommitOffsetsRequest { group: group.to_owned(), member: None, offsets, timeout_ms };
+        let request = CommitOffsetsRequest { group: group.to_owned(), member, offsets, timeout_ms };
         Ok(self.ask_group(group, &request, Retry::Idempotent).await?.partitions)
     }
 

@@ -33,6 +33,39 @@ pub enum Rebalance {
 }
 
 impl GroupConsumer {
+    /// Makes polls keep the partitions that the group takes away, and return nothing, until the program
+    /// calls [`Self::release`]. Meanwhile it can finish their records and commit. The group removes a
+    /// member that takes longer than `max_poll_interval`.
+    #[must_use]
+    pub fn holding_revocations(mut self) -> Self {
+        self.released = Some(BTreeSet::new());
+        self
+    }
+
+    /// The partitions that this member reads and the group wants back. Sends no request.
+    pub fn revoking(&self) -> Vec<(Arc<str>, PartitionIndex)> {
+        let membership = self.membership.borrow();
+        let is_held = |id: &TopicPartition| {
+            !membership.assigned.contains(id) && !self.released.iter().any(|it| it.contains(id))
+        };
+        let held = self.owned.iter().filter(|(id, _)| is_held(id));
+        held.map(|(id, owned)| (owned.topic.clone(), id.partition)).collect()
+    }
+
+    /// Lets the next poll give up these partitions. See [`Self::holding_revocations`].
+    pub fn release(&mut self, partitions: &[(Arc<str>, PartitionIndex)]) {
+        let Some(released) = &mut self.released else { return };
+        let named: BTreeSet<_> =
+            partitions.iter().map(|(topic, index)| (&**topic, *index)).collect();
+        let owned =
+            self.owned.iter().filter(|(id, it)| named.contains(&(&*it.topic, id.partition)));
+        released.extend(owned.map(|(id, _)| *id));
+    }
+
+    pub(super) fn holds_revocation(&self) -> bool {
+        self.released.is_some() && !self.revoking().is_empty()
+    }
+
     /// Applies the latest assignment.
     pub(super) async fn apply_assignment(&mut self) -> Result<(), GroupError> {
         let membership = self.membership.borrow_and_update().clone();
@@ -49,11 +82,13 @@ impl GroupConsumer {
             }
             MemberState::Lost(_) | MemberState::In => {}
         }
-        let gone: Vec<_> =
-            self.owned.keys().filter(|id| !membership.assigned.contains(id)).copied().collect();
+        let is_released = |id: &_| self.released.as_ref().is_none_or(|it| it.contains(id));
+        let leaving = self.owned.keys().filter(|id| !membership.assigned.contains(id));
+        let gone: Vec<_> = leaving.copied().filter(is_released).collect();
         if !gone.is_empty() {
             self.revoke(&gone).await;
         }
+        self.released.iter_mut().for_each(BTreeSet::clear);
         let new: BTreeSet<_> =
             membership.assigned.iter().filter(|id| !self.owned.contains_key(id)).copied().collect();
         if self.search.as_ref().map_or(!new.is_empty(), |search| search.wanted != new) {

@@ -152,6 +152,17 @@ pub(crate) fn roots(text: &[u8]) -> Result<RootCertStore, TrustError> {
     Ok(roots)
 }
 
+/// For a client without a certificate that trusts the system's CAs, of which there may be none.
+#[cfg(feature = "system-roots")]
+pub fn system_client_config() -> Result<ClientConfig, TrustError> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let config =
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let config = config.map_err(|error| TrustError::Unusable(error.to_string()))?;
+    Ok(config.with_root_certificates(roots).with_no_client_auth())
+}
+
 /// Returns at least one.
 pub(crate) fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TrustError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).take(TRUSTED_MAX).collect();

@@ -21,8 +21,6 @@ use std::sync::Arc;
 
 use rustls::{CipherSuite, NamedGroup, crypto::CryptoProvider};
 
-#[cfg(feature = "system-roots")]
-pub use self::trust::system_certificates;
 pub use self::{
     authority::{Authority, AuthorityError, CERTIFICATE_VALID},
     configs::{ClientAuthority, TrustError, client_config, own_server, with_certificate},
@@ -30,6 +28,8 @@ pub use self::{
     member::{Member, any_node_name, node_name},
     trust::{pem_certificates, root_certificates, trusts},
 };
+#[cfg(feature = "system-roots")]
+pub use self::{configs::system_client_config, trust::system_certificates};
 
 /// The supported types of keys, for messages.
 pub const KEY_TYPES: &str = "RSA with at least 2048 bits, ECDSA with P-256 or P-384, and Ed25519";

@@ -142,7 +142,7 @@ impl Schema {
     }
 
     /// Equal for schemas that count as the same version of a subject. It covers the content of
-    /// dependencies. It may change between releases, so do not store it.
+    /// dependencies. The registry stores it: after a change, equivalent schemas would get new versions.
     pub fn fingerprint(&self) -> [u8; 16] {
         self.fingerprint
     }

@@ -169,7 +169,31 @@ pub(super) struct Fields<'a> {
     headers: &'a [u8],
 }
 
+/// The contents of a record, borrowed from its batch.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct RecordParts<'a> {
+    pub key: Option<&'a [u8]>,
+    pub value: Option<&'a [u8]>,
+    headers: &'a [u8],
+}
+
+impl<'a> RecordParts<'a> {
+    /// The value of the last header with this name.
+    #[inline]
+    pub fn header(&self, name: &str) -> Option<&'a [u8]> {
+        let mut unread = self.headers;
+        let headers = std::iter::from_fn(|| read_header(&mut unread).ok());
+        headers.filter(|(key, _)| *key == name.as_bytes()).last()?.1
+    }
+}
+
 impl<'a> Fields<'a> {
+    #[inline]
+    pub(super) fn parts(&self) -> RecordParts<'a> {
+        RecordParts { key: self.key, value: self.value, headers: self.headers }
+    }
+
     /// Takes a record from the front.
     #[inline(always)]
     pub(super) fn read(records: &mut &'a [u8]) -> Result<Self, &'static str> {

@@ -29,7 +29,7 @@ pub fn to_kafka(code: ErrorCode) -> Kafka {
         ErrorCode::UnsupportedApi => Kafka::UnsupportedVersion,
         ErrorCode::TooLarge | ErrorCode::BatchTooLarge => Kafka::MessageTooLarge,
         ErrorCode::Timeout | ErrorCode::Overloaded | ErrorCode::Cancelled => Kafka::RequestTimedOut,
-        ErrorCode::NotReady => Kafka::LeaderNotAvailable,
+        ErrorCode::NotReady | ErrorCode::RegistryChanged => Kafka::LeaderNotAvailable,
         ErrorCode::UnknownTopicOrPartition => Kafka::UnknownTopicOrPartition,
         ErrorCode::TopicExists => Kafka::TopicAlreadyExists,
         ErrorCode::InvalidTopicName => Kafka::InvalidTopicException,
@@ -47,7 +47,6 @@ pub fn to_kafka(code: ErrorCode) -> Kafka {
         ErrorCode::UnknownBroker => Kafka::BrokerNotAvailable,
         ErrorCode::ChangeInProgress => Kafka::ReassignmentInProgress,
         ErrorCode::OffsetOutOfRange => Kafka::OffsetOutOfRange,
-        ErrorCode::InvalidBatch => Kafka::InvalidRecord,
         ErrorCode::InvalidTimestamp => Kafka::InvalidTimestamp,
         ErrorCode::DamagedBatch => Kafka::CorruptMessage,
         ErrorCode::OffsetNotAvailable => Kafka::OffsetNotAvailable,
@@ -85,6 +84,18 @@ pub fn to_kafka(code: ErrorCode) -> Kafka {
         }
         ErrorCode::InvalidTransactionTimeout => Kafka::InvalidTransactionTimeout,
         ErrorCode::UnknownTransaction => Kafka::TransactionalIdNotFound,
+        ErrorCode::UnknownSubject
+        | ErrorCode::UnknownSchemaVersion
+        | ErrorCode::UnknownSchema
+        | ErrorCode::InvalidSubject
+        | ErrorCode::InvalidSchema
+        | ErrorCode::IncompatibleSchema
+        | ErrorCode::SchemaTooLarge
+        | ErrorCode::SchemaReferenced
+        | ErrorCode::SchemaAlreadyDeleted
+        | ErrorCode::SchemaNotDeleted
+        | ErrorCode::RegistryForbids
+        | ErrorCode::InvalidBatch => Kafka::InvalidRecord,
         ErrorCode::Internal | ErrorCode::UnknownSeek | ErrorCode::Unknown(_) => {
             Kafka::UnknownServerError
         }

@@ -87,6 +87,8 @@ pub enum RestoreStep {
     /// Commits the offsets in one partition of the backup's groups, for one restored topic or for all.
     /// Offsets that exist already are kept.
     Groups { partition: PartitionIndex, topic: Option<TopicId> },
+    /// Imports the schema registry with its ids, and its settings.
+    Schemas,
 }
 
 /// Each step fills in its own fields.
@@ -102,7 +104,7 @@ pub struct RestoreResponse {
     pub group_partitions: u32,
     /// The source's users that this cluster lacks. Passwords are not backed up.
     pub missing_users: Vec<String>,
-    /// How many ACLs and quotas, or offsets, were restored.
+    /// How many ACLs and quotas, offsets, or schema versions were restored.
     pub restored: u64,
     /// Groups whose offsets were not restored, because they have members.
     pub active_groups: Vec<String>,

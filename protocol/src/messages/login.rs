@@ -40,12 +40,21 @@ pub struct ActForRequest {
     pub address: String,
     /// Whether a certificate or a token identified the user. If not, it must be a user of the cluster.
     pub is_external: bool,
+    /// Whether the client has not authenticated. `user` is then ignored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_anonymous: bool,
 }
 
 impl ActForRequest {
     /// For a user of the cluster, who has a password.
     pub fn user(name: impl Into<String>, address: IpAddr) -> Self {
-        Self { user: name.into(), address: address.to_string(), is_external: false }
+        let (user, address) = (name.into(), address.to_string());
+        Self { user, address, is_external: false, is_anonymous: false }
+    }
+
+    /// For a client that has not authenticated.
+    pub fn anonymous(address: IpAddr) -> Self {
+        Self { is_anonymous: true, ..Self::user("", address) }
     }
 
     /// For a user that a certificate or a token identifies.

@@ -15,6 +15,7 @@ pub(crate) fn operations(all: &mut Vec<Sample>) {
     addresses(all);
     bucket(all);
     mirrors(all);
+    registry(all);
     let elect = ElectLeadersRequest {
         election: Election::Transfer,
         partitions: vec![PARTITION],
@@ -259,6 +260,29 @@ fn bucket(all: &mut Vec<Sample>) {
     let mut response = RestoreResponse::default();
     response.topics = vec![topic];
     added_api(all, &RestoreRequest::new(None, Some(1_700_000_000_000), step, 30_000), response);
+}
+
+fn registry(all: &mut Vec<Sample>) {
+    let (subject, mut definition) = (|| "orders-value".to_owned(), SchemaDefinition::default());
+    definition.references.push(SchemaReference::new("shop.Money", "money", 1));
+    let dependencies = vec![SchemaId::new("", 1)];
+    let stored =
+        StoredSchema::new(SchemaId::new("", 2), [7; 16], definition.clone(), dependencies.clone());
+    let (version, digests) = (SchemaVersion::new(subject(), 1, 2, false), SchemaDigests::default());
+    let import = SchemaImport::of(&version);
+    part(all, &definition);
+    part(all, &stored);
+    part(all, &version);
+    part(all, &import);
+    part(all, &RegistrySettings::default());
+    part(all, &digests);
+    let mut response = RegistryResponse::default();
+    (response.versions, response.schema) = (vec![version], Some(stored));
+    let call = RegistryCall::Import { subject: subject(), definition: definition.clone(), import };
+    added_api(all, &RegistryRequest::new(call, 30_000), response.clone());
+    let basis = AddBasis::Imported(import);
+    let call = StoreCall::Add { subject: subject(), definition, digests, dependencies, basis };
+    added_api(all, &RegistryStoreRequest::new(call), response);
 }
 
 fn mirrors(all: &mut Vec<Sample>) {

@@ -35,6 +35,9 @@ fn of_setting(setting: (String, String)) -> Option<Feature> {
     if settings::needs_tiering(&setting.0, &setting.1) {
         return Some(Feature::setting(TIERING.level(), setting.0));
     }
+    if settings::SCHEMAS.iter().any(|it| it.name == setting.0) {
+        return Some(Feature::setting(settings::REGISTRY.level(), setting.0));
+    }
     settings::newer_than_first_release(setting).map(|name| Feature::setting(FeatureLevel::V2, name))
 }
 

@@ -16,7 +16,8 @@ use crate::{
     quorum::Quorum,
 };
 
-const INTERNAL_TOPICS: [&str; 2] = ["__groups", "__transactions"];
+const INTERNAL_TOPICS: [&str; 3] =
+    ["__groups", "__transactions", tidemark_protocol::ids::REGISTRY_TOPIC];
 /// The replicas of an internal topic, and how many of them a commit needs.
 const INTERNAL_REPLICAS: usize = 3;
 const INTERNAL_MIN_INSYNC: u16 = 2;

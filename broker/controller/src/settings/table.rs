@@ -265,6 +265,49 @@ pub const BUCKET: &[Setting] = &[
     },
 ];
 
+const fn validation(name: &'static str, doc: &'static str) -> Setting {
+    let kind = Kind::OneOf(&["off", "id", "full"]);
+    Setting { name, kafka: "", server: "", default: "off", doc, kind }
+}
+
+const fn confluent_switch(name: &'static str, doc: &'static str) -> Setting {
+    Setting { name, kafka: name, server: "", default: "false", doc, kind: Kind::SWITCH }
+}
+
+const fn subject_strategy(name: &'static str, doc: &'static str) -> Setting {
+    let kind =
+        Kind::OneOf(&[TOPIC_NAME_STRATEGY, RECORD_NAME_STRATEGY, TOPIC_RECORD_NAME_STRATEGY]);
+    Setting { name, kafka: name, server: "", default: TOPIC_NAME_STRATEGY, doc, kind }
+}
+
+const TOPIC_NAME_STRATEGY: &str = "io.confluent.kafka.serializers.subject.TopicNameStrategy";
+pub(super) const RECORD_NAME_STRATEGY: &str =
+    "io.confluent.kafka.serializers.subject.RecordNameStrategy";
+pub(super) const TOPIC_RECORD_NAME_STRATEGY: &str =
+    "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy";
+
+/// The settings that validate records against the schema registry: three for values, then the same for
+/// keys.
+pub const SCHEMAS: &[Setting] = &[
+    validation(
+        "value_schema",
+        "`id` rejects a record whose value does not name a schema of the topic's subject; `full` also \
+         rejects one that does not match that schema. Null values pass.",
+    ),
+    confluent_switch(
+        "confluent.value.schema.validation",
+        "`true` means at least `value_schema=id`.",
+    ),
+    subject_strategy(
+        "confluent.value.subject.name.strategy",
+        "Which subjects count for values: `TOPIC-value`; with `RecordNameStrategy` any; with \
+         `TopicRecordNameStrategy` those that begin with `TOPIC-`.",
+    ),
+    validation("key_schema", "The same as `value_schema`, for keys and the subject `TOPIC-key`."),
+    confluent_switch("confluent.key.schema.validation", "`true` means at least `key_schema=id`."),
+    subject_strategy("confluent.key.subject.name.strategy", "Which subjects count for keys."),
+];
+
 const fn ignored(
     name: &'static str,
     server: &'static str,

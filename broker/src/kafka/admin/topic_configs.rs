@@ -4,8 +4,8 @@
 use tidemark_controller::{
     Topic,
     settings::{
-        self, BUCKET, FORMER, MIN_INSYNC_REPLICAS, NONE, SETTINGS, Setting, UNLIMITED, ValueType,
-        WITHOUT_EFFECT,
+        self, BUCKET, FORMER, MIN_INSYNC_REPLICAS, NONE, SCHEMAS, SETTINGS, Setting, UNLIMITED,
+        ValueType, WITHOUT_EFFECT,
     },
 };
 use tidemark_protocol::{
@@ -38,9 +38,10 @@ impl<'a> Owned<'a> {
         }
     }
 
-    /// All settings, and those that only earlier Kafkas had if the topic has them.
+    /// All settings; those that Kafka 4 does not have only if the topic has them.
     pub(in crate::kafka) fn entries(&self) -> Vec<Entry> {
-        let former = FORMER.iter().filter(|setting| self.given.contains_key(setting.name));
+        let former =
+            FORMER.iter().chain(SCHEMAS).filter(|setting| self.given.contains_key(setting.name));
         let all = SETTINGS.iter().chain(BUCKET).chain(WITHOUT_EFFECT).chain(former);
         all.map(|setting| self.entry(setting)).collect()
     }

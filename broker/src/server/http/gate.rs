@@ -16,16 +16,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use tidemark_console::User;
-use tidemark_protocol::{
-    messages::{ActForRequest, Operation},
-    scram::from_text,
-};
+use tidemark_protocol::messages::{ActForRequest, Operation};
 
 use super::entrance::Visitor;
 use crate::{
     access::{CLUSTER, Caller, Identity},
     broker::Broker,
-    login::{Login, Sasl, Step},
+    login::{Login, Sasl, Step, of_authorization},
     tls::Tls,
 };
 
@@ -204,12 +201,8 @@ impl IntoResponse for HttpRejection {
 
 /// User and password of HTTP's basic login, as a message of PLAIN. What cannot be read is an empty message, which is refused.
 fn credentials(headers: &HeaderMap) -> Option<Vec<u8>> {
-    let header = headers.get(header::AUTHORIZATION)?.as_bytes();
-    let text = std::str::from_utf8(header).ok().and_then(|text| text.split_once(' '));
-    let encoded = text.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
-    let login = encoded.and_then(|(_, encoded)| from_text(encoded.trim())).unwrap_or_default();
-    let Some(colon) = login.iter().position(|byte| *byte == b':') else { return Some(Vec::new()) };
-    Some([&b"\0"[..], &login[..colon], b"\0", &login[colon + 1..]].concat())
+    let (sasl, message) = of_authorization(headers.get(header::AUTHORIZATION)?.as_bytes());
+    Some(if sasl == Sasl::Plain { message } else { Vec::new() })
 }
 
 async fn log_in(

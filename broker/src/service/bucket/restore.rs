@@ -15,7 +15,7 @@ use tidemark_protocol::{
 };
 use tokio::sync::Semaphore;
 
-use super::{groups, source};
+use super::{groups, schemas, source};
 use crate::{
     access::CLUSTER,
     bucket::GROUPS_TOPIC,
@@ -100,6 +100,7 @@ impl Restore<'_> {
                     catalog.users.iter().filter(|it| !image.access().users.contains_key(*it));
                 response.missing_users = users.cloned().collect();
             }
+            RestoreStep::Schemas => response.restored = Box::pin(schemas::restore(self)).await?,
             RestoreStep::Groups { partition, topic } => {
                 groups::restore(self, *partition, *topic, &mut response).await?;
             }

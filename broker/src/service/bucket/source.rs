@@ -3,7 +3,9 @@
 use tidemark_bucket::{Bucket, BucketUrl, Catalog, layout};
 use tidemark_controller::names::quote;
 use tidemark_protocol::{
-    ErrorCode, Failure, is_internal_topic,
+    ErrorCode, Failure,
+    ids::REGISTRY_TOPIC,
+    is_internal_topic,
     messages::{RestoreRequest, RestoreStep},
 };
 
@@ -32,8 +34,9 @@ pub(super) async fn find(
     let mut others = Vec::new();
     for id in bucket.clusters().await?.into_iter().filter(|id| *id != node.cluster_id) {
         let catalog = Catalog::load(bucket, &id).await?;
-        let has_topics = |it: &Catalog| it.topics.iter().any(|it| !is_internal_topic(&it.name));
-        others.extend(catalog.filter(has_topics).map(|catalog| (id, catalog)));
+        let is_data = |name: &str| !is_internal_topic(name) || name == REGISTRY_TOPIC;
+        let has_data = |it: &Catalog| it.topics.iter().any(|it| is_data(&it.name));
+        others.extend(catalog.filter(has_data).map(|catalog| (id, catalog)));
         if others.len() == NAMED_MAX {
             break;
         }

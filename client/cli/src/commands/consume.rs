@@ -2,6 +2,7 @@
 //! or as JSON lines.
 
 mod bucket;
+mod decode;
 mod filter;
 mod group;
 mod idle;
@@ -34,6 +35,7 @@ use crate::{
     session::{self, Session},
     stop::Stop,
 };
+use decode::DecodeArgs;
 use filter::{Filter, FilterArgs};
 use last::LAST_MAX;
 use print::{Printed, Printer};
@@ -58,6 +60,7 @@ Examples:
   tidemark consume orders --offset @-1h:@-5m -o json
   tidemark consume orders -e -o csv > orders.csv
   tidemark consume orders -p 3 --offset 100:+5 --meta-only
+  tidemark consume orders -e --decode | jq .total
   tidemark consume orders --group billing
   tidemark consume orders --from s3://acme/tidemark";
 
@@ -66,6 +69,9 @@ Examples:
 /// Starts at the earliest record and follows the topic until Ctrl-C. Stops at the end of the topic
 /// with -e, after a number of records with -n, and at the end of a range such as 100:200 (or of the
 /// topic, if that comes first). Prints each value unchanged, followed by a newline.
+///
+/// On a terminal, or with --decode, keys and values that name a schema in the registry are printed and
+/// searched as JSON.
 ///
 /// With -o json, values are printed as strings, so that `tidemark produce --json` reproduces the
 /// same bytes. To embed JSON values for jq, use a format: `-f
@@ -145,8 +151,11 @@ pub(crate) struct ConsumeArgs {
 
     /// Read the backup in this bucket, without a broker, and stop at its end; append `/CLUSTER_ID` if it
     /// has several clusters
-    #[arg(long, value_name = "URL", conflicts_with_all = ["group", "last", "follow", "rack"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["group", "last", "follow", "rack", "decode"])]
     from: Option<String>,
+
+    #[command(flatten)]
+    decode: DecodeArgs,
 
     #[command(flatten)]
     filter: FilterArgs,
@@ -211,6 +220,9 @@ pub(crate) async fn run(session: &Session, mut args: ConsumeArgs) -> Result<Exit
         return Box::pin(bucket::run(url, &args, range, printer)).await;
     }
     let client = session.client().await?;
+    if !args.meta_only {
+        printer.decode_with(args.decode.decoding(&client, printer.is_terminal()));
+    }
     if let Some(group) = &args.group {
         return group::run(&client, &args, group, range, printer).await;
     }
@@ -270,7 +282,7 @@ async fn read(
                 consumer.pause(&batch.topic, batch.partition)?;
                 continue;
             }
-            if printer.print(&batch, slice, args.num)? == Printed::Enough {
+            if printer.print(&batch, slice, args.num).await? == Printed::Enough {
                 printer.flush()?;
                 return Ok(Exit::Success);
             }

@@ -3,6 +3,7 @@
 //! Input is sent unchanged: nothing is trimmed, decoded or added. Reading stops at the first
 //! failure; the records accepted before are still delivered and reported.
 
+mod encode;
 mod obstacle;
 mod send;
 mod source;
@@ -22,12 +23,13 @@ use crate::{
     exit::{CliError, Exit},
     format::{
         escape,
-        input::{CsvOptions, InputOptions, InputRecord, Shape},
+        input::{CsvOptions, InputOptions, InputRecord, Literal, Shape},
         output::{self, Format, Page, Report, Tone},
         quantity,
     },
     session::{self, Session},
 };
+use encode::SchemaArgs;
 use send::Tally;
 use source::Source;
 
@@ -56,6 +58,7 @@ Examples:
   tidemark produce orders -K : access.log
   tidemark produce orders --json --compression zstd dump.jsonl
   tidemark produce orders --key-field id events.json
+  tidemark produce orders --schema latest --key-field id orders.jsonl
   tidemark produce orders --csv --key-field id orders.csv
   tidemark produce orders -D '\\n\\n' --durability disk -v
   tidemark produce pictures --whole --key cat cat.png")]
@@ -72,6 +75,9 @@ pub(crate) struct ProduceArgs {
 
     #[command(flatten)]
     record: RecordArgs,
+
+    #[command(flatten)]
+    schemas: SchemaArgs,
 
     #[command(flatten)]
     tuning: Tuning,
@@ -278,6 +284,7 @@ impl InputArgs {
             key_delimiter,
             empty_is_tombstone: self.tombstones,
             record_bytes_max: BATCH_BYTES_MAX,
+            literal: Literal::default(),
         }
     }
 }
@@ -337,7 +344,8 @@ impl RecordTemplate {
 }
 
 pub(crate) async fn run(session: &Session, args: ProduceArgs) -> Result<Exit, CliError> {
-    let source = Source::open(&args.files, &args.input.values, args.skip)?;
+    let mut source = Source::open(&args.files, &args.input.values, args.skip)?;
+    source.encoders = args.schemas.encoders(session, &args.topic, args.input.json).await?;
     if args.check {
         return check(session, &args, source).await;
     }
@@ -348,7 +356,8 @@ pub(crate) async fn run(session: &Session, args: ProduceArgs) -> Result<Exit, Cl
     }
     let producer = client.producer(args.tuning.producer_config(session));
     let mut tally = Tally::new(target.oldest_ms);
-    let template = RecordTemplate::new(&args);
+    let mut template = RecordTemplate::new(&args);
+    source.encoders.encode_key(&mut template.blank.key).map_err(CliError::usage)?;
     let options = args.input.options();
     let stopped = send::send_all(producer, &template, source, (options, args.quiet), &mut tally);
     let stopped = stopped.await?;

@@ -101,6 +101,7 @@ struct Restored {
     at_ms: Option<TimestampMs>,
     topics: Vec<Topic>,
     group_offsets: u64,
+    schema_versions: u64,
     acls_and_quotas: u64,
     /// Their passwords are not backed up.
     missing_users: Vec<String>,
@@ -160,6 +161,10 @@ impl Report for Restored {
             &format!("restored {topics} and {offsets}{access} from cluster {source}"),
             Tone::Good,
         );
+        if self.schema_versions > 0 {
+            let versions = quantity::counted(self.schema_versions, "schema version");
+            page.line(&format!("restored {versions}"), Tone::Good);
+        }
         if !self.missing_users.is_empty() {
             let users = self.missing_users.join(", ");
             page.line(
@@ -301,6 +306,8 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
         output::note(format_args!("This restores {topics} of cluster {source}, last seen {seen}."));
     }
     args.consent.obtain("Restore?")?;
+    // First, or a producer could register a schema under an id that restored records use.
+    restore.report.schema_versions = restore.step(RestoreStep::Schemas).await?.restored;
     restore.topics(planned).await?;
     restore.groups(None).await?;
     let access = restore.step(RestoreStep::Access).await?;

@@ -26,29 +26,10 @@ pub(crate) fn base64(bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes base64, with or without padding; `None` if the text is not base64.
-pub(crate) fn from_base64(text: &str) -> Option<Vec<u8>> {
-    let digits = text.trim_end_matches('=').as_bytes();
-    if digits.len() % 4 == 1 || text.len() - digits.len() > 2 {
-        return None;
-    }
-    let mut bytes = Vec::with_capacity(digits.len() / 4 * 3 + 2);
-    for chunk in digits.chunks(4) {
-        let mut group: u32 = 0;
-        for place in 0..4 {
-            let digit = match chunk.get(place) {
-                Some(c) => BASE64.iter().position(|digit| digit == c)?,
-                None => 0,
-            };
-            group = group << 6 | u32::try_from(digit).ok()?;
-        }
-        bytes.extend_from_slice(&group.to_be_bytes()[1..chunk.len()]);
-    }
-    Some(bytes)
-}
-
 #[cfg(test)]
 mod tests {
+    use tidemark_formats::json::from_base64;
+
     use super::*;
 
     #[test]

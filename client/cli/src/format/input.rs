@@ -14,16 +14,18 @@ mod json;
 mod kcat;
 mod preamble;
 mod remark;
+mod text;
 
 use std::io::{self, Read};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use memchr::memmem;
-use tidemark_protocol::{PartitionIndex, TimestampMs, batch::RecordHeader};
+pub(crate) use tidemark_formats::json::{InputRecord, Literal};
 
 use charset::{Mark, TextReader};
 use document::{Part, Scanner};
 pub(crate) use remark::Remark;
+pub(crate) use text::read_text;
 
 /// Most bytes read from the input at once.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -33,18 +35,6 @@ const BUFFER_BYTES: usize = 1 << 20;
 const ROOM_BYTES_MIN: usize = 16 << 10;
 /// The header of a table is looked for within so many bytes.
 const PREAMBLE_BYTES_MAX: usize = 4 << 20;
-
-/// A record without a topic.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct InputRecord {
-    pub key: Option<Bytes>,
-    /// `None`: a tombstone.
-    pub value: Option<Bytes>,
-    pub headers: Vec<RecordHeader>,
-    pub timestamp_ms: Option<TimestampMs>,
-    /// Where the record was when it was exported.
-    pub partition: Option<PartitionIndex>,
-}
 
 /// How to split the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,6 +81,8 @@ pub(crate) struct InputOptions {
     pub empty_is_tombstone: bool,
     /// Largest record in bytes, without its delimiter.
     pub record_bytes_max: usize,
+    /// The parts of JSON records that a schema encodes.
+    pub literal: Literal,
 }
 
 /// The result of one read.
@@ -372,7 +364,7 @@ impl<'a> Splitter<'a> {
     fn json(&self, object: &[u8], line: u64) -> Result<InputRecord, InputError> {
         let parsed = match &self.options.shape {
             Shape::JsonValues(key_field) => json::keyed_value(object, key_field),
-            _ => json::parse(object),
+            _ => json::parse(object, self.options.literal),
         };
         parsed.map_err(|detail| InputError::Text { line, detail })
     }

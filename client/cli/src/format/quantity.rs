@@ -28,9 +28,7 @@ pub(crate) fn parse_count(text: &str) -> Result<u64, String> {
 
 /// Parses a duration: `500ms`, `30s`, `5m`, `1h30m`, `2d`, `1w`, `0`. Other numbers need a unit.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    // `1M` may be meant as a month, and `topic trim` must not take it for a minute.
-    let ms = quantity::parse_duration_ms(text).filter(|_| !text.contains('M'));
-    ms.map(Duration::from_millis).ok_or_else(|| {
+    tidemark_formats::position::duration_ms(text).map(Duration::from_millis).ok_or_else(|| {
         format!("`{text}` is not a duration; write it like 500ms, 30s, 5m, 1h30m, 2d or 1w")
     })
 }

@@ -198,7 +198,8 @@ mod tests {
                         let record = record(*partition, offset, time);
                         backwards.take(
                             &record,
-                            is_match(time).then(|| RecordView::new(&record, IN_LIST)),
+                            is_match(time)
+                                .then(|| RecordView::new(&record.clone().into(), IN_LIST)),
                         );
                     }
                 }
@@ -255,8 +256,9 @@ mod tests {
     fn a_download_of_large_records_comes_whole_and_in_parts() {
         let value = vec![0xff; 200_000].into();
         let large = ConsumedRecord { value: Some(value), ..record(0, 0, 0) };
-        let view =
-            |offset| RecordView::new(&ConsumedRecord { offset, ..large.clone() }, IN_DOWNLOAD);
+        let view = |offset| {
+            RecordView::new(&ConsumedRecord { offset, ..large.clone() }.into(), IN_DOWNLOAD)
+        };
         let view_bytes = view(0).shown_bytes();
         assert!(view_bytes > 400_000, "two digits for each byte");
         let (starts, mut cursor, mut seen) = ([(0, 0)].into(), Cursor::from([(0, 50)]), Vec::new());

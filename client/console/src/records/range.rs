@@ -9,6 +9,7 @@ use tidemark_client::{
 };
 use tokio::time::Instant;
 
+use super::decode::{Decoding, Readable};
 use crate::failure::Failure;
 
 /// Parts of partitions to read.
@@ -25,7 +26,8 @@ pub(super) async fn read(
     client: &Client,
     topic: &str,
     windows: &Windows,
-    mut take: impl FnMut(ConsumedRecord),
+    decoding: &mut Decoding,
+    mut take: impl FnMut(Readable),
 ) -> Result<(), Failure> {
     if windows.is_empty() {
         return Ok(());
@@ -63,7 +65,7 @@ pub(super) async fn read(
         }
         for record in consumer.poll(WAIT).await? {
             if ends.get(&record.partition).is_some_and(|end| record.offset < *end) {
-                take(record);
+                take(decoding.decode(record).await);
             }
         }
     }
@@ -78,8 +80,8 @@ pub(crate) async fn read_one(
 ) -> Result<ConsumedRecord, Failure> {
     let windows = Windows::from([(partition, offset..offset.saturating_add(1))]);
     let mut found = None;
-    let take = |record: ConsumedRecord| found = Some(record).filter(|it| it.offset == offset);
-    read(client, topic, &windows, take).await?;
+    let take = |it: Readable| found = Some(it.record).filter(|it| it.offset == offset);
+    read(client, topic, &windows, &mut Decoding::Off, take).await?;
     found.ok_or_else(|| {
         let message = format!("{topic}/{partition} has no record at offset {offset}");
         Failure::new(StatusCode::NOT_FOUND, message)

@@ -3,6 +3,7 @@
 use serde::Serialize;
 use tidemark_client::{ConsumedRecord, RecordHeader};
 
+use super::decode::Readable;
 use crate::text::{Extent, Needle, TextView};
 
 /// One record. Long texts are cut.
@@ -20,14 +21,15 @@ pub(crate) struct RecordView {
 }
 
 impl RecordView {
-    pub(super) fn new(record: &ConsumedRecord, extent: Extent) -> Self {
+    pub(super) fn new(Readable { record, key, value }: &Readable, extent: Extent) -> Self {
         let bytes_max = extent.text_bytes;
         let text = |bytes: &[u8]| TextView::new(bytes, extent);
         let header = |header: &RecordHeader| {
             let name = &header.key[..header.key.floor_char_boundary(bytes_max)];
             (name.to_owned(), header.value.as_deref().map(text))
         };
-        let (key, value) = (record.key.as_deref().map(text), record.value.as_deref().map(text));
+        let key = record.key.as_deref().map(|bytes| TextView::decoded(bytes, key, extent));
+        let value = record.value.as_deref().map(|bytes| TextView::decoded(bytes, value, extent));
         let headers: Vec<_> = record.headers.iter().map(header).collect();
         let texts = headers.iter().map(|(_, value)| value).chain([&key, &value]).flatten();
         let is_cut = texts.into_iter().any(TextView::is_cut)
@@ -77,10 +79,10 @@ impl Filter {
         })
     }
 
-    pub(super) fn matches(&mut self, record: &ConsumedRecord) -> bool {
+    pub(super) fn matches(&mut self, Readable { record, key, value }: &Readable) -> bool {
         let Self { needle, in_key, in_value, in_headers } = self;
-        (*in_value && record.value.as_deref().is_some_and(|value| needle.is_in(value)))
-            || (*in_key && record.key.as_deref().is_some_and(|key| needle.is_in(key)))
+        (*in_value && value.bytes(record.value.as_deref()).is_some_and(|value| needle.is_in(value)))
+            || (*in_key && key.bytes(record.key.as_deref()).is_some_and(|key| needle.is_in(key)))
             || (*in_headers
                 && record.headers.iter().any(|header| {
                     let value = header.value.as_deref();

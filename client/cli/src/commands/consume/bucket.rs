@@ -90,7 +90,7 @@ impl Backup<'_> {
                 let (topic, partition) = (Arc::clone(&self.topic), self.partition);
                 let batch =
                     ConsumedBatch { topic, partition, batch, position: from, high_watermark: end };
-                if printer.print(&batch, &mut slice, args.num)? == Printed::Enough {
+                if printer.print(&batch, &mut slice, args.num).await? == Printed::Enough {
                     return Ok(Printed::Enough);
                 }
                 if args.rate.is_some() {

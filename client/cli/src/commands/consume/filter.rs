@@ -82,6 +82,10 @@ impl Filter {
         })
     }
 
+    pub(super) fn passes_all(&self) -> bool {
+        self.key.is_none() && self.search.is_none()
+    }
+
     pub(super) fn passes(&self, record: &Record) -> bool {
         let has_key = self.key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key));
         has_key && self.search.as_ref().is_none_or(|(needle, parts)| found(needle, parts, record))

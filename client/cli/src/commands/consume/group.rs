@@ -78,7 +78,7 @@ pub(super) async fn run(
                 break if bounded { exit } else { Exit::Success };
             }
         };
-        let (printed, done) = print(&mut printer, records, args.num)?;
+        let (printed, done) = print(&mut printer, records, args.num).await?;
         printer.flush()?;
         if printer.reader_has_closed() {
             // Some records could not be written. Do not commit them: another member will print
@@ -141,7 +141,7 @@ fn config(args: &ConsumeArgs, group: &str, range: Range) -> Result<GroupConfig, 
 }
 
 /// Prints records; returns the next offset of each partition.
-fn print(
+async fn print(
     printer: &mut Printer,
     records: Vec<ConsumedRecord>,
     limit: Option<u64>,
@@ -149,7 +149,7 @@ fn print(
     let mut printed = Places::new();
     for record in records {
         let (place, next) = ((record.topic.clone(), record.partition), record.offset + 1);
-        let done = printer.print_record(record, limit)?;
+        let done = printer.print_record(record, limit).await?;
         printed.insert(place, next);
         if done == Printed::Enough {
             return Ok((printed, done));

@@ -46,7 +46,7 @@ pub(super) async fn print(
         span = span.saturating_mul(GROWTH);
     };
     for record in last {
-        printer.print_record(record, None)?;
+        printer.print_record(record, None).await?;
     }
     printer.flush()
 }
@@ -57,7 +57,7 @@ async fn read(
     args: &ConsumeArgs,
     extents: &Extents,
     (span, count): (u64, u64),
-    printer: &Printer,
+    printer: &mut Printer,
 ) -> Result<(Newest, Reached), CliError> {
     let from = |start: Offset, end: Offset| end.saturating_sub(span).max(start);
     let open: Vec<_> = extents
@@ -81,7 +81,7 @@ async fn read(
                 continue;
             }
             reached.entry(place.clone()).or_insert(record.timestamp_ms);
-            if !printer.wants(&record) {
+            if !printer.wants(&record).await? {
                 continue;
             }
             let kept = newest.entry(place).or_default();

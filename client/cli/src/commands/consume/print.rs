@@ -1,19 +1,28 @@
 //! Prints records to standard output, in large writes.
 
-use std::io::{self, IsTerminal as _, StdoutLock, Write as _};
-
-use serde::{Serialize, Serializer};
-use tidemark_client::{ConsumedBatch, ConsumedRecord, ErrorCode};
-use tidemark_protocol::{
-    Offset, PartitionIndex, TimestampMs,
-    batch::{BatchError, Record, RecordHeader},
+use std::{
+    io::{self, IsTerminal as _, StdoutLock, Write as _},
+    sync::Arc,
 };
 
-use super::{filter::Filter, rows::Rows, slices::Slice};
+use serde::Serialize;
+use tidemark_client::{ConsumedBatch, ConsumedRecord, ErrorCode};
+use tidemark_formats::json::OutputRecord;
+use tidemark_protocol::{
+    Offset, PartitionIndex, TimestampMs,
+    batch::{BatchError, Record},
+};
+
+use super::{
+    decode::{Decoding, Shown},
+    filter::Filter,
+    rows::Rows,
+    slices::Slice,
+};
 use crate::{
     exit::{CliError, Exit},
     format::{
-        encoding, escape,
+        escape,
         template::{Manner, RecordView, Template},
     },
 };
@@ -46,6 +55,7 @@ pub(super) struct Printer {
     stdout: StdoutLock<'static>,
     style: Style,
     filter: Filter,
+    decoding: Option<Decoding>,
     buffer: Vec<u8>,
     terminal: bool,
     reader_has_closed: bool,
@@ -66,11 +76,16 @@ impl Printer {
             stdout,
             style,
             filter,
+            decoding: None,
             buffer: Vec::with_capacity(BUFFER_BYTES),
             reader_has_closed: false,
             records: 0,
             bytes: 0,
         }
+    }
+
+    pub(super) fn decode_with(&mut self, decoding: Option<Decoding>) {
+        self.decoding = decoding;
     }
 
     pub(super) fn is_terminal(&self) -> bool {
@@ -91,7 +106,7 @@ impl Printer {
     }
 
     /// Prints the records of `batch` that are in `slice`, and moves the slice past the batch.
-    pub(super) fn print(
+    pub(super) async fn print(
         &mut self,
         batch: &ConsumedBatch,
         slice: &mut Slice,
@@ -103,15 +118,19 @@ impl Printer {
             let damaged = |error: BatchError| damaged(batch, &error);
             for record in batch.batch.iter_records().map_err(damaged)? {
                 let record = record.map_err(damaged)?;
-                if record.offset < first || !self.filter.passes(&record) {
+                if record.offset < first {
                     continue;
                 }
                 if slice.to.is_some_and(|to| record.offset >= to) {
                     break;
                 }
+                let place = (&batch.topic, batch.partition);
+                let shown = self.shown(place, record).await?;
+                if !self.filter.passes(&shown.record) {
+                    continue;
+                }
                 self.records += 1;
-                let place = (&*batch.topic, batch.partition);
-                self.render(place, &record)?;
+                self.render((place.0, place.1), &shown)?;
                 if self.buffer.len() >= BUFFER_BYTES {
                     self.flush()?;
                 }
@@ -125,13 +144,30 @@ impl Printer {
     }
 
     /// Whether the record passes the filter.
-    pub(super) fn wants(&self, record: &ConsumedRecord) -> bool {
-        let ConsumedRecord { offset, timestamp_ms, key, value, headers, .. } = record.clone();
-        self.filter.passes(&Record { offset, timestamp_ms, key, value, headers })
+    pub(super) async fn wants(&mut self, record: &ConsumedRecord) -> Result<bool, CliError> {
+        if self.filter.passes_all() {
+            return Ok(true);
+        }
+        let ConsumedRecord { topic, partition, offset, timestamp_ms, key, value, headers, .. } =
+            record.clone();
+        let record = Record { offset, timestamp_ms, key, value, headers };
+        let shown = self.shown((&topic, partition), record).await?;
+        Ok(self.filter.passes(&shown.record))
+    }
+
+    async fn shown(
+        &mut self,
+        place: (&Arc<str>, PartitionIndex),
+        record: Record,
+    ) -> Result<Shown, CliError> {
+        match &mut self.decoding {
+            Some(decoding) => Box::pin(decoding.decode(place, record)).await,
+            None => Ok(record.into()),
+        }
     }
 
     /// Prints a record if it passes the filter.
-    pub(super) fn print_record(
+    pub(super) async fn print_record(
         &mut self,
         record: ConsumedRecord,
         limit: Option<u64>,
@@ -139,10 +175,10 @@ impl Printer {
         let ConsumedRecord { topic, partition, offset, timestamp_ms, key, value, headers, .. } =
             record;
         let record = Record { offset, timestamp_ms, key, value, headers };
-        if self.filter.passes(&record) {
+        let shown = self.shown((&topic, partition), record).await?;
+        if self.filter.passes(&shown.record) {
             self.records += 1;
-            let place = (&*topic, partition);
-            self.render(place, &record)?;
+            self.render((&topic, partition), &shown)?;
             if self.buffer.len() >= BUFFER_BYTES {
                 self.flush()?;
             }
@@ -151,10 +187,10 @@ impl Printer {
         Ok(if is_enough { Printed::Enough } else { Printed::More })
     }
 
-    fn render(&mut self, place: (&str, PartitionIndex), record: &Record) -> Result<(), CliError> {
+    fn render(&mut self, place: (&str, PartitionIndex), shown: &Shown) -> Result<(), CliError> {
         let begin = self.buffer.len();
         if let Style::Csv(rows) = &mut self.style {
-            let refused = rows.push(place, record, &mut self.buffer).err();
+            let refused = rows.push(place, &shown.record, &mut self.buffer).err();
             if let Some(error) = refused {
                 // What came before it is right.
                 self.flush()?;
@@ -166,7 +202,7 @@ impl Printer {
             }
             return Ok(());
         }
-        render(&self.style, place, record, self.records, &mut self.buffer);
+        render(&self.style, place, shown, self.records, &mut self.buffer);
         if self.terminal && !matches!(self.style, Style::Template(_)) {
             let line = escape::visible_json(self.buffer.split_off(begin));
             self.buffer.extend_from_slice(&line);
@@ -213,10 +249,11 @@ fn damaged(batch: &ConsumedBatch, error: &BatchError) -> CliError {
 fn render(
     style: &Style,
     (topic, partition): (&str, PartitionIndex),
-    record: &Record,
+    shown: &Shown,
     number: u64,
     out: &mut Vec<u8>,
 ) {
+    let record = &shown.record;
     if let Style::Template(template) = style {
         let view = RecordView {
             topic,
@@ -230,12 +267,13 @@ fn render(
         template.render(&view, number, out);
         return;
     }
-    let place =
-        Place { topic, partition, offset: record.offset, timestamp_ms: record.timestamp_ms };
-    let contents = matches!(style, Style::Json);
-    let written = if contents {
-        serde_json::to_writer(&mut *out, &JsonRecord::new(place, record))
+    let Record { offset, timestamp_ms, ref headers, .. } = *record;
+    let written = if matches!(style, Style::Json) {
+        let [key, value] = shown.contents();
+        let record = OutputRecord { topic, partition, offset, timestamp_ms, key, value, headers };
+        serde_json::to_writer(&mut *out, &record)
     } else {
+        let place = Place { topic, partition, offset, timestamp_ms };
         serde_json::to_writer(&mut *out, &JsonMetadata::new(place, record))
     };
     written.expect("writing into memory cannot fail");
@@ -248,80 +286,6 @@ struct Place<'a> {
     partition: PartitionIndex,
     offset: Offset,
     timestamp_ms: TimestampMs,
-}
-
-/// A record as a line of JSON, as `produce --json` reads it.
-#[derive(Serialize)]
-struct JsonRecord<'a> {
-    #[serde(flatten)]
-    place: Place<'a>,
-    #[serde(flatten)]
-    key: JsonKey<'a>,
-    #[serde(flatten)]
-    value: JsonValue<'a>,
-    headers: Vec<JsonHeader<'a>>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "snake_case")]
-enum JsonKey<'a> {
-    Key(Option<&'a str>),
-    KeyBase64(Base64<'a>),
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "snake_case")]
-enum JsonValue<'a> {
-    Value(Option<&'a str>),
-    ValueBase64(Base64<'a>),
-}
-
-#[derive(Serialize)]
-struct JsonHeader<'a> {
-    key: &'a str,
-    #[serde(flatten)]
-    value: JsonValue<'a>,
-}
-
-struct Base64<'a>(&'a [u8]);
-
-impl Serialize for Base64<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut text = Vec::new();
-        encoding::base64(self.0, &mut text);
-        serializer.serialize_str(std::str::from_utf8(&text).expect("base64 is ASCII"))
-    }
-}
-
-impl<'a> JsonRecord<'a> {
-    fn new(place: Place<'a>, record: &'a Record) -> Self {
-        let key = match text(record.key.as_deref()) {
-            Ok(key) => JsonKey::Key(key),
-            Err(bytes) => JsonKey::KeyBase64(Base64(bytes)),
-        };
-        let headers = record.headers.iter().map(JsonHeader::new).collect();
-        Self { place, key, value: JsonValue::new(record.value.as_deref()), headers }
-    }
-}
-
-impl<'a> JsonValue<'a> {
-    fn new(bytes: Option<&'a [u8]>) -> Self {
-        match text(bytes) {
-            Ok(value) => Self::Value(value),
-            Err(bytes) => Self::ValueBase64(Base64(bytes)),
-        }
-    }
-}
-
-impl<'a> JsonHeader<'a> {
-    fn new(header: &'a RecordHeader) -> Self {
-        Self { key: &header.key, value: JsonValue::new(header.value.as_deref()) }
-    }
-}
-
-/// The bytes as text, or as they are if they are not UTF-8.
-fn text(bytes: Option<&[u8]>) -> Result<Option<&str>, &[u8]> {
-    bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| bytes)).transpose()
 }
 
 #[derive(Serialize)]
@@ -347,7 +311,8 @@ impl<'a> JsonMetadata<'a> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use tidemark_protocol::batch::{Batch, BatchBuilder, Compression, stamp};
+    use futures_util::FutureExt as _;
+    use tidemark_protocol::batch::{Batch, BatchBuilder, Compression, RecordHeader, stamp};
 
     use super::*;
     use crate::format::input::{InputOptions, InputRecord, Shape, read_records};
@@ -375,7 +340,7 @@ mod tests {
         let batch = batch();
         let mut out = Vec::new();
         for record in batch.batch.records().unwrap() {
-            render(style, (&*batch.topic, batch.partition), &record, 1, &mut out);
+            render(style, (&*batch.topic, batch.partition), &record.into(), 1, &mut out);
         }
         String::from_utf8(out).unwrap()
     }
@@ -392,6 +357,7 @@ mod tests {
             key_delimiter: None,
             empty_is_tombstone: false,
             record_bytes_max: 1 << 20,
+            literal: tidemark_formats::json::Literal::default(),
         };
         let mut read: Vec<InputRecord> = Vec::new();
         read_records(printed.as_bytes(), &options, |chunk| {
@@ -430,7 +396,7 @@ mod tests {
     fn printed(slice: &mut Slice, limit: Option<u64>) -> (String, Printed) {
         let style = Style::Template("%o ".parse().unwrap());
         let mut printer = Printer::new(style, Filter::default(), false);
-        let outcome = printer.print(&batch(), slice, limit).unwrap();
+        let outcome = printer.print(&batch(), slice, limit).now_or_never().unwrap().unwrap();
         (String::from_utf8(std::mem::take(&mut printer.buffer)).unwrap(), outcome)
     }
 

@@ -132,6 +132,7 @@ mod tests {
             key_delimiter: None,
             empty_is_tombstone: false,
             record_bytes_max: 1 << 20,
+            literal: tidemark_formats::json::Literal::default(),
         };
         let mut read = Vec::new();
         read_records(csv.as_bytes(), &options, |chunk| {

@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use super::encode::Encoders;
 use crate::{
     exit::{CliError, Exit},
     format::{
@@ -31,6 +32,7 @@ pub(super) struct Source {
     skip: u64,
     /// `None` if one of the files is a pipe or a terminal.
     pub(super) total_bytes: Option<u64>,
+    pub(super) encoders: Encoders,
 }
 
 impl Source {
@@ -52,7 +54,7 @@ impl Source {
             total_bytes = total_bytes.zip(bytes).map(|(total, bytes)| total + bytes);
         }
         let values = values.iter().map(|value| Bytes::from(value.clone())).collect();
-        Ok(Self { files: files.to_vec(), values, skip, total_bytes })
+        Ok(Self { files: files.to_vec(), values, skip, total_bytes, encoders: Encoders::default() })
     }
 
     /// Whether records are typed at a terminal.
@@ -62,6 +64,7 @@ impl Source {
 
     /// Starts to read. The queue ends at the end of the input, or after an error.
     pub(super) fn start(self, options: InputOptions) -> mpsc::Receiver<Result<Chunk, CliError>> {
+        let options = InputOptions { literal: self.encoders.literal(), ..options };
         let (sender, receiver) = mpsc::channel(CHUNKS_QUEUED_MAX);
         std::thread::spawn(move || {
             let record = |value: &Bytes| {
@@ -70,11 +73,16 @@ impl Source {
                 InputRecord { value, ..InputRecord::default() }
             };
             let given: Vec<_> = self.values.iter().map(record).collect();
-            let mut reader = Reader { options: &options, sender, skip: self.skip, passed: 0 };
+            let (options, encoders, skip) = (&options, &self.encoders, self.skip);
+            let mut reader =
+                Reader { options, encoders, sender, skip, passed: 0, has_failed: false };
             if !given.is_empty() {
                 reader.pass(Chunk { records: given, ..Chunk::default() });
             }
             for path in &self.files {
+                if reader.has_failed {
+                    return;
+                }
                 if let Err(error) = reader.read(path) {
                     // The sender may have stopped already.
                     let _gone = reader.sender.blocking_send(Err(error));
@@ -89,11 +97,14 @@ impl Source {
 /// Reads one file after the other.
 struct Reader<'a> {
     options: &'a InputOptions,
+    encoders: &'a Encoders,
     sender: mpsc::Sender<Result<Chunk, CliError>>,
     /// Records still to leave out.
     skip: u64,
     /// Records read, with those left out.
     passed: u64,
+    /// Whether a record did not match its schema.
+    has_failed: bool,
 }
 
 impl Reader<'_> {
@@ -115,8 +126,22 @@ impl Reader<'_> {
         let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(count);
         chunk.records.drain(..skipped);
         self.skip -= skipped as u64;
-        self.passed += count as u64;
-        self.sender.blocking_send(Ok(chunk)).is_ok()
+        let mut encoded =
+            chunk.records.iter_mut().map(|record| self.encoders.encode(record)).enumerate();
+        let Some((at, problem)) = encoded.find_map(|(at, outcome)| Some((at, outcome.err()?)))
+        else {
+            self.passed += count as u64;
+            return self.sender.blocking_send(Ok(chunk)).is_ok();
+        };
+        chunk.records.truncate(at);
+        let passed = self.passed + (skipped + at) as u64;
+        let error = CliError::error(format!("record {}: {problem}", passed + 1));
+        for item in [Ok(chunk), Err(resumable(error, "correct the record", passed))] {
+            // The sender may have stopped already.
+            let _gone = self.sender.blocking_send(item);
+        }
+        self.has_failed = true;
+        false
     }
 }
 
@@ -156,6 +181,10 @@ fn bad_input(path: &Path, error: &InputError, passed: u64) -> CliError {
         InputError::Text { .. } => "correct the record",
         InputError::Io(_) | InputError::NotText(_) | InputError::Stopped => return report,
     };
+    resumable(report, cure, passed)
+}
+
+fn resumable(report: CliError, cure: &str, passed: u64) -> CliError {
     match passed {
         0 => report.with_hint(cure),
         _ => report.with_hint(format!(

@@ -46,7 +46,7 @@ pub(super) fn not_utf8(text: &[u8]) -> String {
 
 /// Whether this reads as Windows-1252: accented letters and signs beside ASCII, with no control
 /// characters, escaped or not, and no UTF-8 that a conversion would garble.
-fn is_legacy_text(text: &[u8]) -> bool {
+pub(super) fn is_legacy_text(text: &[u8]) -> bool {
     let is_control = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
     let is_unassigned = |byte: &u8| [0x81, 0x8d, 0x8f, 0x90, 0x9d].contains(byte);
     !text.iter().any(|byte| is_control(byte) || is_unassigned(byte))

@@ -82,25 +82,10 @@ impl Scanner {
     }
 }
 
-/// Removes the white space between the tokens, so that a value takes one line.
-pub(super) fn compact(json: &[u8]) -> Vec<u8> {
-    let (mut in_string, mut escaped) = (false, false);
-    let mut kept = Vec::with_capacity(json.len());
-    for byte in json {
-        match byte {
-            _ if escaped => escaped = false,
-            b'\\' if in_string => escaped = true,
-            b'"' => in_string = !in_string,
-            byte if !in_string && byte.is_ascii_whitespace() => continue,
-            _ => {}
-        }
-        kept.push(*byte);
-    }
-    kept
-}
-
 #[cfg(test)]
 mod tests {
+    use tidemark_formats::json::compact;
+
     use super::*;
 
     fn objects(text: &str) -> Result<Vec<String>, String> {

@@ -23,6 +23,7 @@ fn options(shape: Shape) -> InputOptions {
         key_delimiter: None,
         empty_is_tombstone: false,
         record_bytes_max: 1 << 20,
+        literal: Literal::default(),
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests that files written by other programs are either parsed correctly or rejected before a
 //! wrong record is sent.
 
+use tidemark_protocol::batch::RecordHeader;
+
 use super::*;
 
 fn csv() -> InputOptions {
@@ -244,7 +246,7 @@ fn no_input_makes_a_parser_panic() {
     };
     for _ in 0..20_000 {
         let input: Vec<u8> = (0..2 * random()).flat_map(|_| PIECES[random()]).copied().collect();
-        let _either = json::parse(&input);
+        let _either = json::parse(&input, Literal::default());
         let options = CsvOptions::default();
         let Ok(start) = preamble::find(&input, true, &options) else { continue };
         let start = start.expect("complete input is decided on");

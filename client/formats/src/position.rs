@@ -1,16 +1,27 @@
-//! The grammar of positions (offsets and times), the same for `consume`, `topic trim` and
-//! `group seek`.
+//! The grammar of positions (offsets and times), the same for `consume`, `topic trim`,
+//! `group seek` and the HTTP and gRPC API.
 //!
 //! Pure: the current time is an argument, and the caller looks up the offsets of times between
 //! parsing and resolving.
 
-use tidemark_protocol::{Offset, TimestampMs};
+use tidemark_protocol::{Offset, TimestampMs, quantity};
 
-use crate::{exit::CliError, format::quantity};
+/// Why a text is not a position or a range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PositionError {
+    pub message: String,
+    pub hint: Option<&'static str>,
+}
+
+impl PositionError {
+    fn new(message: String) -> Self {
+        Self { message, hint: None }
+    }
+}
 
 /// Single positions, for `--help` and for parse errors.
-pub(crate) const POSITIONS: &str =
-    "  start               the first record (also earliest, beginning)
+pub const POSITIONS: &str = "  start               the first record (also earliest, beginning)
   end                 after the last record (also latest)
   47                  offset 47
   +10                 10 records after the start
@@ -21,7 +32,7 @@ pub(crate) const POSITIONS: &str =
   @-1h                one hour ago (ms, s, m, h, d, w; also 1h30m)";
 
 /// Ranges, for `consume`.
-pub(crate) const RANGES: &str = "\
+pub const RANGES: &str = "\
 A range is FROM:TO. Either side may be left out; the record at TO is not included:
   100:200             offsets 100 to 199
   100:+5              5 records from offset 100 on
@@ -31,7 +42,7 @@ A range is FROM:TO. Either side may be left out; the record at TO is not include
 
 /// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Point {
+pub enum Point {
     Start,
     End,
     At(Offset),
@@ -45,14 +56,14 @@ pub(crate) enum Point {
 
 /// `FROM:TO`; TO is exclusive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Range {
+pub struct Range {
     pub from: Option<Point>,
     pub to: Option<Point>,
 }
 
 /// What is needed to turn a [`Point`] into an offset.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Extent {
+pub struct Extent {
     /// Log start offset.
     pub start: Offset,
     /// High watermark.
@@ -65,16 +76,16 @@ pub(crate) struct Extent {
 
 impl Point {
     /// Parses one position. Relative times count from `now_ms`.
-    pub(crate) fn parse(text: &str, now_ms: TimestampMs) -> Result<Self, CliError> {
+    pub fn parse(text: &str, now_ms: TimestampMs) -> Result<Self, PositionError> {
         point(text, now_ms).ok_or_else(|| {
-            CliError::usage(format!("`{text}` is not a position. Positions are:\n{POSITIONS}"))
+            PositionError::new(format!("`{text}` is not a position. Positions are:\n{POSITIONS}"))
         })
     }
 
     /// The offset of this position, limited to the offsets that the partition has.
     ///
     /// `time` is the offset of this position's time, if it is one.
-    pub(crate) fn resolve(self, extent: &Extent, time: Option<Offset>) -> Offset {
+    pub fn resolve(self, extent: &Extent, time: Option<Offset>) -> Offset {
         let offset = match self {
             Self::Start => extent.start,
             Self::End => extent.end,
@@ -87,7 +98,7 @@ impl Point {
     }
 
     /// The time whose offset the caller must look up.
-    pub(crate) fn time(self) -> Option<TimestampMs> {
+    pub fn time(self) -> Option<TimestampMs> {
         match self {
             Self::Time(timestamp_ms) => Some(timestamp_ms),
             _ => None,
@@ -97,7 +108,7 @@ impl Point {
 
 impl Range {
     /// Parses `FROM`, `FROM:TO`, `:TO` or `FROM:`.
-    pub(crate) fn parse(text: &str, now_ms: TimestampMs) -> Result<Self, CliError> {
+    pub fn parse(text: &str, now_ms: TimestampMs) -> Result<Self, PositionError> {
         // Times contain colons, too. So try the whole text as one position first, then each colon
         // as the separator.
         if let Some(from) = point(text, now_ms) {
@@ -116,13 +127,13 @@ impl Range {
                 return Self { from, to: Some(to) }.check(text);
             }
         }
-        Err(CliError::usage(format!(
+        Err(PositionError::new(format!(
             "`{text}` is neither a position nor a range. Positions are:\n{POSITIONS}\n{RANGES}"
         )))
     }
 
     /// Refuses ranges that are empty in every partition.
-    fn check(self, text: &str) -> Result<Self, CliError> {
+    fn check(self, text: &str) -> Result<Self, PositionError> {
         let backwards = match (self.from, self.to) {
             (Some(Point::At(from)), Some(Point::At(to))) => from >= to,
             (Some(Point::Time(from)), Some(Point::Time(to))) => from >= to,
@@ -131,14 +142,16 @@ impl Range {
             _ => false,
         };
         if backwards {
-            return Err(CliError::usage(format!("the range `{text}` ends before it begins"))
-                .with_hint("a range is FROM:TO, without the record at TO"));
+            return Err(PositionError {
+                message: format!("the range `{text}` ends before it begins"),
+                hint: Some("a range is FROM:TO, without the record at TO"),
+            });
         }
         Ok(self)
     }
 
     /// The first offset to read, and the offset to stop before, if any.
-    pub(crate) fn resolve(&self, extent: &Extent) -> (Offset, Option<Offset>) {
+    pub fn resolve(&self, extent: &Extent) -> (Offset, Option<Offset>) {
         let from = match self.from {
             // An offset beyond the end stays as it is: the caller waits for it.
             Some(Point::At(offset)) => offset.max(extent.start),
@@ -176,11 +189,8 @@ fn point(text: &str, now_ms: TimestampMs) -> Option<Point> {
 fn stop(text: &str, from: Option<Point>, now_ms: TimestampMs) -> Option<Point> {
     let Some(Point::Time(from_ms)) = from else { return point(text, now_ms) };
     let bare = text.strip_prefix('@').unwrap_or(text);
-    if let Ok(length) = quantity::parse_duration(bare)
-        && bare != "0"
-    {
-        let length_ms = i64::try_from(length.as_millis()).ok()?;
-        return from_ms.checked_add(length_ms).map(Point::Time);
+    if let Some(length_ms) = duration_ms(bare).filter(|_| bare != "0") {
+        return from_ms.checked_add(length_ms.try_into().ok()?).map(Point::Time);
     }
     match text {
         _ if matches!(point(text, now_ms), Some(Point::Start | Point::End)) => point(text, now_ms),
@@ -190,12 +200,12 @@ fn stop(text: &str, from: Option<Point>, now_ms: TimestampMs) -> Option<Point> {
 }
 
 /// Parses a time as it follows `@`.
-pub(crate) fn timestamp(text: &str, now_ms: TimestampMs) -> Option<TimestampMs> {
+pub fn timestamp(text: &str, now_ms: TimestampMs) -> Option<TimestampMs> {
     if text == "now" {
         return Some(now_ms);
     }
     if let Some(back) = text.strip_prefix('-') {
-        let back_ms = i64::try_from(quantity::parse_duration(back).ok()?.as_millis()).ok()?;
+        let back_ms = i64::try_from(duration_ms(back)?).ok()?;
         return now_ms.checked_sub(back_ms).map(|ms| ms.max(0));
     }
     if let Some(number) = digits(text) {
@@ -215,6 +225,12 @@ pub(crate) fn timestamp(text: &str, now_ms: TimestampMs) -> Option<TimestampMs> 
     (millisecond >= 0).then_some(millisecond)
 }
 
+/// Parses a duration such as `500ms` or `1h30m`.
+pub fn duration_ms(text: &str) -> Option<u64> {
+    // `1M` may be meant as a month, and `topic trim` must not take it for a minute.
+    quantity::parse_duration_ms(text).filter(|_| !text.contains('M'))
+}
+
 fn digits(text: &str) -> Option<u64> {
     // `u64::from_str` accepts a sign, which means something else here.
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
@@ -230,7 +246,7 @@ mod tests {
     const EXTENT: Extent = Extent { start: 10, end: 110, from_time: None, to_time: None };
 
     fn range(text: &str) -> (Option<Point>, Option<Point>) {
-        let range = Range::parse(text, NOW).unwrap_or_else(|error| panic!("{text}: {error}"));
+        let range = Range::parse(text, NOW).unwrap_or_else(|error| panic!("{text}: {error:?}"));
         (range.from, range.to)
     }
 
@@ -304,7 +320,6 @@ mod tests {
             "@2026-13-01",
         ] {
             let error = Range::parse(wrong, NOW).expect_err(wrong);
-            assert_eq!(error.exit, crate::exit::Exit::Usage);
             assert!(error.message.contains("@-1h:@-5m"), "{}", error.message);
         }
     }
@@ -338,7 +353,7 @@ mod tests {
     fn the_example_of_every_line_of_the_grammar_parses() {
         for line in POSITIONS.lines().chain(RANGES.lines()).filter(|line| line.starts_with("  ")) {
             let example = line.split_whitespace().next().expect("an example");
-            Range::parse(example, NOW).unwrap_or_else(|error| panic!("{example}: {error}"));
+            Range::parse(example, NOW).unwrap_or_else(|error| panic!("{example}: {error:?}"));
         }
     }
 }

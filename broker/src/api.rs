@@ -1,0 +1,182 @@
+//! HTTP on the data port: the schema registry, and the gateway for the HTTP and gRPC API.
+//!
+//! [`connection`] serves a socket. Each request passes [`origins`] and [`gate`], and then goes to
+//! [`confluent`] or to the gateway. [`budget`] accounts for its body and its response.
+
+mod budget;
+mod confluent;
+pub(crate) mod connection;
+mod gate;
+mod origins;
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use axum::{
+    body::Body,
+    http::{HeaderValue, Request, Response, StatusCode, header},
+};
+use futures_util::future::BoxFuture;
+use tidemark_api::{ApiError, Gateway, Host, Reservation, is_api_path, is_grpc, is_health_check};
+use tidemark_protocol::{ErrorCode, Failure};
+use tokio::sync::Semaphore;
+
+use self::{budget::Upload, connection::Peer, gate::HostRules};
+use crate::broker::Broker;
+
+/// How long a request waits while the pool is exhausted, before it is refused.
+const MEMORY_WAIT: Duration = Duration::from_secs(5);
+/// Requests that collect a list of the registry at the same time.
+const LISTS_MAX: usize = 4;
+const CHALLENGE: &str = "Basic realm=\"tidemark\", charset=\"UTF-8\"";
+
+/// What the HTTP connections of a broker share.
+#[derive(Debug)]
+pub(crate) struct Api {
+    broker: Arc<Broker>,
+    /// Where the gateway reaches this broker.
+    address: String,
+    /// Made on first use.
+    gateway: OnceLock<Gateway>,
+    /// The names of this node that anonymous requests may use.
+    hosts: Vec<String>,
+    host_rules: HostRules,
+    lists: Semaphore,
+}
+
+/// Which of the APIs a request is for. Each has its own form of errors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Registry,
+    Http,
+    Grpc,
+}
+
+impl Kind {
+    fn of<B>(request: &Request<B>) -> Self {
+        match request.uri().path() {
+            _ if is_grpc(request.headers()) => Self::Grpc,
+            path if is_api_path(path) => Self::Http,
+            _ => Self::Registry,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Registry => "registry",
+            Self::Http => "http",
+            Self::Grpc => "grpc",
+        }
+    }
+
+    fn refuse(self, failure: Failure) -> Response<Body> {
+        match self {
+            Self::Registry => confluent::Error::from(failure).into_response(),
+            Self::Http => ApiError::from(failure).into_http(),
+            Self::Grpc => ApiError::from(failure).into_grpc(),
+        }
+    }
+}
+
+impl Api {
+    pub(crate) fn new(broker: Arc<Broker>, address: String, hosts: Vec<String>) -> Self {
+        let (gateway, host_rules, lists) =
+            (OnceLock::new(), HostRules::default(), Semaphore::new(LISTS_MAX));
+        Self { broker, address, gateway, hosts, host_rules, lists }
+    }
+
+    async fn serve(&self, peer: &Peer, request: Request<Body>) -> Response<Body> {
+        let kind = Kind::of(&request);
+        let origin = origins::check(&self.broker.config.added.api_origins, &request);
+        let mut response = match &origin {
+            Err(failure) => kind.refuse(failure.clone()),
+            Ok(Some(_)) if origins::is_preflight(&request) => origins::preflight(request.headers()),
+            Ok(_) => Box::pin(self.dispatch(peer, kind, request))
+                .await
+                .unwrap_or_else(|it| kind.refuse(it)),
+        };
+        let (status, headers) = (response.status(), response.headers_mut());
+        origins::allow(origin.ok().flatten(), headers);
+        // A response depends on its user, and holds other users' text.
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        if status == StatusCode::UNAUTHORIZED && peer.is_private(&self.broker) {
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(CHALLENGE));
+        }
+        let outcome = match headers.get("grpc-status").map(HeaderValue::as_bytes) {
+            // DEADLINE_EXCEEDED, INTERNAL, UNAVAILABLE and DATA_LOSS.
+            Some(b"4" | b"13" | b"14" | b"15") => "failed",
+            Some(code) if code != b"0" => "refused",
+            _ if status.is_server_error() => "failed",
+            _ if status.is_client_error() => "refused",
+            _ => "ok",
+        };
+        self.broker.metrics.api().responded(kind.name(), outcome);
+        response.map(|body| peer.ledger.account(body))
+    }
+
+    async fn dispatch(
+        &self,
+        peer: &Peer,
+        kind: Kind,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Failure> {
+        let (parts, body) = request.into_parts();
+        let (upload, body) = Upload::count(&peer.ledger, body);
+        let is_probe = kind == Kind::Grpc && is_health_check(parts.uri.path());
+        let login =
+            if is_probe { self.anonymous(peer) } else { self.authenticate(peer, &parts).await? };
+        let pool = &self.broker.memory.api;
+        if pool.is_exhausted()
+            && !is_probe
+            && tokio::time::timeout(MEMORY_WAIT, pool.claim(1)).await.is_err()
+        {
+            return Err(ApiError::out_of_memory().failure().clone());
+        }
+        if kind == Kind::Registry {
+            return Ok(confluent::serve(&login.broker, &self.lists, (parts, body), &upload).await);
+        }
+        if !is_probe && self.broker.tls.is_none() && self.broker.image().access().enforced {
+            let message = "this cluster enforces ACLs, so the API has to act for its callers, which needs \
+                           `security_dir` on the brokers";
+            return Err(Failure::new(ErrorCode::NotAuthorized, message));
+        }
+        let caller = self.caller(peer, login, upload);
+        Ok(self.gateway().serve(caller, Request::from_parts(parts, body)).await)
+    }
+
+    fn gateway(&self) -> &Gateway {
+        self.gateway.get_or_init(|| {
+            let (broker, address) = (&self.broker, self.address.clone());
+            let schema_bytes = broker.memory.schemas.capacity_bytes() / 2;
+            Gateway::new(
+                GatewayHost(Arc::clone(broker)),
+                address,
+                broker.config.security_dir.clone(),
+                schema_bytes,
+            )
+        })
+    }
+}
+
+struct GatewayHost(Arc<Broker>);
+
+impl Host for GatewayHost {
+    /// Leaves a quarter of the pool to requests, which streams could otherwise keep out for good.
+    fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        let pool = &self.0.memory.api;
+        let fits = pool.used_bytes().saturating_add(bytes) <= pool.capacity_bytes() / 4 * 3;
+        Some(Box::new(fits.then(|| pool.charge(bytes))?))
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        let shutdown = self.0.tasks.shutdown().clone();
+        self.0.tasks.spawn("api", async move { shutdown.or_stop(task).await });
+    }
+
+    fn is_ready(&self) -> bool {
+        self.0.health.state().is_ready()
+    }
+}

@@ -1,0 +1,142 @@
+//! Confluent's Schema Registry API, translated into the calls of `service::registry`.
+
+mod error;
+mod lists;
+mod schemas;
+mod settings;
+
+use axum::{
+    body::Body,
+    http::{HeaderValue, Method, Response, header, request::Parts},
+};
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+use tidemark_api::{REQUEST_BYTES_MAX, Target, read_body};
+use tidemark_formats::confluent::{ACCEPTS_UNKNOWN_HEADER, CONTENT_TYPE};
+use tidemark_protocol::{
+    messages::{RegistryCall, RegistryRequest, RegistryResponse, SchemaType},
+    subject::qualified,
+};
+use tokio::sync::Semaphore;
+
+pub(super) use self::error::Error;
+use super::budget::Upload;
+use crate::service::{Guarded, registry};
+
+/// How long a request waits for the registry's coordinator. It covers a failover, since some clients do not
+/// retry.
+const TIMEOUT_MS: u32 = 10_000;
+
+type Outcome = Result<Response<Body>, Error>;
+
+/// One request.
+struct Exchange<'a> {
+    broker: &'a Guarded,
+    lists: &'a Semaphore,
+    target: Target,
+    body: Bytes,
+    /// From a path that begins with `/contexts/.NAME`.
+    context: String,
+    /// Whether the client tolerates the fields that later versions of the API have added.
+    takes_new_fields: bool,
+}
+
+pub(super) async fn serve(
+    broker: &Guarded,
+    lists: &Semaphore,
+    (parts, body): (Parts, Body),
+    upload: &Upload,
+) -> Response<Body> {
+    let serving = async {
+        let mut target = Target::parse(&parts.uri)?;
+        let body = read_body(body, REQUEST_BYTES_MAX).await?;
+        let (_memory, segments) = (upload.take(), target.take_segments());
+        let segments: Vec<_> = segments.iter().map(String::as_str).collect();
+        let (context, segments) = match &segments[..] {
+            ["contexts", name, rest @ ..] => {
+                (format!(":.{}:", name.trim_matches([':', '.'])), rest)
+            }
+            all => (String::new(), all),
+        };
+        let takes_new_fields = [ACCEPTS_UNKNOWN_HEADER, "confluent-client-version"]
+            .iter()
+            .any(|it| parts.headers.contains_key(*it));
+        let mut exchange = Exchange { broker, lists, target, body, context, takes_new_fields };
+        Box::pin(exchange.route(&parts.method, segments)).await
+    };
+    serving.await.unwrap_or_else(Error::into_response)
+}
+
+impl Exchange<'_> {
+    async fn route(&mut self, method: &Method, segments: &[&str]) -> Outcome {
+        match (method.as_str(), segments) {
+            ("GET" | "HEAD" | "POST", []) => Ok(json(&serde_json::Map::new())),
+            ("GET", ["schemas", "types"]) => {
+                Ok(json(&SchemaType::ALL.iter().map(|it| it.name()).collect::<Vec<_>>()))
+            }
+            ("GET", ["schemas"]) => self.list_schemas().await,
+            ("GET", ["schemas", "guids", guid]) => self.schema_by_guid(guid).await,
+            ("GET", ["schemas", "ids", id]) => self.schema_by_id(id, false).await,
+            ("GET", ["schemas", "ids", id, "schema"]) => self.schema_by_id(id, true).await,
+            ("GET", ["schemas", "ids", id, "subjects"]) => self.list_users(id, false).await,
+            ("GET", ["schemas", "ids", id, "versions"]) => self.list_users(id, true).await,
+            ("GET", ["contexts"]) => self.list_contexts().await,
+            ("GET", ["subjects"]) => self.list_subjects().await,
+            ("POST", ["subjects", name]) => self.look_up(name).await,
+            ("DELETE", ["subjects", name]) => self.delete(name, None).await,
+            ("GET", ["subjects", name, "versions"]) => self.list_versions(name).await,
+            ("POST", ["subjects", name, "versions"]) => self.register(name).await,
+            ("GET", ["subjects", name, "versions", version]) => {
+                self.version(name, version, false).await
+            }
+            ("GET", ["subjects", name, "versions", version, "schema"]) => {
+                self.version(name, version, true).await
+            }
+            ("GET", ["subjects", name, "versions", version, "referencedby"]) => {
+                self.list_referrers(name, version).await
+            }
+            ("DELETE", ["subjects", name, "versions", version]) => {
+                self.delete(name, Some(version)).await
+            }
+            ("POST", ["compatibility", "subjects", name, "versions"]) => {
+                self.check(name, None).await
+            }
+            ("POST", ["compatibility", "subjects", name, "versions", version]) => {
+                self.check(name, Some(version)).await
+            }
+            (method, ["config", scope @ ..]) if scope.len() <= 1 => {
+                self.config(method, &scope.concat()).await
+            }
+            (method, ["mode", scope @ ..]) if scope.len() <= 1 => {
+                self.mode(method, &scope.concat()).await
+            }
+            _ => Err(Error::no_route()),
+        }
+    }
+
+    fn subject(&self, name: &str) -> String {
+        qualified(&self.context, name)
+    }
+
+    async fn call(&self, call: RegistryCall) -> Result<RegistryResponse, Error> {
+        Ok(registry::serve(self.broker, RegistryRequest::new(call, TIMEOUT_MS)).await?)
+    }
+
+    /// `code`: the error for a body that cannot be read.
+    fn body<T: DeserializeOwned>(&self, code: u32) -> Result<T, Error> {
+        let text = self.body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&self.body);
+        serde_json::from_slice(text).map_err(|error| {
+            Error::new(code, format!("the body is not the expected JSON: {error}"))
+        })
+    }
+}
+
+fn text(body: impl Into<Body>) -> Response<Body> {
+    let mut response = Response::new(body.into());
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
+    response
+}
+
+fn json(value: &impl Serialize) -> Response<Body> {
+    text(serde_json::to_vec(value).expect("plain data encodes into a vector"))
+}

@@ -1,0 +1,188 @@
+//! The routes that list. All of them take `offset` and `limit`.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use tidemark_protocol::{
+    messages::{RegistryCall, SchemaKey, SchemaVersion, VersionFilter},
+    subject::{self, DEFAULT_CONTEXT, context_of},
+};
+
+use super::{
+    Error, Exchange, Outcome,
+    error::TOO_LARGE,
+    json,
+    schemas::{parse_id, parse_version},
+};
+
+/// In a prefix, stands for every context.
+const ANY_CONTEXT: &str = ":*:";
+/// Most entries in a list of whole schemas, as in Confluent's registry.
+const SCHEMAS_MAX: usize = 1_000;
+const LIST_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Serialize)]
+struct Place {
+    subject: String,
+    version: u32,
+}
+
+fn too_large() -> Error {
+    Error::new(
+        TOO_LARGE,
+        format!(
+            "the list exceeds {} MiB; page through it with `offset` and `limit`",
+            LIST_BYTES_MAX >> 20
+        ),
+    )
+}
+
+impl Exchange<'_> {
+    pub(super) async fn list_subjects(&mut self) -> Outcome {
+        let versions = self.by_prefix(true, usize::MAX).await?;
+        Ok(json(&versions.into_iter().map(|it| it.subject).collect::<Vec<_>>()))
+    }
+
+    pub(super) async fn list_schemas(&mut self) -> Outcome {
+        let latest_only = self.target.flag("latestOnly")?;
+        let (versions, mut bodies, mut bytes) =
+            (self.by_prefix(latest_only, SCHEMAS_MAX).await?, Vec::new(), 0);
+        let _turn = self.lists.acquire().await;
+        for version in versions {
+            let stored = self
+                .stored(SchemaKey::Id(version.id), context_of(&version.subject).to_owned())
+                .await?;
+            bytes += stored.definition.bytes();
+            if bytes > LIST_BYTES_MAX {
+                return Err(too_large());
+            }
+            bodies.push(self.describe(Some(version), stored).await?);
+        }
+        Ok(json(&bodies))
+    }
+
+    pub(super) async fn list_versions(&mut self, name: &str) -> Outcome {
+        let subject = self.subject(name);
+        if ["deleted", "deletedOnly"]
+            .iter()
+            .all(|it| !self.target.peek(it).eq_ignore_ascii_case("true"))
+        {
+            // A subject whose versions are all soft-deleted does not exist.
+            self.call(RegistryCall::Version {
+                subject: subject.clone(),
+                version: None,
+                deleted: false,
+            })
+            .await?;
+        }
+        let versions = self.list(VersionFilter::Subject(subject), usize::MAX, |_| true).await?;
+        Ok(json(&versions.iter().map(|it| it.version).collect::<Vec<_>>()))
+    }
+
+    /// The subjects that have a schema, or their versions.
+    pub(super) async fn list_users(&mut self, id: &str, with_versions: bool) -> Outcome {
+        let (key, subject) = (parse_id(id)?, self.target.text("subject"));
+        let (filter, mut last) =
+            (VersionFilter::Using { key, subject: self.subject(&subject) }, String::new());
+        let is_new = |it: &SchemaVersion| {
+            with_versions || std::mem::replace(&mut last, it.subject.clone()) != it.subject
+        };
+        let versions = self.list(filter, usize::MAX, is_new).await?.into_iter();
+        Ok(if with_versions {
+            json(
+                &versions
+                    .map(|it| Place { subject: it.subject, version: it.version })
+                    .collect::<Vec<_>>(),
+            )
+        } else {
+            json(&versions.map(|it| it.subject).collect::<Vec<_>>())
+        })
+    }
+
+    pub(super) async fn list_referrers(&mut self, name: &str, version: &str) -> Outcome {
+        let (subject, version) = (self.subject(name), parse_version(version)?);
+        let found = self
+            .call(RegistryCall::Version {
+                subject: subject.clone(),
+                version,
+                deleted: version.is_some(),
+            })
+            .await?;
+        let version = found.versions.first().map_or(0, |it| it.version);
+        let (filter, mut ids) = (VersionFilter::Referencing { subject, version }, BTreeSet::new());
+        let versions = self.list(filter, usize::MAX, |it| ids.insert(it.id)).await?;
+        Ok(json(&versions.iter().map(|it| it.id).collect::<BTreeSet<_>>()))
+    }
+
+    pub(super) async fn list_contexts(&mut self) -> Outcome {
+        let (offset, limit) = self.window()?;
+        let contexts = self.call(RegistryCall::Contexts).await?.contexts;
+        let named = contexts.iter().map(|(it, _)| it.trim_matches(':')).filter(|it| !it.is_empty());
+        Ok(json(&["."].into_iter().chain(named).skip(offset).take(limit).collect::<Vec<_>>()))
+    }
+
+    /// Without a prefix, lists all contexts.
+    async fn by_prefix(
+        &mut self,
+        latest_only: bool,
+        count_max: usize,
+    ) -> Result<Vec<SchemaVersion>, Error> {
+        let asked = self.target.text("subjectPrefix");
+        let (prefix, name) = match asked.strip_prefix(ANY_CONTEXT) {
+            Some(name) => (String::new(), name),
+            None => (self.subject(&asked), ""),
+        };
+        let is_default_only = asked.starts_with(DEFAULT_CONTEXT) || self.context == DEFAULT_CONTEXT;
+        let matches = |it: &SchemaVersion| {
+            let (context, its) = subject::split(&it.subject);
+            its.starts_with(name) && (context.is_empty() || !is_default_only)
+        };
+        self.list(VersionFilter::Prefix { prefix, latest_only }, count_max, matches).await
+    }
+
+    /// The versions that the parameters `deleted`, `deletedOnly`, `offset` and `limit` select.
+    async fn list(
+        &mut self,
+        filter: VersionFilter,
+        count_max: usize,
+        mut matches: impl FnMut(&SchemaVersion) -> bool,
+    ) -> Result<Vec<SchemaVersion>, Error> {
+        let (deleted, deleted_only) =
+            (self.target.flag("deleted")?, self.target.flag("deletedOnly")?);
+        let ((mut offset, limit), _turn) = (self.window()?, self.lists.acquire().await);
+        let (mut versions, mut after, mut bytes) = (Vec::new(), None, 0);
+        loop {
+            let page = self.call(RegistryCall::List { filter: filter.clone(), after }).await?;
+            after = page.versions.last().map(|last| (last.subject.clone(), last.version));
+            let wanted = page
+                .versions
+                .into_iter()
+                .filter(|it| if it.is_deleted { deleted || deleted_only } else { !deleted_only });
+            for version in wanted.filter(&mut matches) {
+                if versions.len() >= limit.min(count_max) {
+                    return Ok(versions);
+                }
+                if let Some(fewer) = offset.checked_sub(1) {
+                    offset = fewer;
+                    continue;
+                }
+                bytes += size_of_val(&version) + version.subject.len();
+                versions.push(version);
+            }
+            if bytes > LIST_BYTES_MAX {
+                return Err(too_large());
+            }
+            if !page.has_more {
+                return Ok(versions);
+            }
+        }
+    }
+
+    /// A negative limit is none.
+    fn window(&mut self) -> Result<(usize, usize), Error> {
+        let mut number = |name| {
+            Ok::<_, Error>(self.target.number::<i64>(name)?.and_then(|it| it.try_into().ok()))
+        };
+        Ok((number("offset")?.unwrap_or(0), number("limit")?.unwrap_or(usize::MAX)))
+    }
+}

@@ -1,0 +1,89 @@
+//! The routes for compatibility levels and modes.
+
+use serde::{Deserialize, Serialize};
+use tidemark_formats::confluent::ConfigBody;
+use tidemark_protocol::{
+    messages::{RegistryCall, RegistryMode, RegistrySettings, SettingsChange},
+    subject,
+};
+
+use super::{
+    Error, Exchange, Outcome,
+    error::{INVALID_LEVEL, INVALID_MODE, NO_LEVEL, NO_MODE},
+    json,
+};
+
+#[derive(Serialize, Deserialize)]
+struct ModeBody {
+    mode: String,
+}
+
+impl Exchange<'_> {
+    pub(super) async fn config(&mut self, method: &str, name: &str) -> Outcome {
+        let scope = self.subject(name);
+        if method == "PUT" {
+            let mut body: ConfigBody = self.body(INVALID_LEVEL)?;
+            let settings = body.settings().map_err(|why| Error::new(INVALID_LEVEL, why))?;
+            self.call(RegistryCall::Configure { scope, change: SettingsChange::Set(settings) })
+                .await?;
+            body = ConfigBody::of(settings);
+            body.compatibility = body.compatibility_level.take();
+            return Ok(json(&body));
+        }
+        let has_own = |mut own: RegistrySettings| {
+            own.mode = None;
+            own != RegistrySettings::default()
+        };
+        let settings =
+            self.read_or_unset(method, scope, has_own, (SettingsChange::Unset, NO_LEVEL)).await?;
+        Ok(json(&ConfigBody::of(settings)))
+    }
+
+    pub(super) async fn mode(&mut self, method: &str, name: &str) -> Outcome {
+        let scope = self.subject(name);
+        let mode = if method == "PUT" {
+            let mode = RegistryMode::from_name(&self.body::<ModeBody>(INVALID_MODE)?.mode)
+                .ok_or_else(|| {
+                    Error::new(
+                        INVALID_MODE,
+                        "the mode must be READWRITE, READONLY, READONLY_OVERRIDE or IMPORT",
+                    )
+                })?;
+            let change = SettingsChange::SetMode { mode, force: self.target.flag("force")? };
+            self.call(RegistryCall::Configure { scope, change }).await?;
+            mode
+        } else {
+            let unset = (SettingsChange::UnsetMode, NO_MODE);
+            self.read_or_unset(method, scope, |own| own.mode.is_some(), unset)
+                .await?
+                .mode
+                .unwrap_or_default()
+        };
+        Ok(json(&ModeBody { mode: mode.name().to_owned() }))
+    }
+
+    /// Serves GET and DELETE, and returns the effective settings from before. `missing` is the error for a
+    /// subject without settings of its own.
+    async fn read_or_unset(
+        &mut self,
+        method: &str,
+        scope: String,
+        has_own: impl Fn(RegistrySettings) -> bool,
+        (unset, missing): (SettingsChange, u32),
+    ) -> Result<RegistrySettings, Error> {
+        if !["GET", "DELETE"].contains(&method) {
+            return Err(Error::no_route());
+        }
+        let before = self.call(RegistryCall::Settings { scope: scope.clone() }).await?;
+        let may_inherit =
+            subject::split(&scope) == ("", "") || self.target.flag("defaultToGlobal")?;
+        if !has_own(before.own) && !may_inherit {
+            let missing = if method == "GET" { missing } else { 40401 };
+            return Err(Error::new(missing, format!("{scope:?} has no such setting of its own")));
+        }
+        if method == "DELETE" {
+            self.call(RegistryCall::Configure { scope, change: unset }).await?;
+        }
+        Ok(before.effective)
+    }
+}

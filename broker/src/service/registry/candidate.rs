@@ -1,0 +1,129 @@
+//! The schema of a request: with its references resolved, and parsed.
+
+use std::sync::Arc;
+
+use tidemark_formats::{confluent::EXTRA_BYTES_MAX, schemas::parse};
+use tidemark_protocol::{
+    ErrorCode, Failure,
+    messages::{RegistryCall, SchemaDefinition, SchemaDigests, SchemaId, SchemaType},
+    subject::{self, context_of, qualified},
+};
+use tidemark_schema::{
+    Schema,
+    limits::{DEPENDENCIES_MAX, SCHEMA_BYTES_MAX},
+    wire,
+};
+
+use super::Call;
+
+/// Longest name of a reference, which can be a URL.
+const NAME_BYTES_MAX: usize = 1024;
+
+pub(super) struct Candidate {
+    /// With the text as it was sent, until [`Self::use_text`].
+    pub(super) definition: SchemaDefinition,
+    pub(super) dependencies: Vec<SchemaId>,
+    pub(super) parsed: Result<Parsed, Failure>,
+}
+
+#[derive(Clone)]
+pub(super) struct Parsed {
+    pub(super) schema: Arc<Schema>,
+    normalized: Arc<str>,
+    fingerprint: [u8; 16],
+}
+
+impl Call<'_> {
+    /// `deleted`: references may name soft-deleted versions.
+    pub(super) async fn candidate(
+        &self,
+        subject: &str,
+        mut definition: SchemaDefinition,
+        deleted: bool,
+    ) -> Result<Candidate, Failure> {
+        check_sizes(&definition)?;
+        let mut ids = Vec::new();
+        for reference in &mut definition.references {
+            let subject = subject::canonical(&qualified(context_of(subject), &reference.subject))?;
+            self.require_read(&subject)?;
+            let version = Some(reference.version).filter(|version| *version > 0);
+            let call =
+                RegistryCall::Version { subject, version, deleted: deleted && version.is_some() };
+            let mut found = self.direct(call).await.map_err(|failure| match failure.code {
+                ErrorCode::UnknownSubject | ErrorCode::UnknownSchemaVersion => {
+                    let message = format!(
+                        "reference {:?}: {}; register it first",
+                        reference.name, failure.message
+                    );
+                    Failure::new(ErrorCode::InvalidSchema, message)
+                }
+                _ => failure,
+            })?;
+            let found = found.versions.pop().zip(found.schema);
+            let (version, schema) = found
+                .ok_or_else(|| Failure::new(ErrorCode::Internal, "the response has no schema"))?;
+            reference.version = version.version;
+            ids.push(schema.id);
+        }
+        let registry = &self.broker.registry;
+        let dependencies = registry.dependencies(&definition, &ids, self.deadline).await?;
+        let parsing = move || {
+            let parsed = parse(&definition, &dependencies).map(|schema| Parsed {
+                normalized: schema.normalized_text().into(),
+                fingerprint: schema.fingerprint(),
+                schema: Arc::new(schema),
+            });
+            Candidate { definition, dependencies: ids, parsed }
+        };
+        registry.compute(parsing).await
+    }
+}
+
+fn check_sizes(definition: &SchemaDefinition) -> Result<(), Failure> {
+    let SchemaDefinition { text, references, metadata, rules, .. } = definition;
+    let why = if text.len() > SCHEMA_BYTES_MAX {
+        format!(
+            "the schema has {} bytes; the limit is {SCHEMA_BYTES_MAX}. Split it into references",
+            text.len()
+        )
+    } else if references.len() > DEPENDENCIES_MAX
+        || references.iter().any(|it| it.name.len() > NAME_BYTES_MAX)
+    {
+        format!(
+            "a schema can have {DEPENDENCIES_MAX} references, with names of up to {NAME_BYTES_MAX} bytes"
+        )
+    } else if metadata.iter().chain(rules).any(|it| it.len() > EXTRA_BYTES_MAX) {
+        format!("`metadata` and `ruleSet` can have {EXTRA_BYTES_MAX} bytes each")
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(ErrorCode::SchemaTooLarge, why))
+}
+
+impl Candidate {
+    /// Replaces the text with the form that is stored, if it could be parsed.
+    pub(super) fn use_text(&mut self, normalize: bool) {
+        if let Ok(Parsed { schema, normalized, .. }) = &self.parsed {
+            self.definition.text = if normalize { normalized } else { schema.text() }.to_owned();
+        }
+    }
+
+    pub(super) fn digests(&self) -> SchemaDigests {
+        let SchemaDefinition { schema_type, text, references, metadata, rules, .. } =
+            &self.definition;
+        let references =
+            || references.iter().map(|it| (&*it.name, &*it.subject, it.version.cast_signed()));
+        let extras: Vec<&str> = metadata.iter().chain(rules).map(String::as_str).collect();
+        let mut digests = SchemaDigests::default();
+        digests.identity = self.definition.identity(&self.dependencies);
+        digests.guid = wire::guid(text, references(), &extras);
+        if let Ok(Parsed { normalized, fingerprint, .. }) = &self.parsed {
+            let extras = [&[schema_type.name()], &extras[..]].concat();
+            // Avro's clients also send a schema with its references written inline.
+            let distinct = references().filter(|_| *schema_type != SchemaType::Avro);
+            digests.resolved = Some(wire::guid(&wire::format_guid(fingerprint), distinct, &extras));
+            digests.normalized = Some(wire::guid(normalized, references(), &extras));
+        }
+        digests
+    }
+}

@@ -1,0 +1,89 @@
+//! The ACLs of the registry. `TOPIC-key` and `TOPIC-value` follow their topic, and any other subject is
+//! decided like a topic of its name.
+
+use tidemark_controller::Image;
+use tidemark_protocol::{
+    Failure,
+    messages::{
+        Operation, RegistryCall, RegistryMode, ResourceKind, SettingsChange, VersionFilter,
+    },
+    subject,
+};
+
+use super::Call;
+use crate::{access::CLUSTER, service::topic};
+
+/// The topic whose ACLs decide. `None` for a context or the whole registry.
+fn resource(scope: &str) -> Option<(ResourceKind, &str)> {
+    let name = Some(subject::split(scope).1).filter(|name| !name.is_empty())?;
+    Some(topic(subject::topic_of(scope).unwrap_or(name)))
+}
+
+/// The same for reading. A subject of no topic holds shared types, which every reader of records needs.
+fn resource_to_read<'a>(image: &Image, scope: &'a str) -> Option<(ResourceKind, &'a str)> {
+    resource(scope)
+        .filter(|(_, name)| subject::topic_of(scope).is_some() || image.topic(name).is_some())
+}
+
+impl Call<'_> {
+    pub(super) fn authorize(&self, call: &RegistryCall) -> Result<(), Failure> {
+        let require = |operation, scope: &str| match resource(scope) {
+            Some(resource) => self.broker.require(operation, resource),
+            None => self.broker.require(Operation::Alter, CLUSTER),
+        };
+        match call {
+            RegistryCall::Version { subject, .. }
+            | RegistryCall::LookUp { subject, .. }
+            | RegistryCall::Check { subject, .. }
+            | RegistryCall::Settings { scope: subject }
+            | RegistryCall::List {
+                filter: VersionFilter::Subject(subject) | VersionFilter::Referencing { subject, .. },
+                ..
+            } => self.require_read(subject),
+            RegistryCall::Schema { .. }
+            | RegistryCall::List { .. }
+            | RegistryCall::Scopes { .. }
+            | RegistryCall::Contexts => self.require_read(""),
+            RegistryCall::Register { subject, .. } => require(Operation::Write, subject),
+            RegistryCall::Delete { subject, .. } => require(Operation::Delete, subject),
+            RegistryCall::Configure { scope, change }
+                if !matches!(
+                    change,
+                    SettingsChange::SetMode { mode: RegistryMode::Import, .. }
+                ) =>
+            {
+                require(Operation::AlterConfigs, scope)
+            }
+            // Whoever chooses ids can use up those of all subjects.
+            _ => self.broker.require(Operation::Alter, CLUSTER),
+        }
+    }
+
+    pub(super) fn require_read(&self, scope: &str) -> Result<(), Failure> {
+        let (broker, image) = (self.broker, self.broker.image());
+        match resource_to_read(&image, scope) {
+            Some(resource) => broker.require_by(&image, Operation::Describe, resource),
+            None if broker.may_some(Operation::Describe, ResourceKind::Topic) => Ok(()),
+            None => broker.require_by(&image, Operation::Describe, CLUSTER),
+        }
+    }
+
+    /// For lists, whose caller has passed [`Self::authorize`].
+    pub(super) fn visibility(&self) -> impl Fn(&str) -> bool {
+        let (broker, image) = (self.broker, self.broker.image());
+        move |scope| {
+            resource_to_read(&image, scope)
+                .is_none_or(|it| broker.may(&image, Operation::Describe, it))
+        }
+    }
+
+    pub(super) fn may_register(&self, scope: &str) -> bool {
+        resource(scope)
+            .is_some_and(|it| self.broker.may(&self.broker.image(), Operation::Write, it))
+    }
+
+    pub(super) fn may_configure(&self, scope: &str) -> bool {
+        resource(scope)
+            .is_some_and(|it| self.broker.may(&self.broker.image(), Operation::AlterConfigs, it))
+    }
+}

@@ -1,0 +1,6 @@
+//! See `client/api/src/fuzz.rs`.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    tidemark_api::fuzz::request(data);
+});

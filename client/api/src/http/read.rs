@@ -1,0 +1,164 @@
+//! The route that reads: one JSON response, or server-sent events.
+
+use std::{convert::Infallible, io::Write as _};
+
+use axum::{
+    body::Body,
+    http::{HeaderValue, StatusCode, header, request::Parts},
+};
+use futures_util::{StreamExt as _, stream};
+use serde::Serialize;
+use tidemark_formats::{json::OutputRecord, position::duration_ms};
+use tidemark_protocol::ErrorCode;
+
+use super::{Outcome, ok, response};
+use crate::{
+    ApiError, Call, Target,
+    messages::{FetchRequest, Partitions, SubscribeRequest},
+    read::{Delivered, Event, Pace},
+};
+
+/// Every record has its own id, so that a stream resumes exactly. The id comes back in a header, which
+/// proxies limit to 8 KiB.
+const PACE: Pace = Pace { event_records: 1, prefetch_bytes: 128 << 10, partitions_max: 500 };
+/// Events that are ready at once go into one chunk.
+const CHUNK_EVENTS_MAX: usize = 16;
+/// Tells a browser to reconnect after a second.
+const RETRY: &[u8] = b"retry: 1000\n\n";
+
+#[derive(Serialize)]
+struct RecordList<'a> {
+    records: Vec<OutputRecord<'a>>,
+    cursor: &'a str,
+}
+
+pub(super) async fn records(
+    call: &Call,
+    topic: String,
+    mut target: Target,
+    parts: &Parts,
+) -> Outcome {
+    let text = |name| parts.headers.get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let (partitions, from, group) =
+        (target.numbers("partitions")?, target.text("from"), target.text("group"));
+    let (decode, read_uncommitted) = (target.flag("decode")?, target.flag("read_uncommitted")?);
+    let cursor = target.text("cursor");
+    if !text("accept").contains("text/event-stream") {
+        let max_records = target.number("max_records")?.unwrap_or(0);
+        let (max_bytes, wait_ms) =
+            (target.number("max_bytes")?.unwrap_or(0), wait_ms(&target.text("wait"))?);
+        target.finish()?;
+        let request = FetchRequest {
+            topic,
+            partitions,
+            from,
+            cursor,
+            group,
+            max_records,
+            max_bytes,
+            wait_ms,
+            decode,
+            read_uncommitted,
+        };
+        let (records, cursor) = Box::pin(call.fetch(request)).await?;
+        return Ok(ok(&RecordList {
+            records: records.iter().map(output).collect(),
+            cursor: &cursor,
+        }));
+    }
+    // Any page can send a GET without an `Origin`. It cannot read the response, but would take partitions.
+    let is_unattributed = text("origin").is_empty() && text("sec-fetch-site").is_empty();
+    if !group.is_empty() && is_unattributed && text("user-agent").starts_with("Mozilla/") {
+        let message =
+            "a browser can join a group only from a page whose origin is in `api_origins`";
+        return Err(ApiError::new(ErrorCode::NotAuthorized, message));
+    }
+    let (instance, last_id) = (target.text("instance"), text("last-event-id"));
+    target.finish()?;
+    let cursor = if last_id.is_empty() { cursor } else { last_id.to_owned() };
+    let request = SubscribeRequest {
+        topics: vec![topic],
+        partitions,
+        from,
+        cursor,
+        group,
+        instance,
+        decode,
+        read_uncommitted,
+        max_unacknowledged: 0,
+    };
+    let events = match Box::pin(call.subscribe(request, None, PACE)).await {
+        Ok(events) => events,
+        // After any status but 200, a browser would not reconnect again.
+        Err(error) if error.is_retriable() && !last_id.is_empty() => {
+            stream::iter([Err(error)]).boxed()
+        }
+        Err(error) => return Err(error),
+    };
+    let chunks = events
+        .map(|event| encode(event.as_ref()))
+        .ready_chunks(CHUNK_EVENTS_MAX)
+        .map(|it| it.concat());
+    let chunks = stream::iter([RETRY.to_vec()]).chain(chunks).map(Ok::<_, Infallible>);
+    let mut response = response(StatusCode::OK, "text/event-stream", Body::from_stream(chunks));
+    // nginx would buffer the stream.
+    response.headers_mut().insert(
+        header::HeaderName::from_static("x-accel-buffering"),
+        HeaderValue::from_static("no"),
+    );
+    Ok(response)
+}
+
+fn wait_ms(text: &str) -> Result<u32, ApiError> {
+    let ms = if text.is_empty() { Some(0) } else { duration_ms(text) };
+    let ms =
+        ms.ok_or_else(|| ApiError::invalid("`wait` must be a duration, such as 500ms or 30s"))?;
+    Ok(ms.try_into().unwrap_or(u32::MAX))
+}
+
+fn output(
+    Delivered { topic, partition, record, decoded: [key, value] }: &Delivered,
+) -> OutputRecord<'_> {
+    OutputRecord {
+        topic,
+        partition: *partition,
+        offset: record.offset,
+        timestamp_ms: record.timestamp_ms,
+        key: key.content(record.key.as_deref()),
+        value: value.content(record.value.as_deref()),
+        headers: &record.headers,
+    }
+}
+
+fn encode(event: Result<&(Event, String), &ApiError>) -> Vec<u8> {
+    match event {
+        Ok((Event::Records(records), cursor)) => {
+            records.iter().flat_map(|record| message("", cursor, &output(record))).collect()
+        }
+        Ok((Event::Assigned(places), cursor)) => {
+            message("assigned", cursor, &Partitions::of(places, cursor))
+        }
+        Ok((Event::Revoking(places), cursor)) => {
+            message("revoking", cursor, &Partitions::of(places, cursor))
+        }
+        Ok((Event::KeepAlive, cursor)) => {
+            message("keep_alive", cursor, &RecordList { records: Vec::new(), cursor })
+        }
+        // The name `error` is that of the browser's own event.
+        Err(error) => message("failure", "", &error.body()),
+    }
+}
+
+/// The JSON has no line breaks, so no record can end its event early.
+fn message(name: &str, id: &str, data: &impl Serialize) -> Vec<u8> {
+    let mut out = Vec::new();
+    for (field, value) in
+        [("event", name), ("id", id)].iter().filter(|(_, value)| !value.is_empty())
+    {
+        writeln!(out, "{field}: {value}").expect("writing into memory cannot fail");
+    }
+    out.extend_from_slice(b"data: ");
+    serde_json::to_writer(&mut out, data).expect("plain data encodes into a vector");
+    out.extend_from_slice(b"\n\n");
+    out
+}

@@ -1,0 +1,212 @@
+//! `tidemark schema import`: takes over another registry with its ids.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+use futures_util::{StreamExt as _, stream};
+use serde::Serialize;
+use tidemark_client::{Admin, AdminError, ErrorCode};
+use tidemark_protocol::{
+    messages::{RegistryCall, SchemaImport, SchemaKey, SettingsChange},
+    subject::{self, context_of, qualified},
+};
+
+use super::{
+    remote::Remote,
+    snapshot::{Entry, Snapshot},
+};
+use crate::{
+    exit::{CliError, Exit},
+    format::{
+        input,
+        output::{Page, Report, Tone},
+        progress::Status,
+        quantity,
+    },
+    session::Session,
+};
+
+const FILE_BYTES_MAX: usize = 1 << 30;
+const IMPORTS_IN_FLIGHT: usize = 16;
+
+/// Copy another registry, or a file of `schema export`, with the same ids and versions
+///
+/// Copies all subjects, including soft-deleted ones, and compatibility levels. It never replaces a
+/// schema, and can be repeated: make the old registry read-only, import once more, and then change the
+/// applications' `schema.registry.url`.
+///
+/// The source's credentials are read from `SCHEMA_REGISTRY_USER_INFO` (USER:PASSWORD) or
+/// `SCHEMA_REGISTRY_TOKEN`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  tidemark schema import http://registry.internal:8081
+  tidemark schema import schemas.json")]
+pub(crate) struct ImportArgs {
+    /// The URL of a registry with Confluent's API, or a file
+    #[arg(value_name = "URL|FILE")]
+    source: String,
+
+    /// The CA certificates of the registry at the URL [default: the system's]
+    #[arg(long, value_name = "FILE")]
+    source_ca: Option<PathBuf>,
+
+    /// Put the source's default context into this one, if its ids are taken here
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+}
+
+#[derive(Default, Serialize)]
+struct Imported {
+    subjects: u64,
+    added_versions: u64,
+    existing_versions: u64,
+    problems: Vec<String>,
+}
+
+impl Report for Imported {
+    const SCHEMA: &'static str = "tidemark/schema.import/1";
+
+    fn page(&self, page: &mut Page) {
+        let added = quantity::counted(self.added_versions, "version");
+        let (subjects, existing) =
+            (quantity::counted(self.subjects, "subject"), self.existing_versions);
+        page.line(
+            &format!("imported {added} of {subjects}; {existing} existed already"),
+            Tone::Plain,
+        );
+        for problem in &self.problems {
+            page.line(&format!("not imported: {problem}"), Tone::Bad);
+        }
+        if self.problems.is_empty() {
+            page.line("every id resolves to the same schema as at the source", Tone::Good);
+        }
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.problems.clone()
+    }
+}
+
+pub(super) async fn run(
+    session: &Session,
+    admin: &Admin,
+    args: &ImportArgs,
+) -> Result<Exit, CliError> {
+    let source = &args.source;
+    let snapshot = if source.starts_with("http://") || source.starts_with("https://") {
+        Remote::new(source, args.source_ca.as_deref())?.read().await?
+    } else {
+        let text = input::read_text(Path::new(source), FILE_BYTES_MAX)?;
+        Snapshot::parse(&text).map_err(|why| CliError::error(format!("{source}: {why}")))?
+    };
+    let context = args.context.as_ref().map(|name| format!(":.{}:", name.trim_matches([':', '.'])));
+    let context =
+        subject::scope(&context.unwrap_or_default()).map_err(|it| CliError::usage(it.message))?;
+    let report = import(admin, snapshot, &context).await?;
+    session.output.print(&report)?;
+    Ok(if report.problems.is_empty() { Exit::Success } else { Exit::Partial })
+}
+
+async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Imported, CliError> {
+    let Snapshot { mut max_ids, settings, versions, .. } = snapshot;
+    let (mut report, mut left, status) = (Imported::default(), Vec::new(), Status::new());
+    for body in versions {
+        let mut entry = Entry::try_from(body).map_err(CliError::error)?;
+        let max_id = max_ids.entry(context_of(&entry.version.subject).to_owned()).or_default();
+        *max_id = entry.version.id.max(*max_id);
+        entry.version.subject = qualified(context, &entry.version.subject);
+        left.push(entry);
+    }
+    report.subjects =
+        left.iter().map(|it| &it.version.subject).collect::<BTreeSet<_>>().len() as u64;
+    // First, so that no registration takes one of the ids meanwhile.
+    for (its, max_id) in max_ids {
+        admin
+            .registry(RegistryCall::ReserveIds { context: qualified(context, &its), max_id })
+            .await?;
+    }
+    let total = left.len();
+    while !left.is_empty() {
+        let stage = next_stage(&mut left);
+        let importing =
+            stream::iter(&stage).map(async |entry| (entry, import_one(admin, entry).await));
+        let mut importing = importing.buffered(IMPORTS_IN_FLIGHT);
+        while let Some((Entry { version, .. }, outcome)) = importing.next().await {
+            match outcome? {
+                Ok(true) => report.added_versions += 1,
+                Ok(false) => report.existing_versions += 1,
+                Err(why) => report
+                    .problems
+                    .push(format!("{} version {}: {why}", version.subject, version.version)),
+            }
+            status.show(format!(
+                "importing: {} of {total}",
+                report.added_versions + report.existing_versions
+            ));
+        }
+    }
+    for (scope, config) in settings {
+        let change = SettingsChange::Set(config.settings().map_err(CliError::error)?);
+        let scope = qualified(context, &scope);
+        if let Err(why) = refusal(admin.registry(RegistryCall::Configure { scope, change }).await)?
+        {
+            report.problems.push(why);
+        }
+    }
+    Ok(report)
+}
+
+/// Takes out the versions that have no reference to another one that is left.
+fn next_stage(left: &mut Vec<Entry>) -> Vec<Entry> {
+    let waiting: BTreeSet<_> =
+        left.iter().map(|it| (it.version.subject.clone(), it.version.version)).collect();
+    let is_ready = |entry: &mut Entry| {
+        let context = context_of(&entry.version.subject);
+        let mut references = entry.definition.references.iter();
+        references.all(|it| !waiting.contains(&(qualified(context, &it.subject), it.version)))
+    };
+    let stage: Vec<_> = left.extract_if(.., is_ready).collect();
+    // Versions with circular references are all refused.
+    if stage.is_empty() { std::mem::take(left) } else { stage }
+}
+
+/// Whether the version is new here, or why it was not imported. Reads it back by its id.
+async fn import_one(admin: &Admin, entry: &Entry) -> Result<Result<bool, String>, AdminError> {
+    let Entry { version, definition, guid } = entry;
+    let mut import = SchemaImport::of(version);
+    import.guid = *guid;
+    let (subject, definition) = (version.subject.clone(), definition.clone());
+    let response = match refusal(
+        admin.registry(RegistryCall::Import { subject, definition, import }).await,
+    )? {
+        Ok(response) => response,
+        Err(why) => return Ok(Err(why)),
+    };
+    let stored = admin.schema(SchemaKey::Id(version.id), context_of(&version.subject)).await?;
+    let is_same = stored.definition.text == entry.definition.text;
+    Ok(if is_same {
+        Ok(response.is_new)
+    } else {
+        Err(format!("id {} reads back differently", version.id))
+    })
+}
+
+/// Separates a refusal of one item from an error that ends the import.
+fn refusal<T>(outcome: Result<T, AdminError>) -> Result<Result<T, String>, AdminError> {
+    use ErrorCode::{InvalidSchema, InvalidSubject, RegistryForbids, SchemaTooLarge};
+    match outcome {
+        Err(error)
+            if matches!(
+                error.code(),
+                Some(InvalidSchema | InvalidSubject | RegistryForbids | SchemaTooLarge)
+            ) =>
+        {
+            Ok(Err(CliError::from(error).message))
+        }
+        outcome => outcome.map(Ok),
+    }
+}

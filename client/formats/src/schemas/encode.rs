@@ -1,0 +1,90 @@
+//! Turns JSON into keys and values in the registry's wire format.
+
+use std::{str::FromStr, sync::Arc};
+
+use bytes::Bytes;
+use tidemark_client::{Admin, AdminError};
+use tidemark_protocol::messages::SchemaKey;
+use tidemark_schema::{Schema, wire};
+
+use super::{Part, Schemas};
+
+/// The schema to encode with: `latest`, an id, or a subject, each optionally followed by `#` and the name
+/// of a Protobuf message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SchemaChoice {
+    source: Source,
+    message: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Source {
+    /// The latest version of the topic's subject.
+    Latest,
+    Id(u32),
+    /// The latest version of this subject.
+    Subject(String),
+}
+
+impl FromStr for SchemaChoice {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (source, message) =
+            text.rsplit_once('#').map_or((text, None), |(it, name)| (it, Some(name)));
+        let source = match source {
+            "" => return Err("name a schema: `latest`, an id, or a subject".to_owned()),
+            "latest" => Source::Latest,
+            _ => source.parse().map_or_else(|_| Source::Subject(source.to_owned()), Source::Id),
+        };
+        Ok(Self { source, message: message.map(str::to_owned) })
+    }
+}
+
+/// Encodes one part of records with one schema.
+#[derive(Clone, Debug)]
+pub struct Encoder {
+    part: Part,
+    id: u32,
+    schema: Arc<Schema>,
+    message: Option<String>,
+}
+
+impl Schemas {
+    pub async fn encoder(
+        &self,
+        admin: &Admin,
+        (topic, part): (&str, Part),
+        choice: &SchemaChoice,
+    ) -> Result<Encoder, AdminError> {
+        let own = part.subject(topic);
+        let stored = match &choice.source {
+            Source::Latest => admin.schema_version(&own, None).await?.1,
+            Source::Subject(subject) => admin.schema_version(subject, None).await?.1,
+            Source::Id(id) => admin.schema(SchemaKey::Id(*id), &own).await?,
+        };
+        let (id, message) = (stored.id.id, choice.message.clone());
+        Ok(Encoder { part, id, schema: self.parsed(admin, stored).await?, message })
+    }
+}
+
+impl Encoder {
+    /// The error says what is wrong with the JSON.
+    pub fn encode(&self, json: &[u8]) -> Result<Bytes, String> {
+        let (part, id) = (self.part.name(), self.id);
+        let json = std::str::from_utf8(json).map_err(|_| format!("the {part} is not JSON text"))?;
+        let payload = self.schema.encode(json, self.message.as_deref());
+        let payload =
+            payload.map_err(|error| format!("the {part} does not match schema {id}: {error}"))?;
+        Ok(wire::frame(id, &payload).into())
+    }
+
+    /// Like [`Self::encode`], for text that may also be a string without its quotation marks.
+    pub fn encode_text(&self, text: &[u8]) -> Result<Bytes, String> {
+        self.encode(text).or_else(|error| {
+            let quoted =
+                std::str::from_utf8(text).ok().map(|it| serde_json::Value::from(it).to_string());
+            quoted.and_then(|quoted| self.encode(quoted.as_bytes()).ok()).ok_or(error)
+        })
+    }
+}
