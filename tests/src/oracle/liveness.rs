@@ -1,4 +1,4 @@
-//! L1 to L12, liveness: goals that the cluster must reach after all faults have ended. An unmet
+//! L1 to L13, liveness: goals that the cluster must reach after all faults have ended. An unmet
 //! goal reports what it is waiting for, and fails the run at the deadline.
 //!
 //! First the cluster must recover. Then new writes must succeed and be read. Finally all clients
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use tidemark_protocol::{NodeId, Offset, TopicPartition};
 
 use super::{Violation, ghost::Shadow, marks::Held, violation};
-use crate::sim::{node::Node, world::World};
+use crate::sim::{client::registrar::Registrar, node::Node, world::World};
 
 /// Most queued items of one process in a healthy cluster.
 const WAITING_MAX: usize = 2_000;
@@ -72,8 +72,14 @@ impl Goals {
             for copier in world.copiers.values_mut() {
                 copier.drain();
             }
+            world.registrar.iter_mut().for_each(Registrar::audit);
         }
         coordination::unmet(world)
+            .or_else(|| {
+                world
+                    .awaits_registry()
+                    .then(|| violation("L13", "a node does not list the schemas"))
+            })
             .or_else(|| is_answered(world))
             .or_else(|| are_equal(world))
             .or_else(|| are_queues_short(world))

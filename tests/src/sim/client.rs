@@ -14,6 +14,7 @@ mod pipeline;
 pub mod producer;
 mod rack;
 pub mod reader;
+pub mod registrar;
 mod request;
 mod share;
 pub mod transactor;

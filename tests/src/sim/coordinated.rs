@@ -87,7 +87,7 @@ impl World {
     }
 
     /// Whether a topic has lost something committed that the cluster need not keep.
-    fn is_given_up(&self, name: &str) -> bool {
+    pub(super) fn is_given_up(&self, name: &str) -> bool {
         let Some(topic) = self.ghost.metadata.image.topic(name) else { return false };
         let mut partitions = (0..topic.partition_count())
             .map(|at| TopicPartition { topic_id: topic.id, partition: at });

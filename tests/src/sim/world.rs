@@ -16,7 +16,7 @@ use super::{
     bucket::{AUDITOR, Backup, BucketShape, OPERATOR, has_bucket},
     client::{
         Reach, admin::Admin, classic::Classic, consumer::Consumer, copier::Copier, member::Member,
-        producer::Producer, reader::Reader, transactor::Transactor,
+        producer::Producer, reader::Reader, registrar::Registrar, transactor::Transactor,
     },
     core::{Ambush, Core, Event, MS, Mend, Micros},
     faults::QuorumStep,
@@ -41,6 +41,7 @@ pub const FIRST_PRODUCER: u32 = 1;
 pub const FIRST_KEEPER: u32 = 50;
 pub const FIRST_CONSUMER: u32 = 100;
 pub(super) const ADMIN: u32 = 200;
+pub(super) const REGISTRAR: u32 = 250;
 pub const FIRST_TRANSACTOR: u32 = 300;
 pub const FIRST_READER: u32 = 400;
 pub const FIRST_MEMBER: u32 = 500;
@@ -60,6 +61,7 @@ pub struct World {
     pub members: BTreeMap<u32, Member>,
     pub classics: BTreeMap<u32, Classic>,
     pub copiers: BTreeMap<u32, Copier>,
+    pub registrar: Option<Registrar>,
     pub admin: Admin,
     pub history: History,
     pub ghost: Ghost,
@@ -132,6 +134,7 @@ impl World {
             members: BTreeMap::new(),
             classics: BTreeMap::new(),
             copiers: BTreeMap::new(),
+            registrar: None,
             admin,
             history: History::default(),
             ghost: Ghost::default(),
@@ -150,6 +153,7 @@ impl World {
         };
         world.begin();
         world.begin_coordinated();
+        world.begin_registry();
         world
     }
 
@@ -204,6 +208,9 @@ impl World {
                 Ok(())
             }
             Event::Node { node, life, timer } => self.timer(node, life, timer),
+            Event::Client { client: REGISTRAR, timer } => {
+                self.with_registrar(|it, reach| it.timer(timer, reach))
+            }
             Event::Client { client, timer } => self.client_timer(client, timer),
             Event::Fault => self.fault(),
             Event::Mend { mend } => self.mend(mend),
@@ -227,6 +234,9 @@ impl World {
                 Ok(())
             }
             Address::Client(_) if self.quorum_leaders.is_some() => Ok(()),
+            Address::Client(REGISTRAR) => {
+                self.with_registrar(|it, reach| it.deliver(delivery, reach))
+            }
             Address::Client(client) => {
                 let mut reach = Reach { core: &mut self.core, net: &mut self.net };
                 if let Some(producer) = self.producers.get_mut(&client) {

@@ -57,6 +57,7 @@ impl World {
         let plan =
             self.restore_step(Some(CLUSTER_ID), at_ms, RestoreStep::Plan { after: String::new() })?;
         let topics: Vec<_> = plan.topics.iter().map(|it| (it.id, it.name.clone())).collect();
+        self.restore_step(Some(CLUSTER_ID), at_ms, RestoreStep::Schemas)?;
         self.restore_step(Some(CLUSTER_ID), at_ms, RestoreStep::Topics { topics: topics.clone() })?;
         if self.core.chance(500) {
             // Compacted topics are being downloaded.

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use tidemark_protocol::{
     Failure, Offset,
     frame::{Frame, FrameKind, encode_head},
-    message,
+    message::{self, AddedApi},
     messages::{
         CommitOffsetsRequest, CommitTransactionalOffsetsRequest, ControllerCommandRequest,
         DeleteOffsetsRequest, Durability, EndTransactionRequest, FetchOffsetsRequest,
         FetchPartition, FetchRequest, FetchedOffset, FetchedPartition, GroupHeartbeatRequest,
         InitProducerIdRequest, Isolation, ListOffsetsPartition, ListOffsetsRequest, ListedOffset,
         MetadataRequest, OffsetQuery, ProducePartition, ProduceReceipt, ProduceRequest,
-        RackFetchRequest, TopicMetadata,
+        RackFetchRequest, RegistryRequest, TopicMetadata,
     },
 };
 
@@ -19,6 +19,9 @@ use super::{
     BROKER_TIMEOUT_MS,
     request::{Correlation, Fetched, GroupOffset, Request, Response, TopicView},
 };
+
+/// Shorter than the client waits, so that it sees how the registry reports an outage.
+const REGISTRY_TIMEOUT_MS: u32 = 1_000;
 
 pub(super) fn encode(correlation: Correlation, request: &Request, rack: Option<String>) -> Bytes {
     let timeout_ms = BROKER_TIMEOUT_MS;
@@ -65,6 +68,10 @@ pub(super) fn encode(correlation: Correlation, request: &Request, rack: Option<S
         Request::CommitOffsets(commit) => frame(correlation, &commit, &[]),
         Request::FetchOffsets(fetch) => frame(correlation, &fetch, &[]),
         Request::DeleteOffsets(delete) => frame(correlation, &delete, &[]),
+        Request::Registry(call) => {
+            let request = RegistryRequest::new(call, REGISTRY_TIMEOUT_MS);
+            frame_of((AddedApi::Registry.number(), correlation), &request, &[])
+        }
         Request::Kafka(_) => unreachable!("it has a connection of its own"),
     }
 }
@@ -105,14 +112,25 @@ pub(super) fn decode(request: &Request, frame: &Frame) -> Result<Response, Failu
         Request::DeleteOffsets(_) => {
             answer::<DeleteOffsetsRequest>(frame).map(|_| Response::Done)?
         }
+        Request::Registry(_) => {
+            let response: Result<_, Failure> = frame.message().expect("a broker has encoded it");
+            Response::Registry(response?)
+        }
         Request::Kafka(_) => unreachable!("it has a connection of its own"),
     })
 }
 
 fn frame<R: message::Request>(correlation: Correlation, request: &R, payload: &[u8]) -> Bytes {
+    frame_of((R::API.number(), correlation), request, payload)
+}
+
+fn frame_of(
+    (api, correlation): (u16, Correlation),
+    request: &impl serde::Serialize,
+    payload: &[u8],
+) -> Bytes {
     let correlation = u32::try_from(correlation).expect("a run is short");
-    let head =
-        encode_head(FrameKind::Request, R::API.number(), correlation, request, payload.len());
+    let head = encode_head(FrameKind::Request, api, correlation, request, payload.len());
     [&head.expect("requests are small"), payload].concat().into()
 }
 

@@ -13,7 +13,8 @@ use tidemark_protocol::{
     messages::{
         Acks, CommitOffsetsRequest, CommitTransactionalOffsetsRequest, DeleteOffsetsRequest,
         EndTransactionRequest, FetchOffsetsRequest, GroupHeartbeatRequest, GroupHeartbeatResponse,
-        Isolation, ProducerIdentity, StablePart, TransactionalProducer,
+        Isolation, ProducerIdentity, RegistryCall, RegistryResponse, StablePart,
+        TransactionalProducer,
     },
 };
 
@@ -60,6 +61,7 @@ pub enum Request {
     CommitOffsets(CommitOffsetsRequest),
     FetchOffsets(FetchOffsetsRequest),
     DeleteOffsets(DeleteOffsetsRequest),
+    Registry(RegistryCall),
     Kafka(KafkaRequest),
 }
 
@@ -108,6 +110,7 @@ pub enum Response {
     /// An outcome for each offset of the request.
     Committed(Vec<Result<(), ErrorCode>>),
     Offsets(Vec<GroupOffset>),
+    Registry(Box<RegistryResponse>),
     /// The member must join again with this id.
     MemberId(String),
     Joined(Box<JoinGroupResponse>),

@@ -1,0 +1,44 @@
+//! The part of the simulation that covers the schema registry.
+
+use tidemark_controller::Command;
+use tidemark_protocol::ids::REGISTRY_TOPIC;
+
+use super::{
+    client::{Reach, registrar::Registrar},
+    shape::GROUPS,
+    world::{REGISTRAR, World},
+};
+use crate::oracle::{Verdict, liveness};
+
+impl World {
+    /// Half of the runs with coordinators use the registry. In most of them its topic has the small
+    /// segments of the others, and is compacted; in the rest, a broker creates it on first use.
+    pub(super) fn begin_registry(&mut self) {
+        let groups = self.shape.coordinated.iter().find(|topic| topic.name == GROUPS).cloned();
+        let Some(mut topic) = groups.filter(|_| self.core.chance(500)) else { return };
+        if self.core.chance(700) {
+            (topic.name, topic.partitions) = (REGISTRY_TOPIC.to_owned(), 1);
+            let command = Command::CreateTopic(topic.command(&mut self.core));
+            self.wish(command);
+        }
+        self.registrar = Some(Registrar::new(REGISTRAR, self.shape.nodes.clone(), &mut self.core));
+    }
+
+    pub(super) fn with_registrar(
+        &mut self,
+        step: impl FnOnce(&mut Registrar, &mut Reach<'_>) -> Verdict,
+    ) -> Verdict {
+        let registrar = self.registrar.as_mut().expect("it has set the timer, or connected");
+        let verdict = step(registrar, &mut Reach { core: &mut self.core, net: &mut self.net });
+        if self.is_given_up(REGISTRY_TOPIC) { Ok(()) } else { verdict }
+    }
+
+    /// Whether a node has yet to list the schemas of a registry that is intact.
+    pub fn awaits_registry(&self) -> bool {
+        let topic = self.ghost.metadata.image.topic(REGISTRY_TOPIC);
+        self.registrar.as_ref().is_some_and(|it| !it.is_audited())
+            && !self.is_given_up(REGISTRY_TOPIC)
+            && topic
+                .is_none_or(|topic| liveness::served(self).iter().any(|it| it.topic_id == topic.id))
+    }
+}
