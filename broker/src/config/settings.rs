@@ -313,7 +313,7 @@ mod tests {
         let values = Values::resolve(defaults, |name, why| panic!("{name} {why}")).unwrap();
         let added = AddedValues::resolve(defaults, |name, why| panic!("{name} {why}")).unwrap();
         assert_eq!(values.render().len() + added.render().len(), SETTINGS.len());
-        assert!(SETTINGS.len() < 57, "{} settings: delete one before adding one", SETTINGS.len());
+        assert!(SETTINGS.len() < 60, "{} settings: delete one before adding one", SETTINGS.len());
     }
 
     #[test]

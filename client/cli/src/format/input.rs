@@ -383,6 +383,13 @@ impl<'a> Splitter<'a> {
             return Ok(());
         }
         let (key, value) = match &self.key_finder {
+            // A value that a schema encodes is JSON, and so never blank.
+            None if self.options.literal.value
+                && !self.options.empty_is_tombstone
+                && raw.trim_ascii().is_empty() =>
+            {
+                return Ok(());
+            }
             None => (None, raw),
             Some(finder) => match finder.find(&raw) {
                 Some(at) => (Some(raw.slice(..at)), raw.slice(at + finder.needle().len()..)),

@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use tidemark_client::{Admin, AdminError, ErrorCode};
 use tidemark_protocol::{
-    messages::{RegistryCall, SchemaImport, SchemaKey, SettingsChange},
+    messages::{RegistryCall, SchemaImport, SchemaKey, SchemaVersion, SettingsChange},
     subject::{self, context_of, qualified},
 };
 
@@ -123,6 +123,7 @@ async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Impo
     }
     report.subjects =
         left.iter().map(|it| &it.version.subject).collect::<BTreeSet<_>>().len() as u64;
+    require_free_ids(admin, &left).await?;
     // First, so that no registration takes one of the ids meanwhile.
     for (its, max_id) in max_ids {
         admin
@@ -158,6 +159,39 @@ async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Impo
         }
     }
     Ok(report)
+}
+
+/// Records with an id that is taken would be decoded with the wrong schema, so nothing is imported then.
+async fn require_free_ids(admin: &Admin, entries: &[Entry]) -> Result<(), CliError> {
+    let used = admin.registry(RegistryCall::Contexts).await?.contexts;
+    let may_be_taken = entries.iter().filter(|Entry { version, .. }| {
+        used.iter().any(|(it, max_id)| it == context_of(&version.subject) && version.id <= *max_id)
+    });
+    let reading = stream::iter(may_be_taken).map(async |entry| {
+        let SchemaVersion { subject, id, .. } = &entry.version;
+        (entry, admin.schema(SchemaKey::Id(*id), context_of(subject)).await)
+    });
+    let mut reading = reading.buffered(IMPORTS_IN_FLIGHT);
+    while let Some((Entry { version, definition, .. }, found)) = reading.next().await {
+        match found {
+            Ok(stored)
+                if stored.id.context == context_of(&version.subject)
+                    && stored.definition.text != definition.text =>
+            {
+                let message = format!(
+                    "nothing was imported: id {} of {} belongs to another schema here",
+                    version.id, version.subject
+                );
+                return Err(CliError::error(message)
+                    .with_hint("add --context NAME to import into a separate space of ids"));
+            }
+            Err(error) if error.code() != Some(ErrorCode::UnknownSchema) => {
+                return Err(error.into());
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Takes out the versions that have no reference to another one that is left.
