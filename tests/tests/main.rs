@@ -9,6 +9,7 @@ mod console;
 mod deploy;
 mod embedded;
 mod foreign_client;
+mod gateway;
 mod groups;
 mod harness;
 mod healing;

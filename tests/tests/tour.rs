@@ -232,7 +232,9 @@ impl Terminal {
 
     /// Runs a command, with what `adapt` changes in it, and compares what it says with what is shown.
     fn run(&mut self, step: &Step, adapt: impl FnOnce(&str) -> String) -> Result<()> {
-        let command = adapt(&step.command.replace("cargo tidemark", "tidemark"));
+        let command = step.command.replace("cargo tidemark", "tidemark");
+        let command =
+            adapt(&command.replace("curl localhost:9092", &format!("curl {}", self.brokers)));
         let output = self.command(&command).output()?;
         let said = [output.stdout, output.stderr].concat();
         let said = String::from_utf8_lossy(&said);

@@ -159,7 +159,7 @@ const CONDITIONAL: [&str; 4] = [
     "tidemark_token_keys_age_seconds",
 ];
 /// The system tests of these features check their metrics.
-const OPTIONAL_PREFIXES: [&str; 2] = ["tidemark_bucket_", "tidemark_mirror_"];
+const OPTIONAL_PREFIXES: [&str; 3] = ["tidemark_api_", "tidemark_bucket_", "tidemark_mirror_"];
 
 /// Names of the families, each with its kind.
 fn families(exposition: &str) -> BTreeSet<(String, String)> {

@@ -283,6 +283,8 @@ fn registry(all: &mut Vec<Sample>) {
     let basis = AddBasis::Imported(import);
     let call = StoreCall::Add { subject: subject(), definition, digests, dependencies, basis };
     added_api(all, &RegistryStoreRequest::new(call), response);
+    // Both requests have the same response.
+    all.pop();
 }
 
 fn mirrors(all: &mut Vec<Sample>) {

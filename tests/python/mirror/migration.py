@@ -22,6 +22,7 @@ from confluent_kafka.admin import (
     AclOperation,
     AclPermissionType,
     AdminClient,
+    ConfigResource,
     NewPartitions,
     NewTopic,
     ResourcePatternType,
@@ -178,7 +179,9 @@ class Migration:
                 has_aborted = any((record.value or b"").startswith(ABORTED) for record in new)
                 assert topic != "payments" or has_aborted == (isolation == "read_uncommitted")
         assert read(self.new, "trimmed")[0].offset == 9
-        assert "1d" in self.tidemark.cli("topic", "describe", "orders")
+        admin = AdminClient(self.new)
+        for resource, described in admin.describe_configs([ConfigResource(ResourceType.TOPIC, it) for it in TOPICS]).items():
+            assert {name: described.result()[name].value for name in TOPICS[resource.name]} == TOPICS[resource.name]
 
     def cut_over(self) -> None:
         java_settings = self.tidemark.directory / "shop/java.properties"

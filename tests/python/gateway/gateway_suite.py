@@ -1,0 +1,49 @@
+"""Runs scenarios for the schema registry and the HTTP and gRPC API, with real brokers and clients. Prints `ok` at the end.
+
+    PYTHONPATH=tests/python/bucket python3 tests/python/gateway/gateway_suite.py target/debug routes records
+
+It needs the packages of `requirements.txt`. `cargo test gateway::` and `.ci/long serializers` install and run everything.
+"""
+
+import argparse
+import faulthandler
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from guards import limits, rights
+from lost_leader import failover
+from nodes import Site
+from pages import browser
+from record_routes import grpcurl, records
+from registry_routes import readable, routes
+from serializers import others, python
+
+DEADLINE_S = 600
+LOG_LINES_SHOWN = 25
+SCENARIOS = {it.__name__: it for it in (routes, readable, records, rights, limits, browser, failover, python, others, grpcurl)}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", type=Path, help="the directory with tidemark and tidemarkd")
+    parser.add_argument("scenarios", choices=SCENARIOS, nargs="+")
+    parser.add_argument("--jars", default="", help="for `others`: the class path of tests/java/registry")
+    arguments = parser.parse_args()
+    for scenario in arguments.scenarios:
+        faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
+        began = time.monotonic()
+        with tempfile.TemporaryDirectory() as directory:
+            try:
+                SCENARIOS[scenario](Site(arguments.programs.resolve(), Path(directory), arguments.jars))
+            except BaseException:
+                for log in sorted(Path(directory).glob("*.log")):
+                    print(f"--- {log.name}", *log.read_text().splitlines()[-LOG_LINES_SHOWN:], sep="\n", file=sys.stderr)
+                raise
+        print(f"{scenario}: {time.monotonic() - began:.0f} s", flush=True)
+    print("ok")
+
+
+if __name__ == "__main__":
+    main()

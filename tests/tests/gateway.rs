@@ -1,0 +1,90 @@
+//! The schema registry and the HTTP and gRPC API, with third-party clients.
+//!
+//! The scenarios are in `tests/python/gateway`. `.ci/long serializers` runs those for other languages.
+
+use std::{env, fs};
+
+use anyhow::{Context as _, Result};
+use serde_json::Value;
+use tidemark_tests::{
+    cli::Cli,
+    http,
+    process::{BrokerConfig, program},
+    repository,
+    tools::{check_script, python},
+};
+
+fn run(scenarios: &[&str]) -> Result<()> {
+    let scripts = repository::root().join("tests/python");
+    let packages = fs::read_to_string(scripts.join("gateway/requirements.txt"))?;
+    let mut suite = python("gateway/gateway_suite.py", &packages.lines().collect::<Vec<_>>())?;
+    let installed = suite.get_envs().find_map(|(_, path)| path).context("the packages' path")?;
+    let path = env::join_paths([installed, scripts.join("bucket").as_os_str()])?;
+    let broker = program("tidemarkd");
+    suite.env("PYTHONPATH", path).arg(broker.parent().context("in a folder")?).args(scenarios);
+    check_script(&suite.output()?)
+}
+
+#[test]
+fn the_registry_keeps_its_contract_and_is_taken_over_with_its_ids() -> Result<()> {
+    run(&["routes"])
+}
+
+#[test]
+fn records_are_encoded_decoded_and_validated_by_schema() -> Result<()> {
+    run(&["readable"])
+}
+
+#[test]
+fn serializers_work_on_a_secured_cluster_while_a_node_dies() -> Result<()> {
+    run(&["python"])
+}
+
+#[test]
+fn curl_grpcio_and_a_browser_produce_and_consume() -> Result<()> {
+    run(&["records", "browser"])
+}
+
+#[test]
+fn every_protocol_applies_the_same_acls() -> Result<()> {
+    run(&["rights"])
+}
+
+#[test]
+fn oversized_and_recursive_input_is_refused_in_bounded_memory() -> Result<()> {
+    run(&["limits"])
+}
+
+#[test]
+fn retries_are_written_once_and_streams_resume_when_leaders_are_killed() -> Result<()> {
+    run(&["failover"])
+}
+
+#[test]
+fn the_console_decodes_and_searches_by_schema() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = BrokerConfig::new(dir.path())?.start()?;
+    let cli = Cli::new(&broker);
+    cli.done(&["topic", "create", "counts", "--partitions", "1"]);
+    cli.pipe(&["schema", "register", "counts-value", "-", "--type", "avro"], br#""long""#).exits(0);
+    cli.pipe(&["produce", "counts", "--schema", "latest"], b"1\n9007199254740993\n3\n").exits(0);
+    let found =
+        http::get(broker.http_address(), "/console/api/records?topic=counts&search=740993")?;
+    let records = &serde_json::from_str::<Value>(&found.body)?["records"];
+    assert_eq!(records.as_array().map(Vec::len), Some(1), "{}", found.body);
+    assert!(found.body.contains("9007199254740993"), "{}", found.body);
+    Ok(())
+}
+
+#[test]
+fn requests_are_counted_and_the_api_can_be_turned_off() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let config = BrokerConfig::new(dir.path())?;
+    let broker = config.start()?;
+    assert_eq!(http::get(config.listen, "/subjects/none/versions")?.status, 404);
+    let series = r#"tidemark_api_requests_total{api="registry",outcome="refused"}"#;
+    assert_eq!(broker.metric(series)?, Some(1.0));
+    let _broker = broker.kill()?.flag("api", "false").start()?;
+    assert!(!http::get(config.listen, "/subjects").is_ok_and(|it| it.status == 200));
+    Ok(())
+}
