@@ -86,11 +86,9 @@ impl Noise {
 #[test]
 fn bytes_of_another_protocol_close_the_connection() -> Result<()> {
     let fixture = Fixture::start()?;
-    for opening in [
-        &b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"[..],
-        b"\x16\x03\x01\x02\x00\x01",
-        b"TIDX\0\x01\0\x01",
-    ] {
+    for opening in
+        [&b"SSH-2.0-OpenSSH_9.2\r\n"[..], b"\x16\x03\x01\x02\x00\x01", b"TIDX\0\x01\0\x01"]
+    {
         let mut raw = Raw::open_silent(&fixture.broker)?;
         raw.send(opening)?;
         raw.expect_close()?;

@@ -491,7 +491,7 @@ async fn a_client_that_never_reads_is_closed() {
 async fn another_protocol_is_turned_away() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
-    let mut client = Client::connect_raw(broker.address, b"GET / HTTP/1.1\r\n").await;
+    let mut client = Client::connect_raw(broker.address, b"SSH-2.0-OpenSSH\r\n").await;
     client.closed_by_broker().await;
     broker.stop().await;
 }

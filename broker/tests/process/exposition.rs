@@ -152,14 +152,15 @@ fn ask_as_kafka(broker: &Broker) {
 }
 
 /// There is a snapshot of the metadata only after many changes, and certificates and token keys only with `security_dir`.
-const CONDITIONAL: [&str; 4] = [
+const CONDITIONAL: [&str; 5] = [
+    "tidemark_api_requests_total",
     "tidemark_quorum_snapshot_age_seconds",
     "tidemark_certificates_valid_seconds",
     "tidemark_token_keys",
     "tidemark_token_keys_age_seconds",
 ];
 /// The system tests of these features check their metrics.
-const OPTIONAL_PREFIXES: [&str; 3] = ["tidemark_api_", "tidemark_bucket_", "tidemark_mirror_"];
+const OPTIONAL_PREFIXES: [&str; 2] = ["tidemark_bucket_", "tidemark_mirror_"];
 
 /// Names of the families, each with its kind.
 fn families(exposition: &str) -> BTreeSet<(String, String)> {
