@@ -13,22 +13,26 @@ use tidemark_protocol::{
     messages::{
         AbortTransactionRequest, ActForRequest, AddPartitionsRequest, AlterTopicRequest,
         AuthenticateRequest, AwaitedPositionsRequest, ChangeAccessRequest, ChangeBrokerRequest,
-        ChangeMirrorRequest, ChangeQuorumRequest, CheckedPushHeader, CommitOffsetsRequest,
-        CommitTransactionalOffsetsRequest, ControllerCommandRequest, CreateTopicRequest,
-        CreditHeader, DeleteGroupRequest, DeleteOffsetsRequest, DeleteRecordsRequest,
-        DeleteTopicRequest, DescribeAccessRequest, DescribeBrokerRequest, DescribeBucketRequest,
-        DescribeGroupRequest, DescribeHistoryRequest, DescribeLagRequest, DescribeMirrorsRequest,
-        DescribeReplicasRequest, DescribeTransactionRequest, ElectLeadersRequest,
-        EndTransactionRequest, FetchOffsetsRequest, FindCoordinatorRequest, GroupHeartbeatRequest,
-        HeartbeatRequest, InitProducerIdRequest, Introduction, JoinTransactionRequest,
-        ListGroupsRequest, ListOffsetsRequest, ListOpenTransactionsRequest,
-        ListTransactionsRequest, MeasureLagRequest, MirrorOffsetsRequest, MirrorProgressRequest,
-        PagedDescribeTopicRequest, PagedFetchMetadataRequest, PagedLogDirsRequest,
-        PagedMetadataRequest, PlanMovesRequest, ProbeAddressRequest, ProduceRequest, PushHeader,
-        QuorumHelloRequest, QuorumMessageRequest, QuorumWithLevelsRequest, RackFetchRequest,
-        RackSubscribeRequest, ReassignPartitionsRequest, RegistryRequest, RegistryStoreRequest,
-        RelayRequest, RemoveMemberRequest, ReplicateRequest, RestoreRequest, SeekGroupRequest,
+        ChangeMirrorRequest, ChangeQueueRecordsRequest, ChangeQuorumRequest, CheckedPushHeader,
+        CommitOffsetsRequest, CommitRedriveRequest, CommitTransactionalOffsetsRequest,
+        ControllerCommandRequest, CreateTopicRequest, CreditHeader, DeleteGroupRequest,
+        DeleteOffsetsRequest, DeleteRecordsRequest, DeleteTopicRequest, DescribeAccessRequest,
+        DescribeBrokerRequest, DescribeBucketRequest, DescribeGroupRequest, DescribeHistoryRequest,
+        DescribeLagRequest, DescribeMirrorsRequest, DescribeQueueRequest, DescribeReplicasRequest,
+        DescribeTransactionRequest, ElectLeadersRequest, EndTransactionRequest,
+        FetchOffsetsRequest, FindCoordinatorRequest, GroupHeartbeatRequest, HeartbeatRequest,
+        InitProducerIdRequest, Introduction, JoinTransactionRequest, ListGroupsRequest,
+        ListOffsetsRequest, ListOpenTransactionsRequest, ListQueueRecordsRequest,
+        ListTransactionsRequest, MeasureLagRequest, MeasureQueuesRequest, MirrorOffsetsRequest,
+        MirrorProgressRequest, OpenQueueRequest, PagedDescribeTopicRequest,
+        PagedFetchMetadataRequest, PagedLogDirsRequest, PagedMetadataRequest, PlanMovesRequest,
+        ProbeAddressRequest, ProduceRequest, PushHeader, QueueAcknowledgeRequest,
+        QueueFetchRequest, QueueHeartbeatRequest, QueueSettingsRequest, QuorumHelloRequest,
+        QuorumMessageRequest, QuorumWithLevelsRequest, RackFetchRequest, RackSubscribeRequest,
+        ReassignPartitionsRequest, RegistryRequest, RegistryStoreRequest, RelayRequest,
+        RemoveMemberRequest, ReplicateRequest, RestoreRequest, SeekGroupRequest,
         SeekHistoryRequest, UndoSeekRequest, VerifyMirrorRequest, WriteMarkersRequest,
+        WriteQueuesRequest,
     },
     quantity::{parse_bytes, parse_duration_ms},
 };
@@ -136,7 +140,8 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
         Some(AddedApi::RegistryStore) => {
             added_request_or_response::<RegistryStoreRequest>(kind, header);
         }
-        _ => {}
+        Some(api) => read_of_queues(api, kind, header),
+        None => {}
     }
     let Some(api) = Api::from_number(api) else { return };
     match kind {
@@ -146,6 +151,24 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
         FrameKind::Cancel => {}
         FrameKind::Request | FrameKind::Response => read_by_api(api, kind, header),
     }
+}
+
+fn read_of_queues(api: AddedApi, kind: FrameKind, header: &[u8]) {
+    let read = match api {
+        AddedApi::QueueHeartbeat => added_request_or_response::<QueueHeartbeatRequest>,
+        AddedApi::QueueFetch => added_request_or_response::<QueueFetchRequest>,
+        AddedApi::QueueAcknowledge => added_request_or_response::<QueueAcknowledgeRequest>,
+        AddedApi::QueueSettings => added_request_or_response::<QueueSettingsRequest>,
+        AddedApi::DescribeQueue => added_request_or_response::<DescribeQueueRequest>,
+        AddedApi::ListQueueRecords => added_request_or_response::<ListQueueRecordsRequest>,
+        AddedApi::ChangeQueueRecords => added_request_or_response::<ChangeQueueRecordsRequest>,
+        AddedApi::CommitRedrive => added_request_or_response::<CommitRedriveRequest>,
+        AddedApi::OpenQueue => added_request_or_response::<OpenQueueRequest>,
+        AddedApi::WriteQueues => added_request_or_response::<WriteQueuesRequest>,
+        AddedApi::MeasureQueues => added_request_or_response::<MeasureQueuesRequest>,
+        _ => return,
+    };
+    read(kind, header);
 }
 
 fn read_by_api(api: Api, kind: FrameKind, header: &[u8]) {

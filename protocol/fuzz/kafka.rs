@@ -10,7 +10,9 @@ use tidemark_protocol::{
         messages::{
             ApiKey, CreateTopicsRequest, DescribeTopicPartitionsRequest, FetchRequest,
             ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
+            ShareAcknowledgeRequest, ShareFetchRequest,
         },
+        share::acknowledgements,
     },
     limits,
 };
@@ -42,9 +44,27 @@ fn read_request(data: &[u8]) {
         ApiKey::DescribeTopicPartitions => {
             |request| request.decode::<DescribeTopicPartitionsRequest>().is_ok()
         }
+        ApiKey::ShareFetch => {
+            |request| request.limits_records() | request.decode::<ShareFetchRequest>().is_ok()
+        }
+        ApiKey::ShareAcknowledge => read_acknowledgements,
         _ => return,
     };
     decode(request);
+}
+
+/// Acknowledgements ascend, and are no more than the types that were sent.
+fn read_acknowledgements(request: Request) -> bool {
+    let Ok(request) = request.decode::<ShareAcknowledgeRequest>() else { return false };
+    for partition in request.topics.iter().flat_map(|topic| &topic.partitions) {
+        let batches = partition.acknowledgement_batches.iter();
+        let batches = batches.map(|it| (it.first_offset, it.last_offset, &*it.acknowledge_types));
+        let Ok(read) = acknowledgements(batches.clone()) else { continue };
+        assert!(read.len() <= batches.map(|(.., types)| types.len()).sum());
+        assert!(read.iter().all(|one| !one.offsets.is_empty()));
+        assert!(read.is_sorted_by(|left, right| left.offsets.end <= right.offsets.start));
+    }
+    true
 }
 
 /// A set that becomes a batch comes back as a set of as many messages.

@@ -8,6 +8,7 @@ mod builder;
 mod filler;
 mod header;
 mod records;
+mod subset;
 mod validate;
 mod varint;
 

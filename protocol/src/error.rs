@@ -180,6 +180,9 @@ error_codes! {
     NotCoordinator = 120, true;
     /// The coordinator is reading its log.
     CoordinatorLoading = 121, true;
+    /// Share groups: the sender does not hold the record's lock. It has expired, or the leader has
+    /// changed.
+    InvalidRecordState = 122, false;
 
     /// A newer process has taken over this producer's transactional id.
     ProducerFenced = 140, false;

@@ -14,6 +14,7 @@ pub mod layout;
 pub mod message_set;
 pub mod produce;
 mod rewrite;
+pub mod share;
 mod writer;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -19,6 +19,7 @@ pub mod messagepack;
 pub mod messages;
 pub mod partitioner;
 pub mod quantity;
+pub mod queue;
 pub mod scram;
 pub mod subject;
 pub mod wildcard;

@@ -199,6 +199,28 @@ apis! {
     Registry = 101, "registry";
     /// The same, asked of its coordinator: [`crate::messages::RegistryStoreRequest`].
     RegistryStore = 102, "registry_store";
+    /// Start, join or leave a share group: [`crate::messages::QueueHeartbeatRequest`].
+    QueueHeartbeat = 110, "queue_heartbeat";
+    /// Acquire records of a share group: [`crate::messages::QueueFetchRequest`].
+    QueueFetch = 111, "queue_fetch";
+    /// Accept, release, reject or renew them: [`crate::messages::QueueAcknowledgeRequest`].
+    QueueAcknowledge = 112, "queue_acknowledge";
+    /// Read or change a share group's settings: [`crate::messages::QueueSettingsRequest`].
+    QueueSettings = 113, "queue_settings";
+    /// A share group's records by state: [`crate::messages::DescribeQueueRequest`].
+    DescribeQueue = 114, "describe_queue";
+    /// Its unfinished records: [`crate::messages::ListQueueRecordsRequest`].
+    ListQueueRecords = 115, "list_queue_records";
+    /// Requeue or skip records: [`crate::messages::ChangeQueueRecordsRequest`].
+    ChangeQueueRecords = 116, "change_queue_records";
+    /// Store how far dead letters were redriven: [`crate::messages::CommitRedriveRequest`].
+    CommitRedrive = 117, "commit_redrive";
+    /// Take over a share group's progress: [`crate::messages::OpenQueueRequest`].
+    OpenQueue = 118, "open_queue";
+    /// Store it: [`crate::messages::WriteQueuesRequest`].
+    WriteQueues = 119, "write_queues";
+    /// Its state at a leader: [`crate::messages::MeasureQueuesRequest`].
+    MeasureQueues = 120, "measure_queues";
 }
 
 #[cfg(test)]

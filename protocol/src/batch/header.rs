@@ -11,7 +11,7 @@ pub const NO_PRODUCER_EPOCH: i16 = -1;
 /// The base sequence that goes with [`NO_PRODUCER_ID`].
 pub const NO_SEQUENCE: i32 = -1;
 
-const COMPRESSION_BITS: u16 = 0x07;
+pub(super) const COMPRESSION_BITS: u16 = 0x07;
 pub(super) const TIMESTAMP_TYPE_BIT: u16 = 0x08;
 pub(super) const TRANSACTIONAL_BIT: u16 = 0x10;
 pub(super) const CONTROL_BIT: u16 = 0x20;

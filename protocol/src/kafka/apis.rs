@@ -89,6 +89,13 @@ pub const APIS: &[Api] = &[
     api(ApiKey::ConsumerGroupDescribe, 0, 1, "[S] 1"),
     api(ApiKey::ListConfigResources, 0, 1, "[1]@1.."),
     api(ApiKey::DescribeTopicPartitions, 0, 0, "{S} 4 (S 4)"),
+    api(ApiKey::ShareGroupHeartbeat, 1, 1, "S S 4 N [S]"),
+    api(ApiKey::ShareGroupDescribe, 1, 1, "[S] 1"),
+    api(ApiKey::ShareFetch, 1, 2, "N N 4 4 4 4 4 4 1@2.. 1@2.. {16 {4 {8 8 [1]}}} {16 [4]}"),
+    api(ApiKey::ShareAcknowledge, 1, 2, "N N 4 1@2.. {16 {4 {8 8 [1]}}}"),
+    api(ApiKey::DescribeShareGroupOffsets, 0, 1, "{S {S [4]}}"),
+    api(ApiKey::AlterShareGroupOffsets, 0, 0, "S {S {4 8}}"),
+    api(ApiKey::DeleteShareGroupOffsets, 0, 0, "S {S}"),
 ];
 
 /// The API of a key, if it is supported.

@@ -72,6 +72,7 @@ pub fn to_kafka(code: ErrorCode) -> Kafka {
         ErrorCode::MemberIdRequired => Kafka::MemberIdRequired,
         ErrorCode::NotCoordinator => Kafka::NotCoordinator,
         ErrorCode::CoordinatorLoading => Kafka::CoordinatorLoadInProgress,
+        ErrorCode::InvalidRecordState => Kafka::InvalidRecordState,
         ErrorCode::ProducerFenced => Kafka::ProducerFenced,
         ErrorCode::InvalidProducerEpoch => Kafka::InvalidProducerEpoch,
         ErrorCode::InvalidProducerId => Kafka::InvalidProducerIdMapping,

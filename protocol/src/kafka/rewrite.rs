@@ -47,6 +47,10 @@ const RESPONSES: &[(ApiKey, &str)] = &[
     (ApiKey::DescribeConfigs, "4 {2 N 1 S {S N 1 1 1 {S N 1}@1..}}"),
     (ApiKey::DescribeLogDirs, "4 2@3.. {2 S {S {4 8 8 1}} 8@4.. 8@4.. 1@5..}"),
     (ApiKey::DeleteGroups, "4 {S 2 N@3..}"),
+    // The broker writes these itself. The 9 bytes are a leader with its epoch and no tagged fields.
+    (ApiKey::ShareFetch, "4 2 N 4 {16 {4 2 N 2 N 9 B {8 8 2}}} {4 S 4 N}"),
+    (ApiKey::ShareAcknowledge, "4 2 N 4@2.. {16 {4 2 N 9}} {4 S 4 N}"),
+    (ApiKey::DescribeShareGroupOffsets, "4 {S {S 16 {4 8 4 8@1.. 2 N}} 2 N}"),
 ];
 
 /// The layout of an API's responses, if it has versions that the crate does not write.

@@ -90,6 +90,14 @@ impl Writer {
             return self.no_tagged_fields();
         }
         let outer = std::mem::take(&mut self.out);
+        self.endpoints(endpoints);
+        let field = std::mem::replace(&mut self.out, outer);
+        self.out.put_slice(&[1, ENDPOINTS_TAG]);
+        self.unsigned(field.len());
+        self.out.put_slice(&field);
+    }
+
+    pub(super) fn endpoints(&mut self, endpoints: &[Endpoint]) {
         self.count(endpoints.len());
         for endpoint in endpoints {
             self.out.put_i32(endpoint.id);
@@ -98,10 +106,6 @@ impl Writer {
             self.nullable_string(endpoint.rack.as_deref());
             self.no_tagged_fields();
         }
-        let field = std::mem::replace(&mut self.out, outer);
-        self.out.put_slice(&[1, ENDPOINTS_TAG]);
-        self.unsigned(field.len());
-        self.out.put_slice(&field);
     }
 
     /// The response, if all of it was written here.

@@ -1,0 +1,327 @@
+//! Administration of queues (share groups): settings, records by state, redrive and skip.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::data::wire_enum;
+use crate::{
+    Offset, TimestampMs, TopicPartition,
+    message::{AddedApi, AddedRequest},
+};
+
+/// Changes the settings of a share group, which need not exist yet. Without changes it only reads them.
+/// Any broker answers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueSettingsRequest {
+    pub group: String,
+    /// `None` restores the default.
+    pub changes: BTreeMap<String, Option<String>>,
+    pub timeout_ms: u32,
+}
+
+impl QueueSettingsRequest {
+    pub fn new(group: String, changes: BTreeMap<String, Option<String>>, timeout_ms: u32) -> Self {
+        Self { group, changes, timeout_ms }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueSettingsResponse {
+    /// The settings that are set, after the change.
+    pub given: BTreeMap<String, String>,
+    /// The defaults of all settings.
+    pub defaults: BTreeMap<String, String>,
+}
+
+impl AddedRequest for QueueSettingsRequest {
+    const API: AddedApi = AddedApi::QueueSettings;
+    type Response = QueueSettingsResponse;
+}
+
+/// Asks a share group's coordinator for its records by state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DescribeQueueRequest {
+    pub group: String,
+}
+
+impl DescribeQueueRequest {
+    pub fn new(group: String) -> Self {
+        Self { group }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DescribeQueueResponse {
+    pub partitions: Vec<QueuePartition>,
+    /// For partitions of dead-letter topics: the offset below which all letters were redriven.
+    pub redriven: Vec<(TopicPartition, Offset)>,
+}
+
+impl AddedRequest for DescribeQueueRequest {
+    const API: AddedApi = AddedApi::DescribeQueue;
+    type Response = DescribeQueueResponse;
+}
+
+/// One partition as one share group sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueuePartition {
+    pub partition: TopicPartition,
+    /// Every record below it is finished.
+    pub start_offset: Offset,
+    /// The end of what the leader has looked at. Records from here on count as available.
+    pub frontier: Offset,
+    /// The high watermark. `None` if the leader has not answered.
+    pub end_offset: Option<Offset>,
+    pub records: RecordCounts,
+    /// Why some or all records are not being delivered.
+    pub stall: Option<QueueStall>,
+}
+
+impl QueuePartition {
+    pub fn new(partition: TopicPartition, start_offset: Offset, frontier: Offset) -> Self {
+        let records = RecordCounts::default();
+        Self { partition, start_offset, frontier, end_offset: None, records, stall: None }
+    }
+}
+
+/// The state of a record that is not finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "u8", try_from = "u8")]
+#[non_exhaustive]
+pub enum RecordState {
+    /// The next fetch may get it.
+    Available,
+    /// A worker holds its lock.
+    Acquired,
+    /// It waits for its delivery time, or for the end of a backoff.
+    Delayed,
+    /// It waits for an earlier record with the same key.
+    Blocked,
+    /// It has failed, and its dead letter is being written.
+    Archiving,
+    /// It has failed, and blocks its key until an operator redrives or skips it.
+    Parked,
+}
+wire_enum!(RecordState {
+    Available = 0,
+    Acquired = 1,
+    Delayed = 2,
+    Blocked = 3,
+    Archiving = 4,
+    Parked = 5
+});
+
+impl RecordState {
+    pub const ALL: [Self; 6] = [
+        Self::Available,
+        Self::Acquired,
+        Self::Delayed,
+        Self::Blocked,
+        Self::Archiving,
+        Self::Parked,
+    ];
+
+    /// Name for commands, metrics labels and documents.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Available => "available",
+            Self::Acquired => "acquired",
+            Self::Delayed => "delayed",
+            Self::Blocked => "blocked",
+            Self::Archiving => "archiving",
+            Self::Parked => "parked",
+        }
+    }
+}
+
+/// The number of records in each [`RecordState`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecordCounts {
+    pub available: u64,
+    pub acquired: u64,
+    pub delayed: u64,
+    pub blocked: u64,
+    pub archiving: u64,
+    pub parked: u64,
+}
+
+impl RecordCounts {
+    pub fn get(mut self, state: RecordState) -> u64 {
+        *self.get_mut(state)
+    }
+
+    pub fn get_mut(&mut self, state: RecordState) -> &mut u64 {
+        match state {
+            RecordState::Available => &mut self.available,
+            RecordState::Acquired => &mut self.acquired,
+            RecordState::Delayed => &mut self.delayed,
+            RecordState::Blocked => &mut self.blocked,
+            RecordState::Archiving => &mut self.archiving,
+            RecordState::Parked => &mut self.parked,
+        }
+    }
+
+    pub fn total(self) -> u64 {
+        RecordState::ALL.into_iter().map(|state| self.get(state)).fold(0, u64::saturating_add)
+    }
+}
+
+impl std::ops::AddAssign for RecordCounts {
+    fn add_assign(&mut self, other: Self) {
+        for state in RecordState::ALL {
+            *self.get_mut(state) = self.get(state).saturating_add(other.get(state));
+        }
+    }
+}
+
+/// Why delivery has stopped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueStall {
+    /// A fixed word for programs. `docs/operations/queues.md` lists them.
+    pub reason: String,
+    /// The cause and the cure, for people.
+    pub message: String,
+}
+
+impl QueueStall {
+    pub fn new(reason: &str, message: impl Into<String>) -> Self {
+        Self { reason: reason.to_owned(), message: message.into() }
+    }
+}
+
+/// Asks a partition's leader for the unfinished records that it has looked at.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ListQueueRecordsRequest {
+    pub group: String,
+    pub partition: TopicPartition,
+    pub from: Offset,
+    /// `None`: all states.
+    pub state: Option<RecordState>,
+    /// At most 1,000 are listed.
+    pub max_records: u32,
+}
+
+impl ListQueueRecordsRequest {
+    pub fn new(group: String, partition: TopicPartition, max_records: u32) -> Self {
+        Self { group, partition, from: 0, state: None, max_records }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ListQueueRecordsResponse {
+    /// In ascending order. Fewer than were asked for do not mean that there are no more.
+    pub records: Vec<UnfinishedRecord>,
+}
+
+impl AddedRequest for ListQueueRecordsRequest {
+    const API: AddedApi = AddedApi::ListQueueRecords;
+    type Response = ListQueueRecordsResponse;
+}
+
+/// One record of a [`ListQueueRecordsResponse`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UnfinishedRecord {
+    pub offset: Offset,
+    pub state: RecordState,
+    /// Deliveries so far, including one in progress.
+    pub delivery_count: u16,
+    /// When a delayed record is due, or when the lock of an acquired one expires.
+    pub until_ms: Option<TimestampMs>,
+    /// Of an acquired record, without its random half. See [`crate::queue::is_lease_of`].
+    pub lease: Option<u64>,
+    /// The first 256 bytes.
+    #[serde(with = "serde_bytes")]
+    pub key: Option<Vec<u8>>,
+}
+
+impl UnfinishedRecord {
+    pub fn new(offset: Offset, state: RecordState, delivery_count: u16) -> Self {
+        Self { offset, state, delivery_count, until_ms: None, lease: None, key: None }
+    }
+}
+
+/// What an operator does to records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "u8", try_from = "u8")]
+#[non_exhaustive]
+pub enum RecordChange {
+    /// Makes finished, archiving and parked records available again, with a delivery count of 0.
+    Requeue,
+    /// Finishes records without delivering them, and without dead letters.
+    Skip,
+}
+wire_enum!(RecordChange { Requeue = 0, Skip = 1 });
+
+/// Requeues or skips records at their partition's leader. It is answered when the change is on stable
+/// storage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChangeQueueRecordsRequest {
+    pub group: String,
+    pub partition: TopicPartition,
+    pub change: RecordChange,
+    pub offsets: Vec<Offset>,
+    /// Report the result without changing anything.
+    pub dry_run: bool,
+}
+
+impl ChangeQueueRecordsRequest {
+    pub fn new(
+        group: String,
+        partition: TopicPartition,
+        change: RecordChange,
+        offsets: Vec<Offset>,
+    ) -> Self {
+        Self { group, partition, change, offsets, dry_run: false }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChangeQueueRecordsResponse {
+    /// The offsets whose state has changed, in ascending order.
+    pub changed: Vec<Offset>,
+    /// Records below it are deleted, and cannot be requeued.
+    pub log_start_offset: Offset,
+}
+
+impl AddedRequest for ChangeQueueRecordsRequest {
+    const API: AddedApi = AddedApi::ChangeQueueRecords;
+    type Response = ChangeQueueRecordsResponse;
+}
+
+/// Tells a share group's coordinator that its dead letters below an offset were redriven.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CommitRedriveRequest {
+    pub group: String,
+    /// Of the dead-letter topic.
+    pub partition: TopicPartition,
+    pub offset: Offset,
+}
+
+impl CommitRedriveRequest {
+    pub fn new(group: String, partition: TopicPartition, offset: Offset) -> Self {
+        Self { group, partition, offset }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CommitRedriveResponse {}
+
+impl AddedRequest for CommitRedriveRequest {
+    const API: AddedApi = AddedApi::CommitRedrive;
+    type Response = CommitRedriveResponse;
+}

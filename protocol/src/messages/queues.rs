@@ -1,0 +1,194 @@
+//! Queues (share groups): receiving and acknowledging records.
+//!
+//! The requests need no session. Each fetch gets a lease, and whoever presents the lease may acknowledge
+//! its records, over any connection.
+
+use serde::{Deserialize, Serialize};
+
+use super::data::wire_enum;
+use crate::{
+    Failure, Offset, TopicId, TopicPartition,
+    message::{AddedApi, AddedRequest},
+};
+
+/// Starts a share group on topics, and optionally joins it, stays in it or leaves it. It goes to the
+/// group's coordinator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueHeartbeatRequest {
+    pub group: String,
+    pub topics: Vec<String>,
+    /// Where the group starts in a topic that is new to it, unless `share.auto.offset.reset` is set.
+    pub starts_at_end: bool,
+    /// A random id that is new for every process. `None` only starts the group.
+    pub member: Option<String>,
+    /// 0 joins, -1 leaves; otherwise the epoch of the last response.
+    pub epoch: i32,
+    /// For people.
+    pub client_id: String,
+}
+
+impl QueueHeartbeatRequest {
+    pub fn new(group: String, topics: Vec<String>) -> Self {
+        let client_id = String::new();
+        Self { group, topics, starts_at_end: false, member: None, epoch: 0, client_id }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueHeartbeatResponse {
+    pub epoch: i32,
+    pub heartbeat_interval_ms: u32,
+}
+
+impl AddedRequest for QueueHeartbeatRequest {
+    const API: AddedApi = AddedApi::QueueHeartbeat;
+    type Response = QueueHeartbeatResponse;
+}
+
+/// Acquires records from the partitions of these topics that the broker leads. The response's payload
+/// has their batches.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueFetchRequest {
+    pub group: String,
+    pub topics: Vec<TopicId>,
+    /// 0 acquires nothing: the response comes as soon as a record is available.
+    pub max_records: u32,
+    /// The first batch may exceed it.
+    pub max_bytes: u32,
+    pub max_wait_ms: u32,
+    /// `None`: the group's lock duration.
+    pub lock_ms: Option<u32>,
+    /// Shown as the holder of the records. May be empty.
+    pub member: String,
+}
+
+impl QueueFetchRequest {
+    pub fn new(group: String, topics: Vec<TopicId>, max_records: u32) -> Self {
+        let (max_bytes, member) = (u32::MAX, String::new());
+        Self { group, topics, max_records, max_bytes, max_wait_ms: 0, lock_ms: None, member }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueFetchResponse {
+    pub lease: u64,
+    /// How long the records stay locked.
+    pub lock_ms: u32,
+    /// Only those with records.
+    pub partitions: Vec<AcquiredPartition>,
+    /// Whether the group has no start in some partition. A heartbeat gives it one.
+    pub needs_heartbeat: bool,
+    /// The broker's position in the metadata log. When it grows, leaders may have changed.
+    pub metadata_index: u64,
+}
+
+impl AddedRequest for QueueFetchRequest {
+    const API: AddedApi = AddedApi::QueueFetch;
+    type Response = QueueFetchResponse;
+}
+
+/// The records of one partition in a response. Its batches may have other records too.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AcquiredPartition {
+    pub partition: TopicPartition,
+    /// In ascending order. Every offset has a record.
+    pub ranges: Vec<AcquiredRange>,
+    pub batch_bytes: u32,
+}
+
+impl AcquiredPartition {
+    pub fn new(partition: TopicPartition, ranges: Vec<AcquiredRange>, batch_bytes: u32) -> Self {
+        Self { partition, ranges, batch_bytes }
+    }
+}
+
+/// Consecutive records with the same delivery count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AcquiredRange {
+    pub start: Offset,
+    pub end: Offset,
+    /// 1 for the first delivery.
+    pub delivery_count: u16,
+}
+
+impl AcquiredRange {
+    pub fn new(offsets: std::ops::Range<Offset>, delivery_count: u16) -> Self {
+        Self { start: offsets.start, end: offsets.end, delivery_count }
+    }
+
+    pub fn offsets(&self) -> std::ops::Range<Offset> {
+        self.start..self.end
+    }
+}
+
+/// What a worker does with a record that it holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "u8", try_from = "u8")]
+#[non_exhaustive]
+pub enum QueueOutcome {
+    /// It was processed, and is never delivered again.
+    Accept,
+    /// It is to be retried, after the group's backoff and up to its delivery limit.
+    Release,
+    /// It cannot be processed, and becomes a dead letter.
+    Reject,
+    /// It is still being processed: the lock starts again.
+    Renew,
+}
+wire_enum!(QueueOutcome { Accept = 1, Release = 2, Reject = 3, Renew = 4 });
+
+/// Acknowledges records in partitions that the broker leads. It is answered when the outcomes are on
+/// stable storage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueAcknowledgeRequest {
+    pub group: String,
+    pub records: Vec<RecordOutcome>,
+    /// For renewals. `None`: the group's lock duration.
+    pub lock_ms: Option<u32>,
+}
+
+impl QueueAcknowledgeRequest {
+    pub fn new(group: String, records: Vec<RecordOutcome>, lock_ms: Option<u32>) -> Self {
+        Self { group, records, lock_ms }
+    }
+}
+
+/// One record of a [`QueueAcknowledgeRequest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecordOutcome {
+    pub partition: TopicPartition,
+    pub offset: Offset,
+    pub lease: u64,
+    pub outcome: QueueOutcome,
+}
+
+impl RecordOutcome {
+    pub fn new(
+        partition: TopicPartition,
+        offset: Offset,
+        lease: u64,
+        outcome: QueueOutcome,
+    ) -> Self {
+        Self { partition, offset, lease, outcome }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueAcknowledgeResponse {
+    /// In the order of the request.
+    pub records: Vec<Result<(), Failure>>,
+}
+
+impl AddedRequest for QueueAcknowledgeRequest {
+    const API: AddedApi = AddedApi::QueueAcknowledge;
+    type Response = QueueAcknowledgeResponse;
+}
