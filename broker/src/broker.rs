@@ -18,6 +18,7 @@ use crate::{
     metrics::connections::Traffic,
     mirror::Mirrors,
     node::Node,
+    queues::Queues,
     quotas::Quotas,
     registry::Registry,
     replicas::Sessions,
@@ -35,6 +36,7 @@ pub(crate) struct Broker {
     pub(crate) lag: Arc<LagWatch>,
     pub(crate) mirrors: Arc<Mirrors>,
     pub(crate) registry: Registry,
+    pub(crate) queues: Arc<Queues>,
     /// Followers of the partitions that this broker leads.
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) quotas: Quotas,

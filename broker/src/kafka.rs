@@ -21,6 +21,7 @@ mod mistakes;
 mod produce;
 mod reply;
 mod security;
+mod share;
 mod transactions;
 
 use std::{
@@ -80,6 +81,7 @@ pub(crate) struct KafkaHandler {
     reservation: Option<Reservation>,
     fetch_session: fetch::SessionSlot,
     redirects: Redirects,
+    share_sessions: share::session::Sessions,
 }
 
 /// What a handler receives besides its request.
@@ -105,6 +107,7 @@ impl KafkaHandler {
             reservation: None,
             fetch_session: fetch::SessionSlot::default(),
             redirects: Redirects::default(),
+            share_sessions: share::session::Sessions::default(),
         }
     }
 
@@ -175,6 +178,18 @@ impl KafkaHandler {
             ApiKey::DescribeDelegationToken => self.answer(request, delegation_tokens::describe),
             ApiKey::DescribeUserScramCredentials => self.answer(request, credentials::describe),
             ApiKey::AlterUserScramCredentials => self.answer(request, credentials::alter),
+            _ => self.begin_share_request(request),
+        }
+    }
+
+    fn begin_share_request(&mut self, request: Request) -> Begun {
+        match request.api.key {
+            ApiKey::ShareFetch | ApiKey::ShareAcknowledge => share::fetch::begin(self, request),
+            ApiKey::ShareGroupHeartbeat => self.answer(request, share::groups::heartbeat),
+            ApiKey::ShareGroupDescribe => self.answer(request, share::groups::describe),
+            ApiKey::DescribeShareGroupOffsets => share::offsets::describe(self, request),
+            ApiKey::AlterShareGroupOffsets => self.answer(request, share::offsets::alter),
+            ApiKey::DeleteShareGroupOffsets => self.answer(request, share::offsets::delete),
             other => self.closing(format!("{other:?} is advertised but has no handler")),
         }
     }
@@ -286,7 +301,7 @@ impl ProtocolHandler for KafkaHandler {
     fn order(&self, incoming: &Incoming) -> Order {
         let Incoming::Request(request) = incoming else { return Order::Alone };
         match request.api.key {
-            ApiKey::Fetch => Order::Beside,
+            ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::ShareAcknowledge => Order::Beside,
             ApiKey::Produce => Order::Produce,
             ApiKey::OffsetCommit
             | ApiKey::JoinGroup

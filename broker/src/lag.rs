@@ -13,7 +13,7 @@ use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, Offset, TimestampMs, TopicPartition,
     batch::{Batch, BatchError, batches},
     limits::REQUEST_PARTITIONS_MAX,
-    messages::{Isolation, MeasureLagRequest, OffsetToMeasure, PartitionLag},
+    messages::{Isolation, MeasureLagRequest, OffsetToMeasure, PartitionLag, QueuePartition},
 };
 
 pub(crate) use self::watch::LagWatch;
@@ -73,6 +73,11 @@ pub(crate) async fn measure_committed(
         }
     }
     measured
+}
+
+/// The records that a share group has finished above its start offset. They are not part of its lag.
+pub(crate) fn finished_above_start(stored: &QueuePartition) -> u64 {
+    (stored.frontier - stored.start_offset).saturating_sub(stored.records.total())
 }
 
 /// Measures offsets in any partitions, in the given order.

@@ -33,6 +33,7 @@ mod node;
 mod partitions;
 pub mod process;
 pub mod program;
+mod queues;
 mod quotas;
 mod registry;
 mod replicas;

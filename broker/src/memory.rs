@@ -49,6 +49,9 @@ pub(crate) struct Memory {
     /// Fetch sessions and recent redirects to followers. Nothing waits for it: a consumer without a
     /// session lists all its partitions.
     pub(crate) fetch_sessions: Pool,
+    /// The unfinished records of share groups, and share sessions. Nothing waits for it: a queue stops
+    /// taking in records until others have finished.
+    pub(crate) queues: Pool,
     /// What other nodes have sent. No client can use it.
     pub(crate) replication: Pool,
     /// Bodies, responses and streams of HTTP on the data port.
@@ -102,15 +105,16 @@ impl Memory {
         Arc::new(Self {
             large_decompression_bytes: large_bytes.max(BATCH_DECOMPRESSED_BYTES_MAX),
             threads: Threads::default(),
-            read_buffers: share(15, Queue::Fifo),
+            read_buffers: share(10, Queue::Fifo),
             uploads: share(15, Queue::Fifo),
             fast_uploads: share(10, Queue::SmallestNewest),
-            requests: share(10, Queue::Fifo),
+            requests: share(5, Queue::Fifo),
             responses: share(10, Queue::BothEnds),
             conversion: share(10, Queue::SmallestNewest),
             decompression,
             compaction: share(5, Queue::Fifo),
             fetch_sessions: share(5, Queue::Fifo),
+            queues: share(10, Queue::Fifo),
             replication: share(10, Queue::Fifo),
             api: Pool::new(api_bytes, Queue::Fifo),
             schemas: Pool::new(schemas_bytes, Queue::Fifo),
@@ -190,6 +194,7 @@ impl Memory {
             ("decompression", &self.decompression),
             ("compaction", &self.compaction),
             ("fetch_sessions", &self.fetch_sessions),
+            ("queues", &self.queues),
             ("replication", &self.replication),
             ("api", &self.api),
             ("schemas", &self.schemas),

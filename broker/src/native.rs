@@ -16,6 +16,7 @@ mod members;
 mod metadata;
 mod mirror;
 mod produce;
+mod queues;
 mod registry;
 mod relay;
 mod replicate;
@@ -275,10 +276,10 @@ impl NativeHandler {
                 | AddedApi::MirrorProgress
                 | AddedApi::MirrorOffsets),
             ) => mirror::begin(self, api, frame),
-            _ => {
+            other => other.and_then(|api| queues::begin(self, api, frame)).unwrap_or_else(|| {
                 self.broker.metrics.requests().unsupported(frame.api.to_string());
                 refuse_unknown(frame)
-            }
+            }),
         }
     }
 

@@ -16,6 +16,7 @@ pub(crate) mod mirror;
 pub(crate) mod offset_for_epoch;
 pub(crate) mod pages;
 pub(crate) mod produce;
+pub(crate) mod queues;
 pub(crate) mod record_times;
 pub(crate) mod registry;
 pub(crate) mod subscribe;

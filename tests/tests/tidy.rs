@@ -18,6 +18,7 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
     ("replication", "broker/replication", &["protocol"]),
     ("coordinator", "broker/coordinator", &["protocol"]),
     ("mirror", "broker/mirror", &["protocol"]),
+    ("queue", "broker/queue", &["protocol"]),
     ("controller", "broker/controller", &["protocol", "storage"]),
     ("tls", "client/tls", &[]),
     ("client", "client", &["protocol", "tls"]),
@@ -37,6 +38,7 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
             "formats",
             "mirror",
             "protocol",
+            "queue",
             "replication",
             "schema",
             "storage",
@@ -45,8 +47,14 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
     ),
 ];
 /// The crates without I/O, clocks and threads.
-const PURE: &[&str] =
-    &["protocol", "protocol/schema", "broker/replication", "broker/coordinator", "broker/mirror"];
+const PURE: &[&str] = &[
+    "protocol",
+    "protocol/schema",
+    "broker/replication",
+    "broker/coordinator",
+    "broker/mirror",
+    "broker/queue",
+];
 const FILE_LINES_MAX: usize = 600;
 const LICENSES: &[&str] = &[
     "Apache-2.0",
@@ -133,6 +141,7 @@ const BROKER_LAYERS: &[&str] = &[
     "lag",
     "mirror",
     "registry",
+    "queues",
     "connection",
     "broker",
     "service",
@@ -226,6 +235,7 @@ fn code_that_the_simulator_runs_selects_in_a_fixed_order() {
         "native",
         "partitions",
         "registry",
+        "queues",
         "replicas",
         "service",
         "simulation",

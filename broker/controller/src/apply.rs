@@ -51,6 +51,8 @@ impl Image {
                 let problem =
                     || contradiction(index, "has an invalid change of a mirror".to_owned());
                 self.apply_mirroring(encoded).ok_or_else(problem)?;
+            } else if let Some((group, settings)) = record.group_settings() {
+                self.set_group_settings(group, settings);
             } else {
                 self.apply_record(index, record)?;
             }

@@ -126,6 +126,8 @@ pub struct Image {
     pub(crate) tiering: SharedMap<TopicPartition, Tiering>,
     pub(crate) short_of_space: Arc<BTreeSet<BrokerId>>,
     pub(crate) mirrors: Mirrors,
+    /// Of the share groups that have any.
+    pub(crate) group_settings: SharedMap<Arc<str>, Arc<TopicSettings>>,
 }
 
 impl Image {

@@ -19,6 +19,7 @@ pub mod decide;
 mod definitions;
 pub mod feature_level;
 mod first_release;
+mod group_settings;
 pub mod image;
 mod listeners;
 pub mod machine;
@@ -43,6 +44,7 @@ pub use command::{
 pub use decide::Decision;
 pub use definitions::{CLUSTER_PARTITIONS_MAX, IncarnationId, REPLICAS_MAX};
 pub use feature_level::{Feature, FeatureLevel};
+pub use group_settings::{ChangeGroupSettings, SHARE_GROUPS};
 pub use image::{Broker, Image, Partition, Topic};
 pub use listeners::{LISTENERS_MAX, Listeners, SetListeners};
 pub use machine::{

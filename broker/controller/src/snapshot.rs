@@ -69,6 +69,8 @@ struct Snapshot<'a> {
     tiering: Option<SnapshotTiering>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mirrors: Option<SnapshotMirrors>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    group_settings: Vec<(Cow<'a, str>, Cow<'a, TopicSettings>)>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -96,7 +98,12 @@ impl Image {
             partitions: self.tiering.iter().map(|(id, tiering)| (*id, *tiering)).collect(),
             short_of_space: self.short_of_space.iter().copied().collect(),
         };
+        let groups = self.configured_groups();
+        let group_settings: Vec<_> =
+            groups.map(|(name, it)| (name.into(), Cow::Borrowed(it))).collect();
         let mirrors = self.mirrors_to_snapshot();
+        let mirrors =
+            mirrors.or_else(|| (!group_settings.is_empty()).then(SnapshotMirrors::default));
         let has_tiering = mirrors.is_some()
             || !tiering.partitions.is_empty()
             || !tiering.short_of_space.is_empty();
@@ -111,6 +118,7 @@ impl Image {
             listeners: (has_tiering || !self.listeners.is_empty()).then(|| listeners.collect()),
             tiering: has_tiering.then_some(tiering),
             mirrors,
+            group_settings,
         };
         encode(&snapshot, self.feature_level)
     }
@@ -160,7 +168,11 @@ impl Image {
             tiering,
             short_of_space: Arc::new(short_of_space.into_iter().collect()),
             mirrors: Mirrors::default(),
+            group_settings: SharedMap::default(),
         };
+        for (group, settings) in snapshot.group_settings {
+            image.set_group_settings(&group, settings.into_owned());
+        }
         let unknown =
             |topic| SnapshotError::Contradiction { topic, problem: "is only in a mirror" };
         image.restore_mirrors(snapshot.mirrors.unwrap_or_default()).map_err(unknown)?;

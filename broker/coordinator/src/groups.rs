@@ -1,12 +1,13 @@
 //! The group coordinator: one for each partition of the internal topic of groups.
 //!
-//! [`GroupCoordinator`] loads the log, and routes each request and timer to one of four parts:
+//! [`GroupCoordinator`] loads the log, and routes each request and timer to one of five parts:
 //!
 //! | Part | Responsibility |
 //! |---|---|
 //! | `ClassicMembership` | groups of the classic protocol: `JoinGroup`, `SyncGroup`, rebalances |
 //! | `ConsumerMembership` | groups with server-side assignment (KIP-848), and protocol changes |
 //! | `OffsetManager` | committed offsets: plain and transactional commits, resets, expiry |
+//! | [`ShareGroups`] | share groups: members, and the progress that partition leaders store |
 //! | `Inspector` | lists and describes groups |
 //!
 //! All parts write to one log and one decision, so each borrows the shared `Context` for the length
@@ -21,6 +22,7 @@ mod embedded;
 mod offsets;
 pub mod record;
 pub mod request;
+mod share;
 pub mod signed_offset;
 pub mod state;
 mod subscription;
@@ -29,7 +31,13 @@ use std::sync::Arc;
 
 use tidemark_protocol::{ErrorCode, Failure, Offset};
 
-pub use self::{assignor::Assignor, offsets::MirrorOffsets, request::*, state::State};
+pub use self::{
+    assignor::Assignor,
+    offsets::MirrorOffsets,
+    request::*,
+    share::{ShareGroup, ShareGroups, ShareHeartbeat, ShareMembership},
+    state::State,
+};
 use self::{
     classic::ClassicMembership,
     consumer::ConsumerMembership,
@@ -140,6 +148,7 @@ impl GroupLoader {
         let mut coordinator = GroupCoordinator { context, guards: Guards::default() };
         coordinator.consumer().restore(now);
         coordinator.classic().restore(now);
+        coordinator.shares(now).restore();
         coordinator.offsets().schedule_expiry(now);
         let decision = coordinator.on_topics(topics);
         Ok((coordinator, decision))
@@ -207,6 +216,18 @@ impl GroupCoordinator {
         self.answer(now, token, outcome.map(|all| Some(GroupResponse::CommitOffsets(all))))
     }
 
+    /// Makes a decision about share groups. The caller keeps its result. The request is answered like an
+    /// empty commit, once that result may be shown.
+    pub fn decide_on_shares(
+        &mut self,
+        now: Now,
+        token: Token,
+        decide: impl FnOnce(&mut ShareGroups<'_>) -> Result<(), Failure>,
+    ) -> GroupDecision {
+        let outcome = decide(&mut self.shares(now));
+        self.answer(now, token, outcome.map(|()| Some(GroupResponse::CommitOffsets(Vec::new()))))
+    }
+
     fn answer(&mut self, now: Now, token: Token, outcome: Outcome) -> GroupDecision {
         let (written, refused) = (self.context.out.records.len(), outcome.is_err());
         assert!(!refused || written == 0, "refused after {written} records: {outcome:?}");
@@ -272,7 +293,11 @@ impl GroupCoordinator {
                 Timer::PendingJoin { group, member } => {
                     self.classic().pending_join_expired(now, &group, &member);
                 }
-                Timer::Expire => self.offsets().expire(now),
+                Timer::Expire => {
+                    self.offsets().expire(now);
+                    self.shares(now).sweep(true);
+                }
+                Timer::ShareSweep => self.shares(now).sweep(false),
                 Timer::Backlog => self.offsets().drop_offsets_of_deleted_topics(),
             }
         }
@@ -288,6 +313,7 @@ impl GroupCoordinator {
         let is_new = before.iter().next().is_none();
         if is_new || before.iter().any(|topic| self.context.topics.get(topic.id).is_none()) {
             self.offsets().drop_offsets_of_deleted_topics();
+            self.context.schedule_share_sweep();
         }
         self.consumer().invalidate_targets();
         self.consumer().update_stale_targets();
@@ -296,6 +322,9 @@ impl GroupCoordinator {
 
     fn dispatch(&mut self, now: Now, token: Token, request: GroupRequest) -> Outcome {
         use GroupResponse as R;
+        if let Some(response) = self.shares(now).answer(&request) {
+            return response.map(Some);
+        }
         let response = match request {
             GroupRequest::Heartbeat(heartbeat) => {
                 R::Heartbeat(self.consumer().heartbeat(now, &heartbeat)?)
@@ -394,7 +423,12 @@ impl GroupCoordinator {
     }
 
     fn session_expired(&mut self, now: Now, group: &str, member: &str) {
-        if self.context.state.group(group).is_some_and(|group| group.members.contains_key(member)) {
+        let state = &self.context.state;
+        if state.share_group(group).is_some_and(|group| group.has_member(member)) {
+            let removed =
+                self.shares(now).remove_member(group, member, RemovalReason::SessionTimedOut);
+            removed.expect("it is a member");
+        } else if state.group(group).is_some_and(|group| group.members.contains_key(member)) {
             self.consumer().session_expired(now, group, member);
         } else {
             self.classic().session_expired(now, group, member);
@@ -411,6 +445,10 @@ impl GroupCoordinator {
 
     fn offsets(&mut self) -> OffsetManager<'_> {
         OffsetManager::new(&mut self.context, &mut self.guards)
+    }
+
+    fn shares(&mut self, now: Now) -> ShareGroups<'_> {
+        ShareGroups::new(&mut self.context, now)
     }
 
     fn inspector(&self) -> Inspector<'_> {

@@ -13,6 +13,8 @@ pub const GROUP_NAME_BYTES_MAX: usize = 750;
 pub const GROUPS_MAX: usize = 100_000;
 /// Most partitions with a committed offset in one group.
 pub const GROUP_OFFSETS_MAX: usize = 100_000;
+/// Most partitions of one share group. Deleting them all has to fit one decision.
+pub const SHARE_PARTITIONS_MAX: usize = 10_000;
 /// Longest metadata beside a committed offset, in bytes (Kafka's default).
 pub const OFFSET_METADATA_BYTES_MAX: usize = 4096;
 /// Most topics that one member may subscribe to by name.

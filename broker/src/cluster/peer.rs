@@ -153,7 +153,17 @@ impl Peer {
         request: &R,
         wait: Duration,
     ) -> Result<(R::Response, Bytes), Failure> {
-        self.exchange(R::API.number(), request, wait).await
+        self.exchange(R::API.number(), (request, Bytes::new()), wait).await
+    }
+
+    /// Like [`Peer::ask`], for a request with a payload.
+    pub(crate) async fn ask_with<R: Request>(
+        &self,
+        request: &R,
+        payload: Bytes,
+        wait: Duration,
+    ) -> Result<R::Response, Failure> {
+        Ok(self.exchange(R::API.number(), (request, payload), wait).await?.0)
     }
 
     /// Like [`Peer::ask`], for an API that older nodes refuse.
@@ -162,16 +172,16 @@ impl Peer {
         request: &R,
         wait: Duration,
     ) -> Result<R::Response, Failure> {
-        self.exchange(R::API.number(), request, wait).await.map(|(response, _payload)| response)
+        Ok(self.exchange(R::API.number(), (request, Bytes::new()), wait).await?.0)
     }
 
     async fn exchange<T: DeserializeOwned>(
         &self,
         api: u16,
-        request: &impl Serialize,
+        (request, payload): (&impl Serialize, Bytes),
         wait: Duration,
     ) -> Result<(T, Bytes), Failure> {
-        let (correlation, answer) = self.send(api, request).await?;
+        let (correlation, answer) = self.send(api, request, payload).await?;
         let answered = receive(answer, wait).await;
         if answered.is_err() {
             self.waiting.lock().as_mut().map(|answers| answers.remove(&correlation));
@@ -193,20 +203,21 @@ impl Peer {
         &self,
         request: &R,
     ) -> Result<(u32, oneshot::Receiver<Frame>), Failure> {
-        self.send(R::API.number(), request).await
+        self.send(R::API.number(), request, Bytes::new()).await
     }
 
     async fn send(
         &self,
         api: u16,
         request: &impl Serialize,
+        payload: Bytes,
     ) -> Result<(u32, oneshot::Receiver<Frame>), Failure> {
         let correlation = self.next_correlation.fetch_add(1, Ordering::Relaxed);
         let (reply, answer) = oneshot::channel();
         let gone = || lost(ErrorCode::NotReady, "the connection to a node was lost");
         self.waiting.lock().as_mut().ok_or_else(gone)?.insert(correlation, reply);
-        let head = head(api, request, correlation, 0)?;
-        let sent = self.outgoing.send(Outgoing { head, payload: Bytes::new() }).await;
+        let head = head(api, request, correlation, payload.len())?;
+        let sent = self.outgoing.send(Outgoing { head, payload }).await;
         sent.map_err(|_closed| gone())?;
         Ok((correlation, answer))
     }

@@ -149,6 +149,17 @@ impl Peers {
         self.connection_for(node, R::API.number()).await?.ask(request, wait).await
     }
 
+    /// Like [`Self::ask`], for a request with a payload.
+    pub(crate) async fn ask_with<R: Request>(
+        &self,
+        node: NodeId,
+        request: &R,
+        payload: Bytes,
+        wait: Duration,
+    ) -> Result<R::Response, Failure> {
+        self.connection_for(node, R::API.number()).await?.ask_with(request, payload, wait).await
+    }
+
     /// Like [`Self::ask`], for an API that older nodes refuse.
     pub(crate) async fn ask_added<R: AddedRequest>(
         &self,

@@ -2,17 +2,23 @@
 //! effects.
 
 use bytes::Bytes;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use tidemark_controller::Image;
 use tidemark_coordinator::{
     GroupConfig, GroupCoordinator, GroupLoader, LoadError, Now, Record, Token, Topic, Topics,
-    groups::{CONSUMER, GroupEffect, GroupRequest, GroupResponse, MirrorOffsets},
+    groups::{CONSUMER, GroupEffect, GroupRequest, GroupResponse, MirrorOffsets, ShareGroups},
 };
-use tidemark_protocol::{Offset, PartitionIndex, TopicPartition, kafka::decode_assignment};
+use tidemark_protocol::{
+    ErrorCode, Failure, Offset, PartitionIndex, TopicPartition, kafka::decode_assignment,
+};
+use tokio::{sync::oneshot, time::timeout};
 
 use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, ms, topics};
 use crate::{access::readers, node::Node};
+
+/// Longest wait until a decision about share groups is committed.
+const SHARE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a group coordinator is asked.
 #[derive(Debug)]
@@ -20,6 +26,45 @@ use crate::{access::readers, node::Node};
 pub(crate) enum GroupCall {
     Request(GroupRequest),
     Mirror(MirrorOffsets),
+    Share(ShareCall),
+}
+
+type Decide = Box<dyn FnOnce(&mut ShareGroups<'_>) -> Result<(), Failure> + Send>;
+
+/// A decision about share groups.
+pub(crate) struct ShareCall {
+    /// Partitions that the coordinator must have heard of.
+    needs: Vec<TopicPartition>,
+    decide: Decide,
+}
+
+impl fmt::Debug for ShareCall {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("ShareCall").finish_non_exhaustive()
+    }
+}
+
+impl Coordinators {
+    /// Has the group's coordinator decide, if it is here, and returns the result once it is committed.
+    /// The coordinator first learns of the partitions in `needs`. A refusal must change nothing.
+    pub(crate) async fn decide_on_shares<T: Send + 'static>(
+        &self,
+        group: &str,
+        needs: Vec<TopicPartition>,
+        decide: impl FnOnce(&mut ShareGroups<'_>) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let partition = topics::partition_of_group(&self.node.image(), group)?;
+        let (sender, mut result) = oneshot::channel();
+        // An error of the channel: the caller has given up.
+        let decide: Decide = Box::new(move |shares| decide(shares).map(|it| drop(sender.send(it))));
+        let committed = self.groups.ask(partition, GroupCall::Share(ShareCall { needs, decide }));
+        timeout(SHARE_TIMEOUT, committed).await.map_err(|_elapsed| {
+            let message =
+                "the coordinator has not committed in time; the request may still take effect";
+            Failure::new(ErrorCode::Timeout, message)
+        })??;
+        Ok(result.try_recv().expect("a decision that has succeeded has a result"))
+    }
 }
 
 impl From<GroupRequest> for GroupCall {
@@ -74,6 +119,7 @@ impl Coordinator for GroupCoordinator {
             GroupCall::Request(GroupRequest::CommitOffsets(commit)) => &commit.offsets,
             GroupCall::Request(GroupRequest::CommitTransactionalOffsets(commit)) => &commit.offsets,
             GroupCall::Request(_) => return true,
+            GroupCall::Share(call) => return call.needs.iter().all(|id| topics.contains(id)),
             GroupCall::Mirror(mirror) => {
                 return mirror.offsets.iter().all(|(one, _)| topics.contains(&one.partition));
             }
@@ -89,6 +135,7 @@ impl Coordinator for GroupCoordinator {
         match call {
             GroupCall::Request(request) => self.handle(now, token, request),
             GroupCall::Mirror(offsets) => self.mirror_offsets(now, token, &offsets),
+            GroupCall::Share(call) => self.decide_on_shares(now, token, call.decide),
         }
     }
 

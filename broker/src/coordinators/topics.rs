@@ -42,6 +42,15 @@ pub(crate) fn partition_of(topic: &Topic, key: &str) -> PartitionIndex {
     partition_for_key(key.as_bytes(), topic.partition_count())
 }
 
+/// The partition of `__groups` that a group belongs to.
+pub(crate) fn partition_of_group(image: &Image, group: &str) -> Result<PartitionIndex, Failure> {
+    let topic = image.topic(GROUPS).ok_or_else(|| {
+        let message = "there are no groups in this cluster yet: find the coordinator first";
+        Failure::new(ErrorCode::NotCoordinator, message)
+    })?;
+    Ok(partition_of(topic, group))
+}
+
 /// The id of the topic, which is made if it is not there yet.
 pub(crate) async fn ensure(node: &Node, name: &str, timeout_ms: u32) -> Result<TopicId, Failure> {
     if let Some(topic) = node.image().topic(name) {

@@ -245,7 +245,7 @@ fn index(partition: TopicPartition) -> i32 {
 }
 
 /// Reattaches the files to the records among the slices of a response, for `sendfile`.
-fn with_files(encoded: Vec<Bytes>, payload: &[FileSlice]) -> Vec<FileSlice> {
+pub(super) fn with_files(encoded: Vec<Bytes>, payload: &[FileSlice]) -> Vec<FileSlice> {
     let mut left = payload.iter().filter(|records| !records.is_empty()).peekable();
     let slices = encoded.into_iter().map(|slice| {
         let is_it = |records: &&FileSlice| std::ptr::eq(records.bytes().as_ref(), slice.as_ref());

@@ -37,6 +37,8 @@ pub(super) fn inspect(handler: &mut KafkaHandler, head: &[u8], frame_bytes: usiz
             | ApiKey::ListGroups
             | ApiKey::DescribeGroups
             | ApiKey::ConsumerGroupDescribe
+            | ApiKey::ShareGroupDescribe
+            | ApiKey::DescribeShareGroupOffsets
             | ApiKey::OffsetFetch
             | ApiKey::ListTransactions
             | ApiKey::DescribeTransactions

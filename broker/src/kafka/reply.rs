@@ -129,6 +129,9 @@ fn code_for(api: ApiKey, code: ErrorCode) -> ResponseError {
     let may_pass = matches!(code, ErrorCode::NotReady | ErrorCode::Timeout | ErrorCode::Overloaded);
     match (api, code) {
         (ApiKey::Fetch, _) if may_pass => ResponseError::NotLeaderOrFollower,
+        (ApiKey::ShareFetch | ApiKey::ShareAcknowledge, ErrorCode::NotReady) => {
+            ResponseError::NotLeaderOrFollower
+        }
         // Not `NOT_COORDINATOR`, after which librdkafka never retries (its issue 5586). Another
         // broker would query the same coordinator.
         (ApiKey::OffsetFetch, _) if may_pass => ResponseError::CoordinatorLoadInProgress,
@@ -160,11 +163,16 @@ fn code_for(api: ApiKey, code: ErrorCode) -> ResponseError {
         (ApiKey::UnregisterBroker, ErrorCode::UnknownBroker) => {
             ResponseError::BrokerIdNotRegistered
         }
-        (ApiKey::ConsumerGroupHeartbeat, ErrorCode::InvalidGroup) => ResponseError::InvalidRequest,
-        // The group is a classic group that cannot be converted.
-        (ApiKey::ConsumerGroupHeartbeat, ErrorCode::GroupProtocolMismatch) => {
-            ResponseError::GroupIdNotFound
+        (ApiKey::ConsumerGroupHeartbeat | ApiKey::ShareGroupHeartbeat, ErrorCode::InvalidGroup) => {
+            ResponseError::InvalidRequest
         }
+        // The group is of another type, and cannot be converted.
+        (
+            ApiKey::ConsumerGroupHeartbeat
+            | ApiKey::ShareGroupHeartbeat
+            | ApiKey::AlterShareGroupOffsets,
+            ErrorCode::GroupProtocolMismatch,
+        ) => ResponseError::GroupIdNotFound,
         _ => to_kafka(code),
     }
 }
@@ -193,6 +201,11 @@ fn is_coordinated(api: ApiKey) -> bool {
             | ApiKey::TxnOffsetCommit
             | ApiKey::DescribeTransactions
             | ApiKey::ListTransactions
+            | ApiKey::ShareGroupHeartbeat
+            | ApiKey::ShareGroupDescribe
+            | ApiKey::DescribeShareGroupOffsets
+            | ApiKey::AlterShareGroupOffsets
+            | ApiKey::DeleteShareGroupOffsets
     )
 }
 

@@ -13,7 +13,7 @@ use tidemark_coordinator::groups::{State, signed_offset};
 use tidemark_protocol::{Offset, TopicPartition, messages::PartitionLag};
 use tokio::time::MissedTickBehavior;
 
-use super::measure_committed;
+use super::{finished_above_start, measure_committed};
 use crate::{
     coordinators::{Coordinators, groups::assigned as assigned_to, topics::GROUPS, watch::led},
     metrics::{
@@ -209,16 +209,17 @@ pub(crate) async fn run(watch: Arc<LagWatch>, coordinators: Arc<Coordinators>, s
 async fn round(watch: &LagWatch, coordinators: &Coordinators) {
     let node = &coordinators.node;
     let positions = positions(coordinators).await;
-    let committed = positions.iter().map(|(_, partition, committed)| (*partition, *committed));
+    let committed = positions.iter().map(|(_, partition, committed, _)| (*partition, *committed));
     let measured = measure_committed(node, committed).await;
     let now_ms = node.clock.monotonic_ms();
     let mut groups: BTreeMap<String, BTreeMap<TopicPartition, Sample>> = BTreeMap::new();
     let before = std::mem::take(&mut *watch.lock());
-    for ((group, partition, committed), lag) in positions.into_iter().zip(measured) {
+    for ((group, partition, committed, finished), lag) in positions.into_iter().zip(measured) {
         let known = before.get(&group).and_then(|partitions| partitions.get(&partition));
         // If the measurement failed, the last one stays: an old rate is better than none.
         let sample = match (lag, known) {
-            (Ok(lag), known) => {
+            (Ok(mut lag), known) => {
+                lag.records = lag.records.saturating_sub(finished);
                 // With nothing left to read, no rate is needed.
                 let nothing = (lag.records == 0).then_some(0);
                 let drained_in_ms = nothing.or_else(|| {
@@ -235,8 +236,9 @@ async fn round(watch: &LagWatch, coordinators: &Coordinators) {
     *watch.lock() = groups;
 }
 
-/// A partition that a group reads, with its committed offset if there is one.
-type Position = (String, TopicPartition, Option<Offset>);
+/// A partition that a group reads, with its committed offset if there is one, and the number of later
+/// records that it has finished. Only share groups have such records.
+type Position = (String, TopicPartition, Option<Offset>, u64);
 
 /// The positions of the groups coordinated here: first of those with members, so that groups that
 /// came and went leave them their room.
@@ -265,7 +267,13 @@ fn positions_in<'a>(
     has_members: bool,
 ) -> impl Iterator<Item = Position> + 'a {
     let groups = state.groups().filter(move |(_, group)| group.has_members() == has_members);
-    groups.flat_map(move |(name, group)| {
+    let shared = state.share_groups().filter(move |(_, group)| group.has_members() == has_members);
+    let shared = shared.flat_map(|(name, group)| {
+        group.partitions().map(move |(_, it)| {
+            (name.to_owned(), it.partition, Some(it.start_offset), finished_above_start(&it))
+        })
+    });
+    shared.chain(groups.flat_map(move |(name, group)| {
         let committed =
             group.offsets.iter().map(|(id, one)| (*id, signed_offset::position(one.value.offset)));
         // A group that is stuck at its first record never commits, so assigned partitions count,
@@ -277,8 +285,8 @@ fn positions_in<'a>(
         });
         let assigned = assigned.chain(classic);
         let begun = assigned.filter(|id| !group.offsets.contains_key(id)).map(|id| (id, None));
-        committed.chain(begun).map(|(id, offset)| (name.to_owned(), id, offset))
-    })
+        committed.chain(begun).map(|(id, offset)| (name.to_owned(), id, offset, 0))
+    }))
 }
 
 #[cfg(test)]
@@ -356,9 +364,9 @@ mod tests {
         }
         let image = Image::default();
         let found: Vec<_> = positions_in(machine.state(), &image, true).collect();
-        assert_eq!(found, [(group.clone(), read, Some(7)), (group, stuck, None)]);
+        assert_eq!(found, [(group.clone(), read, Some(7), 0), (group, stuck, None, 0)]);
         let found: Vec<_> = positions_in(machine.state(), &image, false).collect();
         let left = || "abandoned".to_owned();
-        assert_eq!(found, [(left(), read, Some(7)), (left(), stuck, None)]);
+        assert_eq!(found, [(left(), read, Some(7), 0), (left(), stuck, None, 0)]);
     }
 }

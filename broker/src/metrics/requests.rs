@@ -154,7 +154,7 @@ impl RequestMetrics {
         &self.apis[position.expect("`Api::ALL` has every API")]
     }
 
-    /// Counts a request of an added API, and its error. These are rare, so they look their series up.
+    /// Counts a request of an added API, and its error. The series is looked up each time.
     pub(crate) fn added(&self, api: AddedApi, error: Option<ErrorCode>) {
         self.registry.counter(&table::REQUESTS, &[api.name()]).increment(1);
         if let Some(error) = error {

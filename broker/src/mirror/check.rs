@@ -159,7 +159,7 @@ impl Check<'_> {
             note(
                 &mut self.warnings,
                 group,
-                "Tidemark has no share groups, and Kafka Streams must use the classic protocol",
+                "the progress of share groups is not copied, and Kafka Streams must use the classic protocol",
             );
         }
         self.inspect_security(config.copies_access).await

@@ -5,7 +5,7 @@ use std::time::Instant;
 use serde::Serialize;
 use tidemark_protocol::{
     ErrorCode, Failure,
-    frame::{FrameKind, encode_head},
+    frame::{FrameError, FrameKind, encode_head},
     message::{AddedRequest, Api, Request},
 };
 use tidemark_storage::disk::FileSlice;
@@ -44,9 +44,7 @@ impl Replier {
         let reply = match head {
             Ok(head) => Reply::new(head, payload),
             Err(error) => {
-                let message =
-                    format!("the response does not fit in a frame: {error}; request less data");
-                let failure = Failure::new(ErrorCode::TooLarge, message);
+                let failure = too_large(&error);
                 self.count_failure(&failure);
                 encode_failure(api, correlation, &failure)
             }
@@ -85,9 +83,27 @@ pub(super) fn encode_added<R: AddedRequest>(
     correlation: u32,
     outcome: &Result<R::Response, Failure>,
 ) -> Reply {
+    encode_added_with::<R>(broker, correlation, outcome, Vec::new())
+}
+
+/// Like [`encode_added`], for a response with a payload.
+pub(super) fn encode_added_with<R: AddedRequest>(
+    broker: &Guarded,
+    correlation: u32,
+    outcome: &Result<R::Response, Failure>,
+    payload: Vec<FileSlice>,
+) -> Reply {
     broker.metrics.requests().added(R::API, outcome.as_ref().err().map(|failure| failure.code));
-    let head = encode_head(FrameKind::Response, R::API.number(), correlation, outcome, 0);
-    Reply::new(head.expect("the response is far below every limit"), Vec::new())
+    let (api, payload_bytes) = (R::API.number(), payload.iter().map(|slice| slice.len()).sum());
+    match encode_head(FrameKind::Response, api, correlation, outcome, payload_bytes) {
+        Ok(head) => Reply::new(head, payload),
+        Err(error) => encode_failure(api, correlation, &too_large(&error)),
+    }
+}
+
+fn too_large(error: &FrameError) -> Failure {
+    let message = format!("the response does not fit in a frame: {error}; request less data");
+    Failure::new(ErrorCode::TooLarge, message)
 }
 
 /// Encodes a push.

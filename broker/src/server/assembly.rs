@@ -40,6 +40,7 @@ use crate::{
         sandbox::Report,
         tasks::Tasks,
     },
+    queues::Queues,
     quotas::Quotas,
     registry::Registry,
     replicas::{ReplicaNetwork, Sessions, Streams},
@@ -204,6 +205,7 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
     let broker = Broker {
         mirrors: Arc::new(Mirrors::new(Arc::clone(&node), Arc::clone(&coordinators))),
         registry: Registry::new(Arc::clone(&coordinators)),
+        queues: Arc::new(Queues::new(Arc::clone(&node), Arc::clone(&coordinators))),
         node,
         coordinators,
         lag,

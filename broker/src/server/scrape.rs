@@ -52,6 +52,7 @@ impl ScrapeSource for Broker {
         self.scrape_coordinators(scrape);
         self.memory.scrape(scrape);
         self.mirrors.scrape(scrape);
+        self.queues.scrape(scrape);
         if let Some(bucket) = &self.bucket {
             Status::of(bucket, &self.image(), &views, self.clock.now()).scrape(bucket, scrape);
         }

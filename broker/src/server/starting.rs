@@ -26,7 +26,9 @@ use crate::{
     node::{Node, RegistrationState},
     partitions::shard::Verification,
     process::health::Reason,
+    queues,
     replicas::{IsrChanges, copying},
+    service::queues::letters,
     service::transactions::join,
 };
 
@@ -135,6 +137,10 @@ impl Server {
         }
         tasks.spawn("listeners", listeners::run(node(), shutdown()));
         tasks.spawn("mirrors", mirror::run(Arc::clone(&broker.mirrors), shutdown()));
+        let (queues, producer) =
+            (|| Arc::clone(&broker.queues), letters::producer(Arc::clone(broker)));
+        tasks.spawn("queues", queues::host::run(queues(), producer, shutdown()));
+        tasks.spawn("queue-reminders", queues::measure::remind_leaders(queues(), shutdown()));
         tasks.spawn("log-clock", log_clock::run(files, shutdown()));
         tasks.spawn("member", member.run(shutdown()));
     }

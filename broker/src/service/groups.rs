@@ -9,7 +9,6 @@ pub(crate) mod lag;
 pub(crate) mod offsets;
 pub(crate) mod seek;
 
-use tidemark_controller::Image;
 use tidemark_coordinator::groups::{Committer, GroupRequest, GroupResponse};
 use tidemark_protocol::{
     ErrorCode, Failure, PartitionIndex, TopicPartition,
@@ -17,7 +16,7 @@ use tidemark_protocol::{
 };
 
 use super::{Guarded, group as named, timeout};
-use crate::coordinators::topics::{GROUPS, partition_of};
+use crate::coordinators::topics;
 
 /// Longest wait until the answer to a question is committed, in milliseconds.
 const QUESTION_TIMEOUT_MS: u32 = 10_000;
@@ -29,15 +28,7 @@ pub(super) fn partition_of_group(
 ) -> Result<PartitionIndex, Failure> {
     let image = broker.image();
     broker.require_by(&image, operation, named(group))?;
-    partition_in(&image, group)
-}
-
-fn partition_in(image: &Image, group: &str) -> Result<PartitionIndex, Failure> {
-    let topic = image.topic(GROUPS).ok_or_else(|| {
-        let message = "there are no groups in this cluster yet: find the coordinator first";
-        Failure::new(ErrorCode::NotCoordinator, message)
-    })?;
-    Ok(partition_of(topic, group))
+    topics::partition_of_group(&image, group)
 }
 
 /// Asks the group's coordinator, if it is here, and waits until its answer is committed.

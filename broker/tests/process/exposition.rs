@@ -160,7 +160,7 @@ const CONDITIONAL: [&str; 5] = [
     "tidemark_token_keys_age_seconds",
 ];
 /// The system tests of these features check their metrics.
-const OPTIONAL_PREFIXES: [&str; 2] = ["tidemark_bucket_", "tidemark_mirror_"];
+const OPTIONAL_PREFIXES: [&str; 3] = ["tidemark_bucket_", "tidemark_mirror_", "tidemark_queue_"];
 
 /// Names of the families, each with its kind.
 fn families(exposition: &str) -> BTreeSet<(String, String)> {

@@ -10,6 +10,7 @@ use tidemark_protocol::{
 use super::{Command, encode};
 use crate::{
     feature_level::{Feature, FeatureLevel},
+    group_settings::{ChangeGroupSettings, SHARE_GROUPS},
     listeners::{LISTENERS, SetListeners},
     mirror::{ChangeMirror, MIRRORS},
     tiering::{ChangeTiering, TIERING},
@@ -28,6 +29,8 @@ pub enum Submission {
     ChangeTiering(ChangeTiering),
     /// See [`ControllerMachine::change_mirror`](crate::ControllerMachine::change_mirror).
     ChangeMirror(ChangeMirror),
+    /// See [`ControllerMachine::change_group_settings`](crate::ControllerMachine::change_group_settings).
+    ChangeGroupSettings(ChangeGroupSettings),
 }
 
 /// A submission that needs level 3 or later, on the wire. Controllers of lower levels cannot decode it.
@@ -48,6 +51,7 @@ impl Submission {
             Self::SetListeners(_) => Some(LISTENERS),
             Self::ChangeTiering(_) => Some(TIERING),
             Self::ChangeMirror(_) => Some(MIRRORS),
+            Self::ChangeGroupSettings(_) => Some(SHARE_GROUPS),
         }
     }
 

@@ -8,6 +8,7 @@ use crate::{
     access::{AccessChange, USER_NAME_BYTES_MAX},
     command::Command,
     feature_level::{Feature, FeatureLevel},
+    group_settings::SHARE_GROUPS,
     image::Image,
     listeners::LISTENERS,
     mirror::MIRRORS,
@@ -84,6 +85,7 @@ impl MetadataRecord {
             _ if self.listeners().is_some() => LISTENERS.level(),
             _ if self.tiering().is_some() => TIERING.level(),
             _ if self.mirroring().is_some() => MIRRORS.level(),
+            _ if self.group_settings().is_some() => SHARE_GROUPS.level(),
             _ => FeatureLevel::V1,
         }
     }

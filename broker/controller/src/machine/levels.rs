@@ -13,6 +13,7 @@ use super::{Active, ControllerMachine};
 use crate::{
     command::RegisterBroker,
     feature_level::{Feature, FeatureLevel},
+    group_settings::{ChangeGroupSettings, SHARE_GROUPS},
     image::Broker,
     listeners::{LISTENERS, SetListeners},
     mirror::{ChangeMirror, MIRRORS},
@@ -178,6 +179,21 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let records = self.require_active()?.image.decide_mirror(change)?;
         if !records.is_empty() {
             self.check_support(now_ms, &MIRRORS)?;
+            self.propose(&records)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::set_listeners`], for the settings of a share group.
+    pub fn change_group_settings(
+        &mut self,
+        now_ms: u64,
+        change: &ChangeGroupSettings,
+    ) -> Result<(), Failure> {
+        self.extend_sessions_after_stall(now_ms);
+        let records = self.require_active()?.image.decide_group_settings(change)?;
+        if !records.is_empty() {
+            self.check_support(now_ms, &SHARE_GROUPS)?;
             self.propose(&records)?;
         }
         Ok(())

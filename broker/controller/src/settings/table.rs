@@ -359,7 +359,11 @@ pub const WITHOUT_EFFECT: &[Setting] = &[
         "3",
         Kind::Plain { low: -131_072, high: 22 },
     ),
-    ignored("errors.deadletterqueue.group.enable", "", "false", Kind::SWITCH),
+    // It changes nothing about the topic itself.
+    Setting {
+        doc: "Whether share groups may write their dead letters to the topic.",
+        ..ignored(tidemark_protocol::queue::ACCEPTS_DEAD_LETTERS, "", "false", Kind::SWITCH)
+    },
     ignored("file.delete.delay.ms", "log.segment.delete.delay.ms", "60000", long(0)),
     ignored("flush.messages", "log.flush.interval.messages", LONGEST, long(1)),
     ignored("flush.ms", "log.flush.interval.ms", LONGEST, long(0)),

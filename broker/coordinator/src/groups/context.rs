@@ -63,6 +63,8 @@ pub(super) enum Timer {
     Expire,
     /// Work is left that did not fit the last decision.
     Backlog,
+    /// Share groups may have records that nothing refers to.
+    ShareSweep,
 }
 
 /// What the coordinator knows of a group beyond its log.
@@ -121,9 +123,14 @@ impl Context {
         }
     }
 
+    /// The offset of the next record.
+    pub(super) fn next_offset(&self) -> Offset {
+        self.out.base_offset + self.out.records.len() as u64
+    }
+
     /// Appends a record and applies it. Nothing else changes the state.
     pub(super) fn write(&mut self, change: Change) {
-        let offset = self.out.base_offset + self.out.records.len() as u64;
+        let offset = self.next_offset();
         let record = change.encode();
         self.out.records_bytes += record.bytes();
         self.out.records.push(record);
@@ -159,7 +166,7 @@ impl Context {
     }
 
     pub(super) fn finish_decision(&mut self) -> GroupDecision {
-        let next_offset = self.out.base_offset + self.out.records.len() as u64;
+        let next_offset = self.next_offset();
         let mut out = std::mem::replace(&mut self.out, Output::new(next_offset));
         let is_member = |(group, member): &(String, String)| {
             let member = self.state.group(group).and_then(|group| group.members.get(member));
@@ -181,6 +188,12 @@ impl Context {
     /// Asks the caller to call again immediately.
     pub(super) fn schedule_backlog(&mut self) {
         self.deadlines.set(Timer::Backlog, 0);
+    }
+
+    pub(super) fn schedule_share_sweep(&mut self) {
+        if self.state.share_count() > 0 {
+            self.deadlines.set(Timer::ShareSweep, 0);
+        }
     }
 
     /// Moves the end of a session to `at_ms`, never to an earlier time. Sessions are longer after a
@@ -252,11 +265,17 @@ impl Context {
         Ok((group, member))
     }
 
-    /// Refuses a new group if there are as many as the coordinator takes.
+    /// Refuses a new group if a share group has its name, or if there are as many as the coordinator takes.
     pub(super) fn check_group_count(&self, name: &str) -> Result<(), Failure> {
+        if self.state.share_group(name).is_some() {
+            let message =
+                format!("{name:?} is a share group; give the consumer group another name");
+            return Err(Failure::new(ErrorCode::GroupProtocolMismatch, message));
+        }
         let is_known = self.state.group(name).is_some() || self.is_classic(name);
         let groups_max = self.config.groups_max;
-        if is_known || self.soft_state.len().max(self.state.groups().len()) < groups_max {
+        let stored = self.state.groups().len() + self.state.share_count();
+        if is_known || self.soft_state.len().max(stored) < groups_max {
             return Ok(());
         }
         let message = format!(

@@ -44,7 +44,10 @@ impl<'a> Inspector<'a> {
             protocol_type: self.protocol_type(name),
             members: self.context.member_count(name),
         };
-        names.into_iter().map(listing).collect()
+        let shared = self.context.state.share_groups().map(|(name, group)| group.listing(name));
+        let mut all: Vec<_> = names.into_iter().map(listing).chain(shared).collect();
+        all.sort_by(|left, right| left.group.cmp(&right.group));
+        all
     }
 
     pub(super) fn describe_group(&self, name: &str) -> Result<GroupDescription, Failure> {

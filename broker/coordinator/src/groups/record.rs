@@ -10,6 +10,7 @@ use tidemark_protocol::{
     LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition,
 };
 
+use super::share::record::ShareChange;
 use crate::{
     ProducerEpoch, ProducerId,
     groups::assignor::Assignor,
@@ -302,6 +303,8 @@ pub(crate) enum Change {
     Pending(String, ProducerId, TopicPartition, Option<OffsetValue>),
     Seek(String, u64, Option<Seek>),
     Producer(ProducerId, Option<ProducerFence>),
+    /// It has keys of its own, because [`Key`] is exhaustive and released.
+    Share(String, ShareChange),
 }
 
 impl Change {
@@ -319,12 +322,16 @@ impl Change {
             Self::Offset(_, _, value) | Self::Pending(_, _, _, value) => bytes(value.as_ref()),
             Self::Seek(_, _, value) => bytes(value.as_ref()),
             Self::Producer(_, value) => bytes(value.as_ref()),
+            Self::Share(group, change) => return change.encode(group),
         };
         Record { key: encode_key(&self.key()), value }
     }
 
     /// Reads what [`Change::encode`] wrote. The bytes may be anything.
     pub(crate) fn decode(record: &Record) -> Result<Self, RecordError> {
+        if ShareChange::is_in(record) {
+            return ShareChange::decode(record).map(|(group, change)| Self::Share(group, change));
+        }
         let value = record.value.as_deref();
         Ok(match Key::from_bytes(&record.key)? {
             Key::Epochs { group } => Self::Epochs(group, optional(value)?),
@@ -372,6 +379,7 @@ impl Change {
             }
             Self::Seek(group, id, _) => Key::Seek { group: group.clone(), id: *id },
             Self::Producer(producer_id, _) => Key::Producer { producer_id: *producer_id },
+            Self::Share(..) => unreachable!("share groups encode their own keys"),
         }
     }
 }

@@ -13,6 +13,7 @@ use super::record::{
     Change, ClassicGeneration, Current, Epochs, Member, OffsetValue, ProducerFence, Seek,
     SubscribedTopics, Target,
 };
+use super::share::ShareGroup;
 use crate::{ProducerId, record::LoadError};
 
 /// A committed offset and its place in the log.
@@ -47,6 +48,7 @@ pub struct Group {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
     groups: BTreeMap<String, Box<Group>>,
+    shares: BTreeMap<String, ShareGroup>,
     producers: BTreeMap<ProducerId, ProducerFence>,
     /// The pending offsets of each producer: an index over `Group::pending`.
     pending: BTreeSet<(ProducerId, String, TopicPartition)>,
@@ -148,6 +150,31 @@ impl State {
         self.groups.iter().map(|(name, group)| (name.as_str(), group.as_ref()))
     }
 
+    pub fn share_group(&self, group: &str) -> Option<&ShareGroup> {
+        self.shares.get(group).filter(|group| group.exists())
+    }
+
+    /// In the order of their names.
+    pub fn share_groups(&self) -> impl Iterator<Item = (&str, &ShareGroup)> {
+        let existing = self.shares.iter().filter(|(_, group)| group.exists());
+        existing.map(|(name, group)| (name.as_str(), group))
+    }
+
+    /// Includes deleted groups whose pages are left.
+    pub(super) fn share_count(&self) -> usize {
+        self.shares.len()
+    }
+
+    /// Includes deleted groups whose pages are left.
+    pub(super) fn share_names(&self) -> Vec<String> {
+        self.shares.keys().cloned().collect()
+    }
+
+    /// A share group's pages that belong to a past generation, or to no partition.
+    pub(super) fn stale_pages(&self, group: &str) -> Vec<(TopicPartition, u32)> {
+        self.shares.get(group).map(ShareGroup::stale_pages).unwrap_or_default()
+    }
+
     pub fn producer(&self, producer_id: ProducerId) -> Option<&ProducerFence> {
         self.producers.get(&producer_id)
     }
@@ -170,6 +197,14 @@ impl State {
     /// Replaces the key's last value. Nothing else changes the state.
     pub(super) fn apply(&mut self, offset: Offset, change: Change) {
         let name = match change {
+            Change::Share(name, change) => {
+                let group = self.shares.entry(name.clone()).or_default();
+                group.apply(change);
+                if *group == ShareGroup::default() {
+                    self.shares.remove(&name);
+                }
+                return;
+            }
             Change::Producer(producer_id, fence) => {
                 put(&mut self.producers, producer_id, fence);
                 return;
@@ -215,6 +250,11 @@ impl State {
                 LoadError::Contradiction(format!("group {name:?}: {problem}"))
             })?;
         }
+        for (name, group) in &self.shares {
+            group.check().map_err(|problem| {
+                LoadError::Contradiction(format!("share group {name:?}: {problem}"))
+            })?;
+        }
         let is_open = |id| self.producers.get(id).is_some_and(|fence| fence.is_open);
         match self.pending.iter().find(|(id, _, _)| !is_open(id)) {
             Some((id, group, _)) => Err(LoadError::Contradiction(format!(
@@ -258,7 +298,7 @@ fn committed(offset: Offset, value: OffsetValue) -> Committed {
     Committed { position: value.position.unwrap_or(offset), value }
 }
 
-fn put<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+pub(super) fn put<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => drop(map.insert(key, value)),
         None => drop(take(map, &key)),

@@ -310,6 +310,9 @@ impl Runner {
             Submission::SetListeners(command) => self.machine.set_listeners(now_ms, command),
             Submission::ChangeTiering(change) => self.machine.change_tiering(now_ms, change),
             Submission::ChangeMirror(change) => self.machine.change_mirror(now_ms, change),
+            Submission::ChangeGroupSettings(change) => {
+                self.machine.change_group_settings(now_ms, change)
+            }
             other => {
                 let message = format!("the controller does not handle {other:?}");
                 Err(Failure::new(ErrorCode::InvalidRequest, message))

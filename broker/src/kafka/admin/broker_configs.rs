@@ -154,7 +154,7 @@ pub(in crate::kafka) fn root_logger() -> Entry {
     Entry { synonyms: Vec::new(), ..fixed_entry("root".to_owned(), level, OF_LOGGER, doc) }
 }
 
-/// Groups have the settings of their brokers.
+/// Consumer groups have the settings of their brokers.
 pub(in crate::kafka) fn of_groups(broker: &Broker) -> Vec<Entry> {
     let all = entries(broker).into_iter().filter_map(|entry| {
         let name = entry.name.strip_prefix("group.")?;

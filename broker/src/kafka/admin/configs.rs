@@ -29,6 +29,7 @@ use super::{
     broker_configs,
     topic_configs::{self, Changes, DELETE, Owned, SET},
 };
+use crate::kafka::share;
 use crate::{
     access::CLUSTER,
     kafka::{Context, TIMEOUT_MS, distinct, reply::refused},
@@ -47,6 +48,7 @@ pub(in crate::kafka) const CHANGED_ON_BROKER: i8 = 2;
 pub(in crate::kafka) const OF_BROKER: i8 = 4;
 pub(in crate::kafka) const BY_DEFAULT: i8 = 5;
 pub(in crate::kafka) const OF_LOGGER: i8 = 6;
+pub(in crate::kafka) const OF_GROUP: i8 = 8;
 /// The first version that names the source of a config. Before it, the same byte is `is_default`.
 const WITH_SOURCES: i16 = 1;
 /// The first version with types and documentation.
@@ -125,7 +127,11 @@ fn entries(context: &Context, resource: &DescribeConfigsResource) -> Result<Vec<
         GROUP | CLIENT_METRICS if name.is_empty() => {
             Err(invalid("the name of a group or client metrics subscription must not be empty"))
         }
-        GROUP => Ok(broker_configs::of_groups(&context.broker)),
+        GROUP => {
+            let mut all = broker_configs::of_groups(&context.broker);
+            all.extend(share::configs::entries(context, name));
+            Ok(all)
+        }
         CLIENT_METRICS => Ok(broker_configs::of_client_metrics()),
         other => Err(unknown_type(other)),
     }
@@ -243,7 +249,8 @@ async fn alter(
             }
             broker_configs::alter(&context.broker, configs, validate_only).await
         }
-        BROKER_LOGGER | GROUP | CLIENT_METRICS => match set.clone().next() {
+        GROUP => share::configs::alter(context, name, configs, (false, validate_only)).await,
+        BROKER_LOGGER | CLIENT_METRICS => match set.clone().next() {
             None => Ok(()),
             Some(first) => Err(broker_configs::fixed(&first.name)),
         },
@@ -299,7 +306,11 @@ async fn replace(
         let set = AlterableConfig::default().with_config_operation(SET);
         set.with_name(one.name.clone()).with_value(one.value.clone())
     });
-    alter(context, (resource_type, name), &set.collect::<Vec<_>>(), validate_only).await
+    let set: Vec<_> = set.collect();
+    if resource_type == GROUP {
+        return share::configs::alter(context, name, &set, (true, validate_only)).await;
+    }
+    alter(context, (resource_type, name), &set, validate_only).await
 }
 
 /// What is there more than once.
@@ -336,7 +347,7 @@ async fn alter_one_topic(
     alter_topic(context.broker.clone(), request).await.map(drop)
 }
 
-/// Which resources have settings. No group has any of its own, and there are no client metrics.
+/// Which resources have settings. There are no client metrics.
 pub(in crate::kafka) async fn list_resources(
     context: Context,
     request: ListConfigResourcesRequest,
@@ -361,6 +372,7 @@ pub(in crate::kafka) async fn list_resources(
         let names: Vec<String> = match resource_type {
             TOPIC => image.topics().map(|topic| topic.name.to_string()).collect(),
             BROKER | BROKER_LOGGER => image.brokers().map(|broker| broker.id.to_string()).collect(),
+            GROUP => image.configured_groups().map(|(group, _)| group.to_owned()).collect(),
             _ => Vec::new(),
         };
         resources.extend(names.into_iter().map(|name| {

@@ -19,11 +19,13 @@ use crate::{
 };
 
 /// The features with their levels. There is one level of each, so that it is supported and in force.
-const FEATURES: [(&str, i16); 3] = [
+const FEATURES: [(&str, i16); 4] = [
     // 4.0-IV3, the last of Kafka 4.0.
     ("metadata.version", 25),
     // Groups with server-side assignment (KIP-848).
     ("group.version", 1),
+    // Share groups with dead letters (KIP-1191).
+    ("share.version", 2),
     (transactions::FEATURE, transactions::VERSION),
 ];
 /// The last version whose answer lists each updated feature.
@@ -95,7 +97,7 @@ mod tests {
         };
         assert_eq!(refusal("metadata.version", 25), None);
         assert!(refusal("metadata.version", 24).unwrap().contains("level 25"));
-        assert!(refusal("share.version", 1).unwrap().contains("unknown feature"));
-        assert_eq!(refusal("share.version", 0), None);
+        assert!(refusal("streams.version", 1).unwrap().contains("unknown feature"));
+        assert_eq!(refusal("streams.version", 0), None);
     }
 }

@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use tidemark_coordinator::groups::{Assignor, GroupDescription, MemberDescription, Subscription};
+use tidemark_coordinator::groups::{
+    Assignor, CONSUMER, GroupDescription, MemberDescription, Subscription,
+};
 use tidemark_protocol::{
     ErrorCode, Failure, TopicPartition,
     kafka::{
@@ -25,6 +27,7 @@ use tidemark_protocol::{
         },
     },
     messages::{DeleteGroupRequest, DeleteOffsetsRequest, GroupState, Operation},
+    queue::SHARE,
 };
 use uuid::Uuid;
 
@@ -68,8 +71,9 @@ pub(in crate::kafka) async fn list_groups(
     for group in groups {
         let state = state_name(group.state);
         let is_classic = is_classic(group.is_classic, &group.protocol_type);
-        let kind = if is_classic { "classic" } else { "consumer" };
-        if !wanted(&request.states_filter, state) || !wanted(&request.types_filter, kind) {
+        // Other groups have their protocol type, `consumer` or `share`, as their type.
+        let kind = if is_classic { "classic".to_owned() } else { group.protocol_type.clone() };
+        if !wanted(&request.states_filter, state) || !wanted(&request.types_filter, &kind) {
             continue;
         }
         let mut shown = ListedGroup::default()
@@ -79,7 +83,7 @@ pub(in crate::kafka) async fn list_groups(
             shown = shown.with_group_state(StrBytes::from_static_str(state));
         }
         if context.version >= LIST_WITH_TYPE {
-            shown = shown.with_group_type(StrBytes::from_static_str(kind));
+            shown = shown.with_group_type(StrBytes::from_string(kind));
         }
         listed.push(shown);
     }
@@ -94,7 +98,7 @@ fn is_classic(is_classic: bool, protocol_type: &str) -> bool {
     is_classic || protocol_type.is_empty()
 }
 
-fn state_name(state: GroupState) -> &'static str {
+pub(in crate::kafka) fn state_name(state: GroupState) -> &'static str {
     match state {
         GroupState::Empty => "Empty",
         GroupState::Reconciling => "Reconciling",
@@ -114,7 +118,8 @@ pub(in crate::kafka) async fn describe_groups(
         let found = found.and_then(|found| {
             // Clients that know this version have another request for these groups. Older ones see
             // them here, which is more than Kafka shows them.
-            let has_other = context.version >= DESCRIBE_WITH_MESSAGE;
+            let has_other =
+                context.version >= DESCRIBE_WITH_MESSAGE || found.protocol_type == SHARE;
             if !has_other || is_classic(found.is_classic, &found.protocol_type) {
                 return Ok(found);
             }
@@ -211,9 +216,13 @@ pub(in crate::kafka) async fn describe_consumer_groups(
         }
         let found = inspect::description(&context.broker, &group, TIMEOUT_MS).await;
         let found = found.and_then(|found| {
-            let message = format!("group {:?} is a classic group", found.group);
-            let other = Failure::new(ErrorCode::UnknownGroup, message);
-            if is_classic(found.is_classic, &found.protocol_type) { Err(other) } else { Ok(found) }
+            let message = format!("group {:?} is a classic group or a share group", found.group);
+            let is_consumer = !found.is_classic && found.protocol_type == CONSUMER;
+            if is_consumer {
+                Ok(found)
+            } else {
+                Err(Failure::new(ErrorCode::UnknownGroup, message))
+            }
         });
         let mut shown = described::DescribedGroup::default().with_group_id(group);
         if request.include_authorized_operations && found.is_ok() {

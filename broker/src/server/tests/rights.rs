@@ -345,6 +345,13 @@ fn is_refused(api: &KafkaApi, version: i16) -> bool {
         | ApiKey::DescribeTransactions
         | ApiKey::ConsumerGroupHeartbeat
         | ApiKey::ConsumerGroupDescribe
+        | ApiKey::ShareGroupHeartbeat
+        | ApiKey::ShareGroupDescribe
+        | ApiKey::ShareFetch
+        | ApiKey::ShareAcknowledge
+        | ApiKey::DescribeShareGroupOffsets
+        | ApiKey::AlterShareGroupOffsets
+        | ApiKey::DeleteShareGroupOffsets
         | ApiKey::ListConfigResources
         | ApiKey::DescribeTopicPartitions => true,
         other => panic!("what does {other:?} answer without rights?"),

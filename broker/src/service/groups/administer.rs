@@ -10,14 +10,15 @@ use tidemark_protocol::{
 };
 
 use super::{ask, wrong_answer};
-use crate::service::Guarded;
+use crate::service::{Guarded, queues::administer::and_tell_leaders};
 
 pub(crate) async fn delete_group(
     broker: Guarded,
     request: DeleteGroupRequest,
 ) -> Result<DeleteGroupResponse, Failure> {
     let asked = GroupRequest::DeleteGroup { group: request.group.clone() };
-    match ask(&broker, (Operation::Delete, &request.group), request.timeout_ms, asked).await? {
+    let deletion = ask(&broker, (Operation::Delete, &request.group), request.timeout_ms, asked);
+    match and_tell_leaders(&broker, &request.group, deletion).await? {
         GroupResponse::DeleteGroup => Ok(DeleteGroupResponse {}),
         other => Err(wrong_answer(&other)),
     }

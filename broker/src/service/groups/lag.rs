@@ -15,8 +15,8 @@ use tidemark_protocol::{
 use super::{ask, inspect::description, wrong_answer};
 use crate::{
     broker::Broker,
-    lag::{measure_committed, measure_here},
-    service::Guarded,
+    lag::{finished_above_start, measure_committed, measure_here},
+    service::{Guarded, queues::administer::stored},
 };
 
 pub(crate) async fn measure_lag(
@@ -35,8 +35,15 @@ pub(crate) async fn describe_lag(
     let committed = known.iter().map(|(partition, known)| (*partition, known.committed));
     let measured = measure_committed(&broker, committed).await;
     let now_ms = broker.clock.monotonic_ms();
-    let lags = known.into_iter().zip(measured).map(|((partition, known), lag)| {
-        let Known { member, committed } = known;
+    let queues = stored(&broker, &group).await.into_iter();
+    let finished: BTreeMap<_, _> =
+        queues.map(|(_, it)| (it.partition, finished_above_start(&it))).collect();
+    let lags = known.into_iter().zip(measured).map(|((partition, known), mut lag)| {
+        let Known { mut member, committed } = known;
+        if let (Some(finished), Ok(lag)) = (finished.get(&partition), &mut lag) {
+            // No partition of a share group belongs to one member.
+            (lag.records, member) = (lag.records.saturating_sub(*finished), None);
+        }
         let drained_in_ms = committed.zip(lag.as_ref().ok()).and_then(|(committed, lag)| {
             broker.lag.drained_in_ms(now_ms, &group, partition, (committed, lag))
         });

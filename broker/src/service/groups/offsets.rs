@@ -17,12 +17,10 @@ use tidemark_protocol::{
     },
 };
 
-use super::{
-    QUESTION_TIMEOUT_MS, ask, begin, committer, explain, in_words, partition_in, within,
-    wrong_answer,
-};
+use super::{QUESTION_TIMEOUT_MS, ask, begin, committer, explain, in_words, within, wrong_answer};
 use crate::{
     cluster::peers::pause,
+    coordinators::topics,
     service::{
         Guarded, find_coordinator::known_coordinator, group as named,
         transactions::join::is_worth_another_try,
@@ -190,7 +188,7 @@ async fn ask_here(
 ) -> Result<Vec<FetchedOffset>, Failure> {
     let FetchOffsetsRequest { group, member, partitions, require_stable } = request;
     let member = member.map(|member| (member.member, member.epoch));
-    let partition = partition_in(&broker.image(), &group)?;
+    let partition = topics::partition_of_group(&broker.image(), &group)?;
     let fetch = FetchOffsets { group, member, partitions, require_stable };
     let asked = broker.coordinators.groups.begin(partition, GroupRequest::FetchOffsets(fetch));
     match within(QUESTION_TIMEOUT_MS, async { asked.await.await }).await? {

@@ -12,7 +12,7 @@ use tidemark_protocol::{
 };
 
 use super::{QUESTION_TIMEOUT_MS, ask, wrong_answer};
-use crate::service::Guarded;
+use crate::service::{Guarded, queues::administer::and_tell_leaders};
 
 pub(crate) async fn seek_group(
     broker: Guarded,
@@ -25,9 +25,8 @@ pub(crate) async fn seek_group(
     }
     let offsets = offsets.into_iter().map(|target| (target.partition, target.offset)).collect();
     let seek = SeekOffsets { group: group.clone(), by, offsets, dry_run };
-    match ask(&broker, (Operation::Read, &group), timeout_ms, GroupRequest::SeekOffsets(seek))
-        .await?
-    {
+    let seek = ask(&broker, (Operation::Read, &group), timeout_ms, GroupRequest::SeekOffsets(seek));
+    match and_tell_leaders(&broker, &group, seek).await? {
         GroupResponse::SeekOffsets(seek) => Ok(SeekGroupResponse { seek: show(None, seek) }),
         other => Err(wrong_answer(&other)),
     }

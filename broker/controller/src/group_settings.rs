@@ -1,0 +1,151 @@
+//! The settings of share groups. They are in the metadata because every partition leader needs them,
+//! also before the group exists.
+//!
+//! The controller only bounds them: brokers know their names and values. Like brokers' listeners, they
+//! are stored as settings of the metadata log.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::{ErrorCode, Failure, messages::TopicSettings};
+
+use crate::{
+    definitions::METADATA_TOPIC_ID,
+    feature_level::{Feature, FeatureLevel},
+    image::Image,
+    record::MetadataRecord,
+};
+
+/// Share groups have records of their own, in the metadata and in `__groups`.
+pub const SHARE_GROUPS: Feature = Feature::new(FeatureLevel::V3, "share groups");
+/// Most groups with settings.
+const GROUPS_MAX: usize = 10_000;
+/// Most bytes of a group's name and all its settings.
+const GROUP_BYTES_MAX: usize = 4_096;
+/// The setting that names the group, and the prefix of its own.
+const GROUP_SETTING: &str = "settings_of_group";
+const PREFIX: &str = "group.";
+
+/// Sets some settings of a group, and removes others. It can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChangeGroupSettings {
+    pub group: String,
+    /// `None` removes the setting.
+    pub changes: BTreeMap<String, Option<String>>,
+}
+
+impl ChangeGroupSettings {
+    pub fn new(group: String, changes: BTreeMap<String, Option<String>>) -> Self {
+        Self { group, changes }
+    }
+
+    /// The group's settings in this metadata, with the changes.
+    pub fn applied_to(&self, image: &Image) -> TopicSettings {
+        let mut settings = image.group_settings(&self.group).cloned().unwrap_or_default();
+        for (name, value) in &self.changes {
+            match value {
+                Some(value) => settings.insert(name.clone(), value.clone()),
+                None => settings.remove(name),
+            };
+        }
+        settings
+    }
+
+    /// Whether this metadata has the changes.
+    pub fn is_in(&self, image: &Image) -> bool {
+        let settings = image.group_settings(&self.group);
+        self.changes
+            .iter()
+            .all(|(name, value)| settings.and_then(|it| it.get(name)) == value.as_ref())
+    }
+}
+
+impl MetadataRecord {
+    /// The group whose settings this record replaces, and the new ones.
+    pub(crate) fn group_settings(&self) -> Option<(&str, TopicSettings)> {
+        let Self::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, .. } = self else {
+            return None;
+        };
+        let group = settings.get(GROUP_SETTING)?;
+        let own = settings.iter().filter_map(|(name, value)| {
+            Some((name.strip_prefix(PREFIX)?.to_owned(), value.clone()))
+        });
+        Some((group, own.collect()))
+    }
+}
+
+impl Image {
+    /// `None` if the group has only defaults.
+    pub fn group_settings(&self, group: &str) -> Option<&TopicSettings> {
+        self.group_settings.get(group).map(AsRef::as_ref)
+    }
+
+    /// The groups that have settings, in the order of their names.
+    pub fn configured_groups(&self) -> impl Iterator<Item = (&str, &TopicSettings)> {
+        self.group_settings.iter().map(|(group, settings)| (&**group, &**settings))
+    }
+
+    pub(crate) fn set_group_settings(&mut self, group: &str, settings: TopicSettings) {
+        if settings.is_empty() {
+            self.group_settings.remove(group);
+        } else {
+            self.group_settings.insert(group.into(), Arc::new(settings));
+        }
+    }
+
+    pub(crate) fn decide_group_settings(
+        &self,
+        change: &ChangeGroupSettings,
+    ) -> Result<Vec<MetadataRecord>, Failure> {
+        if change.is_in(self) {
+            return Ok(Vec::new());
+        }
+        let after = change.applied_to(self);
+        let bytes: usize = after.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let is_new = self.group_settings(&change.group).is_none();
+        if bytes + change.group.len() > GROUP_BYTES_MAX
+            || (is_new && self.group_settings.len() >= GROUPS_MAX)
+        {
+            let message = format!(
+                "{GROUPS_MAX} groups can have settings, of {GROUP_BYTES_MAX} bytes each; remove those \
+                 of groups that are no longer used"
+            );
+            return Err(Failure::new(ErrorCode::InvalidConfig, message));
+        }
+        let own = after.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value));
+        let settings = own.chain([(GROUP_SETTING.to_owned(), change.group.clone())]).collect();
+        let topic_id = METADATA_TOPIC_ID;
+        let mut records =
+            vec![MetadataRecord::TopicSettingsChanged { topic_id, settings, given: None }];
+        self.raise_level_for(&mut records);
+        Ok(records)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(image: &mut Image, name: &str, value: Option<&str>) -> usize {
+        let changes = BTreeMap::from([(name.to_owned(), value.map(str::to_owned))]);
+        let change = ChangeGroupSettings::new("jobs".to_owned(), changes);
+        let records = image.decide_group_settings(&change).unwrap();
+        image.apply(image.metadata_index(), &records).unwrap();
+        assert!(change.is_in(image));
+        assert_eq!(&Image::from_snapshot(&image.to_snapshot()).unwrap(), image);
+        records.len()
+    }
+
+    #[test]
+    fn settings_raise_the_level_and_survive_a_snapshot() {
+        let mut image = Image::default();
+        assert_eq!(change(&mut image, "a", None), 0);
+        assert!(!image.has_feature(&SHARE_GROUPS));
+        assert_eq!(change(&mut image, "feature_level", Some("9")), 2);
+        assert_eq!(image.feature_level(), FeatureLevel::V3);
+        assert_eq!(change(&mut image, "feature_level", Some("9")), 0);
+        assert_eq!(change(&mut image, "feature_level", None), 1);
+        assert_eq!(image.configured_groups().count(), 0);
+    }
+}

@@ -1,0 +1,123 @@
+//! The records of share groups in a coordinator's log. They belong to feature level 3.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::{
+    LeaderEpoch, Offset, TopicPartition,
+    messages::{RecordCounts, StoredRange},
+};
+
+use crate::record::{Record, RecordError, decode_key, decode_value, encode, encode_key};
+
+/// How the name of every key begins.
+const PREFIX: &[u8] = b"Share";
+/// Where that name is in an encoded key: after the version, a map's marker and a string's marker.
+const NAME_AT: usize = 3;
+
+/// The order and content of the fields never change: compaction compares their bytes.
+#[derive(Serialize, Deserialize)]
+#[expect(clippy::enum_variant_names, reason = "the names are stored beside those of other keys")]
+enum Key {
+    ShareEpoch { group: String },
+    ShareMember { group: String, member: String },
+    ShareHead { group: String, partition: TopicPartition },
+    SharePage { group: String, partition: TopicPartition, number: u32 },
+    ShareRedrive { group: String, partition: TopicPartition },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Member {
+    pub(crate) client_id: String,
+    pub(crate) host: String,
+    pub(crate) rack: Option<String>,
+    pub(crate) topics: BTreeSet<String>,
+    pub(crate) session_timeout_ms: u64,
+}
+
+/// A group's progress in one partition, apart from its pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Head {
+    /// The offset in this log of the start or the last reset. Pages of another generation do not count,
+    /// so a reset need not delete them all at once.
+    pub(crate) generation: Offset,
+    /// The offset in this log of the last opening or reset, so it never repeats.
+    pub(crate) fence: Offset,
+    /// The highest epoch in which a leader has opened it.
+    pub(crate) leader_epoch: LeaderEpoch,
+    /// The last write under this fence.
+    pub(crate) write_number: u64,
+    /// Below it, what no page lists is finished.
+    pub(crate) frontier: Offset,
+    /// The epoch of the leader that wrote the frontier.
+    pub(crate) frontier_epoch: Option<LeaderEpoch>,
+    /// The sum of the pages. The loader checks it, because a missing page would look finished.
+    pub(crate) records: RecordCounts,
+    /// How many partitions the topic had when the group started here. Later ones start at their
+    /// beginning.
+    pub(crate) topic_partitions: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Page {
+    pub(crate) generation: Offset,
+    pub(crate) ranges: Vec<StoredRange>,
+}
+
+/// A decoded record, without its group. `None` as the last field is a tombstone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ShareChange {
+    /// The group exists while it has an epoch.
+    Epoch(Option<i32>),
+    Member(String, Option<Member>),
+    Head(TopicPartition, Option<Head>),
+    Page(TopicPartition, u32, Option<Page>),
+    /// The offset in a partition of a dead-letter topic below which all letters were redriven.
+    Redrive(TopicPartition, Option<Offset>),
+}
+
+impl ShareChange {
+    pub(crate) fn is_in(record: &Record) -> bool {
+        record.key.get(NAME_AT..).is_some_and(|name| name.starts_with(PREFIX))
+    }
+
+    pub(crate) fn encode(&self, group: &str) -> Record {
+        let group = group.to_owned();
+        let (key, value) = match *self {
+            Self::Epoch(ref value) => (Key::ShareEpoch { group }, value.as_ref().map(encode)),
+            Self::Member(ref member, ref value) => {
+                (Key::ShareMember { group, member: member.clone() }, value.as_ref().map(encode))
+            }
+            Self::Head(partition, ref value) => {
+                (Key::ShareHead { group, partition }, value.as_ref().map(encode))
+            }
+            Self::Page(partition, number, ref value) => {
+                (Key::SharePage { group, partition, number }, value.as_ref().map(encode))
+            }
+            Self::Redrive(partition, ref value) => {
+                (Key::ShareRedrive { group, partition }, value.as_ref().map(encode))
+            }
+        };
+        Record { key: encode_key(&key), value }
+    }
+
+    /// Reads what [`Self::encode`] wrote. The bytes may be anything.
+    pub(crate) fn decode(record: &Record) -> Result<(String, Self), RecordError> {
+        let value = record.value.as_deref();
+        Ok(match decode_key(&record.key)? {
+            Key::ShareEpoch { group } => (group, Self::Epoch(value.map(decode_value).transpose()?)),
+            Key::ShareMember { group, member } => {
+                (group, Self::Member(member, value.map(decode_value).transpose()?))
+            }
+            Key::ShareHead { group, partition } => {
+                (group, Self::Head(partition, value.map(decode_value).transpose()?))
+            }
+            Key::SharePage { group, partition, number } => {
+                (group, Self::Page(partition, number, value.map(decode_value).transpose()?))
+            }
+            Key::ShareRedrive { group, partition } => {
+                (group, Self::Redrive(partition, value.map(decode_value).transpose()?))
+            }
+        })
+    }
+}

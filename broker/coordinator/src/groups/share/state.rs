@@ -1,0 +1,123 @@
+//! The state of one share group: the latest value of each of its keys. It contains no decision logic.
+
+use std::collections::BTreeMap;
+
+use tidemark_protocol::{
+    Offset, TopicId, TopicPartition,
+    messages::{QueuePartition, RecordCounts, StoredRange},
+};
+
+use super::record::{Head, Member, Page, ShareChange};
+use crate::groups::state::put;
+
+/// One share group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShareGroup {
+    /// `None` while only pages of a deleted group are left.
+    pub(super) epoch: Option<i32>,
+    pub(super) members: BTreeMap<String, Member>,
+    pub(super) heads: BTreeMap<TopicPartition, Head>,
+    pub(super) pages: BTreeMap<(TopicPartition, u32), Page>,
+    pub(super) redriven: BTreeMap<TopicPartition, Offset>,
+}
+
+impl ShareGroup {
+    /// Grows with every change of members, subscriptions or partitions.
+    pub fn epoch(&self) -> i32 {
+        self.epoch.unwrap_or_default()
+    }
+
+    pub fn has_members(&self) -> bool {
+        !self.members.is_empty()
+    }
+
+    /// The fence and the stored state of each partition in which the group has started. Acquired and
+    /// blocked records count as available, and those beyond the frontier not at all.
+    pub fn partitions(&self) -> impl Iterator<Item = (u64, QueuePartition)> {
+        self.heads.iter().map(|(id, head)| {
+            let starts =
+                self.pages_of(*id, 0).filter_map(|(_, ranges)| Some(ranges.first()?.start));
+            let mut stored =
+                QueuePartition::new(*id, starts.fold(head.frontier, Offset::min), head.frontier);
+            stored.records = head.records;
+            (head.fence, stored)
+        })
+    }
+
+    /// Whether dead letters have yet to be written.
+    pub fn is_archiving(&self) -> bool {
+        self.heads.values().any(|head| head.records.archiving > 0)
+    }
+
+    /// For partitions of dead-letter topics: the offset below which all letters were redriven.
+    pub fn redriven(&self) -> impl Iterator<Item = (TopicPartition, Offset)> {
+        self.redriven.iter().map(|(id, offset)| (*id, *offset))
+    }
+
+    pub(in crate::groups) fn exists(&self) -> bool {
+        self.epoch.is_some()
+    }
+
+    pub(in crate::groups) fn has_member(&self, member: &str) -> bool {
+        self.members.contains_key(member)
+    }
+
+    pub(super) fn heads_in(
+        &self,
+        topic_id: TopicId,
+    ) -> impl Iterator<Item = (&TopicPartition, &Head)> {
+        let at = |partition| TopicPartition { topic_id, partition };
+        self.heads.range(at(0)..=at(u32::MAX))
+    }
+
+    /// The pages of a partition's current generation, from a number on.
+    pub(super) fn pages_of(
+        &self,
+        id: TopicPartition,
+        from: u32,
+    ) -> impl Iterator<Item = (u32, &[StoredRange])> {
+        let generation = self.heads.get(&id).map(|head| head.generation);
+        let pages = self.pages.range((id, from)..=(id, u32::MAX));
+        let current = pages.filter(move |(_, page)| Some(page.generation) == generation);
+        current.map(|((_, number), page)| (*number, &page.ranges[..]))
+    }
+
+    pub(in crate::groups) fn stale_pages(&self) -> Vec<(TopicPartition, u32)> {
+        let stale = self.pages.iter().filter(|((id, _), page)| {
+            self.heads.get(id).is_none_or(|head| head.generation != page.generation)
+        });
+        stale.map(|(key, _)| *key).collect()
+    }
+
+    pub(in crate::groups) fn apply(&mut self, change: ShareChange) {
+        match change {
+            ShareChange::Epoch(value) => self.epoch = value,
+            ShareChange::Member(id, value) => put(&mut self.members, id, value),
+            ShareChange::Head(id, value) => put(&mut self.heads, id, value),
+            ShareChange::Page(id, number, value) => put(&mut self.pages, (id, number), value),
+            ShareChange::Redrive(id, value) => put(&mut self.redriven, id, value),
+        }
+    }
+
+    /// Refuses what no coordinator writes.
+    pub(in crate::groups) fn check(&self) -> Result<(), String> {
+        if !self.exists() && (self.has_members() || !self.heads.is_empty()) {
+            return Err("it has members or progress but no epoch".to_owned());
+        }
+        for (id, head) in &self.heads {
+            let found = count(self.pages_of(*id, 0).flat_map(|(_, ranges)| ranges));
+            if found != head.records {
+                return Err(format!("the pages of {id} have {found:?}, not {:?}", head.records));
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn count<'a>(ranges: impl IntoIterator<Item = &'a StoredRange>) -> RecordCounts {
+    let mut counts = RecordCounts::default();
+    for range in ranges {
+        *counts.get_mut(range.state.into()) += u64::from(range.count);
+    }
+    counts
+}

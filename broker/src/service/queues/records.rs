@@ -1,0 +1,104 @@
+//! Lists, requeues and skips the records of a share group at their partition's leader.
+
+use std::sync::Arc;
+
+use tidemark_protocol::{
+    ErrorCode, Failure, TopicPartition,
+    batch::Record,
+    messages::{
+        ChangeQueueRecordsRequest, ChangeQueueRecordsResponse, ListQueueRecordsRequest,
+        ListQueueRecordsResponse, Operation, UnfinishedRecord,
+    },
+};
+use tidemark_queue::Ticket;
+
+use super::{acknowledge::Uncommitted, require_group};
+use crate::{
+    partitions::view::unknown_partition,
+    queues::{Queue, log},
+    service::Guarded,
+};
+
+/// Most records in a list.
+const LISTED_MAX: usize = 1_000;
+/// A list has at most this much of each key.
+const KEY_BYTES_MAX: usize = 256;
+
+/// Serves [`ListQueueRecordsRequest`]. A key that cannot be read is left out.
+pub(crate) async fn list_records(
+    broker: Guarded,
+    request: ListQueueRecordsRequest,
+) -> Result<ListQueueRecordsResponse, Failure> {
+    let ListQueueRecordsRequest { group, partition, from, state, max_records, .. } = request;
+    let queue = opened(&broker, (Operation::Describe, &group), partition).await?;
+    let count = LISTED_MAX.min(max_records as usize);
+    let listed = queue.step(|machine, now| machine.records(now, from, state).take(count).collect());
+    let mut records: Vec<UnfinishedRecord> = listed.map_err(reopening)?;
+    let offsets: Vec<_> = records.iter().map(|record| record.offset).collect();
+    let key = |record: &Record| {
+        let key = record.key.as_ref().map(|key| key[..key.len().min(KEY_BYTES_MAX)].to_vec());
+        (key, KEY_BYTES_MAX)
+    };
+    let keys = Box::pin(log::records(&queue, &offsets, key)).await.unwrap_or_default();
+    for (record, key) in records.iter_mut().zip(keys) {
+        record.key = key.flatten();
+    }
+    let mut response = ListQueueRecordsResponse::default();
+    response.records = records;
+    Ok(response)
+}
+
+/// Serves [`ChangeQueueRecordsRequest`].
+pub(crate) async fn change_records(
+    broker: Guarded,
+    request: ChangeQueueRecordsRequest,
+) -> Result<ChangeQueueRecordsResponse, Failure> {
+    let ChangeQueueRecordsRequest { group, partition, change, mut offsets, dry_run, .. } = request;
+    let queue = opened(&broker, (Operation::Read, &group), partition).await?;
+    offsets.sort_unstable();
+    offsets.dedup();
+    let mut response = ChangeQueueRecordsResponse::default();
+    let changed = queue.step(|machine, _| {
+        offsets.retain(|offset| machine.is_affected(change, *offset));
+        response.log_start_offset = machine.log_start_offset();
+        if dry_run {
+            return Ok(Ticket::default());
+        }
+        machine.change(change, &offsets).map(|()| machine.ticket())
+    });
+    let ticket = changed.map_err(reopening)??;
+    Uncommitted::new(Arc::clone(&queue), ticket).committed().await.map_err(reopening)?;
+    if !dry_run && !offsets.is_empty() {
+        let (partition, records, client) =
+            (queue.view.name(), offsets.len(), broker.caller().peer_ip);
+        tracing::info!(group, %partition, ?change, records, %client, "changed records of a queue");
+    }
+    response.changed = offsets;
+    Ok(response)
+}
+
+/// The group's queue in a partition that the caller may read, once it is open.
+async fn opened(
+    broker: &Guarded,
+    (operation, group): (Operation, &str),
+    partition: TopicPartition,
+) -> Result<Arc<Queue>, Failure> {
+    let image = broker.image();
+    require_group(broker, &image, operation, group)?;
+    let view = broker.find_partition(&image, Operation::Read, partition)?;
+    // A topic that is newer than this metadata was not checked against the ACLs.
+    image.partition(partition).ok_or_else(|| unknown_partition(partition))?;
+    let queue = broker.queues.get(group, &view)?;
+    let opened = Uncommitted::new(Arc::clone(&queue), Ticket::default()).committed().await;
+    // This counts as a use, and closes the queue of a group that has yet to start.
+    queue.acquire(None);
+    opened.map(|()| queue).map_err(reopening)
+}
+
+/// An operator holds no lock that could be lost, and may simply try again.
+fn reopening(mut failure: Failure) -> Failure {
+    if failure.code == ErrorCode::InvalidRecordState {
+        failure.code = ErrorCode::NotReady;
+    }
+    failure
+}
