@@ -9,6 +9,8 @@ mod history;
 mod mirror;
 mod operations;
 mod paged;
+mod queues;
+mod redrive;
 mod registry;
 mod transactions;
 
@@ -45,6 +47,7 @@ pub use self::{
     bucket::Backup,
     groups::GroupList,
     operations::Reassignment,
+    redrive::{Redrive, RedriveError, Redriven},
     transactions::{OpenTransactions, TransactionList},
 };
 

@@ -15,6 +15,7 @@ use crate::{
     producer::{
         Producer, ProducerConfig, TransactionError, TransactionalConfig, TransactionalProducer,
     },
+    queue::{Queue, QueueConfig},
     record::{Delivered, ProducerRecord},
     security::Security,
     send_all::send_all,
@@ -204,6 +205,11 @@ impl Client {
     /// Outside a Tokio runtime.
     pub fn group_consumer(&self, config: GroupConfig) -> GroupConsumer {
         GroupConsumer::start(&self.cluster, config)
+    }
+
+    /// A queue: the records of some topics, as one share group processes them. This sends nothing yet.
+    pub fn queue(&self, config: QueueConfig) -> Queue {
+        Queue::new(self.cluster.clone(), config)
     }
 
     /// A consumer with connections of its own. Assign partitions to it before you poll.

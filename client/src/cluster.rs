@@ -83,6 +83,9 @@ pub(crate) struct Cluster {
     control: Pool,
     /// For produce requests: a slow administrative request must not delay them.
     produce: Pool,
+    /// For queues. An acknowledgement waits for a commit, which must not delay receiving.
+    receive: Pool,
+    acknowledge: Pool,
     metadata: watch::Sender<Arc<Metadata>>,
     /// Decides which broker is asked first. Starts at random, so that clients spread over the
     /// brokers, and advances when that broker did not help.
@@ -101,6 +104,8 @@ impl Cluster {
         let cluster = Self {
             control: Pool::new(config.clone()),
             produce: Pool::new(config.clone()),
+            receive: Pool::new(config.clone()),
+            acknowledge: Pool::new(config.clone()),
             metadata: watch::Sender::default(),
             spread: AtomicU64::new(tasks::random_u64()),
             config,
@@ -122,6 +127,14 @@ impl Cluster {
 
     pub(crate) fn produce_pool(&self) -> &Pool {
         &self.produce
+    }
+
+    pub(crate) fn receive_pool(&self) -> &Pool {
+        &self.receive
+    }
+
+    pub(crate) fn acknowledge_pool(&self) -> &Pool {
+        &self.acknowledge
     }
 
     /// The deadline of a request that starts now.
@@ -414,8 +427,30 @@ impl Cluster {
         Err(last.into())
     }
 
-    /// The addresses to try, in order.
-    fn candidates(&self, target: &Target) -> Result<Vec<Arc<str>>, ConnectError> {
+    /// Repeats an idempotent attempt until it succeeds, a retry cannot help, or `deadline` is near.
+    pub(crate) async fn retry<T, F: Future<Output = Result<T, RequestError>>>(
+        &self,
+        deadline: Instant,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, RequestError> {
+        let (mut backoff, mut earlier) = (self.backoff(), None);
+        loop {
+            let error = match attempt().await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => Retry::Idempotent.failure(earlier, error),
+            };
+            let pause = backoff.after_failure();
+            if !error.is_retriable() || Instant::now() + pause + ATTEMPT_MIN >= deadline {
+                return Err(error);
+            }
+            tracing::debug!(%error, ?pause, "retrying a request");
+            sleep(pause).await;
+            earlier = Some(error);
+        }
+    }
+
+    /// The addresses to try, in order. There is at least one.
+    pub(crate) fn candidates(&self, target: &Target) -> Result<Vec<Arc<str>>, ConnectError> {
         let metadata = self.metadata();
         match target {
             Target::Address(address) => return Ok(vec![address.clone()]),

@@ -141,6 +141,16 @@ impl Connection {
         Ok(self.exchange(api, request, Vec::new(), broker_wait, deadline).await?.0)
     }
 
+    /// Like [`Self::added_request`], and returns the payload of the response too.
+    pub(crate) async fn added_request_with_payload<R: AddedRequest>(
+        &self,
+        request: &R,
+        deadline: Instant,
+    ) -> Result<(R::Response, Bytes), RequestError> {
+        let api = ApiId { number: R::API.number(), name: R::API.name() };
+        self.exchange(api, request, Vec::new(), Duration::ZERO, deadline).await
+    }
+
     async fn exchange<T: DeserializeOwned>(
         &self,
         api: ApiId,

@@ -10,7 +10,7 @@ use std::{
 
 use tidemark_protocol::{
     ErrorCode,
-    message::Request,
+    message::{AddedRequest, Request},
     messages::{CoordinatorKind, FindCoordinatorRequest},
 };
 use tokio::time::{Instant, sleep};
@@ -126,6 +126,30 @@ impl Coordinator {
             sleep(pause).await;
             earlier = Some(error);
         }
+    }
+
+    /// Like [`Self::ask`], for an idempotent request of an added API.
+    pub(crate) async fn ask_added<R: AddedRequest>(
+        &self,
+        request: &R,
+        deadline: Instant,
+    ) -> Result<R::Response, RequestError> {
+        let attempt = || async {
+            let deadline = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
+            let asked = async {
+                let address = self.address(deadline).await?;
+                let pool = self.lock().pool.clone();
+                pool.get(&address, deadline).await?.added_request(request, deadline).await
+            };
+            let answer = asked.await;
+            if let Err(error) = &answer
+                && may_have_moved(error)
+            {
+                self.forget(error);
+            }
+            answer
+        };
+        self.cluster.retry(deadline, attempt).await
     }
 
     async fn address(&self, deadline: Instant) -> Result<Arc<str>, RequestError> {

@@ -32,6 +32,7 @@
 //! | write to several partitions atomically | [`TransactionalProducer`] |
 //! | read partitions that the program chooses | [`Consumer`] |
 //! | share topics among several processes | [`GroupConsumer`] |
+//! | process jobs one by one, with retries | [`Queue`] |
 //! | manage topics, groups, transactions and brokers | [`Admin`] |
 //! | test a program without a cluster | [`testing::FakeBroker`] |
 //!
@@ -61,6 +62,7 @@ pub mod placement;
 mod pool;
 mod producer;
 pub mod quantity;
+mod queue;
 mod record;
 mod routes;
 mod security;
@@ -69,8 +71,8 @@ mod tasks;
 pub mod testing;
 
 pub use admin::{
-    AccessChanges, Admin, Backup, GroupList, NewTopic, OpenTransactions, Reassignment,
-    TopicChanges, TransactionList,
+    AccessChanges, Admin, Backup, GroupList, NewTopic, OpenTransactions, Reassignment, Redrive,
+    RedriveError, Redriven, TopicChanges, TransactionList,
 };
 pub use client::Client;
 pub use config::ClientConfig;
@@ -84,6 +86,7 @@ pub use producer::{
     Delivery, Producer, ProducerConfig, TransactionError, TransactionalConfig,
     TransactionalProducer, TrySendError,
 };
+pub use queue::{InvalidReceipt, Queue, QueueConfig, QueueMember, QueueReceipt, QueueRecord};
 pub use record::{ConsumedBatch, ConsumedRecord, Delivered, ProducerRecord};
 pub use security::{Security, SecurityError};
 
@@ -92,5 +95,5 @@ pub use tidemark_protocol as protocol;
 pub use tidemark_protocol::{
     Compression, ErrorCode, Failure,
     batch::RecordHeader,
-    messages::{Acks, Durability, GroupMember, Isolation},
+    messages::{Acks, Durability, GroupMember, Isolation, QueueOutcome},
 };

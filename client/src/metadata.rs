@@ -33,6 +33,8 @@ pub(crate) struct Topic {
     pub(crate) name: Arc<str>,
     pub(crate) id: TopicId,
     pub(crate) learned: Instant,
+    /// Position in the metadata log that this topic reflects.
+    pub(crate) index: u64,
     partitions: Vec<PartitionMetadata>,
 }
 
@@ -61,7 +63,7 @@ impl Metadata {
             topics.remove(name);
         }
         for topic in answer.topics {
-            let topic = Topic::new(topic, now);
+            let topic = Topic::new(topic, now, answer.metadata_index);
             topics.insert(topic.name.clone(), Arc::new(topic));
         }
         let fenced = answer.brokers.iter().filter(|broker| broker.fenced);
@@ -141,8 +143,13 @@ impl Metadata {
 }
 
 impl Topic {
-    fn new(topic: TopicMetadata, now: Instant) -> Self {
-        Self { name: topic.name.into(), id: topic.id, learned: now, partitions: topic.partitions }
+    fn new(topic: TopicMetadata, learned: Instant, index: u64) -> Self {
+        Self { name: topic.name.into(), id: topic.id, learned, index, partitions: topic.partitions }
+    }
+
+    /// The leader of each partition.
+    pub(crate) fn leaders(&self) -> impl Iterator<Item = Option<BrokerId>> {
+        self.partitions.iter().map(|partition| partition.leader)
     }
 
     pub(crate) fn partition_count(&self) -> u32 {

@@ -247,7 +247,7 @@ impl Admin {
         Ok(self.coordinator_of(group).ask(request, retry, self.deadline()).await?)
     }
 
-    fn coordinator_of(&self, group: &str) -> Arc<Coordinator> {
+    pub(super) fn coordinator_of(&self, group: &str) -> Arc<Coordinator> {
         let mut last = self.coordinator.lock().unwrap_or_else(PoisonError::into_inner);
         match &*last {
             Some(known) if known.key() == group => known.clone(),
