@@ -27,6 +27,7 @@ const SCRIPTS: &[Asset] = scripts![
     "messages.js",
     "record.js",
     "groups.js",
+    "queues.js",
 ];
 const OTHERS: &[Asset] = &[
     ("console.css", "text/css; charset=utf-8", include_str!("../web/console.css")),

@@ -12,6 +12,7 @@ use tidemark_client::{
         messages::{
             GroupLag, GroupSeek, GroupState, MemberDescription, OffsetChange, RemovalReason,
         },
+        queue::SHARE,
     },
 };
 
@@ -143,6 +144,7 @@ struct Described {
     name: String,
     state: &'static str,
     coordinator: u32,
+    is_share_group: bool,
     members: Vec<Member>,
     partitions: Vec<PartitionLag>,
     lag: Sum,
@@ -227,6 +229,7 @@ pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer 
         name: group.group,
         state: state(group.state),
         coordinator: group.coordinator,
+        is_share_group: !group.is_classic && group.protocol.as_deref() == Some(SHARE),
         members: group.members.into_iter().map(member).collect(),
         lag: Sum::of(&lags),
         partitions,
@@ -277,7 +280,7 @@ impl Names {
         Ok(Self(admin.topic_names(ids).await?))
     }
 
-    fn get(&self, partition: TopicPartition) -> String {
+    pub(crate) fn get(&self, partition: TopicPartition) -> String {
         let id = partition.topic_id;
         self.0.get(&id).map_or_else(|| format!("{id} (deleted)"), ToString::to_string)
     }

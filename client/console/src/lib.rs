@@ -16,6 +16,7 @@ mod groups;
 mod guard;
 mod history;
 mod lags;
+mod queues;
 mod records;
 mod samples;
 mod session;
@@ -165,6 +166,7 @@ impl Console {
             .route("/console/api/topic/groups", get(groups::readers))
             .route("/console/api/groups", get(groups::list))
             .route("/console/api/group", get(groups::show))
+            .route("/console/api/group/queue", get(queues::show))
             .route("/console/api/group/lag", get(lags::show));
         if access >= Access::Read {
             router = router
@@ -175,6 +177,7 @@ impl Console {
         if access >= Access::Write {
             router = router
                 .route("/console/api/records/write", post(write::records))
+                .route("/console/api/group/redrive", post(queues::redrive))
                 .route("/console/api/group/seek", post(write::seek))
                 .route("/console/api/group/undo", post(write::undo));
         }

@@ -18,7 +18,7 @@ use crate::{
 /// Most records in one request.
 const RECORDS_MAX: usize = 1_000;
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     serde_json::from_slice(body).map_err(|error| Failure::bad_request(error.to_string()))
 }
 

@@ -3,6 +3,7 @@
 import { useMemo, useRef, useState } from './hooks.mjs';
 import { ago, count, counted, span, time } from './format.js';
 import { Command, Curve, Dialog, Notes, Problem, api, html, query, useApi } from './parts.js';
+import { Queue } from './queues.js';
 
 const SHOWN_MAX = 200;
 
@@ -160,9 +161,10 @@ export function Group({ name, cluster }) {
     <${Problem} text=${error} />
     ${group.lag.lost_records > 0 && html`<p class="bad">${counted(group.lag.lost_records, 'record')} were deleted before this group consumed them.</p>`}
     <${LastHour} name=${name} />
+    ${group.is_share_group && html`<${Queue} name=${name} cluster=${cluster} />`}
     <h2>Partitions</h2>
     <div class="scroll"><table>
-      <thead><tr><th>Topic</th><th class="number">Partition</th><th class="number wide">Committed offset</th><th class="number wide">End offset</th><th class="number">Lag</th><th class="number">Time lag</th><th class="number wide" title="Estimated time until the lag reaches zero">Catch-up time</th><th class="number wide" title="Time until retention deletes the oldest unconsumed record">Expires in</th><th class="wide">Member</th></tr></thead>
+      <thead><tr><th>Topic</th><th class="number">Partition</th><th class="number wide">${group.is_share_group ? 'Start' : 'Committed'} offset</th><th class="number wide">End offset</th><th class="number">Lag</th><th class="number">Time lag</th><th class="number wide" title="Estimated time until the lag reaches zero">Catch-up time</th><th class="number wide" title="Time until retention deletes the oldest unconsumed record">Expires in</th><th class="wide">Member</th></tr></thead>
       <tbody>${group.partitions.map((it) => html`<tr key=${`${it.topic}/${it.partition}`} class=${it.error || it.lost_records ? 'bad' : ''}>
         <td><a href="#/topics/${encodeURIComponent(it.topic)}?partition=${it.partition}">${it.topic}</a></td><td class="number">${it.partition}</td>
         <td class="number wide">${count(it.committed)}</td><td class="number wide">${count(it.end)}</td>

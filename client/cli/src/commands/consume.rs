@@ -8,6 +8,7 @@ mod group;
 mod idle;
 mod last;
 mod print;
+mod queue;
 mod reader;
 mod rows;
 mod slices;
@@ -62,6 +63,7 @@ Examples:
   tidemark consume orders -p 3 --offset 100:+5 --meta-only
   tidemark consume orders -e --decode | jq .total
   tidemark consume orders --group billing
+  tidemark consume emails --queue mailer --exec ./send.sh --jobs 8
   tidemark consume orders --from s3://acme/tidemark";
 
 /// Consume records from topics
@@ -158,6 +160,9 @@ pub(crate) struct ConsumeArgs {
     decode: DecodeArgs,
 
     #[command(flatten)]
+    queue: queue::QueueArgs,
+
+    #[command(flatten)]
     filter: FilterArgs,
 }
 
@@ -211,7 +216,8 @@ impl ConsumeArgs {
 
 pub(crate) async fn run(session: &Session, mut args: ConsumeArgs) -> Result<Exit, CliError> {
     let mut range = Range::parse(&args.offset, session::now_ms())?;
-    if args.exit_at_end && range.to.is_none() && args.group.is_none() || args.last.is_some() {
+    let has_group = args.group.is_some() || args.queue.group.is_some();
+    if args.exit_at_end && range.to.is_none() && !has_group || args.last.is_some() {
         range.to = Some(Point::End);
     }
     let ends = if args.follow { Ends::Eventually } else { Ends::Now };
@@ -225,6 +231,9 @@ pub(crate) async fn run(session: &Session, mut args: ConsumeArgs) -> Result<Exit
     }
     if let Some(group) = &args.group {
         return group::run(&client, &args, group, range, printer).await;
+    }
+    if let Some(group) = &args.queue.group {
+        return Box::pin(queue::run((session, &client), &args, group, range, printer)).await;
     }
     let admin = client.admin();
     args.topics = pattern::expand(&admin, &args.topics).await?;

@@ -1,11 +1,15 @@
-//! `tidemark group`: consumer groups, their lag and their offsets. One file per subcommand.
+//! `tidemark group`: consumer groups and share groups. One file per subcommand.
 
+mod alter;
 mod delete;
 mod describe;
 mod history;
 mod kick;
 mod lag;
 mod list;
+mod queue;
+mod records;
+mod redrive;
 mod seek;
 
 use clap::{Args, Subcommand};
@@ -13,7 +17,8 @@ use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::{
     Offset, PartitionIndex,
-    messages::{GroupSeek, GroupState},
+    messages::{DescribeGroupResponse, GroupSeek, GroupState},
+    queue::SHARE,
 };
 
 use crate::{
@@ -39,6 +44,10 @@ enum Verb {
     Undo(history::UndoArgs),
     Delete(delete::DeleteArgs),
     Kick(kick::KickArgs),
+    Alter(alter::AlterArgs),
+    Records(records::RecordsArgs),
+    Redrive(redrive::RedriveArgs),
+    Skip(redrive::SkipArgs),
 }
 
 pub(crate) async fn run(session: &Session, args: GroupArgs) -> Result<Exit, CliError> {
@@ -51,6 +60,10 @@ pub(crate) async fn run(session: &Session, args: GroupArgs) -> Result<Exit, CliE
         Verb::Undo(args) => history::undo(session, args).await,
         Verb::Delete(args) => delete::run(session, args).await,
         Verb::Kick(args) => kick::run(session, args).await,
+        Verb::Alter(args) => alter::run(session, args).await,
+        Verb::Records(args) => records::run(session, &args).await,
+        Verb::Redrive(args) => redrive::run(session, args).await,
+        Verb::Skip(args) => redrive::skip(session, args).await,
     }
 }
 
@@ -62,6 +75,15 @@ fn state(state: GroupState) -> &'static str {
         GroupState::Stable => "stable",
         GroupState::PreparingRebalance => "preparing-rebalance",
         GroupState::CompletingRebalance => "completing-rebalance",
+    }
+}
+
+/// A group's protocol, as JSON and tables show it.
+fn protocol(group: &DescribeGroupResponse) -> &'static str {
+    match group.protocol.as_deref() {
+        _ if group.is_classic => "classic",
+        Some(SHARE) => SHARE,
+        _ => "consumer",
     }
 }
 

@@ -16,7 +16,7 @@ use serde::Serialize;
 use tidemark_client::{Acks, Client, Compression, Durability, ProducerConfig, ProducerRecord};
 use tidemark_protocol::{
     Offset, PartitionIndex, TimestampMs, batch::RecordHeader, limits::BATCH_BYTES_MAX,
-    messages::SettingValue,
+    messages::SettingValue, queue::DELIVER_AT_HEADER,
 };
 
 use crate::{
@@ -183,6 +183,10 @@ struct RecordArgs {
     /// Use the current time instead of the timestamps in the JSON input
     #[arg(long, requires = "json")]
     now: bool,
+
+    /// Have queues hold each record back for this long; their groups need `group alter --delay-header`
+    #[arg(long, value_name = "DURATION", value_parser = quantity::parse_duration)]
+    delay: Option<Duration>,
 }
 
 /// Acknowledgements and batching.
@@ -318,6 +322,7 @@ struct RecordTemplate {
     blank: ProducerRecord,
     keep_partitions: bool,
     now: bool,
+    delay: Option<Duration>,
 }
 
 impl RecordTemplate {
@@ -326,7 +331,8 @@ impl RecordTemplate {
         blank.partition = args.record.partition;
         blank.key = args.record.key.clone().map(Bytes::from);
         blank.headers.clone_from(&args.record.headers);
-        Self { blank, keep_partitions: args.record.keep_partitions, now: args.record.now }
+        let RecordArgs { keep_partitions, now, delay, .. } = args.record;
+        Self { blank, keep_partitions, now, delay }
     }
 
     fn record(&self, input: InputRecord) -> ProducerRecord {
@@ -338,6 +344,11 @@ impl RecordTemplate {
         record.timestamp_ms = timestamp_ms.filter(|_| !self.now);
         if self.keep_partitions {
             record.partition = partition;
+        }
+        if let Some(delay) = self.delay {
+            let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
+            let due_ms = session::now_ms().saturating_add(delay_ms);
+            record = record.header(DELIVER_AT_HEADER, due_ms.to_string());
         }
         record
     }

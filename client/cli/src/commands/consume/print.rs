@@ -246,7 +246,7 @@ fn damaged(batch: &ConsumedBatch, error: &BatchError) -> CliError {
     .with_hint(format!("continue after it with --offset {next}"))
 }
 
-fn render(
+pub(super) fn render(
     style: &Style,
     (topic, partition): (&str, PartitionIndex),
     shown: &Shown,

@@ -9,20 +9,23 @@ use tidemark_protocol::{
     messages::{
         DescribeGroupResponse, MemberDescription, MemberRemoval, MemberState, RemovalReason,
     },
+    queue::SHARE,
 };
 
-use super::lag::Lag;
+use super::{lag::Lag, queue::Queue};
 use crate::{
     exit::{CliError, Exit},
     format::{
-        output::{Page, Report, Rows, Tone},
+        output::{Format, Page, Report, Rows, Tone},
         quantity,
     },
     names::Names,
     session::{self, Session},
 };
 
-/// Describe a consumer group: members, partitions, lag, and the causes of recent rebalances
+/// Describe a group: members, partitions, lag, and the causes of recent rebalances
+///
+/// For a share group it shows the records by state, why delivery has stopped, and the settings.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -44,6 +47,8 @@ struct Described {
     members: Vec<Member>,
     removals: Vec<Removal>,
     lag: Lag,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    queue: Option<Queue>,
 }
 
 #[derive(Serialize)]
@@ -105,7 +110,9 @@ impl Report for Described {
             }
             page.table(&rows);
         }
-        if !self.lag.partitions.is_empty() {
+        if let Some(queue) = &self.queue {
+            queue.page(page);
+        } else if !self.lag.partitions.is_empty() {
             page.title("Partitions");
             page.table(&self.lag.rows());
         }
@@ -142,12 +149,17 @@ pub(super) async fn run(session: &Session, args: &DescribeArgs) -> Result<Exit, 
         group.members.iter().flat_map(|member| member.assigned.iter().chain(&member.revoking));
     let names = Names::of(&admin, partitions).await?;
     let lag = Lag::of(&admin, &args.group).await?;
-    session.output.print(&described(group, &names, lag))?;
+    let mut described = described(group, &names, lag);
+    if described.protocol == SHARE {
+        let with_defaults = session.output.format == Format::Wide;
+        described.queue = Some(Queue::of(&admin, &args.group, with_defaults).await?);
+    }
+    session.output.print(&described)?;
     Ok(Exit::Success)
 }
 
 fn described(group: DescribeGroupResponse, names: &Names, lag: Lag) -> Described {
-    let protocol = if group.is_classic { "classic" } else { "consumer" };
+    let protocol = super::protocol(&group);
     Described {
         name: group.group,
         state: super::state(group.state),
@@ -157,6 +169,7 @@ fn described(group: DescribeGroupResponse, names: &Names, lag: Lag) -> Described
         members: group.members.into_iter().map(|member| to_member(member, names)).collect(),
         removals: group.removals.into_iter().map(removal).collect(),
         lag,
+        queue: None,
     }
 }
 

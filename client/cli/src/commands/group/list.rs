@@ -20,7 +20,7 @@ use crate::{
 /// Groups whose lag is asked for at the same time.
 const LAGS_AT_ONCE: usize = 16;
 
-/// List consumer groups and their lag
+/// List consumer groups and share groups, and their lag
 ///
 /// AGE: age of the oldest unconsumed record.
 #[derive(Debug, Args)]
@@ -105,13 +105,18 @@ async fn fetch(admin: &Admin, with_lag: bool) -> Result<(Groups, GroupList), Cli
         let known =
             lags.map(|lags| lags.into_iter().filter_map(|it| it.lag.ok()).collect::<Vec<_>>());
         let age = |lags: &Vec<PartitionLag>| lags.iter().map(|it| it.age_ms).max().unwrap_or(0);
+        // A listing does not tell share groups from consumer groups.
+        let is_unsure = with_lag && !group.is_classic;
+        let described =
+            if is_unsure { admin.describe_group(&group.group).await.ok() } else { None };
+        let listed = if group.is_classic { "classic" } else { "consumer" };
         ListedGroup {
             lag_records: known.as_ref().map(|lags| lags.iter().map(|it| it.records).sum()),
             lag_ms: known.as_ref().map(age),
             name: group.group,
             state: super::state(group.state),
             members: group.members,
-            protocol: if group.is_classic { "classic" } else { "consumer" },
+            protocol: described.as_ref().map_or(listed, super::protocol),
         }
     });
     let groups = futures_util::stream::iter(groups).buffered(LAGS_AT_ONCE).collect().await;
