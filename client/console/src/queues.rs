@@ -19,13 +19,13 @@ use crate::{
 
 #[derive(Serialize)]
 struct Described {
-    partitions: Vec<Partition>,
+    partitions: Vec<Row>,
     /// `None` also if the user may not read the group's settings.
     dead_letter_topic: Option<String>,
 }
 
 #[derive(Serialize)]
-struct Partition {
+struct Row {
     topic: String,
     partition: u32,
     start: u64,
@@ -37,7 +37,7 @@ pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer 
     let admin = session.admin().await?;
     let described = admin.describe_queue(&query.name).await?.partitions;
     let names = Names::of(&admin, described.iter().map(|one| one.partition)).await?;
-    let partitions = described.into_iter().map(|one| Partition {
+    let partitions = described.into_iter().map(|one| Row {
         topic: names.get(one.partition),
         partition: one.partition.partition,
         start: one.start_offset,

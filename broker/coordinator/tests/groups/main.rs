@@ -9,5 +9,6 @@ mod limits;
 mod members;
 mod mixed;
 mod random_requests;
+mod shares;
 mod transactional;
 mod world;

@@ -126,7 +126,7 @@ impl World {
         self.take(decision);
     }
 
-    fn take(&mut self, decision: GroupDecision) {
+    pub(crate) fn take(&mut self, decision: GroupDecision) {
         assert_eq!(decision.base_offset, self.end_offset);
         let before = self.end_offset;
         self.end_offset = decision.end_offset();

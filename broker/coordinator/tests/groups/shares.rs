@@ -1,0 +1,111 @@
+//! Share groups: the fences of their stored progress, and their names. Every change is also replayed.
+
+use tidemark_coordinator::{
+    GroupConfig, Topics,
+    groups::{ShareGroups, ShareHeartbeat},
+};
+use tidemark_protocol::{
+    ErrorCode, Failure,
+    messages::{
+        OpenQueueRequest, OpenQueueResponse, QueuePage, QueueWrite, StoredRange, StoredState,
+    },
+};
+
+use crate::world::{World, partition, topic};
+
+const GROUP: &str = "mailer";
+
+fn started() -> World {
+    let mut world = World::new(GroupConfig::default(), Topics::from_iter([topic(1, "jobs", 2)]));
+    decide(&mut world, |shares| shares.start(GROUP, &[(partition(1, 0), 10)])).unwrap();
+    world
+}
+
+fn decide<T>(
+    world: &mut World,
+    call: impl FnOnce(&mut ShareGroups<'_>) -> Result<T, Failure>,
+) -> Result<T, ErrorCode> {
+    let (mut outcome, token) = (None, u64::MAX);
+    let decision = world.coordinator.decide_on_shares(world.now, token, |shares| {
+        outcome = Some(call(shares)?);
+        Ok(())
+    });
+    world.take(decision);
+    world.answer(token).unwrap().map(|_| outcome.unwrap()).map_err(|failure| failure.code)
+}
+
+fn open(world: &mut World, leader_epoch: u32) -> Result<OpenQueueResponse, ErrorCode> {
+    decide(world, |shares| {
+        shares.open(&OpenQueueRequest::new(GROUP.to_owned(), partition(1, 0), leader_epoch))
+    })
+}
+
+/// A page with one unfinished record.
+fn page(offset: u64) -> QueuePage {
+    QueuePage::new(0, vec![StoredRange::new(offset, 1, StoredState::Available)])
+}
+
+fn store(world: &mut World, fence: u64, number: u64, offset: u64) -> Result<(), ErrorCode> {
+    let mut write = QueueWrite::new(GROUP.to_owned(), partition(1, 0), fence, number);
+    (write.frontier, write.pages) = (offset + 1, vec![page(offset)]);
+    decide(world, |shares| shares.store(write))
+}
+
+#[test]
+fn only_the_next_write_of_the_latest_opening_is_stored() {
+    let (mut world, fenced) = (started(), Err(ErrorCode::FencedLeaderEpoch));
+    let old = open(&mut world, 1).unwrap().fence;
+    store(&mut world, old, 1, 11).unwrap();
+    store(&mut world, old, 2, 12).unwrap();
+    assert_eq!(store(&mut world, old, 1, 11), fenced, "a late write");
+    assert_eq!(store(&mut world, old, 4, 14), fenced, "a write after a gap");
+    assert_eq!(store(&mut world, old, 2, 13), Ok(()), "a repetition, which changes nothing");
+    world.fail_over(true);
+
+    let new = open(&mut world, 2).unwrap();
+    assert_eq!((new.frontier, new.frontier_epoch, new.pages), (13, Some(1), vec![page(12)]));
+    assert_eq!(store(&mut world, old, 1, 13), fenced);
+    assert_eq!(open(&mut world, 1).map(drop), fenced);
+    store(&mut world, new.fence, 1, 13).unwrap();
+}
+
+#[test]
+fn a_reset_fences_the_leader_and_forgets_unfinished_records() {
+    let mut world = started();
+    let fence = open(&mut world, 1).unwrap().fence;
+    store(&mut world, fence, 1, 50).unwrap();
+    decide(&mut world, |shares| shares.reset(GROUP, &[(partition(1, 0), 3)])).unwrap();
+    assert_eq!(store(&mut world, fence, 1, 51), Err(ErrorCode::FencedLeaderEpoch));
+    world.fail_over(true);
+    let opened = open(&mut world, 1).unwrap();
+    assert_eq!((opened.frontier, opened.pages), (3, Vec::new()));
+}
+
+#[test]
+fn a_member_gets_only_started_partitions_and_prevents_a_reset_until_its_session_ends() {
+    let (mut world, mut beat) = (started(), ShareHeartbeat::default());
+    (beat.group, beat.member, beat.topics) =
+        (GROUP.into(), "a".into(), Some(["jobs".into()].into()));
+    let joined = decide(&mut world, |shares| shares.heartbeat(&beat)).unwrap();
+    assert_eq!(
+        (joined.assignment, joined.unstarted),
+        (Some([partition(1, 0)].into()), vec![partition(1, 1)])
+    );
+    world.fail_over(true);
+    let reset =
+        |world: &mut World| decide(world, |shares| shares.reset(GROUP, &[(partition(1, 0), 0)]));
+    assert_eq!(reset(&mut world), Err(ErrorCode::GroupNotEmpty));
+    world.wait(GroupConfig::default().session_timeout_ms);
+    assert_eq!(reset(&mut world), Ok(()));
+}
+
+#[test]
+fn progress_in_a_deleted_topic_is_deleted() {
+    let mut world = started();
+    let fence = open(&mut world, 1).unwrap().fence;
+    store(&mut world, fence, 1, 50).unwrap();
+    world.set_topics(Topics::from_iter([topic(2, "jobs", 1)]));
+    world.wait(1);
+    assert_eq!(open(&mut world, 1).map(drop), Err(ErrorCode::UnknownGroup));
+    world.check_compacted();
+}

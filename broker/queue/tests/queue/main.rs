@@ -1,0 +1,7 @@
+//! The state machine, with a log and a coordinator in memory.
+
+#![expect(clippy::unwrap_used, reason = "in tests")]
+
+mod model;
+mod rig;
+mod scale;

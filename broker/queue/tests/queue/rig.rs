@@ -1,0 +1,125 @@
+//! A queue with what its host provides: a log, a store and a clock.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tidemark_protocol::{
+    Compression, Failure, Offset, TimestampMs,
+    batch::{Batch, BatchBuilder, RecordHeader, stamp},
+    messages::{QueueOutcome, QueuePage, UnfinishedRecord},
+    queue::{Acknowledgement, DELIVER_AT_HEADER},
+};
+use tidemark_queue::{Demand, Holder, Now, Queue, Settings, scan::Batches};
+
+pub(crate) const LOCK_MS: u64 = 1_000;
+pub(crate) const START_MS: TimestampMs = 1_800_000_000_000;
+
+/// The key and the due time of a record.
+pub(crate) type Job = (Option<u32>, Option<TimestampMs>);
+
+pub(crate) struct Rig {
+    pub(crate) queue: Queue,
+    pub(crate) now: Now,
+    pub(crate) end: Offset,
+    log: Vec<Batch>,
+    frontier: Offset,
+    pages: BTreeMap<u32, QueuePage>,
+}
+
+impl Rig {
+    pub(crate) fn new(settings: &[(&str, &str)]) -> Self {
+        let given = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let queue = Queue::open(Settings::of(&given.collect()), 0, Vec::new(), 0).unwrap();
+        Self {
+            queue,
+            now: Now::new(0, START_MS),
+            end: 0,
+            log: Vec::new(),
+            frontier: 0,
+            pages: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn append(&mut self, jobs: impl IntoIterator<Item = Job>) {
+        let mut builder = BatchBuilder::new(Compression::None);
+        for (key, due_ms) in jobs {
+            let value = due_ms.map(|due_ms| due_ms.to_string().into());
+            let header =
+                value.is_some().then(|| RecordHeader { key: DELIVER_AT_HEADER.to_owned(), value });
+            let key = key.map(u32::to_be_bytes);
+            builder.push(
+                self.now.wall_ms,
+                key.as_ref().map(|key| &key[..]),
+                None,
+                header.as_slice(),
+            );
+        }
+        let mut bytes = builder.build().unwrap().to_vec();
+        stamp(&mut bytes, self.end, 0);
+        let batch = Batch::parse(&mut Bytes::from(bytes)).unwrap();
+        self.end = batch.header.next_offset();
+        self.log.push(batch);
+    }
+
+    /// Scans one batch, if the queue wants to.
+    pub(crate) fn scan(&mut self) -> bool {
+        let Some(request) = self.queue.wanted_scan(self.now, self.end, true) else { return false };
+        let batch =
+            &self.log[self.log.partition_point(|it| it.header.next_offset() <= request.from)];
+        let batches = Batches::new(batch.bytes().clone(), vec![batch.header], Vec::new());
+        self.queue.scanned(&request, &request.run(&batches, self.now.wall_ms, usize::MAX).unwrap());
+        true
+    }
+
+    /// Stores one write, if there are changes.
+    pub(crate) fn write(&mut self, pages_max: usize) -> bool {
+        let Some(write) = self.queue.take_write(pages_max) else { return false };
+        self.frontier = write.frontier;
+        for page in &write.pages {
+            self.pages.remove(&page.number);
+            self.pages.extend((!page.ranges.is_empty()).then(|| (page.number, page.clone())));
+        }
+        self.queue.written(&write);
+        true
+    }
+
+    /// Scans and writes until the queue wants neither.
+    pub(crate) fn settle(&mut self) {
+        while self.scan() || self.write(512) {}
+    }
+
+    /// The queue of a new leader.
+    pub(crate) fn reopened(&self) -> Queue {
+        let pages = self.pages.values().cloned().collect();
+        Queue::open(self.queue.settings().clone(), self.frontier, pages, self.end).unwrap()
+    }
+
+    /// The stored frontier, and the unfinished records below it.
+    pub(crate) fn stored(&self) -> (Offset, Vec<UnfinishedRecord>) {
+        (self.frontier, self.reopened().records(self.now, 0, None).collect())
+    }
+
+    pub(crate) fn wait(&mut self, ms: u64) {
+        self.now = Now::new(self.now.mono_ms + ms, self.now.wall_ms + ms.cast_signed());
+        self.queue.tick(self.now);
+    }
+
+    /// The offsets with their delivery counts.
+    pub(crate) fn acquire(&mut self, holder: Holder, count: u64) -> Vec<(Offset, u16)> {
+        let ranges = self.queue.acquire(self.now, Demand::new(holder, count, LOCK_MS)).ranges;
+        ranges
+            .iter()
+            .flat_map(|range| range.offsets().map(|at| (at, range.delivery_count)))
+            .collect()
+    }
+
+    pub(crate) fn acknowledge(
+        &mut self,
+        holder: Holder,
+        offset: Offset,
+        outcome: QueueOutcome,
+    ) -> Result<(), Failure> {
+        let one = Acknowledgement::new(offset..offset + 1, outcome);
+        self.queue.acknowledge(self.now, (holder, LOCK_MS), &[one])
+    }
+}
