@@ -31,6 +31,7 @@ mod mirroring;
 mod missed_marker;
 pub mod network;
 pub mod node;
+mod queues;
 mod registry;
 pub mod run;
 pub mod shape;

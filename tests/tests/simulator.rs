@@ -12,8 +12,12 @@ use tidemark_tests::sim::{
 const SEEDS: u64 = 21;
 /// Only makes a hang a failure.
 const TIMEOUT: Duration = Duration::from_mins(5);
-const OPTIONS: Options =
-    Options { seconds: 12, verbosity: tidemark_tests::sim::trace::Verbosity::Hash, mirror: false };
+const OPTIONS: Options = Options {
+    seconds: 12,
+    verbosity: tidemark_tests::sim::trace::Verbosity::Hash,
+    mirror: false,
+    queues: false,
+};
 
 #[test]
 fn short_runs_are_clean() {
@@ -23,6 +27,11 @@ fn short_runs_are_clean() {
 #[test]
 fn short_runs_with_a_mirror_are_clean() {
     assert_clean(2, Options { mirror: true, seconds: 5, ..OPTIONS });
+}
+
+#[test]
+fn a_short_run_with_queues_is_clean() {
+    assert_clean(1, Options { queues: true, seconds: 8, ..OPTIONS });
 }
 
 fn assert_clean(seeds: u64, options: Options) {

@@ -37,6 +37,9 @@ struct Args {
     /// Run two clusters, of which one mirrors the other and takes over.
     #[arg(long, conflicts_with_all = ["bucket", "bugs"])]
     mirror: bool,
+    /// Run share groups.
+    #[arg(long, conflicts_with = "mirror")]
+    queues: bool,
     /// Simulated seconds with faults in each run, before everything is healed.
     #[arg(long, default_value_t = 60)]
     sim_seconds: u64,
@@ -99,7 +102,8 @@ fn main() -> ExitCode {
         return hunt_bugs(&args, named);
     }
     let verbosity = if args.trace { Verbosity::Print } else { Verbosity::Hash };
-    let options = Options { seconds: args.sim_seconds, verbosity, mirror: args.mirror };
+    let options =
+        Options { seconds: args.sim_seconds, verbosity, mirror: args.mirror, queues: args.queues };
     keep_panics();
     if args.trace {
         // What the cluster itself has to say, between the lines of the trace.
@@ -230,8 +234,9 @@ fn hunt_bugs(args: &Args, named: &[String]) -> ExitCode {
         known.iter().filter(|name| named.is_empty() || named.contains(name)).collect();
     let mut found = 0;
     for name in &hunted {
-        let mirror = name.starts_with("mirror-").then(|| "--mirror".to_owned());
-        match build.hunt(name, &arguments.iter().cloned().chain(mirror).collect::<Vec<_>>()) {
+        let scenarios = [("mirror-", "--mirror"), ("queue-", "--queues")];
+        let scenario = scenarios.iter().find(|it| name.starts_with(it.0)).map(|it| it.1.to_owned());
+        match build.hunt(name, &arguments.iter().cloned().chain(scenario).collect::<Vec<_>>()) {
             Ok(hunted) => {
                 found += usize::from(hunted.outcome.starts_with("found"));
                 println!("{name}: {} ({:.0} s)", hunted.outcome, hunted.took.as_secs_f64());

@@ -2,9 +2,9 @@
 //!
 //! An operator's script writes to the source and promotes the copy, while faults hit both clusters.
 
-mod calls;
+pub(super) mod calls;
 mod ledger;
-mod pair;
+pub(super) mod pair;
 mod script;
 mod shop;
 
@@ -17,16 +17,8 @@ use super::{
 
 /// Runs one seed. Even ones end with a planned promotion, and odd ones with a forced one.
 pub(super) fn run(seed: u64, options: &Options, timers: Timers) -> Outcome {
-    let mut pair = Pair::new(seed, Trace::new(options.verbosity), timers);
+    let mut pair = Pair::new(2, seed, Trace::new(options.verbosity), timers);
     let failed: Option<Failed> =
         caught(|| script::migrate(&mut pair, options.seconds, seed.is_multiple_of(2)));
-    Outcome {
-        seed,
-        failed,
-        simulated_us: pair.core.now_us(),
-        trace_hash: pair.core.trace.hash(),
-        lines: pair.core.trace.latest().map(str::to_owned).collect(),
-        figures: pair.core.figures.clone(),
-        shape: None,
-    }
+    pair.outcome(seed, failed)
 }

@@ -31,11 +31,13 @@ pub struct Options {
     pub verbosity: Verbosity,
     /// Two clusters, of which one mirrors the other.
     pub mirror: bool,
+    /// Share groups, on one cluster.
+    pub queues: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { seconds: 60, verbosity: Verbosity::Hash, mirror: false }
+        Self { seconds: 60, verbosity: Verbosity::Hash, mirror: false, queues: false }
     }
 }
 
@@ -123,6 +125,9 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     if options.mirror {
         return super::mirroring::run(seed, options, timers);
     }
+    if options.queues {
+        return super::queues::run(seed, options, timers);
+    }
     let mut world = None;
     let failed = caught(|| {
         let world =
@@ -172,5 +177,6 @@ pub fn explain(seed: u64, failed: &Failed, options: &Options) -> String {
 pub fn replay(seed: u64, options: &Options) -> String {
     let bug = replay_prefix();
     let mirror = if options.mirror { " --mirror" } else { "" };
-    format!("{bug}cargo sim{mirror} --seed {seed} --sim-seconds {}", options.seconds)
+    let queues = if options.queues { " --queues" } else { "" };
+    format!("{bug}cargo sim{mirror}{queues} --seed {seed} --sim-seconds {}", options.seconds)
 }

@@ -2,14 +2,16 @@
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
+use tidemark_controller::Command;
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId, Offset, PartitionIndex, TopicPartition,
     batch::Record,
     frame::{Frame, FrameKind, Preface, encode_head},
     message::{AddedRequest, Request},
     messages::{
-        FetchPartition, FetchRequest, FetchResponse, Isolation, ListOffsetsPartition,
-        ListOffsetsRequest, OffsetQuery,
+        Acks, ControllerCommandRequest, Durability, FetchPartition, FetchRequest, FetchResponse,
+        InitProducerIdRequest, Isolation, ListOffsetsPartition, ListOffsetsRequest, OffsetQuery,
+        ProducePartition, ProduceRequest, ProducerIdentity, TransactionalProducer,
     },
 };
 
@@ -25,30 +27,29 @@ use crate::{
     },
 };
 
-pub(super) const TIMEOUT_MS: u32 = 2_000;
+pub(in crate::sim) const TIMEOUT_MS: u32 = 2_000;
 /// For requests that read from the other cluster.
-pub(super) const LONG_TIMEOUT_MS: u32 = 10_000;
+pub(in crate::sim) const LONG_TIMEOUT_MS: u32 = 10_000;
 /// For how long the script repeats a request, and when the faults stop so that it can succeed.
 const INSIST_US: Micros = 150 * SECOND;
 const FAULTS_US: Micros = 15 * SECOND;
 
 /// The response, unless an oracle has ended the run meanwhile.
-pub(super) type Called<T> = Result<Result<T, Failure>, Wrong>;
+pub(in crate::sim) type Called<T> = Result<Result<T, Failure>, Wrong>;
 /// A partition by its topic's name.
-pub(super) type Place<'a> = (&'a str, PartitionIndex);
+pub(in crate::sim) type Place<'a> = (&'a str, PartitionIndex);
 
-pub(super) struct Call {
-    connection: ConnectionId,
+pub(in crate::sim) struct Call {
     request: Bytes,
     response: Option<Result<Frame, Failure>>,
 }
 
-pub(super) fn not_yet<T>(why: impl Into<String>) -> Result<T, Failure> {
+pub(in crate::sim) fn not_yet<T>(why: impl Into<String>) -> Result<T, Failure> {
     Err(Failure::new(ErrorCode::NotReady, why))
 }
 
 impl Pair {
-    pub(super) fn call<R: Request>(
+    pub(in crate::sim) fn call<R: Request>(
         &mut self,
         node: NodeId,
         request: &R,
@@ -58,22 +59,30 @@ impl Pair {
         Ok(frame.and_then(|frame| decode(&frame)))
     }
 
-    pub(super) fn call_added<R: AddedRequest>(
+    pub(in crate::sim) fn call_added<R: AddedRequest>(
         &mut self,
         side: Side,
         request: &R,
     ) -> Called<R::Response> {
         let node = self.any(side);
+        self.call_added_at(node, request)
+    }
+
+    pub(in crate::sim) fn call_added_at<R: AddedRequest>(
+        &mut self,
+        node: NodeId,
+        request: &R,
+    ) -> Called<R::Response> {
         let frame = self.exchange(node, (R::API.number(), LONG_TIMEOUT_MS), request, &[])?;
         Ok(frame.and_then(|frame| decode(&frame)))
     }
 
-    pub(super) fn any(&mut self, side: Side) -> NodeId {
+    pub(in crate::sim) fn any(&mut self, side: Side) -> NodeId {
         *self.core.random.pick(&side.nodes())
     }
 
     /// Makes one attempt at the leader of a partition.
-    pub(super) fn at_leader<T>(
+    pub(in crate::sim) fn at_leader<T>(
         &mut self,
         side: Side,
         (topic, partition): Place<'_>,
@@ -87,7 +96,7 @@ impl Pair {
     }
 
     /// Repeats an attempt until it succeeds. If it never does, that violates `property`.
-    pub(super) fn insist<T>(
+    pub(in crate::sim) fn insist<T>(
         &mut self,
         (property, what): (&'static str, &str),
         mut attempt: impl FnMut(&mut Self) -> Called<T>,
@@ -107,7 +116,32 @@ impl Pair {
         }
     }
 
-    pub(super) fn offset(
+    /// Makes one attempt to write a batch. Returns its offset.
+    pub(in crate::sim) fn produce(
+        &mut self,
+        side: Side,
+        place: Place<'_>,
+        batch: &[u8],
+        transactional_id: Option<&str>,
+    ) -> Called<Offset> {
+        let batch_bytes = u32::try_from(batch.len()).expect("it is small");
+        let written = self.at_leader(side, place, |pair, node, partition| {
+            let request = ProduceRequest {
+                acks: Acks::All,
+                durability: Durability::Topic,
+                timeout_ms: TIMEOUT_MS,
+                partitions: vec![ProducePartition { partition, leader_epoch: None, batch_bytes }],
+                transactional_id: transactional_id.map(str::to_owned),
+            };
+            let receipt =
+                pair.call(node, &request, batch)?.and_then(|mut it| it.partitions.remove(0));
+            Ok(receipt.map(|receipt| receipt.base_offset))
+        })?;
+        self.core.figures.operation(if written.is_ok() { "produce ok" } else { "produce failed" });
+        Ok(written)
+    }
+
+    pub(in crate::sim) fn offset(
         &mut self,
         side: Side,
         place: Place<'_>,
@@ -124,7 +158,7 @@ impl Pair {
     }
 
     /// What a `read_committed` consumer gets. It fails while a transaction is open.
-    pub(super) fn read_all(&mut self, side: Side, place: Place<'_>) -> Called<Vec<Record>> {
+    pub(in crate::sim) fn read_all(&mut self, side: Side, place: Place<'_>) -> Called<Vec<Record>> {
         let limits = [OffsetQuery::Earliest, OffsetQuery::Latest];
         let (start, end) =
             (self.offset(side, place, limits[0])?, self.offset(side, place, limits[1])?);
@@ -166,23 +200,46 @@ impl Pair {
         request: &impl Serialize,
         payload: &[u8],
     ) -> Called<Frame> {
-        let head = encode_head(FrameKind::Request, api, 1, request, payload.len());
-        let request = [&head.expect("requests are small"), payload].concat().into();
-        let from = Address::Client(OPERATOR);
-        let connection = self.net.dial(&mut self.core, from, node);
-        self.call = Some(Call { connection, request, response: None });
+        let connection = self.begin(node, api, request, payload);
         let deadline_us = self.core.now_us() + Micros::from(timeout_ms + 500) * MS;
-        while self.call.as_ref().is_some_and(|call| call.response.is_none())
+        while !self.has_ended(connection)
             && let Some(event) = self.core.next(deadline_us)
         {
             self.step(event).map_err(Wrong::Safety)?;
         }
-        self.net.close(&mut self.core, connection, from);
-        Ok(self.call.take().and_then(|call| call.response).unwrap_or_else(unanswered))
+        Ok(self.end(connection))
     }
 
-    pub(super) fn deliver_to_script(&mut self, Delivery { connection, to, parcel, .. }: Delivery) {
-        let Some(call) = self.call.as_mut().filter(|it| it.connection == connection) else {
+    /// Sends a request on a new connection, and does not wait.
+    pub(in crate::sim) fn begin(
+        &mut self,
+        node: NodeId,
+        api: u16,
+        request: &impl Serialize,
+        payload: &[u8],
+    ) -> ConnectionId {
+        let head = encode_head(FrameKind::Request, api, 1, request, payload.len());
+        let request = [&head.expect("requests are small"), payload].concat().into();
+        let connection = self.net.dial(&mut self.core, Address::Client(OPERATOR), node);
+        self.calls.insert(connection, Call { request, response: None });
+        connection
+    }
+
+    pub(in crate::sim) fn has_ended(&self, connection: ConnectionId) -> bool {
+        self.calls[&connection].response.is_some()
+    }
+
+    /// Closes the connection, and returns the response if one has arrived.
+    pub(in crate::sim) fn end(&mut self, connection: ConnectionId) -> Result<Frame, Failure> {
+        self.net.close(&mut self.core, connection, Address::Client(OPERATOR));
+        self.calls.remove(&connection).and_then(|call| call.response).unwrap_or_else(unanswered)
+    }
+
+    pub(in crate::sim) fn deliver_to_script(
+        &mut self,
+        Delivery { connection, to, parcel, .. }: Delivery,
+    ) {
+        let Some(call) = self.calls.get_mut(&connection).filter(|it| it.response.is_none()) else {
             return;
         };
         match parcel {
@@ -199,10 +256,52 @@ impl Pair {
     }
 }
 
+/// `repeated`: the error after an attempt whose response was lost.
+pub(in crate::sim) fn submit(
+    pair: &mut Pair,
+    command: &Command,
+    repeated: ErrorCode,
+) -> Result<(), Wrong> {
+    let request = ControllerCommandRequest { command: command.encode(), timeout_ms: TIMEOUT_MS };
+    pair.insist(("L1", "a command"), |pair| {
+        let node = pair.any(Side::East);
+        let is_done = |it: Failure| if it.code == repeated { Ok(()) } else { Err(it) };
+        Ok(pair.call(node, &request, &[])?.map(drop).or_else(is_done))
+    })
+}
+
+/// Tries the nodes of a cluster in turn, to find a coordinator.
+pub(in crate::sim) fn at_coordinator<T>(
+    pair: &mut Pair,
+    side: Side,
+    mut attempt: impl FnMut(&mut Pair, u32) -> Called<T>,
+) -> Called<T> {
+    let mut outcome = not_yet("there is no coordinator");
+    for node in side.nodes() {
+        outcome = attempt(pair, node)?;
+        if outcome.is_ok() {
+            break;
+        }
+    }
+    Ok(outcome)
+}
+
+pub(in crate::sim) fn init(pair: &mut Pair, id: Option<&str>) -> Called<ProducerIdentity> {
+    let transaction = id.map(|id| TransactionalProducer {
+        transactional_id: id.to_owned(),
+        transaction_timeout_ms: 20_000,
+        expected: None,
+    });
+    let request = InitProducerIdRequest { timeout_ms: TIMEOUT_MS, transaction };
+    at_coordinator(pair, Side::East, |pair, node| {
+        Ok(pair.call(node, &request, &[])?.map(|it| it.producer))
+    })
+}
+
 fn unanswered() -> Result<Frame, Failure> {
     Err(Failure::new(ErrorCode::Timeout, "no response"))
 }
 
-fn decode<T: DeserializeOwned>(frame: &Frame) -> Result<T, Failure> {
+pub(in crate::sim) fn decode<T: DeserializeOwned>(frame: &Frame) -> Result<T, Failure> {
     frame.message().expect("a broker's response can be decoded")
 }

@@ -36,7 +36,7 @@ struct Partition {
 }
 
 #[derive(Default)]
-pub(super) struct Ledger(BTreeMap<(String, PartitionIndex), Partition>);
+pub(in crate::sim) struct Ledger(BTreeMap<(String, PartitionIndex), Partition>);
 
 fn entries(batch: &Batch) -> impl Iterator<Item = Entry> + use<> {
     let header = batch.header;

@@ -1,7 +1,8 @@
-//! Two clusters on one network, and their faults.
+//! Two clusters on one network, or only the first of them, and their faults.
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use tidemark_controller::Image;
 use tidemark_protocol::{NodeId, Offset, TopicPartition, messages::VoterId};
 
@@ -11,8 +12,9 @@ use crate::{
     random::Random,
     sim::{
         core::{Core, Event, MS, Mend, Micros, SECOND},
-        network::{Address, Network},
+        network::{Address, ConnectionId, Network},
         node::{Input, Node, Process},
+        run::{Failed, Outcome},
         shape::Shape,
         timers::Timers,
         trace::{Trace, Who},
@@ -20,14 +22,14 @@ use crate::{
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Side {
+pub(in crate::sim) enum Side {
     /// The source, until a fail-back.
     East,
     West,
 }
 
 impl Side {
-    pub(super) const fn nodes(self) -> [NodeId; 3] {
+    pub(in crate::sim) const fn nodes(self) -> [NodeId; 3] {
         match self {
             Self::East => [1, 2, 3],
             Self::West => [11, 12, 13],
@@ -39,23 +41,26 @@ impl Side {
     }
 }
 
-pub(super) struct Pair {
-    pub(super) core: Core,
-    pub(super) net: Network,
+pub(in crate::sim) struct Pair {
+    pub(in crate::sim) core: Core,
+    pub(in crate::sim) net: Network,
     shapes: [Shape; 2],
     nodes: BTreeMap<NodeId, Node>,
-    pub(super) call: Option<Call>,
+    pub(in crate::sim) calls: BTreeMap<ConnectionId, Call>,
+    /// A topic whose committed batches are collected in `tapped`, some more than once.
+    pub(in crate::sim) tap: Option<&'static str>,
+    pub(in crate::sim) tapped: Vec<Bytes>,
     /// `None` during a fail-back.
-    pub(super) ledger: Option<Ledger>,
+    pub(in crate::sim) ledger: Option<Ledger>,
     /// How far the ledger has read each leader's log.
     read: BTreeMap<(NodeId, TopicPartition), Offset>,
-    pub(super) are_faults_on: bool,
+    pub(in crate::sim) are_faults_on: bool,
     /// Nodes that stay down.
-    pub(super) gone: Vec<NodeId>,
+    pub(in crate::sim) gone: Vec<NodeId>,
 }
 
 impl Pair {
-    pub(super) fn new(seed: u64, trace: Trace, timers: Timers) -> Self {
+    pub(in crate::sim) fn new(clusters: usize, seed: u64, trace: Trace, timers: Timers) -> Self {
         let mut random = Random::new(seed);
         let shapes = [Side::East, Side::West].map(|side| Shape {
             controllers: side.nodes().into(),
@@ -66,7 +71,7 @@ impl Pair {
         });
         let mut core = Core::new(random.fork(), trace, timers);
         let mut nodes = BTreeMap::new();
-        for (shape, cluster_id) in shapes.iter().zip(["east", "west"]) {
+        for (shape, cluster_id) in shapes.iter().zip(["east", "west"]).take(clusters) {
             for &id in &shape.nodes {
                 let mut node = Node::new(id, &mut core, shape.flush_us);
                 node.cluster_id = cluster_id;
@@ -80,7 +85,9 @@ impl Pair {
             net: Network::new(shapes[0].delays),
             shapes,
             nodes,
-            call: None,
+            calls: BTreeMap::new(),
+            tap: None,
+            tapped: Vec::new(),
             ledger: Some(Ledger::default()),
             read: BTreeMap::new(),
             are_faults_on: false,
@@ -89,12 +96,35 @@ impl Pair {
     }
 
     /// The newest metadata of a running broker.
-    pub(super) fn image(&self, side: Side) -> Arc<Image> {
+    pub(in crate::sim) fn image(&self, side: Side) -> Arc<Image> {
         let running = side.nodes().into_iter().filter_map(|id| self.nodes[&id].process());
         running.map(|it| it.broker.image()).max_by_key(|it| it.metadata_index()).unwrap_or_default()
     }
 
-    pub(super) fn wait(&mut self, time_us: Micros) -> Verdict {
+    pub(in crate::sim) fn image_of(&self, id: NodeId) -> Option<Arc<Image>> {
+        self.nodes[&id].process().map(|it| it.broker.image())
+    }
+
+    /// Keeps new metadata from a broker for a while.
+    pub(in crate::sim) fn hold_metadata(&mut self, id: NodeId, held_us: Micros) {
+        if let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) {
+            process.held_until_us = self.core.now_us() + held_us;
+        }
+    }
+
+    pub(in crate::sim) fn outcome(&self, seed: u64, failed: Option<Failed>) -> Outcome {
+        Outcome {
+            seed,
+            failed,
+            simulated_us: self.core.now_us(),
+            trace_hash: self.core.trace.hash(),
+            lines: self.core.trace.latest().map(str::to_owned).collect(),
+            figures: self.core.figures.clone(),
+            shape: None,
+        }
+    }
+
+    pub(in crate::sim) fn wait(&mut self, time_us: Micros) -> Verdict {
         let until_us = self.core.now_us() + time_us;
         while let Some(event) = self.core.next(until_us) {
             self.step(event)?;
@@ -102,7 +132,7 @@ impl Pair {
         Ok(())
     }
 
-    pub(super) fn step(&mut self, event: Event) -> Verdict {
+    pub(in crate::sim) fn step(&mut self, event: Event) -> Verdict {
         let Self { core, net, .. } = self;
         match event {
             Event::Arrive { connection, lane } => match net.arrive(core, connection, lane) {
@@ -132,7 +162,7 @@ impl Pair {
         Ok(())
     }
 
-    pub(super) fn start(&mut self, id: NodeId) -> Verdict {
+    pub(in crate::sim) fn start(&mut self, id: NodeId) -> Verdict {
         let side = Side::of(id);
         let voters: Vec<VoterId> = side.nodes().iter().map(|id| self.nodes[id].voter()).collect();
         let node = self.nodes.get_mut(&id).expect("it is there");
@@ -147,7 +177,7 @@ impl Pair {
     }
 
     /// Kills a node or cuts its power, until it is started.
-    pub(super) fn kill(&mut self, id: NodeId) {
+    pub(in crate::sim) fn kill(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).expect("it is there");
         if self.core.chance(500) {
             node.crash(&mut self.core, &mut self.net);
@@ -171,11 +201,14 @@ impl Pair {
                 .note(Who::Node(id), "replica", [seen.log_end_offset, end], || seen.to_string());
             let from = self.read.remove(&(id, partition)).unwrap_or(0).min(end);
             let image = broker.image();
-            let (Some(ledger), Some(topic), Some(_)) =
-                (&mut self.ledger, image.topic_by_id(partition.topic_id), seen.led)
-            else {
+            let (Some(topic), Some(_)) = (image.topic_by_id(partition.topic_id), seen.led) else {
                 continue;
             };
+            if self.tap == Some(&topic.name) {
+                self.read.insert((id, partition), end);
+                self.tapped.extend((from < end).then(|| broker.read_log(partition, from, end)));
+            }
+            let Some(ledger) = &mut self.ledger else { continue };
             self.read.insert((id, partition), end);
             if from < end {
                 // With the record before, which shows what the new ones continue.
@@ -194,7 +227,7 @@ impl Pair {
         if !self.are_faults_on {
             return;
         }
-        let id = *self.core.random.pick(&[Side::East.nodes(), Side::West.nodes()].concat());
+        let id = *self.core.random.pick(&self.nodes.keys().copied().collect::<Vec<_>>());
         let (lasts_us, is_up) = (self.core.draw(10 * MS, 4 * SECOND), self.nodes[&id].is_up());
         let (name, mend) = match self.core.draw(0, 5) {
             0..=2 if is_up => {
@@ -207,7 +240,8 @@ impl Pair {
             }
             kind => {
                 // From the other cluster, or from its own, so that a deposed leader goes on copying.
-                let is_cut = |other: &NodeId| (Side::of(*other) == Side::of(id)) == (kind == 4);
+                let is_own = kind == 4 || self.nodes.len() == Side::East.nodes().len();
+                let is_cut = |other: &NodeId| (Side::of(*other) == Side::of(id)) == is_own;
                 let others = self.nodes.keys().copied().filter(|it| *it != id).filter(is_cut);
                 let pairs: Vec<_> = others.flat_map(|other| [(id, other), (other, id)]).collect();
                 self.net.block(&pairs);

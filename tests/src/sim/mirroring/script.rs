@@ -12,11 +12,9 @@ use tidemark_protocol::{
 };
 
 use super::{
-    calls::{LONG_TIMEOUT_MS, Place, not_yet},
+    calls::{LONG_TIMEOUT_MS, Place, at_coordinator, not_yet},
     pair::{Pair, Side},
-    shop::{
-        GROUP, KEYED, LEDGER, PLACES, PLAIN, REPLACED, Shop, TRUNCATED, at_coordinator, commit,
-    },
+    shop::{GROUP, KEYED, LEDGER, PLACES, PLAIN, REPLACED, Shop, TRUNCATED, commit},
 };
 use crate::{
     oracle::require,

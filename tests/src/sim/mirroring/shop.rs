@@ -4,18 +4,16 @@ use std::collections::BTreeMap;
 
 use tidemark_controller::{Command, DeleteTopic};
 use tidemark_protocol::{
-    ErrorCode, Failure, Offset,
+    ErrorCode, Offset,
     batch::{BatchBuilder, Compression},
     messages::{
-        Acks, CommitOffsetsRequest, ControllerCommandRequest, CoordinatorKind,
-        DeleteRecordsPartition, DeleteRecordsRequest, Durability, EndTransactionRequest,
-        FindCoordinatorRequest, InitProducerIdRequest, OffsetToCommit, ProducePartition,
-        ProduceRequest, ProducerIdentity, TransactionalProducer,
+        CommitOffsetsRequest, CoordinatorKind, DeleteRecordsPartition, DeleteRecordsRequest,
+        EndTransactionRequest, FindCoordinatorRequest, OffsetToCommit, ProducerIdentity,
     },
 };
 
 use super::{
-    calls::{Called, Place, TIMEOUT_MS, not_yet},
+    calls::{Called, Place, TIMEOUT_MS, at_coordinator, init, submit},
     pair::{Pair, Side},
 };
 use crate::sim::{
@@ -117,20 +115,8 @@ impl Shop {
             );
         }
         let batch = builder.build().expect("small records are a batch");
-        let batch_bytes = u32::try_from(batch.len()).expect("it is small");
-        let written = pair.at_leader(side, place, |pair, node, partition| {
-            let request = ProduceRequest {
-                acks: Acks::All,
-                durability: Durability::Topic,
-                timeout_ms: TIMEOUT_MS,
-                partitions: vec![ProducePartition { partition, leader_epoch: None, batch_bytes }],
-                transactional_id: is_transactional.then(|| TRANSACTIONAL_ID.to_owned()),
-            };
-            let receipt =
-                pair.call(node, &request, &batch)?.and_then(|mut it| it.partitions.remove(0));
-            Ok(receipt.map(|receipt| receipt.base_offset))
-        })?;
-        pair.core.figures.operation(if written.is_ok() { "produce ok" } else { "produce failed" });
+        let written =
+            pair.produce(side, place, &batch, is_transactional.then_some(TRANSACTIONAL_ID))?;
         if let (Ok(offset), Side::East) = (&written, side) {
             self.ends.insert(place, offset + count);
         }
@@ -253,44 +239,6 @@ fn create(pair: &mut Pair, name: &str) -> Result<(), Wrong> {
         command.settings.insert("unclean_leader_election".to_owned(), "true".to_owned());
     }
     submit(pair, &Command::CreateTopic(command), ErrorCode::TopicExists)
-}
-
-/// `repeated`: the error after an attempt whose response was lost.
-fn submit(pair: &mut Pair, command: &Command, repeated: ErrorCode) -> Result<(), Wrong> {
-    let request = ControllerCommandRequest { command: command.encode(), timeout_ms: TIMEOUT_MS };
-    pair.insist(("L1", "a command"), |pair| {
-        let node = pair.any(Side::East);
-        let is_done = |it: Failure| if it.code == repeated { Ok(()) } else { Err(it) };
-        Ok(pair.call(node, &request, &[])?.map(drop).or_else(is_done))
-    })
-}
-
-/// Tries the nodes of a cluster in turn, to find a coordinator.
-pub(super) fn at_coordinator<T>(
-    pair: &mut Pair,
-    side: Side,
-    mut attempt: impl FnMut(&mut Pair, u32) -> Called<T>,
-) -> Called<T> {
-    let mut outcome = not_yet("there is no coordinator");
-    for node in side.nodes() {
-        outcome = attempt(pair, node)?;
-        if outcome.is_ok() {
-            break;
-        }
-    }
-    Ok(outcome)
-}
-
-fn init(pair: &mut Pair, id: Option<&str>) -> Called<ProducerIdentity> {
-    let transaction = id.map(|id| TransactionalProducer {
-        transactional_id: id.to_owned(),
-        transaction_timeout_ms: 20_000,
-        expected: None,
-    });
-    let request = InitProducerIdRequest { timeout_ms: TIMEOUT_MS, transaction };
-    at_coordinator(pair, Side::East, |pair, node| {
-        Ok(pair.call(node, &request, &[])?.map(|it| it.producer))
-    })
 }
 
 /// Commits an offset in the first partition of [`PLAIN`].

@@ -1,0 +1,71 @@
+//! Runs in which share groups work through faults. They check Q1 to Q12 of `docs/simulator.md`.
+//!
+//! A script produces and operates one cluster, while workers have their own requests in flight. The oracle
+//! knows what the clients have sent and received, and the dead letters that leaders have committed.
+
+mod audit;
+mod history;
+mod operator;
+mod setup;
+mod workers;
+
+use self::{history::History, operator::Operator, setup::Producer, workers::Workers};
+use super::{
+    core::{MS, SECOND},
+    heal::Wrong,
+    mirroring::pair::Pair,
+    run::{Options, Outcome, caught},
+    timers::Timers,
+    trace::Trace,
+};
+
+/// Everything in a run.
+struct Run<'a> {
+    pair: &'a mut Pair,
+    history: History,
+    workers: Workers,
+    producer: Producer,
+    operator: Operator,
+}
+
+/// Runs one seed. In odd ones, a failed record blocks its key.
+pub(super) fn run(seed: u64, options: &Options, timers: Timers) -> Outcome {
+    let mut pair = Pair::new(1, seed, Trace::new(options.verbosity), timers);
+    (pair.ledger, pair.tap) = (None, Some(setup::DEAD_LETTERS));
+    let failed = caught(|| {
+        let parks = !seed.is_multiple_of(2);
+        setup::create(&mut pair, parks)?;
+        let (history, workers) = (History::new(parks), Workers::default());
+        let (producer, operator) = (Producer::default(), Operator::default());
+        let mut run = Run { pair: &mut pair, history, workers, producer, operator };
+        run.work(options.seconds)?;
+        run.audit()
+    });
+    pair.outcome(seed, failed)
+}
+
+impl Run<'_> {
+    fn work(&mut self, seconds: u64) -> Result<(), Wrong> {
+        let until_us = self.pair.core.now_us() + seconds * SECOND;
+        self.pair.are_faults_on = true;
+        while self.pair.core.now_us() < until_us {
+            if self.pair.core.chance(300) {
+                self.producer.step(self.pair, &mut self.history)?;
+            }
+            if self.pair.core.chance(30) {
+                self.operate()?;
+            }
+            self.tick()?;
+        }
+        self.pair.are_faults_on = false;
+        Ok(())
+    }
+
+    /// Lets some time pass, and the workers act.
+    fn tick(&mut self) -> Result<(), Wrong> {
+        let pause_us = self.pair.core.draw(MS, 30 * MS);
+        self.pair.wait(pause_us).map_err(Wrong::Safety)?;
+        self.history.read_letters(self.pair).map_err(Wrong::Safety)?;
+        self.workers.step(self.pair, &mut self.history).map_err(Wrong::Safety)
+    }
+}

@@ -1,0 +1,207 @@
+//! What an operator does to queues while they work, and the faults that are aimed at them.
+
+use tidemark_controller::{Command, DeleteTopic};
+use tidemark_protocol::{
+    ErrorCode, NodeId, Offset, TopicPartition,
+    messages::{
+        ChangeQueueRecordsRequest, CoordinatorKind, DeleteRecordsPartition, DeleteRecordsRequest,
+        ElectLeadersRequest, Election, FindCoordinatorRequest, RecordChange, RecordState,
+        SeekGroupRequest, SeekTarget,
+    },
+};
+
+use super::{
+    Run, audit,
+    history::Change,
+    setup::{self, DEAD_LETTERS, JOBS, KEYED, LOCKS_MAX, ORDERED, PLAIN, QUEUES, TRIMMED},
+};
+use crate::{
+    oracle::require,
+    sim::{
+        core::{Event, MS, Mend, Micros, SECOND},
+        heal::Wrong,
+        mirroring::{
+            calls::{Place, TIMEOUT_MS, at_coordinator, submit},
+            pair::Side,
+        },
+        trace::Who,
+    },
+};
+
+/// How long after its timeout a request may still take effect.
+const IN_DOUBT_US: Micros = 20 * SECOND;
+
+#[derive(Default)]
+pub(super) struct Operator {
+    has_deleted_letters: bool,
+}
+
+impl Run<'_> {
+    /// Does one thing. Its requests may fail.
+    pub(super) fn operate(&mut self) -> Result<(), Wrong> {
+        let (group, place) = *self.pair.core.random.pick(&QUEUES);
+        let Some((id, leader)) = self.locate(place) else { return Ok(()) };
+        let choice = self.pair.core.draw(0, 15);
+        self.pair
+            .core
+            .note(Who::World, "operator", [choice, leader.into()], || format!("{place:?}"));
+        match choice {
+            0..=2 => self.depose(id, leader),
+            3..=5 => self.lose_responses(group, leader),
+            6 => self.reset(),
+            7 | 8 => self.trim(),
+            9 | 10 => self.redrive(),
+            11 | 12 => self.unpark(),
+            13 if !self.operator.has_deleted_letters => {
+                self.pair.core.figures.fault("dead-letter topic deleted");
+                self.operator.has_deleted_letters = true;
+                let delete = Command::DeleteTopic(DeleteTopic::by_name(DEAD_LETTERS));
+                submit(self.pair, &delete, ErrorCode::UnknownTopicOrPartition)
+            }
+            13 | 14 => self.restore_letters(),
+            _ => {
+                let described = audit::describe(self.pair, group, place)?;
+                let is_within =
+                    described.as_ref().map_or(true, |it| it.records.acquired <= LOCKS_MAX);
+                require(is_within, "Q12", || format!("too many locks: {described:?}"))
+                    .map_err(Wrong::Safety)
+            }
+        }
+    }
+
+    pub(super) fn restore_letters(&mut self) -> Result<(), Wrong> {
+        self.operator.has_deleted_letters = false;
+        setup::create_topic(self.pair, DEAD_LETTERS)
+    }
+
+    pub(super) fn locate(&self, (topic, partition): Place<'_>) -> Option<(TopicPartition, NodeId)> {
+        let topic = self.history.newest.topic(topic)?;
+        Some((
+            TopicPartition { topic_id: topic.id, partition },
+            topic.partition(partition)?.leader?,
+        ))
+    }
+
+    /// Replaces a leader that learns of it late, and goes on writing.
+    fn depose(&mut self, id: TopicPartition, leader: NodeId) -> Result<(), Wrong> {
+        self.pair.core.figures.fault("queue leader deposed");
+        let held_us = self.pair.core.draw(SECOND, 4 * SECOND);
+        self.pair.hold_metadata(leader, held_us);
+        let (election, to) = (Election::Transfer, Some(leader % 3 + 1));
+        let request = ElectLeadersRequest { election, partitions: vec![id], to, timeout_ms: 200 };
+        at_coordinator(self.pair, Side::East, |pair, node| pair.call(node, &request, &[])).map(drop)
+    }
+
+    /// The coordinator gets a leader's writes, and the leader gets no responses.
+    fn lose_responses(&mut self, group: &str, leader: NodeId) -> Result<(), Wrong> {
+        let (kind, key) = (CoordinatorKind::Group, group.to_owned());
+        let request = FindCoordinatorRequest { kind, key, timeout_ms: TIMEOUT_MS };
+        let found = self.pair.call(leader, &request, &[])?;
+        if let Some(coordinator) = found.ok().map(|it| it.broker).filter(|it| *it != leader) {
+            self.pair.core.figures.fault("responses to queue writes lost");
+            let (pairs, lasts_us) =
+                (vec![(coordinator, leader)], self.pair.core.draw(100 * MS, 7 * SECOND));
+            self.pair.net.block(&pairs);
+            self.pair.core.after(lasts_us, Event::Mend { mend: Mend::Unblock { pairs } });
+        }
+        Ok(())
+    }
+
+    /// Moves a group back or forth, while its leader has the queue open.
+    fn reset(&mut self) -> Result<(), Wrong> {
+        let Some((partition, _)) = self.locate((JOBS, 0)) else { return Ok(()) };
+        self.pair.core.figures.fault("queue reset");
+        let end = self.producer.ends.get(&(JOBS, 0)).copied().unwrap_or(0);
+        let offset = end.saturating_sub(self.pair.core.draw(0, 40));
+        let request = SeekGroupRequest {
+            group: PLAIN.to_owned(),
+            by: "operator".to_owned(),
+            offsets: vec![SeekTarget { partition, offset }],
+            dry_run: false,
+            timeout_ms: TIMEOUT_MS,
+        };
+        let (began_us, mut is_in_doubt) = (self.pair.core.now_us(), false);
+        let done = at_coordinator(self.pair, Side::East, |pair, node| {
+            let response = pair.call(node, &request, &[])?;
+            // A coordinator that loses its role after the write responds like any other broker.
+            is_in_doubt |= response.as_ref().is_err_and(|it| it.code != ErrorCode::NotCoordinator);
+            Ok(response)
+        })?;
+        let mut change =
+            self.change(partition, offset..Offset::MAX, began_us, is_in_doubt || done.is_err());
+        self.history.skipped.push(Change { offsets: 0..offset, ..change.clone() });
+        change.is_certain = done.is_ok();
+        self.history.requeued.push(change);
+        Ok(())
+    }
+
+    fn change(
+        &self,
+        partition: TopicPartition,
+        offsets: std::ops::Range<Offset>,
+        began_us: Micros,
+        is_in_doubt: bool,
+    ) -> Change {
+        let settled_us = self.pair.core.now_us() + if is_in_doubt { IN_DOUBT_US } else { 0 };
+        Change { partition, offsets, began_us, settled_us, is_certain: false }
+    }
+
+    /// Deletes records, of which some are locked.
+    fn trim(&mut self) -> Result<(), Wrong> {
+        self.pair.core.figures.fault("queue trimmed");
+        let end = self.producer.ends.get(&(TRIMMED, 0)).copied().unwrap_or(0);
+        let before_offset = Some(end.saturating_sub(self.pair.core.draw(0, 4)));
+        let trimmed = self.pair.at_leader(Side::East, (TRIMMED, 0), |pair, node, partition| {
+            let partitions = vec![DeleteRecordsPartition { partition, before_offset }];
+            pair.call(node, &DeleteRecordsRequest { timeout_ms: TIMEOUT_MS, partitions }, &[])
+        });
+        trimmed.map(drop)
+    }
+
+    fn redrive(&mut self) -> Result<(), Wrong> {
+        let letters = self.history.dead_letters();
+        if letters.is_empty() {
+            return Ok(());
+        }
+        let (id, offset) = *self.pair.core.random.pick(&letters);
+        let queue =
+            QUEUES.into_iter().find(|(_, place)| self.locate(*place).is_some_and(|it| it.0 == id));
+        queue.map_or(Ok(()), |queue| self.change_record(queue, RecordChange::Requeue, offset))
+    }
+
+    /// Redrives or skips the parked records.
+    pub(super) fn unpark(&mut self) -> Result<(), Wrong> {
+        let listed = audit::list(self.pair, ORDERED, (KEYED, 0))?.unwrap_or_default();
+        for record in listed.iter().filter(|record| record.state == RecordState::Parked) {
+            let change = *self.pair.core.random.pick(&[RecordChange::Requeue, RecordChange::Skip]);
+            self.change_record((ORDERED, (KEYED, 0)), change, record.offset)?;
+        }
+        Ok(())
+    }
+
+    fn change_record(
+        &mut self,
+        (group, place): (&str, Place<'_>),
+        change: RecordChange,
+        offset: Offset,
+    ) -> Result<(), Wrong> {
+        let Some((id, leader)) = self.locate(place) else { return Ok(()) };
+        let request = ChangeQueueRecordsRequest::new(group.to_owned(), id, change, vec![offset]);
+        let began_us = self.pair.core.now_us();
+        let response = self.pair.call_added_at(leader, &request)?;
+        let mut done = self.change(id, offset..offset + 1, began_us, response.is_err());
+        done.is_certain = response.is_ok_and(|it| !it.changed.is_empty());
+        self.pair.core.figures.happened(if change == RecordChange::Skip {
+            "skips"
+        } else {
+            "redrives"
+        });
+        if change == RecordChange::Skip {
+            &mut self.history.skipped
+        } else {
+            &mut self.history.requeued
+        }
+        .push(done);
+        Ok(())
+    }
+}
