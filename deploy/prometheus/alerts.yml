@@ -268,6 +268,21 @@ groups:
 
   - name: tidemark-traffic
     rules:
+      - alert: TidemarkQueueStalled
+        expr: tidemark_queue_stalled > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Share group {{ $labels.group }} is stalled in {{ $labels.topic }} on {{ $labels.instance }}: {{ $labels.reason }}"
+          description: Some records are not being delivered. `tidemark group describe` names the cause and the remedy.
+
+      - alert: TidemarkQueueDiscardsRecords
+        expr: increase(tidemark_queue_discarded_total{reason!="skipped"}[10m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "Share group {{ $labels.group }} discards records of {{ $labels.topic }} on {{ $labels.instance }}: {{ $labels.reason }}"
+          description: They have failed in a group without a dead-letter topic, or retention has deleted them before they were processed.
+
       - alert: TidemarkProduceRefused
         expr: sum by (job, namespace, instance, reason) (rate(tidemark_records_rejected_total[5m])) > 1
         for: 10m

@@ -21,6 +21,7 @@ mod mirror;
 mod object_stores;
 mod overload;
 mod prometheus;
+mod queues;
 mod refusals;
 mod runbooks;
 mod scale;

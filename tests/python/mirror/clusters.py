@@ -103,8 +103,8 @@ class Kafka:
 
 
 class Tidemark:
-    def __init__(self, directory: Path, programs: Path, stack: contextlib.ExitStack) -> None:
-        self.directory, self.programs, self.stack = directory, programs, stack
+    def __init__(self, directory: Path, programs: Path, stack: contextlib.ExitStack, flags: Settings | None = None) -> None:
+        self.directory, self.programs, self.stack, self.flags = directory, programs, stack, flags or {}
         self.ports = {node: (reserve_port(), reserve_port()) for node in NODES}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.sources, self.security = directory / "sources", directory / "secure"
@@ -126,7 +126,7 @@ class Tidemark:
             flags = {"data-dir": self.directory / f"tidemark-{node}", "node-id": node, "log-level": "debug"}
             flags |= {"listen": f"{HOST}:{self.ports[node][0]}", "http-listen": f"{HOST}:{self.ports[node][1]}"}
             flags |= {"controllers": ",".join(f"{other}@{HOST}:{ports[0]}" for other, ports in self.ports.items())}
-            flags |= {"security-dir": self.security, "sources-dir": self.sources}
+            flags |= {"security-dir": self.security, "sources-dir": self.sources, **self.flags}
             command = [str(self.programs / "tidemarkd"), *(f"--{name}={value}" for name, value in flags.items())]
             self.log(node).touch()
             counts[node] = self.log(node).read_text().count("is ready") + 1

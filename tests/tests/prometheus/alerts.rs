@@ -122,6 +122,8 @@ const NODE_FAULTS: &[Fault] = &[
     ("BackupFailing", "tidemark_bucket_partitions{state='failing'}", "1", 15),
     ("MirrorStopped", "tidemark_mirror_problems", "1", 5),
     ("MirrorBehind", "tidemark_mirror_lag_seconds", "301", 15),
+    ("QueueStalled", "tidemark_queue_stalled", "1", 10),
+    ("QueueDiscardsRecords", "tidemark_queue_discarded_total{reason='failed'}", "0 1", 1),
     ("ProduceRefused", "tidemark_records_rejected_total{reason='DiskFull'}", "0+900x40", 11),
     ("SlowProduce", FAST_PRODUCES, "0", 16),
     ("ConnectionsRejected", "tidemark_connections_rejected_total{reason='limit'}", "0+1x40", 6),

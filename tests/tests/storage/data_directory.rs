@@ -98,6 +98,28 @@ fn records_that_only_the_journal_holds_are_restored() -> Result<()> {
     Ok(())
 }
 
+/// The group `ledger` orders keys and parks failed records. It has accepted offsets 2 and 5, and offset 0 has
+/// failed. The broker was killed after a redrive of offset 3, which a worker then released once.
+#[test]
+fn a_share_group_continues_where_it_was() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = unpack("queue", dir.path())?.start()?;
+    let cli = Cli::new(&broker);
+    let listed = cli.done(&["group", "records", "ledger", "-o", "json"]).json();
+    let records = listed["records"].as_array().context("records")?.iter();
+    let states: Vec<_> = records.map(|it| [&it["offset"], &it["attempts"]]).collect();
+    ensure!(json!(states) == json!([[0, 2], [1, 0], [3, 1], [4, 0]]), "{listed}");
+    cli.done(&["group", "redrive", "ledger", "--dry-run"]).says(&["0 records"]);
+    let group = cli.done(&["group", "describe", "ledger", "-o", "json"]).json();
+    ensure!(
+        group["queue"]["records"]["parked"] == 1 && group["queue"]["records"]["delayed"] == 1,
+        "{group}"
+    );
+    let next = cli.done(&["consume", "jobs", "--queue", "ledger", "-n", "1"]);
+    ensure!(next.text() == "c1\n", "{}", next.text());
+    Ok(())
+}
+
 /// The command line of a user of the directories of levels 2 and 3.
 fn logged_in(broker: &Broker, dir: &Path, user: &str) -> Result<Cli> {
     let (file, address) = (dir.join(format!("{user}.toml")), broker.address());

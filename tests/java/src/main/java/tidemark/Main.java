@@ -24,7 +24,8 @@ public final class Main {
             Map.entry("tiered", new Tiered()),
             Map.entry("tokens", new Tokens()),
             Map.entry("tools", new Tools()),
-            Map.entry("transactions", new Transactions()));
+            Map.entry("transactions", new Transactions()),
+            Map.entry("worker", new Worker()));
 
     private Main() {}
 

@@ -46,6 +46,7 @@ final class Tools implements Scenario {
             Map.entry("kafka-configs", "ConfigCommand"),
             Map.entry("kafka-console-consumer", "consumer.ConsoleConsumer"),
             Map.entry("kafka-console-producer", "ConsoleProducer"),
+            Map.entry("kafka-console-share-consumer", "consumer.ConsoleShareConsumer"),
             Map.entry("kafka-consumer-groups", "consumer.group.ConsumerGroupCommand"),
             Map.entry("kafka-consumer-perf-test", "ConsumerPerformance"),
             Map.entry("kafka-delegation-tokens", "DelegationTokenCommand"),
