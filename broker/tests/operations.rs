@@ -13,7 +13,7 @@ use std::{
 
 use tidemark_broker::{config::settings, health::Reason, metrics::table};
 use tidemark_controller::settings as topics;
-use tidemark_protocol::kafka::apis::APIS;
+use tidemark_protocol::{kafka::apis::APIS, queue::ACCEPTS_DEAD_LETTERS};
 
 #[test]
 fn the_settings_table_is_the_list_of_settings() {
@@ -73,10 +73,21 @@ fn the_table_of_kafkas_apis_is_what_is_served() {
 fn the_table_of_kafkas_topic_settings_is_the_controllers() {
     let effective = topics::SETTINGS.iter().chain(topics::BUCKET).filter(|it| !it.kafka.is_empty());
     let rows = effective.map(|it| format!("| `{}` | `{}` | `{}` |", it.kafka, it.name, it.default));
-    let ignored = topics::WITHOUT_EFFECT.iter();
+    let ignored = topics::WITHOUT_EFFECT.iter().filter(|it| it.kafka != ACCEPTS_DEAD_LETTERS);
     let ignored = ignored.map(|it| format!("| `{}` | no effect | |", it.kafka));
     let head = "| Kafka | Tidemark | Default here |\n|---|---|---|";
     assert_in(&page("kafka.md"), "kafka-topic-settings", head, rows.chain(ignored));
+}
+
+#[test]
+fn the_table_of_queue_settings_is_the_queues() {
+    let rows = tidemark_queue::settings::SETTINGS.iter().map(|it| {
+        let default =
+            if it.default.is_empty() { String::new() } else { format!("`{}`", it.default) };
+        format!("| `{}` | {default} | {} | {} |", it.name, it.bounds(), it.doc)
+    });
+    let head = "| Setting | Default | Values | Meaning |\n|---|---|---|---|";
+    assert_in(&page("operations/queues.md"), "queue-settings", head, rows);
 }
 
 fn page(name: &str) -> PathBuf {

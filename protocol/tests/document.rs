@@ -10,6 +10,8 @@ mod cluster;
 mod example;
 #[path = "document/groups.rs"]
 mod groups;
+#[path = "document/queues.rs"]
+mod queues;
 #[path = "document/samples.rs"]
 mod samples;
 #[path = "document/transactions.rs"]
@@ -227,6 +229,10 @@ fn the_tables_of_enumerations_are_complete() {
     check::<Pattern>(&document, "Pattern");
     check::<Operation>(&document, "Operation");
     check::<Permission>(&document, "Permission");
+    check::<QueueOutcome>(&document, "QueueOutcome");
+    check::<RecordState>(&document, "RecordState");
+    check::<RecordChange>(&document, "RecordChange");
+    check::<StoredState>(&document, "StoredState");
     let codecs = table(&document, "| number | codec |");
     let written: Vec<_> = codecs.iter().map(|row| [row[0].to_owned(), row[1].to_owned()]).collect();
     assert_eq!(

@@ -11,7 +11,7 @@ use tidemark_protocol::{
     messages::*,
 };
 
-use crate::{access, cluster, groups, transactions};
+use crate::{access, cluster, groups, queues, transactions};
 
 /// A structure, and how it travels if it is a header of its own.
 pub(crate) struct Sample {
@@ -43,6 +43,7 @@ pub(crate) fn all() -> Vec<Sample> {
     access::all(&mut all);
     cluster::nodes(&mut all);
     transactions::nodes(&mut all);
+    queues::all(&mut all);
     part(&mut all, &failure());
     part(&mut all, &PARTITION);
     all
