@@ -32,7 +32,7 @@ pub(super) struct QueueArgs {
 
     /// Run this shell command for each record, with the value (or the output of -f or -o json) on its
     /// standard input. Exit code 0 accepts the record, 65 rejects it, and any other has it retried
-    #[arg(long, value_name = "COMMAND", requires = "queue", conflicts_with_all = ["meta_only", "null"])]
+    #[arg(long, value_name = "COMMAND", requires = "queue", conflicts_with_all = ["meta_only", "null", "decode"])]
     exec: Option<String>,
 
     /// Run this many commands at a time
@@ -195,10 +195,13 @@ impl<'a> Worker<'a> {
             };
             let Some(records) = records else { return Ok(()) };
             let receipts: Vec<_> = records.iter().map(|it| it.receipt).collect();
-            let mut records = records.into_iter();
-            let printed = records
-                .try_for_each(|it| printer.print_record(it.record, None).map(drop))
-                .and_then(|()| printer.flush());
+            let printed = async {
+                for QueueRecord { record, .. } in records {
+                    printer.print_record(record, None).await?;
+                }
+                printer.flush()
+            };
+            let printed = printed.await;
             let is_written = printed.is_ok() && !printer.reader_has_closed();
             let outcome = if is_written { QueueOutcome::Accept } else { QueueOutcome::Release };
             let outcomes: Vec<_> = receipts.into_iter().map(|receipt| (receipt, outcome)).collect();
