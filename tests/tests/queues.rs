@@ -29,6 +29,13 @@ fn work(cli: &Cli, group: &str, command: &str, more: &[&str]) -> String {
         .to_owned()
 }
 
+#[track_caller]
+fn assert_prints(cli: &Cli, line: &str, code: i32, parts: &[&str]) {
+    let ran = cli.run(&words(line));
+    let text = ran.exits(code).text();
+    assert!(parts.iter().all(|part| text.contains(part)), "{line}: {text}");
+}
+
 fn described(cli: &Cli, group: &str) -> Value {
     cli.done(&["group", "describe", group, "-o", "json"]).json()["queue"].take()
 }
@@ -51,16 +58,15 @@ fn failed_records_are_retried_become_dead_letters_and_are_redriven() -> Result<(
         })?;
         assert_exposed(cluster, "tidemark_queue_")?;
 
-        cli.done(&words("group redrive mailer --dry-run")).says(&["2 records would be requeued"]);
-        cli.done(&words("group redrive mailer --yes")).says(&["2 records requeued"]);
+        assert_prints(&cli, "group redrive mailer --dry-run", 0, &["2 records would be requeued"]);
+        assert_prints(&cli, "group redrive mailer --yes", 0, &["2 records requeued"]);
         assert_eq!(cli.done(&words("consume jobs --queue mailer -e")).text(), "flaky\nwrong\n");
-        cli.done(&words("group redrive mailer --yes")).says(&["0 records requeued"]);
+        assert_prints(&cli, "group redrive mailer --yes", 0, &["0 records requeued"]);
 
         // Only the copies are left.
         cli.done(&words("topic trim jobs --before 3 --yes"));
-        cli.run(&words("group redrive mailer --again --yes")).exits(7).says(&["2 records deleted"]);
-        cli.done(&words("group redrive mailer --again --republish --yes"))
-            .says(&["2 records republished"]);
+        assert_prints(&cli, "group redrive mailer --again --yes", 7, &["2 records deleted"]);
+        assert_prints(&cli, "group redrive mailer --again --republish --yes", 0, &["2 records republished"]);
         assert_eq!(work(&cli, "mailer", "cat", &["-f", "%o %v %h;"]), "3 flaky ;4 wrong ;");
         Ok(())
     })
@@ -78,8 +84,7 @@ fn letters_wait_for_their_topic_and_operators_see_why() -> Result<()> {
         eventually("the stall", || {
             Ok(described(&cli, "mailer")["partitions"][0]["stall"]["reason"] == "dead_letters")
         })?;
-        cli.done(&words("group describe mailer"))
-            .says(&["Why delivery has stopped", "does not exist"]);
+        assert_prints(&cli, "group describe mailer", 0, &["Why delivery has stopped", "does not exist"]);
         let page: Value = serde_json::from_str(
             &http::get(console, "/console/api/group/queue?name=mailer")?.body,
         )?;
@@ -108,7 +113,7 @@ fn a_failed_record_blocks_only_its_key_and_a_delayed_one_waits() -> Result<()> {
             cli.done(&words("group records ledger --state parked -o name")).text(),
             "jobs/0/0\n"
         );
-        cli.done(&words("group skip ledger jobs/0/0 --yes")).says(&["1 record skipped"]);
+        assert_prints(&cli, "group skip ledger jobs/0/0 --yes", 0, &["1 record skipped"]);
         // The command outlasts its lock, and there is no second attempt.
         assert_eq!(work(&cli, "ledger", "sleep 1.5; cat", &["--lock", "1s"]), "a2");
         assert_eq!(described(&cli, "ledger")["partitions"][0]["start"], 4);

@@ -39,7 +39,7 @@ class Suite:
         self.tidemark, self.programs, self.stack = tidemark, programs, stack
         self.logins = tidemark.directory / "shop"
         tidemark.cli("user", "create", "shop", "--produce", "*", "--consume", "*", "--save", str(self.logins))
-        self.producer = Producer({**properties(self.logins / "librdkafka.properties"), "enable.idempotence": True, "log_level": 2})
+        self.producer = Producer({**properties(self.logins / "librdkafka.conf"), "enable.idempotence": True, "log_level": 2})
 
     def create(self, topic: str, partitions: int, *settings: str) -> Workers:
         self.tidemark.cli("topic", "create", topic, "--partitions", str(partitions))

@@ -27,7 +27,7 @@ def properties(path: Path) -> dict[str, str]:
 class Workers:
     def __init__(self, logins: Path, programs: dict[str, list[str]], topic: str, stack: contextlib.ExitStack) -> None:
         """`logins` has the files of `user create --save`. The group is named after the topic."""
-        librdkafka = logins / "librdkafka.properties"
+        librdkafka = logins / "librdkafka.conf"
         names = ("bootstrap.servers", "ssl.ca.location", "sasl.username", "sasl.password")
         arguments = {
             "java": [*programs["java"], "worker", str(logins / "java.properties")],

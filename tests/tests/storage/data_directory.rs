@@ -109,7 +109,7 @@ fn a_share_group_continues_where_it_was() -> Result<()> {
     let records = listed["records"].as_array().context("records")?.iter();
     let states: Vec<_> = records.map(|it| [&it["offset"], &it["attempts"]]).collect();
     ensure!(json!(states) == json!([[0, 2], [1, 0], [3, 1], [4, 0]]), "{listed}");
-    cli.done(&["group", "redrive", "ledger", "--dry-run"]).says(&["0 records"]);
+    ensure!(cli.done(&["group", "redrive", "ledger", "--dry-run"]).text().starts_with("0 records"));
     let group = cli.done(&["group", "describe", "ledger", "-o", "json"]).json();
     ensure!(
         group["queue"]["records"]["parked"] == 1 && group["queue"]["records"]["delayed"] == 1,
