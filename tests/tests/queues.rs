@@ -56,7 +56,6 @@ fn failed_records_are_retried_become_dead_letters_and_are_redriven() -> Result<(
         eventually("the dead letters", || {
             Ok(cli.done(&words("consume dead -e")).text() == "wrong\nflaky\n")
         })?;
-        assert_exposed(cluster, "tidemark_queue_")?;
 
         assert_prints(&cli, "group redrive mailer --dry-run", 0, &["2 records would be requeued"]);
         assert_prints(&cli, "group redrive mailer --yes", 0, &["2 records requeued"]);
@@ -66,7 +65,12 @@ fn failed_records_are_retried_become_dead_letters_and_are_redriven() -> Result<(
         // Only the copies are left.
         cli.done(&words("topic trim jobs --before 3 --yes"));
         assert_prints(&cli, "group redrive mailer --again --yes", 7, &["2 records deleted"]);
-        assert_prints(&cli, "group redrive mailer --again --republish --yes", 0, &["2 records republished"]);
+        assert_prints(
+            &cli,
+            "group redrive mailer --again --republish --yes",
+            0,
+            &["2 records republished"],
+        );
         assert_eq!(work(&cli, "mailer", "cat", &["-f", "%o %v %h;"]), "3 flaky ;4 wrong ;");
         Ok(())
     })
@@ -84,7 +88,13 @@ fn letters_wait_for_their_topic_and_operators_see_why() -> Result<()> {
         eventually("the stall", || {
             Ok(described(&cli, "mailer")["partitions"][0]["stall"]["reason"] == "dead_letters")
         })?;
-        assert_prints(&cli, "group describe mailer", 0, &["Why delivery has stopped", "does not exist"]);
+        assert_prints(
+            &cli,
+            "group describe mailer",
+            0,
+            &["Why delivery has stopped", "does not exist"],
+        );
+        assert_exposed(cluster, "tidemark_queue_")?;
         let page: Value = serde_json::from_str(
             &http::get(console, "/console/api/group/queue?name=mailer")?.body,
         )?;

@@ -96,3 +96,13 @@
 - {at: "ConsumerGroupDescribe.groups.members.memberEpoch"}
 - {at: "ConsumerGroupHeartbeat.heartbeatIntervalMs"}
 - {at: "ConsumerGroupHeartbeat.memberEpoch"}
+
+"`CurrentLeader` without a leader change":
+- {at: "ShareAcknowledge.responses.partitions.currentLeader.leaderEpoch", kafka: 0, tidemark: -1}
+- {at: "ShareAcknowledge.responses.partitions.currentLeader.leaderId", kafka: 0, tidemark: -1}
+- {at: "ShareFetch.responses.partitions.currentLeader.leaderEpoch", kafka: 0, tidemark: -1}
+- {at: "ShareFetch.responses.partitions.currentLeader.leaderId", kafka: 0, tidemark: -1}
+
+"Invalid acknowledgements":
+- {at: "ShareAcknowledge.responses.partitions.errorCode", kafka: 42, tidemark: 121, case: "ShareAcknowledge: a huge range"}
+- {at: "ShareAcknowledge.responses.partitions.errorCode", kafka: 121, tidemark: 42, case: "ShareAcknowledge: malformed ranges"}

@@ -98,8 +98,8 @@ fn records_that_only_the_journal_holds_are_restored() -> Result<()> {
     Ok(())
 }
 
-/// The group `ledger` orders keys and parks failed records. It has accepted offsets 2 and 5, and offset 0 has
-/// failed. The broker was killed after a redrive of offset 3, which a worker then released once.
+/// The group `ledger` orders keys and parks failed records. It has accepted offsets 2 and 5. Offsets 0 and 3
+/// have failed and were redriven; then 0 has failed again, and 3 was released once.
 #[test]
 fn a_share_group_continues_where_it_was() -> Result<()> {
     let dir = tempfile::tempdir()?;
@@ -109,7 +109,9 @@ fn a_share_group_continues_where_it_was() -> Result<()> {
     let records = listed["records"].as_array().context("records")?.iter();
     let states: Vec<_> = records.map(|it| [&it["offset"], &it["attempts"]]).collect();
     ensure!(json!(states) == json!([[0, 2], [1, 0], [3, 1], [4, 0]]), "{listed}");
-    ensure!(cli.done(&["group", "redrive", "ledger", "--dry-run"]).text().starts_with("0 records"));
+    ensure!(
+        cli.done(&["group", "redrive", "ledger", "--dry-run"]).text().starts_with("1 record would")
+    );
     let group = cli.done(&["group", "describe", "ledger", "-o", "json"]).json();
     ensure!(
         group["queue"]["records"]["parked"] == 1 && group["queue"]["records"]["delayed"] == 1,
