@@ -91,7 +91,7 @@ class Benchmark:
         rounds = [self.drain(f"round-{number}") for number in range(self.options.rounds)]
         rate, cpu, busy = map(statistics.median, zip(*rounds, strict=True))
         self.committer.close()
-        return f"{rate:,.0f} records/s, {cpu:.2f} µs of broker CPU per record; commits {idle:.1f} ms idle, {busy:.1f} ms meanwhile"
+        return f"{rate:,.0f} records/s, {cpu:.2f} µs of CPU per record; commits {idle:.1f} ms idle, {busy:.1f} ms meanwhile"
 
 
 def main() -> None:

@@ -27,7 +27,7 @@ MILLION = 1_000_000
 KEYS = 10_000
 MEMORY_BYTES = 2 << 30
 # Outlasts the intake of a million records, and a failover.
-DELAY_MS = 80_000
+DELAY_MS = 120_000
 LOG_LINES_SHOWN = 15
 
 # A key and headers.
@@ -138,13 +138,17 @@ class Suite:
         workers = self.create("order", 2, "--order", "key", "--attempts", "100")
         workers.start(*CLIENTS)
         places: list[Place] = []
+
+        def has_progressed() -> bool:
+            return workers.read() > len(places) - 4 * KEYS
+
         for client in CLIENTS * 2:
             places += self.produce("order", ((str(number % KEYS), {}) for number in range(5 * KEYS)))
             workers.kill(client)
             workers.start(client)
             if client == CLIENTS[1]:
                 self.restart(self.leader("order"), workers.read)
-            wait_until("progress", lambda: workers.read() > len(places) - 4 * KEYS)
+            wait_until("progress", has_progressed)
         self.await_records(workers)
         workers.finish(set(places))
         for earlier, later in zip(places, places[KEYS:], strict=False):
@@ -160,7 +164,8 @@ class Suite:
         self.await_records(workers, delayed=MILLION)
         peaks = self.peak_bytes()
         self.restart(self.leader("delay"), lambda: self.await_records(workers, delayed=MILLION))
-        wait_until("the first record", workers.read)
+        print(f"delay: failed over {first_ms / 1000 - time.time():.0f} s before the first record is due", flush=True)
+        time.sleep(max(0, first_ms / 1000 - time.time()))
         self.await_records(workers)
         workers.finish(set(places))
         early = [place for place, at_ms in zip(places, due_ms, strict=True) if workers.first_us[place] < at_ms * 1000]
