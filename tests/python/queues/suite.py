@@ -138,17 +138,13 @@ class Suite:
         workers = self.create("order", 2, "--order", "key", "--attempts", "100")
         workers.start(*CLIENTS)
         places: list[Place] = []
-
-        def has_progressed() -> bool:
-            return workers.read() > len(places) - 4 * KEYS
-
         for client in CLIENTS * 2:
             places += self.produce("order", ((str(number % KEYS), {}) for number in range(5 * KEYS)))
             workers.kill(client)
             workers.start(client)
             if client == CLIENTS[1]:
                 self.restart(self.leader("order"), workers.read)
-            wait_until("progress", has_progressed)
+            workers.await_more_than(len(places) - 4 * KEYS)
         self.await_records(workers)
         workers.finish(set(places))
         for earlier, later in zip(places, places[KEYS:], strict=False):
@@ -166,6 +162,8 @@ class Suite:
         self.restart(self.leader("delay"), lambda: self.await_records(workers, delayed=MILLION))
         print(f"delay: failed over {first_ms / 1000 - time.time():.0f} s before the first record is due", flush=True)
         time.sleep(max(0, first_ms / 1000 - time.time()))
+        for goal in range(0, MILLION, MILLION // 10):
+            workers.await_more_than(goal)
         self.await_records(workers)
         workers.finish(set(places))
         early = [place for place, at_ms in zip(places, due_ms, strict=True) if workers.first_us[place] < at_ms * 1000]

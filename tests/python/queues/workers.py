@@ -11,7 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from processes import running
+from processes import running, wait_until
 
 CLIENTS = ("java", "librdkafka", "franz-go")
 EVENT = re.compile(r"(got|accepted) \d+ \d+( \d+)+\n")
@@ -70,6 +70,9 @@ class Workers:
             for match in EVENT.finditer(text.decode(errors="replace")):
                 self.note(client, match.group().split())
         return len(self.first_us)
+
+    def await_more_than(self, count: int) -> None:
+        wait_until(f"more than {count} records of {self.topic}", lambda: self.read() > count)
 
     def note(self, client: str, words: list[str]) -> None:
         at_us, partition, *offsets = map(int, words[1:])
