@@ -26,7 +26,7 @@ const STATUS_MESSAGE_BYTES_MAX: usize = 1 << 10;
 pub struct ApiError {
     failure: Failure,
     pub(crate) may_be_written: bool,
-    /// Only if a write has failed for some of its records.
+    /// Only if a write or an acknowledgement has failed for some of its records.
     pub(crate) results: Vec<RecordResult>,
 }
 
@@ -95,6 +95,7 @@ impl ApiError {
             | E::FencedMemberEpoch
             | E::StaleMemberEpoch
             | E::FencedInstance
+            | E::InvalidRecordState
             | E::NotAssigned => (StatusCode::CONFLICT, Code::Aborted),
             E::OffsetOutOfRange => (StatusCode::GONE, Code::OutOfRange),
             E::Overloaded => (StatusCode::TOO_MANY_REQUESTS, Code::ResourceExhausted),
@@ -202,6 +203,12 @@ impl From<AdminError> for ApiError {
             AdminError::Request(RequestError::Connect(error)) => error.into(),
             _ => Self::of_client(&error, error.code(), error.is_retriable()),
         }
+    }
+}
+
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        Self { may_be_written: error.is_indeterminate(), ..AdminError::from(error).into() }
     }
 }
 

@@ -29,10 +29,11 @@ use crate::{
     ApiError, Call,
     cursor::Place,
     messages::{
-        self, CommitRequest, ConsumeRequest, Empty, FetchRequest, Header, Partitions,
-        ProduceRequest, Record, RecordList, SubscribeRequest, TopicPartition,
+        self, CommitRequest, ConsumeRequest, Empty, FetchRequest, Header, Job, JobList, Partitions,
+        ProduceRequest, ReceiveRequest, Record, RecordList, SubscribeRequest, TopicPartition,
     },
     produce::{Write, produce_stream},
+    queue::Locked,
     read::{Acks, Delivered, Event, Pace},
 };
 
@@ -62,6 +63,8 @@ pub(crate) async fn serve(call: Call, request: Request<Body>) -> Response<Body> 
         "Records/Subscribe" => duplex(call, request, subscribe),
         "Records/Consume" => duplex(call, request, consume),
         "Records/Commit" => unary(call, request, commit),
+        "Queues/Receive" => unary(call, request, receive),
+        "Queues/Acknowledge" => unary(call, request, Call::acknowledge),
         "Topics/List" => unary(call, request, Call::list_topics),
         "Topics/Describe" => unary(call, request, Call::describe_topic),
         "Topics/Create" => unary(call, request, Call::create_topic),
@@ -159,6 +162,16 @@ async fn fetch(call: Call, request: FetchRequest) -> Result<RecordList, ApiError
 
 async fn commit(call: Call, request: CommitRequest) -> Result<Empty, ApiError> {
     call.commit(&request.cursor).await.map(|()| Empty {})
+}
+
+async fn receive(call: Call, request: ReceiveRequest) -> Result<JobList, ApiError> {
+    let job = |Locked { record, receipt, delivery_count, lock_ms }| Job {
+        record: Some(record.into()),
+        receipt,
+        delivery_count,
+        lock_ms,
+    };
+    Ok(JobList { jobs: call.receive(request).await?.into_iter().map(job).collect() })
 }
 
 async fn subscribe(

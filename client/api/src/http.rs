@@ -15,7 +15,10 @@ use tidemark_protocol::ErrorCode;
 
 use crate::{
     ApiError, Call, REQUEST_BYTES_MAX, Target,
-    messages::{AlterTopicRequest, CommitRequest, Empty, Name, SeekGroupRequest},
+    messages::{
+        AcknowledgeRequest, AlterTopicRequest, CommitRequest, Empty, Name, ReceiveRequest,
+        SeekGroupRequest,
+    },
 };
 
 const OPENAPI: &str = include_str!("../spec/openapi.json");
@@ -88,6 +91,20 @@ async fn manage(call: Call, parts: &Parts, segments: &[&str], body: Body) -> Out
                 ..read_json(body, SMALL_BYTES_MAX).await?
             };
             Ok(ok(&call.seek_group(request).await?))
+        }
+        (&Method::POST, ["v1", "queues", name, "receive"]) => {
+            let request = ReceiveRequest {
+                group: (*name).to_owned(),
+                ..read_json(body, SMALL_BYTES_MAX).await?
+            };
+            read::jobs(&call, request).await
+        }
+        (&Method::POST, ["v1", "queues", name, "acknowledge"]) => {
+            let request = AcknowledgeRequest {
+                group: (*name).to_owned(),
+                ..read_json(body, SMALL_BYTES_MAX).await?
+            };
+            Ok(ok(&call.acknowledge(request).await?))
         }
         (&Method::GET, ["v1", "openapi.json"]) => {
             Ok(response(StatusCode::OK, "application/json", OPENAPI))

@@ -1,6 +1,6 @@
 //! The HTTP and gRPC API: a gateway over the client library.
 //!
-//! `http` and `grpc` are two encodings of the operations in `produce`, `read` and `manage`. The gateway
+//! `http` and `grpc` are two encodings of the operations in `produce`, `read`, `queue` and `manage`. The gateway
 //! connects to the cluster as the caller, so that ACLs and quotas apply at each partition's leader. It
 //! keeps nothing between requests that another broker would need: the position of a reader is in its
 //! cursor. The broker that embeds it authenticates requests, and supplies [`Host`] and [`Caller`].
@@ -14,6 +14,7 @@ mod http;
 mod manage;
 mod messages;
 mod produce;
+mod queue;
 mod read;
 mod sessions;
 mod target;

@@ -301,5 +301,55 @@ pub(crate) struct SeekGroupRequest {
     pub to: String,
 }
 
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ReceiveRequest {
+    #[prost(string, tag = 1)]
+    #[serde(skip)]
+    pub group: String,
+    #[prost(string)]
+    pub topic: String,
+    #[prost(uint32)]
+    pub max_records: u32,
+    #[prost(uint32)]
+    pub wait_ms: u32,
+    #[prost(uint32)]
+    pub lock_ms: u32,
+    #[prost(bool)]
+    pub decode: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct JobList {
+    #[prost(message, repeated, tag = 1)]
+    pub jobs: Vec<Job>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Job {
+    #[prost(message, optional, tag = 1)]
+    pub record: Option<Record>,
+    #[prost(string)]
+    pub receipt: String,
+    #[prost(uint32)]
+    pub delivery_count: u32,
+    #[prost(uint32)]
+    pub lock_ms: u32,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct AcknowledgeRequest {
+    #[prost(string, tag = 1)]
+    #[serde(skip)]
+    pub group: String,
+    #[prost(string, repeated)]
+    pub receipts: Vec<String>,
+    #[prost(string)]
+    pub outcome: String,
+    #[prost(uint32)]
+    pub lock_ms: u32,
+}
+
 #[cfg(test)]
 mod tests;

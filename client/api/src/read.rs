@@ -33,7 +33,7 @@ const DEFAULT_RECORDS: usize = 500;
 const DEFAULT_BYTES: usize = 1 << 20;
 /// With one more record of a topic's default size, a response stays below gRPC's usual limit of 4 MiB.
 const BYTES_MAX: usize = 2 << 20;
-const WAIT_MAX: Duration = Duration::from_mins(1);
+pub(crate) const WAIT_MAX: Duration = Duration::from_mins(1);
 const PREFETCH_BYTES: u32 = 256 << 10;
 /// How long a read waits for records that are known to exist. An open transaction can hold them back.
 const KNOWN_WAIT: Duration = Duration::from_secs(2);

@@ -7,12 +7,12 @@ use std::{
     time::Duration,
 };
 
-use tidemark_client::{Admin, Client, ClientConfig, Consumer, Security};
+use tidemark_client::{Admin, Client, ClientConfig, Consumer, Queue, Security};
 use tidemark_formats::schemas::{Encoder, Part};
 use tidemark_protocol::{ErrorCode, messages::ActForRequest};
 use tokio::{sync::OnceCell, time::Instant};
 
-use crate::ApiError;
+use crate::{ApiError, queue::QueueKey};
 
 /// A client is dropped when no request has used it for so long.
 const IDLE_MAX: Duration = Duration::from_mins(1);
@@ -35,6 +35,7 @@ pub(crate) struct Session {
     pub(crate) consumers: Mutex<Vec<Consumer>>,
     /// With the time of their lookup.
     pub(crate) encoders: Mutex<HashMap<EncoderKey, (Instant, Encoder)>>,
+    pub(crate) queues: Mutex<HashMap<QueueKey, Queue>>,
 }
 
 impl Session {
@@ -98,7 +99,8 @@ impl Sessions {
             Some(user) => Client::connect_for(config, security, user.clone()).await?,
             None => Client::connect_with(config, security).await?,
         };
-        Ok(Arc::new(Session { client, consumers: Mutex::default(), encoders: Mutex::default() }))
+        let (consumers, encoders, queues) = Default::default();
+        Ok(Arc::new(Session { client, consumers, encoders, queues }))
     }
 }
 

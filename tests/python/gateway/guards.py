@@ -19,7 +19,7 @@ from registry_routes import refusal_of
 
 USERS = {
     "writer": ["--produce", "orders"],
-    "reader": ["--consume", "orders", "--group", "billing"],
+    "reader": ["--consume", "orders", "--group", "billing", "--group", "jobs"],
     "stranger": ["--produce", "other", "--consume", "other", "--group", "other"],
     "admin": ["--admin"],
 }
@@ -27,6 +27,7 @@ ALLOWED = {
     "write": {"writer", "admin"},
     "read": {"reader", "admin"},
     "read in a group": {"reader", "admin"},
+    "work": {"reader", "admin"},
     "describe": {"writer", "reader", "admin"},
     "create": {"admin"},
 }
@@ -96,6 +97,7 @@ def over_http(nodes: Nodes, user: str) -> Attempts:
         "write": lambda: allows("POST", "/v1/topics/orders", b"x"),
         "read": lambda: allows("GET", "/v1/topics/orders/records"),
         "read in a group": lambda: allows("GET", "/v1/topics/orders/records?group=billing"),
+        "work": lambda: allows("POST", "/v1/queues/jobs/receive", {"topic": "orders"}),
         "describe": lambda: allows("GET", "/v1/topics/orders"),
         "create": lambda: allows("POST", "/v1/topics", {"name": f"http-{user}"}),
     }
@@ -119,6 +121,7 @@ def over_grpc(api: stubs.Stubs, user: str) -> Attempts:
         "write": lambda: allows(lambda: list(api.records.ProduceStream(iter([api.write("orders", b"x")])))),
         "read": lambda: allows(lambda: next(api.records.Subscribe(api.pb.SubscribeRequest(topics=["orders"])))),
         "read in a group": lambda: allows(lambda: api.records.Fetch(api.pb.FetchRequest(topic="orders", group="billing"))),
+        "work": lambda: allows(lambda: api.queues.Receive(api.pb.ReceiveRequest(group="jobs", topic="orders"))),
         "describe": lambda: allows(lambda: api.topics.Describe(api.pb.Name(name="orders"))),
         "create": lambda: allows(lambda: api.topics.Create(api.pb.CreateTopicRequest(name=f"grpc-{user}"))),
     }

@@ -1,6 +1,7 @@
 """Requests go round-robin to three secured nodes while leaders are killed."""
 
 import contextlib
+import functools
 import http.client
 import itertools
 import json
@@ -27,7 +28,7 @@ class Load:
     def __init__(self, nodes: Nodes) -> None:
         self.nodes, self.is_writing, self.is_reading = nodes, True, True
         self.written: dict[str, list[str]] = {"http": [], "grpc": [], "schemas": []}
-        self.read: dict[str, list[str]] = {"events": [], "subscription": [], "group": []}
+        self.read: dict[str, list[str]] = {"events": [], "subscription": [], "group": [], "queue": []}
         self.turns, self.lock = itertools.cycle(nodes.ports), threading.Lock()
 
     def retry(self, attempt: Callable[[int], Any]) -> Any:
@@ -110,16 +111,36 @@ class Load:
 
         self.retry(attempt)
 
+    def work(self) -> None:
+        """Receives over gRPC, and acknowledges over HTTP at another node."""
+
+        def receive(node: int) -> Any:
+            with stubs.connect(self.nodes, node, USER) as api:
+                request = api.pb.ReceiveRequest(group="jobs", topic="orders", max_records=20, wait_ms=500, lock_ms=5000)
+                return list(api.queues.Receive(request).jobs) or None
+
+        def accept(jobs: Any, node: int) -> bool:
+            reply = self.nodes.http("POST", "/v1/queues/jobs/acknowledge", {"receipts": [it.receipt for it in jobs]}, node, USER)
+            assert reply.status in (200, 409, 503, 504), reply.body
+            return reply.status == 200
+
+        accepted: set[str] = set()
+        while jobs := self.retry(receive):
+            values = [it.record.value.decode() for it in jobs]
+            assert accepted.isdisjoint(values), "delivered after a confirmed accept"
+            self.read["queue"] += values
+            accepted.update(values if self.retry(functools.partial(accept, jobs)) else [])
+
 
 def failover(site: Site) -> None:
-    with site.nodes("failover", 3, is_secured=True, group_session_timeout="6s") as nodes, ThreadPoolExecutor(6) as pool:
+    with site.nodes("failover", 3, is_secured=True, group_session_timeout="6s") as nodes, ThreadPoolExecutor(7) as pool:
         nodes.create_topic("orders", partitions=3)
-        nodes.create_user(USER, "--produce", "orders", "--consume", "orders", "--group", USER)
+        nodes.create_user(USER, "--produce", "orders", "--consume", "orders", "--group", USER, "--group", "jobs")
         with stubs.connect(nodes, user=USER):
             load = Load(nodes)
         sends = {"http": load.post, "grpc": load.produce, "schemas": load.register}
         writers = [pool.submit(load.write, kind, send) for kind, send in sends.items()]
-        readers = [pool.submit(it) for it in (load.follow_events, load.subscribe, load.consume)]
+        readers = [pool.submit(it) for it in (load.follow_events, load.subscribe, load.consume, load.work)]
 
         def until(what: str, condition: Callable[[], bool]) -> None:
             wait_until(what, lambda: any(it.result() for it in writers + readers if it.done()) or condition())

@@ -45,6 +45,26 @@ class Described:
         return reply
 
 
+def work_off(api: Described) -> None:
+    """Reads the six records of `web` as a queue."""
+
+    def receive(count: int) -> list[Any]:
+        return list(api.call("POST /v1/queues/jobs/receive", {"topic": "web", "max_records": count, "wait_ms": 30_000})["jobs"])
+
+    acknowledge, (first,) = "POST /v1/queues/jobs/acknowledge", receive(1)
+    assert (first["record"]["offset"], first["delivery_count"]) == (0, 1)
+    api.call(acknowledge, {"receipts": [first["receipt"]], "outcome": "renew"})
+    api.call(acknowledge, {"receipts": [first["receipt"]], "outcome": "release"})
+    api.call(acknowledge, {"receipts": ["nonsense"]}, 400)
+    jobs: list[Any] = []
+    while len(jobs) < 6:
+        jobs += receive(10)
+    assert sorted((it["record"]["offset"], it["delivery_count"]) for it in jobs) == [(0, 2), *((n, 1) for n in range(1, 6))]
+    results = api.call(acknowledge, {"receipts": [first["receipt"], *(it["receipt"] for it in jobs)]}, 409)["results"]
+    assert results == [{"error": "InvalidRecordState"}] + 6 * [{}], results
+    assert api.call("POST /v1/queues/jobs/receive", {"topic": "web"}) == {"jobs": []}
+
+
 def over_http(nodes: Nodes, user: str) -> None:
     api, records = Described(nodes, user), "/v1/topics/web/records"
     assert api.call("POST /v1/topics/web", b"x", 404)["code"] == "UnknownTopicOrPartition"
@@ -84,6 +104,7 @@ def over_http(nodes: Nodes, user: str) -> None:
         reply = nodes.http("POST", "/topics/web", proxied, user=user, content_type="application/vnd.kafka.json.v2+json")
         assert (reply.json()["offsets"][0]["offset"], json.loads(next(stream))) == (5, {"b": 2})
 
+    work_off(api)
     altered = api.call("PATCH /v1/topics/web", {"partition_count": 2, "settings": {"retention.ms": "60000"}})
     assert altered["partition_count"] == 2 and altered["settings"]
     assert [it["end_offset"] for it in api.call("GET /v1/topics/web")["partitions"]] == [6, 0]

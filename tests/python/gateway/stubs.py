@@ -32,7 +32,7 @@ class Stubs:
         self.pb: Any = importlib.import_module("tidemark_pb2")
         services = importlib.import_module("tidemark_pb2_grpc")
         self.records, self.topics = services.RecordsStub(channel), services.TopicsStub(channel)
-        self.groups = services.GroupsStub(channel)
+        self.groups, self.queues = services.GroupsStub(channel), services.QueuesStub(channel)
 
     def write(self, topic: str, *values: bytes, **more: Any) -> Any:
         return self.pb.ProduceRequest(topic=topic, records=[self.pb.Record(value=it) for it in values], **more)

@@ -13,8 +13,9 @@ use tonic::{
 use crate::{
     ApiError, REQUEST_BYTES_MAX,
     messages::{
-        AlterTopicRequest, CommitRequest, ConsumeRequest, CreateTopicRequest, Empty, FetchRequest,
-        Name, ProduceRequest, SeekGroupRequest, SubscribeRequest,
+        AcknowledgeRequest, AlterTopicRequest, CommitRequest, ConsumeRequest, CreateTopicRequest,
+        Empty, FetchRequest, Name, ProduceRequest, ReceiveRequest, SeekGroupRequest,
+        SubscribeRequest,
     },
     produce::{HEADERS_MAX, RECORDS_MAX, too_many},
 };
@@ -33,6 +34,7 @@ pub(crate) trait Bounded: Message + Default + 'static {
     }
 }
 
+impl Bounded for AcknowledgeRequest {}
 impl Bounded for AlterTopicRequest {}
 impl Bounded for CommitRequest {}
 impl Bounded for ConsumeRequest {}
@@ -40,6 +42,7 @@ impl Bounded for CreateTopicRequest {}
 impl Bounded for Empty {}
 impl Bounded for FetchRequest {}
 impl Bounded for Name {}
+impl Bounded for ReceiveRequest {}
 impl Bounded for SeekGroupRequest {}
 impl Bounded for SubscribeRequest {}
 

@@ -100,7 +100,11 @@ pub(crate) fn descriptors() -> FileDescriptorSet {
 impl Call {
     fn health(&self, service: &str) -> ServingStatus {
         match service {
-            "" | "tidemark.v1.Records" | "tidemark.v1.Topics" | "tidemark.v1.Groups" => {
+            ""
+            | "tidemark.v1.Records"
+            | "tidemark.v1.Queues"
+            | "tidemark.v1.Topics"
+            | "tidemark.v1.Groups" => {
                 if self.shared.host.is_ready() {
                     ServingStatus::Serving
                 } else {

@@ -1,4 +1,4 @@
-//! The route that reads: one JSON response, or server-sent events.
+//! The routes that read: one JSON response, or server-sent events.
 
 use std::{convert::Infallible, io::Write as _};
 
@@ -14,7 +14,8 @@ use tidemark_protocol::ErrorCode;
 use super::{Outcome, ok, response};
 use crate::{
     ApiError, Call, Target,
-    messages::{FetchRequest, Partitions, SubscribeRequest},
+    messages::{FetchRequest, Partitions, ReceiveRequest, SubscribeRequest},
+    queue::Locked,
     read::{Delivered, Event, Pace},
 };
 
@@ -30,6 +31,27 @@ const RETRY: &[u8] = b"retry: 1000\n\n";
 struct RecordList<'a> {
     records: Vec<OutputRecord<'a>>,
     cursor: &'a str,
+}
+
+#[derive(Serialize)]
+struct JobList<'a> {
+    jobs: Vec<Job<'a>>,
+}
+
+#[derive(Serialize)]
+struct Job<'a> {
+    record: OutputRecord<'a>,
+    receipt: &'a str,
+    delivery_count: u32,
+    lock_ms: u32,
+}
+
+pub(super) async fn jobs(call: &Call, request: ReceiveRequest) -> Outcome {
+    let locked = Box::pin(call.receive(request)).await?;
+    let jobs = locked.iter().map(|&Locked { ref record, ref receipt, delivery_count, lock_ms }| {
+        Job { record: output(record), receipt, delivery_count, lock_ms }
+    });
+    Ok(ok(&JobList { jobs: jobs.collect() }))
 }
 
 pub(super) async fn records(
