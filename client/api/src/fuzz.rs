@@ -15,7 +15,7 @@ use crate::{
 /// Returns whether the input was accepted. Panics if a parser breaks its promises.
 pub fn request(input: &[u8]) -> bool {
     let Some((choice, bytes)) = input.split_first() else { return false };
-    let (text, flag) = (String::from_utf8_lossy(bytes), choice & 0x80 != 0);
+    let (text, flag) = (|| String::from_utf8_lossy(bytes), choice & 0x80 != 0);
     match choice % 8 {
         0 => write::parse_records(bytes, Literal { key: flag, value: flag }).is_ok(),
         1 => rest_proxy::parse_records(bytes, flag).is_ok(),
@@ -32,10 +32,10 @@ pub fn request(input: &[u8]) -> bool {
                 true
             })
         }
-        5 => text.parse().is_ok_and(|uri| Target::parse(&uri).is_ok()),
-        6 => serde_json::from_str::<SchemaBody>(&text)
+        5 => text().parse().is_ok_and(|uri| Target::parse(&uri).is_ok()),
+        6 => serde_json::from_str::<SchemaBody>(&text())
             .is_ok_and(|mut it| it.take_definition().is_ok()),
-        _ => tidemark_formats::position::Range::parse(&text, 1 << 40).is_ok(),
+        _ => tidemark_formats::position::Range::parse(&text(), 1 << 40).is_ok(),
     }
 }
 

@@ -82,7 +82,9 @@ impl Call {
             "reject" => QueueOutcome::Reject,
             "renew" => QueueOutcome::Renew,
             _ => {
-                return Err(ApiError::invalid("`outcome` must be accept, release, reject or renew"));
+                return Err(ApiError::invalid(
+                    "`outcome` must be accept, release, reject or renew",
+                ));
             }
         };
         if !(1..=RECORDS_MAX as usize).contains(&receipts.len()) {

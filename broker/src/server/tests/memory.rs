@@ -59,10 +59,10 @@ async fn with_topic(dir: &tempfile::TempDir) -> (TestBroker, Client, TopicPartit
     (broker, client, partition)
 }
 
-/// A connection that has sent only the beginning of a request of 3 MiB.
+/// A connection that has sent only the beginning of a request of 2.5 MiB.
 async fn begin_upload(broker: &TestBroker) -> TcpStream {
     let mut stream = TcpStream::connect(broker.address).await.unwrap();
-    let head = [&(3_u32 << 20).to_be_bytes()[..], &vec![0; 40_000]].concat();
+    let head = [&(5_u32 << 19).to_be_bytes()[..], &vec![0; 40_000]].concat();
     stream.write_all(&head).await.unwrap();
     stream
 }

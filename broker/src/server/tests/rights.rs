@@ -277,22 +277,25 @@ fn payload(api: Api, header: &[u8]) -> Bytes {
     vec![0; bytes].into()
 }
 
+const OPEN_TO_ALL: [ApiKey; 9] = [
+    ApiKey::ApiVersions,
+    ApiKey::SaslHandshake,
+    ApiKey::SaslAuthenticate,
+    ApiKey::GetTelemetrySubscriptions,
+    ApiKey::PushTelemetry,
+    ApiKey::CreateDelegationToken,
+    ApiKey::RenewDelegationToken,
+    ApiKey::ExpireDelegationToken,
+    ApiKey::DescribeDelegationToken,
+];
+
 /// Requests with something in every field, named `abc`: twice, so that those that make or change something are refused for
 /// that. [`changes_are_refused_in_kafkas_protocol`] has them.
 fn is_refused(api: &KafkaApi, version: i16) -> bool {
     match api.key {
-        // All clients may ask for these.
-        ApiKey::ApiVersions
-        | ApiKey::SaslHandshake
-        | ApiKey::SaslAuthenticate
-        | ApiKey::GetTelemetrySubscriptions
-        | ApiKey::PushTelemetry
-        | ApiKey::CreateDelegationToken
-        | ApiKey::RenewDelegationToken
-        | ApiKey::ExpireDelegationToken
-        | ApiKey::DescribeDelegationToken
+        key if OPEN_TO_ALL.contains(&key) => false,
         // Lists leave out what the client may not see.
-        | ApiKey::ListGroups
+        ApiKey::ListGroups
         | ApiKey::ListTransactions
         // See above.
         | ApiKey::CreateTopics
