@@ -2,7 +2,7 @@
 
     PYTHONPATH=tests/python/bucket:tests/python/gateway python3 benches/stock/schemas.py target/release
 
-It needs the packages of `tests/python/gateway/requirements.txt`. Each figure is the median of the rounds, which alternate.
+It needs the packages of `tests/python/gateway/requirements.txt`. Each figure is the median of the rounds.
 """
 
 import argparse
@@ -62,12 +62,15 @@ def measure(nodes: Nodes, mib: int, rounds: int) -> None:
         cases["gRPC produce"] = partial(produce, api, channel, records)
         cases["native consume"] = partial(natively, nodes, "consume", "off", "-e")
         cases["gRPC consume"] = partial(subscribe, api, records)
+        writes, reads = list(cases)[:-2], list(cases)[-2:]
         for _ in range(rounds):
+            # The first one pays for the deletion of the last round's topics.
+            writes.append(writes.pop(0))
             for topic, mode in {"off": "off", "id": "id", "full": "full", "grpc": "off"}.items():
                 nodes.create_topic(topic, f"value_schema={mode}", partitions=4)
-            for name, case in cases.items():
+            for name in writes + reads:
                 began, used = time.monotonic(), cpu_seconds(nodes)
-                case()
+                cases[name]()
                 results[name].append((mib / (time.monotonic() - began), (cpu_seconds(nodes) - used) / records * 1e6))
             nodes.cli("topic", "delete", "off", "id", "full", "grpc", "--yes")
     for name, figures in results.items():
@@ -78,8 +81,8 @@ def measure(nodes: Nodes, mib: int, rounds: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, help="the directory with tidemark and tidemarkd")
-    parser.add_argument("--mib", type=int, default=256)
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--mib", type=int, default=128)
+    parser.add_argument("--rounds", type=int, default=8)
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         site = Site(arguments.programs.resolve(), Path(directory), "")

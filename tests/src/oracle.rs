@@ -1,5 +1,5 @@
 //! The safety and liveness properties, one file each, numbered as in `docs/simulator.md` (S1 to
-//! S35; B1 to B14; L1 to L13).
+//! S35; B1 to B14; L1 to L14).
 //!
 //! The oracles have a global view that no node has: all logs at once, everything ever committed,
 //! and which node lost which data. After every step they check only what the step changed, which

@@ -1,4 +1,4 @@
-//! L1 to L13, liveness: goals that the cluster must reach after all faults have ended. An unmet
+//! L1 to L14, liveness: goals that the cluster must reach after all faults have ended. An unmet
 //! goal reports what it is waiting for, and fails the run at the deadline.
 //!
 //! First the cluster must recover. Then new writes must succeed and be read. Finally all clients
@@ -78,7 +78,7 @@ impl Goals {
             .or_else(|| {
                 world
                     .awaits_registry()
-                    .then(|| violation("L13", "a node does not list the schemas"))
+                    .then(|| violation("L14", "a node does not list the schemas"))
             })
             .or_else(|| is_answered(world))
             .or_else(|| are_equal(world))
