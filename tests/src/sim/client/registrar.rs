@@ -32,6 +32,8 @@ pub struct Registrar {
     caller: Caller,
     known: Registrations,
     asked: BTreeMap<Correlation, Sent>,
+    /// The version that the next deletion removes permanently.
+    soft_deleted: Option<(String, u32)>,
     /// Once the faults have ended: the subjects that each node has yet to list.
     audits: Option<Vec<(NodeId, RegistryCall)>>,
 }
@@ -40,7 +42,7 @@ impl Registrar {
     pub fn new(id: ClientId, nodes: Vec<NodeId>, core: &mut Core) -> Self {
         core.after(1_000 * MS, Event::Client { client: id, timer: NEXT });
         let (known, asked) = Default::default();
-        Self { caller: Caller::new(id, nodes), known, asked, audits: None }
+        Self { caller: Caller::new(id, nodes), known, asked, soft_deleted: None, audits: None }
     }
 
     /// Stops writing, and asks every node for every subject.
@@ -83,7 +85,7 @@ impl Registrar {
         }
     }
 
-    fn draw(&self, core: &mut Core) -> RegistryCall {
+    fn draw(&mut self, core: &mut Core) -> RegistryCall {
         let subject = *core.random.pick(&SUBJECTS);
         // A stale node lacks the latest ones.
         let recent = self.known.acknowledged.iter().rev().nth(usize::from(core.chance(300)));
@@ -92,11 +94,13 @@ impl Registrar {
                 RegistryCall::Schema { key: SchemaKey::Id(it.id), subject: String::new() }
             }
             (3..=4, _) => list(subject),
-            (5, Some(it)) => RegistryCall::Delete {
-                subject: it.subject.clone(),
-                versions: Versions::One(it.version),
-                permanent: core.chance(500),
-            },
+            (5, Some(it)) => {
+                let soft = self.soft_deleted.take();
+                let permanent = soft.is_some();
+                let (subject, version) = soft.unwrap_or_else(|| (it.subject.clone(), it.version));
+                self.soft_deleted = (!permanent).then(|| (subject.clone(), version));
+                RegistryCall::Delete { subject, versions: Versions::One(version), permanent }
+            }
             _ => {
                 let text = format!(r#"{{"type":"int","n":{}}}"#, core.draw(1, SCHEMAS));
                 let definition = SchemaDefinition::new(SchemaType::Avro, text);
