@@ -8,8 +8,8 @@ use tidemark_protocol::{
     messages::{QueueOutcome, RecordOutcome},
 };
 
-/// Identifies one delivery of a record. Whoever has it, and may read the group and the topic, can
-/// acknowledge the record while its lock lasts.
+/// Identifies one delivery of a record. Any client that may read the group and the topic can
+/// acknowledge the record with it while its lock lasts.
 ///
 /// It converts to and from opaque text that is safe in a URL, also with serde.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! Queues (share groups): receiving and acknowledging records.
 //!
-//! The requests need no session. Each fetch gets a lease, and whoever presents the lease may acknowledge
+//! The requests need no session. Each fetch gets a lease, and any client with the lease may acknowledge
 //! its records, over any connection.
 
 use serde::{Deserialize, Serialize};

@@ -26,8 +26,8 @@ use crate::{
 
 const TIMEOUT_MS: u32 = 5_000;
 
-/// How the queues of a broker produce. Whoever has set a group's dead-letter topic was allowed to write
-/// to it.
+/// Produces dead letters. The user who set a group's dead-letter topic was authorized to write to
+/// it.
 pub(crate) fn producer(broker: Arc<Broker>) -> letters::Produce {
     let local_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let identity = Identity::Node(broker.id);

@@ -54,7 +54,7 @@ impl Call<'_> {
             {
                 require(Operation::AlterConfigs, scope)
             }
-            // Whoever chooses ids can use up those of all subjects.
+            // A user who chooses ids can exhaust those of all subjects.
             _ => self.broker.require(Operation::Alter, CLUSTER),
         }
     }
