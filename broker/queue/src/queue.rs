@@ -41,7 +41,8 @@ const KEY_BYTES: usize = 160;
 /// While memory is short, a queue holds at most this many locks, and reads on only while it has fewer
 /// spans and keys. One queue that fills the memory thus slows the others, and does not stop them.
 const RESERVE_RECORDS: usize = 512;
-/// With this many uncommitted changes, the queue takes in no more records.
+/// With this many uncommitted changes, the queue takes in and delivers no more records. Changes are committed
+/// when no page is left to write, which would never happen while pages change faster than they are written.
 const UNCOMMITTED_MAX: u64 = 16_384;
 /// Highest number of a stored page.
 const PAGE_NUMBER_MAX: u32 = 1 << 22;
@@ -218,8 +219,8 @@ impl Queue {
         self.unfinished.set(offsets, None);
     }
 
-    /// Makes due records available, or blocked by their keys. If they were stored as anything but
-    /// available, the caller touches them.
+    /// Makes due records available, or blocked by their keys. Unless they are stored as available or
+    /// as due, the caller touches them.
     fn offer(&mut self, mut offsets: Range<Offset>, deliveries: u16) {
         let deleted = offsets.start..offsets.end.min(self.log_start_offset);
         if !deleted.is_empty() {

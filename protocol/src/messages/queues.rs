@@ -140,8 +140,10 @@ pub enum QueueOutcome {
     Reject,
     /// It is still being processed: the lock starts again.
     Renew,
+    /// Its processing has not begun: it is available at once, and the delivery does not count.
+    Return,
 }
-wire_enum!(QueueOutcome { Accept = 1, Release = 2, Reject = 3, Renew = 4 });
+wire_enum!(QueueOutcome { Accept = 1, Release = 2, Reject = 3, Renew = 4, Return = 5 });
 
 /// Acknowledges records in partitions that the broker leads. It is answered when the outcomes are on
 /// stable storage.

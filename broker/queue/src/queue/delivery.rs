@@ -47,7 +47,7 @@ pub struct Acquisition {
 impl Queue {
     /// Whether a fetch without other records would get one.
     pub fn can_deliver(&self) -> bool {
-        self.unfinished.counts().available > 0 && self.free_locks() > 0
+        self.unfinished.counts().available > 0 && self.free_locks() > 0 && !self.is_backlogged()
     }
 
     pub(super) fn free_locks(&self) -> u64 {
@@ -58,7 +58,8 @@ impl Queue {
     /// Locks available records, lowest offsets first.
     pub fn acquire(&mut self, now: Now, demand: Demand) -> Acquisition {
         let mut acquisition = Acquisition::default();
-        let mut room = demand.records_max.min(self.free_locks());
+        let mut room =
+            if self.can_deliver() { demand.records_max.min(self.free_locks()) } else { 0 };
         while room > 0
             && let Some((offsets, entry)) = self.unfinished.first_available()
         {
@@ -168,6 +169,7 @@ impl Queue {
                         self.counters.renewed += count;
                         self.lock(now, Demand::new(holder, count, lock_ms), (offsets, entry));
                     }
+                    QueueOutcome::Return => self.offer(offsets, entry.deliveries),
                     _ => {
                         self.counters.released += count;
                         self.retry((offsets, entry), Some(now));
@@ -227,7 +229,7 @@ impl Queue {
             let (offsets, entry) = self.unfinished.span(start);
             let offsets = start..offsets.end.min(start + room);
             room -= offsets.end - start;
-            self.touch(&offsets);
+            // It stays stored as delayed: a new leader finds it due as well.
             self.offer(offsets, entry.deliveries);
         }
     }

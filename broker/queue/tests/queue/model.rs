@@ -34,9 +34,10 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    use QueueOutcome::{Accept, Reject, Release, Renew};
+    use QueueOutcome::{Accept, Reject, Release, Renew, Return};
     let job = (prop::option::weighted(0.8, 0..40_u32), prop::option::weighted(0.3, 0..3_000_i64));
-    let outcome = prop::sample::select(&[Accept, Accept, Release, Release, Reject, Renew][..]);
+    let outcome =
+        prop::sample::select(&[Accept, Accept, Release, Release, Reject, Renew, Return][..]);
     let change = prop::sample::select(&[RecordChange::Requeue, RecordChange::Skip][..]);
     prop_oneof![
         3 => prop::collection::vec(job, 1..120).prop_map(Step::Append),

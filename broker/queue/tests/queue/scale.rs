@@ -1,7 +1,7 @@
 //! Bounds: what a queue holds and stores with many records, and how long retries wait.
 
 use tidemark_protocol::{
-    messages::QueueOutcome::{Accept, Release},
+    messages::QueueOutcome::{Accept, Release, Return},
     queue::{Acknowledgement, setting},
 };
 
@@ -84,6 +84,18 @@ fn the_backoff_doubles_up_to_its_limit_and_outlasts_a_failover() {
 }
 
 #[test]
+fn a_returned_record_uses_up_no_attempt_and_needs_no_write() {
+    let mut rig = Rig::new(&[(setting::DELIVERY_LIMIT, "1"), (setting::BACKOFF, "1000")]);
+    rig.append([(None, None)]);
+    rig.settle();
+    for _ in 0..3 {
+        assert_eq!(rig.acquire(1, 1), [(0, 1)]);
+        rig.acknowledge(1, 0, Return).unwrap();
+        assert!(!rig.write(512));
+    }
+}
+
+#[test]
 fn a_huge_range_costs_no_memory() {
     let mut rig = Rig::new(&[]);
     rig.append([(None, None); 10]);
@@ -95,4 +107,36 @@ fn a_huge_range_costs_no_memory() {
     });
     assert!(allocated.bytes_total < 1_000);
     assert_eq!(rig.queue.counts().acquired, 10);
+}
+
+#[test]
+fn records_that_fall_due_need_no_write() {
+    let mut rig = Rig::new(&[(setting::DELAY_HEADER, "true")]);
+    rig.append((0..1_000).map(|at| (None, Some(START_MS + 1 + at % 100))));
+    rig.settle();
+    rig.wait(50);
+    assert_eq!(rig.queue.counts().available, 500);
+    assert!(!rig.write(512));
+    rig.queue = rig.reopened();
+    rig.wait(0);
+    assert_eq!(rig.queue.counts().available, 500);
+}
+
+#[test]
+fn workers_that_change_pages_faster_than_they_are_written_do_not_starve_a_commit() {
+    let mut rig = Rig::new(&[(setting::DELAY_HEADER, "true")]);
+    // In every millisecond, a record falls due in each of 640 pages.
+    rig.append((0..640 * 64).map(|at| (None, Some(START_MS + 1 + at % 64))));
+    rig.settle();
+    let mut first = None;
+    while first.is_none_or(|ticket| !rig.queue.is_committed(ticket)) {
+        rig.wait(1);
+        for (offset, _) in rig.acquire(1, 640) {
+            rig.acknowledge(1, offset, Accept).unwrap();
+        }
+        first.get_or_insert(rig.queue.ticket());
+        rig.write(512);
+    }
+    assert!(rig.queue.counts().total() > 20_000, "only the end of the work let it commit");
+    assert!(rig.queue.can_deliver());
 }

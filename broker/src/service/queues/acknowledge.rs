@@ -75,8 +75,8 @@ fn apply<T>(
     })?;
     let (outcome, ticket) = queue.step(|machine, now| (step(machine, now), machine.ticket()))?;
     // Locks are not stored.
-    let ticket =
-        if outcomes.all(|it| it == QueueOutcome::Renew) { Ticket::default() } else { ticket };
+    let is_of_locks = outcomes.all(|it| matches!(it, QueueOutcome::Renew | QueueOutcome::Return));
+    let ticket = if is_of_locks { Ticket::default() } else { ticket };
     Ok((outcome, Uncommitted::new(queue, ticket)))
 }
 

@@ -172,6 +172,10 @@ impl History {
             (self.records.entry(of.id()).or_default(), Confirmed { of: *of, sent_us, at_us });
         let mut later =
             events.deliveries.iter().filter(|it| it.asked_us >= of.got_us && it.got_us <= sent_us);
+        // It stores nothing, and succeeds for a record that another worker has finished.
+        if outcome == QueueOutcome::Return {
+            return Ok(());
+        }
         if outcome == QueueOutcome::Renew {
             let holder = later.find(|it| it.node == of.node && it.lease != of.lease);
             return require(holder.is_none(), "Q1", || {

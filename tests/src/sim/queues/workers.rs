@@ -160,7 +160,7 @@ impl Workers {
     }
 
     fn plan(&mut self, pair: &mut Pair, delivery: Delivery) {
-        use QueueOutcome::{Accept, Reject, Release, Renew};
+        use QueueOutcome::{Accept, Reject, Release, Renew, Return};
         let (now_us, lock_us) = (pair.core.now_us(), LOCK_MS * MS);
         let (soon_us, late_us) =
             (pair.core.draw(0, 400 * MS), pair.core.draw(lock_us, 3 * lock_us));
@@ -174,6 +174,7 @@ impl Workers {
             4 => &[(lock_us / 2, Renew), (lock_us + soon_us, Accept)],
             5 => &[(late_us, Renew), (late_us + soon_us, Accept)],
             6 => &[(soon_us, Accept), (late_us, Accept)],
+            7 => &[(soon_us, Return)],
             _ => &[(soon_us / 4, Accept)],
         };
         self.planned
