@@ -7,7 +7,7 @@ use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use tidemark_protocol::{
     ErrorCode, Failure, Offset,
-    batch::{Batch, BatchHeader},
+    batch::BatchHeader,
     messages::{AcquiredRange, Isolation},
 };
 use tidemark_queue::{
@@ -21,6 +21,8 @@ use super::{Queue, log};
 /// Of a larger batch, only the acquired records are sent if they are less than a quarter. Otherwise a
 /// batch of 1 MiB that is taken one record at a time would be sent a thousand times.
 const WHOLE_BATCH_BYTES_MAX: usize = 16 << 10;
+/// A response ends when the batches that were read for it have this size, however little of them is sent.
+const READ_BYTES_MAX: usize = 32 << 20;
 
 /// How to read what a fetch has acquired.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +43,7 @@ pub(crate) struct Delivery {
     pub(crate) ranges: Vec<AcquiredRange>,
     pub(crate) batches: Vec<FileSlice>,
     pub(crate) bytes: usize,
+    read_bytes: usize,
 }
 
 impl Delivery {
@@ -50,7 +53,8 @@ impl Delivery {
         acquired: Vec<AcquiredRange>,
         how: Reading,
     ) -> Self {
-        let mut delivery = Self { queue, ranges: Vec::new(), batches: Vec::new(), bytes: 0 };
+        let (ranges, batches) = (Vec::new(), Vec::new());
+        let mut delivery = Self { queue, ranges, batches, bytes: 0, read_bytes: 0 };
         let mut left = VecDeque::from(acquired);
         while let Some(first) = left.front().map(AcquiredRange::offsets) {
             let pause_ms = match delivery.read_next(&mut left, how).await {
@@ -93,7 +97,7 @@ impl Delivery {
     ) -> Result<Progress, Failure> {
         let (start, room) = (left[0].start, how.max_bytes.saturating_sub(self.bytes));
         let may_exceed = how.demand.is_first && self.bytes == 0;
-        if room == 0 && !may_exceed {
+        if (room == 0 && !may_exceed) || self.read_bytes >= READ_BYTES_MAX {
             return Ok(Progress::Full);
         }
         let adjacent =
@@ -123,7 +127,8 @@ impl Delivery {
                 }
             })?;
         }
-        self.add_batches(slice, &batches, &found);
+        self.read_bytes += slice.len();
+        self.add_batches(slice, &batches, &found).await;
         for range in found {
             match self.ranges.last_mut() {
                 Some(last)
@@ -137,7 +142,7 @@ impl Delivery {
         Ok(Progress::Read)
     }
 
-    fn add_batches(&mut self, slice: FileSlice, batches: &Batches, ranges: &[AcquiredRange]) {
+    async fn add_batches(&mut self, slice: FileSlice, batches: &Batches, ranges: &[AcquiredRange]) {
         let is_sent_whole = |header: &BatchHeader| match acquired_in(header, ranges) {
             0 => false,
             count => {
@@ -153,23 +158,11 @@ impl Delivery {
             if is_sent_whole(header) {
                 self.push(whole.into());
             } else if acquired_in(header, ranges) > 0 {
-                let subset = self.subset(whole.clone(), ranges);
+                let ranges = overlapping(header, ranges).to_vec();
+                let subset = log::subset(&self.queue, whole.clone(), ranges).await;
                 self.push(subset.unwrap_or(whole).into());
             }
         }
-    }
-
-    /// The acquired records of a batch, if that is smaller and there is memory for it.
-    fn subset(&self, mut whole: bytes::Bytes, ranges: &[AcquiredRange]) -> Option<bytes::Bytes> {
-        let memory = &self.queue.shared.node.memory;
-        let batch = Batch::parse(&mut whole).ok()?;
-        let is_acquired = |offset| {
-            let next = ranges.get(ranges.partition_point(|range| range.end <= offset));
-            next.is_some_and(|range| range.start <= offset)
-        };
-        let subset = batch.subset(memory.inline_decompression_bytes(), is_acquired).ok()?;
-        let bytes = Some(subset.bytes()).filter(|bytes| bytes.len() < batch.bytes().len())?;
-        Some(memory.conversion.try_lease(bytes.len())?.attach(bytes.clone()))
     }
 
     fn push(&mut self, batches: FileSlice) {
@@ -195,12 +188,16 @@ fn give_back(queue: &Arc<Queue>, demand: Demand, ranges: impl IntoIterator<Item 
     }));
 }
 
+/// The ranges that have offsets in a batch.
+fn overlapping<'a>(header: &BatchHeader, ranges: &'a [AcquiredRange]) -> &'a [AcquiredRange] {
+    let from_first = &ranges[ranges.partition_point(|range| range.end <= header.base_offset)..];
+    &from_first[..from_first.partition_point(|range| range.start < header.next_offset())]
+}
+
 /// The number of acquired offsets in a batch.
 fn acquired_in(header: &BatchHeader, ranges: &[AcquiredRange]) -> u64 {
     let (start, end) = (header.base_offset, header.next_offset());
-    let from_first = &ranges[ranges.partition_point(|range| range.end <= start)..];
-    let overlapping = from_first.iter().take_while(|range| range.start < end);
-    overlapping.map(|range| range.end.min(end) - range.start.max(start)).sum()
+    overlapping(header, ranges).iter().map(|it| it.end.min(end) - it.start.max(start)).sum()
 }
 
 /// Removes the offsets that a scan covers from the front of `left`. Returns those that have a record, and

@@ -2,10 +2,11 @@
 
 use std::{ops::Range, sync::Arc};
 
+use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure, Offset,
     batch::{Batch, BatchError, BatchHeader, Record},
-    messages::Isolation,
+    messages::{AcquiredRange, Isolation},
 };
 use tidemark_queue::scan::{Batches, Scan, ScanRequest};
 use tidemark_storage::disk::FileSlice;
@@ -72,6 +73,28 @@ pub(super) async fn scan(
     }
     let batches = batches.clone();
     decompress(queue, move |limit_bytes| request.run(&batches, wall_ms, limit_bytes)).await
+}
+
+/// A copy of a batch with only the records in these ascending ranges, if that is smaller and there is
+/// memory for it.
+pub(super) async fn subset(
+    queue: &Queue,
+    whole: Bytes,
+    ranges: Vec<AcquiredRange>,
+) -> Option<Bytes> {
+    let node = Arc::clone(&queue.shared.node);
+    let copy = move |limit_bytes| {
+        let mut ranges = ranges.iter().peekable();
+        let is_acquired = |offset| {
+            while ranges.next_if(|range| range.end <= offset).is_some() {}
+            ranges.peek().is_some_and(|range| range.start <= offset)
+        };
+        let subset =
+            Batch::parse(&mut whole.clone()).ok()?.subset(limit_bytes, is_acquired).ok()?;
+        let bytes = Some(subset.bytes()).filter(|bytes| bytes.len() < whole.len())?;
+        Some(node.memory.conversion.try_lease(bytes.len())?.attach(bytes.clone()))
+    };
+    decompress(queue, move |limit_bytes| Ok(copy(limit_bytes))).await.ok().flatten()
 }
 
 /// Reads the records at the first of these ascending offsets, at least one. `None` stands for a deleted

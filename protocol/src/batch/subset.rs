@@ -11,7 +11,8 @@ use crate::{Offset, limits::BATCH_BYTES_MAX};
 
 impl Batch {
     /// An uncompressed batch that covers the same offsets, with only the records that `keeps` selects.
-    /// It is what compaction would leave. Fails if the records decompress to more than `limit_bytes`.
+    /// It is what compaction would leave. `keeps` is asked in the order of the offsets. Fails if the
+    /// records decompress to more than `limit_bytes`.
     pub fn subset(
         &self,
         limit_bytes: usize,

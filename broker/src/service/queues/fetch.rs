@@ -250,7 +250,7 @@ pub(crate) async fn fetch(
     (response.lease, response.lock_ms) = (holder, u32::try_from(lock_ms).unwrap_or(u32::MAX));
     response.needs_heartbeat = !fetched.unstarted.is_empty();
     response.metadata_index = broker.image().metadata_index();
-    for Delivery { queue, ranges, batches, bytes } in fetched.deliveries {
+    for Delivery { queue, ranges, batches, bytes, .. } in fetched.deliveries {
         let bytes = u32::try_from(bytes).expect("a response is far below 4 GiB");
         response.partitions.push(AcquiredPartition::new(queue.view.id, ranges, bytes));
         payload.extend(batches);
