@@ -86,7 +86,9 @@ pub use producer::{
     Delivery, Producer, ProducerConfig, TransactionError, TransactionalConfig,
     TransactionalProducer, TrySendError,
 };
-pub use queue::{InvalidReceipt, Queue, QueueConfig, QueueMember, QueueReceipt, QueueRecord};
+pub use queue::{
+    InvalidReceipt, Queue, QueueBatch, QueueConfig, QueueMember, QueueReceipt, QueueRecord,
+};
 pub use record::{ConsumedBatch, ConsumedRecord, Delivered, ProducerRecord};
 pub use security::{Security, SecurityError};
 

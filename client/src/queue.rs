@@ -1,5 +1,6 @@
 //! Queues (share groups): any number of workers receive records and acknowledge them one by one.
 
+mod batch;
 mod member;
 mod receipt;
 mod receive;
@@ -14,6 +15,7 @@ use tidemark_protocol::{
 use tokio::time::Instant;
 
 pub use self::{
+    batch::QueueBatch,
     member::QueueMember,
     receipt::{InvalidReceipt, QueueReceipt},
 };
@@ -132,6 +134,20 @@ impl Queue {
         max_records: u32,
         max_wait: Duration,
     ) -> Result<Vec<QueueRecord>, ConsumeError> {
+        let mut records = Vec::new();
+        for batch in self.0.receive(max_records, max_wait).await? {
+            batch.unpack(&mut records)?;
+        }
+        Ok(records)
+    }
+
+    /// Like [`Self::receive`], for a caller that bounds its memory by decompressing one batch at a time.
+    /// It can hand back what it has no room for with [`QueueOutcome::Return`].
+    pub async fn receive_batches(
+        &self,
+        max_records: u32,
+        max_wait: Duration,
+    ) -> Result<Vec<QueueBatch>, ConsumeError> {
         self.0.receive(max_records, max_wait).await
     }
 

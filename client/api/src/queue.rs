@@ -2,24 +2,29 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_client::{Queue, QueueConfig, QueueReceipt, QueueRecord};
+use futures_util::FutureExt as _;
+use tidemark_client::{Queue, QueueBatch, QueueConfig, QueueReceipt};
 use tidemark_formats::schemas::Decoder;
 use tidemark_protocol::{
-    batch::Record,
+    ErrorCode,
+    batch::BatchError,
     messages::{Operation, QueueOutcome, ResourceKind},
 };
 
 use crate::{
     ApiError, Call,
     messages::{AcknowledgeRequest, Empty, ReceiveRequest, RecordResult},
-    read::{Delivered, WAIT_MAX},
+    read::{Delivered, Unpacked, WAIT_MAX, detach},
     sessions::{Session, lock},
 };
 
 /// Most records that one request receives or acknowledges.
 const RECORDS_MAX: u32 = 1_000;
-/// A single batch may exceed it.
+/// Bounds the received batches, and the records of a response. One batch or record may exceed it.
 const RECEIVE_BYTES: u32 = 256 << 10;
+/// Records that could not be sent stay locked this long, so that other records get their turn. It is less
+/// than the shortest lock.
+const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 const QUEUES_KEPT: usize = 64;
 
 /// A group, its topic, and the duration of locks in milliseconds.
@@ -33,7 +38,58 @@ pub(crate) struct Locked {
     pub(crate) lock_ms: u32,
 }
 
+/// The records of a response so far.
+struct Taken {
+    decoder: Option<Decoder>,
+    locked: Vec<Locked>,
+    bytes: usize,
+}
+
+impl Taken {
+    /// Takes the first locked records of a batch, until the response is full.
+    async fn add(&mut self, call: &Call, batch: &QueueBatch) -> Result<(), ApiError> {
+        let QueueBatch { ref topic, partition, lock_duration, .. } = *batch;
+        let corrupt = |error: &BatchError| {
+            let offset = batch.batch.header.base_offset;
+            let message =
+                format!("{topic}/{partition}: the batch at offset {offset} is corrupt: {error}");
+            ApiError::new(ErrorCode::CorruptData, message)
+        };
+        if self.is_full() {
+            return Ok(());
+        }
+        for record in Unpacked::new(call, &batch.batch, corrupt)? {
+            let mut record = record.map_err(|error| corrupt(&error))?;
+            let Some((receipt, delivery_count)) = batch.lock(record.offset) else { continue };
+            // A few records of each of many batches would keep all those in memory.
+            detach(&mut record);
+            let parts = [record.key.as_deref(), record.value.as_deref()];
+            let decoded = match &mut self.decoder {
+                Some(decoder) => Box::pin(decoder.decode(topic, parts, &record.headers)).await?,
+                None => Default::default(),
+            };
+            let record = Delivered { topic: Arc::clone(topic), partition, record, decoded };
+            self.bytes += record.bytes();
+            self.locked.push(Locked {
+                record,
+                receipt: receipt.to_string(),
+                delivery_count: delivery_count.into(),
+                lock_ms: lock_duration.as_millis().try_into().unwrap_or(u32::MAX),
+            });
+            if self.is_full() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes >= RECEIVE_BYTES as usize
+    }
+}
+
 impl Call {
+    /// Records that are locked but not sent are returned to the queue, and use up no attempt.
     pub(crate) async fn receive(&self, request: ReceiveRequest) -> Result<Vec<Locked>, ApiError> {
         let ReceiveRequest { group, topic, max_records, wait_ms, lock_ms, decode } = request;
         self.caller.require(Operation::Read, ResourceKind::Topic, &topic)?;
@@ -41,35 +97,33 @@ impl Call {
         let (_memory, session) = (self.reserve(2 * RECEIVE_BYTES as usize)?, self.session().await?);
         let queue = queue_of(&session, (group, Some(topic), lock_ms));
         let wait = Duration::from_millis(wait_ms.into()).min(WAIT_MAX);
-        let received = tokio::select! {
+        let max_records = max_records.clamp(1, RECORDS_MAX);
+        let batches = tokio::select! {
             biased;
             failure = self.caller.ended() => return Err(failure.into()),
-            received = Box::pin(queue.receive(max_records.clamp(1, RECORDS_MAX), wait)) => received?,
+            batches = Box::pin(queue.receive_batches(max_records, wait)) => batches?,
         };
-        let mut decoder =
+        let decoder =
             decode.then(|| Decoder::new(Arc::clone(&self.shared.schemas), session.admin()));
-        let mut locked = Vec::new();
-        for QueueRecord { record: it, delivery_count, lock_duration, receipt, .. } in received {
-            let parts = [it.key.as_deref(), it.value.as_deref()];
-            let decoded = match &mut decoder {
-                Some(decoder) => Box::pin(decoder.decode(&it.topic, parts, &it.headers)).await?,
-                None => Default::default(),
-            };
-            let record = Record {
-                offset: it.offset,
-                timestamp_ms: it.timestamp_ms,
-                key: it.key,
-                value: it.value,
-                headers: it.headers,
-            };
-            locked.push(Locked {
-                record: Delivered { topic: it.topic, partition: it.partition, record, decoded },
-                receipt: receipt.to_string(),
-                delivery_count: delivery_count.into(),
-                lock_ms: lock_duration.as_millis().try_into().unwrap_or(u32::MAX),
-            });
+        let mut taken = Taken { decoder, locked: Vec::new(), bytes: 0 };
+        let (mut left, mut failed, mut error) = (Vec::new(), Vec::new(), None);
+        for batch in &batches {
+            let before = taken.locked.len();
+            let outcome = if error.is_some() { Ok(()) } else { taken.add(self, batch).await };
+            let rest = batch.receipts().skip(taken.locked.len() - before);
+            if outcome.is_ok() { &mut left } else { &mut failed }.extend(rest);
+            error = error.or(outcome.err());
         }
-        Ok(locked)
+        if !failed.is_empty() {
+            let queue = queue.clone();
+            let later = async move {
+                tokio::time::sleep(FAILURE_PAUSE).await;
+                give_back(&queue, failed).await;
+            };
+            self.shared.host.spawn(later.boxed());
+        }
+        Box::pin(give_back(&queue, left)).await;
+        error.filter(|_| taken.locked.is_empty()).map_or(Ok(taken.locked), Err)
     }
 
     /// Succeeds only if every outcome is stored.
@@ -108,6 +162,12 @@ impl Call {
         first.results = errors.iter().map(result).collect();
         Err(first)
     }
+}
+
+/// If this fails, the locks are lost already or will expire.
+async fn give_back(queue: &Queue, receipts: Vec<QueueReceipt>) {
+    let records: Vec<_> = receipts.into_iter().map(|it| (it, QueueOutcome::Return)).collect();
+    queue.acknowledge(&records).await;
 }
 
 /// The workers of one queue share its requests that wait for records.

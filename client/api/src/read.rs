@@ -4,6 +4,7 @@ mod feed;
 mod member;
 mod start;
 mod stream;
+mod unpack;
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,6 +21,7 @@ pub(crate) use self::{
     feed::Delivered,
     start::{Start, parse_point},
     stream::{Acks, Event, Pace},
+    unpack::{Unpacked, detach},
 };
 use crate::{
     ApiError, Call,

@@ -17,19 +17,21 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use tidemark_protocol::{
-    BrokerId, Offset, TopicId,
-    batch::{BatchError, batches},
+    BrokerId, TopicId,
+    batch::batches,
     messages::{AcquiredPartition, QueueFetchRequest, QueueFetchResponse},
 };
 use tokio::time::{Instant, sleep_until};
 
-use super::{QueueReceipt, QueueRecord, Shared};
+use super::{
+    QueueBatch, QueueReceipt, Shared,
+    batch::{corrupt, ranges_in},
+};
 use crate::{
     coordinator::ATTEMPT_TIMEOUT,
     error::{ConsumeError, RequestError},
     metadata::Topic,
     pool::Pool,
-    record::ConsumedRecord,
     tasks,
 };
 
@@ -121,7 +123,7 @@ impl Shared {
         &self,
         max_records: u32,
         max_wait: Duration,
-    ) -> Result<Vec<QueueRecord>, ConsumeError> {
+    ) -> Result<Vec<QueueBatch>, ConsumeError> {
         if self.config.topics.is_empty() {
             return Err(ConsumeError::NothingAssigned);
         }
@@ -133,9 +135,9 @@ impl Shared {
         loop {
             match self.routes().await {
                 Ok(routes) => {
-                    let records = self.ask_leaders(&routes, &mut call).await?;
-                    if !records.is_empty() {
-                        return Ok(records);
+                    let batches = self.ask_leaders(&routes, &mut call).await?;
+                    if !batches.is_empty() {
+                        return Ok(batches);
                     }
                     // A broker has announced other leaders, which may have records.
                     let has_news = call.last_error.is_none() && self.receiver.state().is_stale;
@@ -190,7 +192,7 @@ impl Shared {
         &self,
         routes: &Routes,
         call: &mut Call,
-    ) -> Result<Vec<QueueRecord>, ConsumeError> {
+    ) -> Result<Vec<QueueBatch>, ConsumeError> {
         // The first round asks everyone, because the response to a watch may be on its way.
         let trusts_watches = call.has_response;
         for (broker, address) in &routes.leaders {
@@ -212,7 +214,7 @@ impl Shared {
             call.has_response = true;
             self.receiver.state().is_stale |= response.metadata_index > routes.metadata_index;
             if !response.partitions.is_empty() {
-                return unpack(routes, (*broker, address), &response, payload);
+                return split(routes, (*broker, address), &response, payload);
             }
         }
         Ok(Vec::new())
@@ -304,14 +306,14 @@ impl Routes {
     }
 }
 
-/// The acquired records in a response.
-fn unpack(
+/// The batches in a response.
+fn split(
     routes: &Routes,
     (broker, address): (BrokerId, &Arc<str>),
     response: &QueueFetchResponse,
     mut payload: Bytes,
-) -> Result<Vec<QueueRecord>, ConsumeError> {
-    let mut records = Vec::new();
+) -> Result<Vec<QueueBatch>, ConsumeError> {
+    let mut received = Vec::new();
     let lock_duration = Duration::from_millis(response.lock_ms.into());
     for AcquiredPartition { partition, ranges, batch_bytes, .. } in &response.partitions {
         let (partition, length) = (*partition, *batch_bytes as usize);
@@ -320,31 +322,21 @@ fn unpack(
             address: Arc::clone(address),
             detail: "a response has an unknown topic, or lacks batches".into(),
         })?;
-        let corrupt = |offset: Offset, error: BatchError| ConsumeError::Corrupt {
-            topic: Arc::clone(&topic.name),
-            partition: partition.partition,
-            offset,
-            detail: error.to_string().into(),
-        };
-        let mut at = ranges.first().map_or(0, |range| range.start);
+        let mut offset = ranges.first().map_or(0, |range| range.start);
         for batch in batches(payload.split_to(length)) {
-            let batch = batch.map_err(|error| corrupt(at, error))?;
-            let all = batch.verify_crc().and_then(|()| batch.iter_records());
-            for record in all.map_err(|error| corrupt(at, error))? {
-                let record = record.map_err(|error| corrupt(at, error))?;
-                let offset = record.offset;
-                let range = ranges.get(ranges.partition_point(|range| range.end <= offset));
-                let Some(range) = range.filter(|range| range.start <= offset) else { continue };
-                let (topic, epoch) = (Arc::clone(&topic.name), batch.header.leader_epoch);
-                records.push(QueueRecord {
-                    record: ConsumedRecord::new(topic, partition.partition, epoch, record),
-                    delivery_count: range.delivery_count,
-                    lock_duration,
-                    receipt: QueueReceipt { broker, partition, offset, lease: response.lease },
-                });
-            }
-            at = batch.header.next_offset();
+            let batch = batch.and_then(|batch| batch.verify_crc().map(|()| batch));
+            let batch = batch
+                .map_err(|error| corrupt((&topic.name, partition.partition), offset, &error))?;
+            offset = batch.header.next_offset();
+            received.push(QueueBatch {
+                topic: Arc::clone(&topic.name),
+                partition: partition.partition,
+                lock_duration,
+                ranges: ranges_in(&batch, ranges),
+                receipt: QueueReceipt { broker, partition, offset, lease: response.lease },
+                batch,
+            });
         }
     }
-    Ok(records)
+    Ok(received)
 }

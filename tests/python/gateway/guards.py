@@ -166,6 +166,26 @@ def refuses_quickly(nodes: Nodes, path: str, body: Any, *statuses: int) -> None:
     assert reply.status in statuses and time.monotonic() - began < 20, f"{path}: {reply.status} {reply.body[:300]!r}"
 
 
+def compressed_jobs(nodes: Nodes) -> None:
+    """A queue has a batch that is too large for the pool, and 400 MB in batches of a few bytes."""
+    nodes.create_topic("jobs")
+    sizes = {"message.max.bytes": 20_000_000, "batch.num.messages": 1}
+    producer = Producer({**nodes.librdkafka(""), "compression.type": "zstd", **sizes})
+    for size in [9_000_000, *1_000 * [400_000]]:
+        producer.produce("jobs", b"x" * size)
+    assert producer.flush(PATIENCE_S) == 0
+    jobs: list[Any] = []
+
+    def receive() -> bool:
+        reply = nodes.http("POST", "/v1/queues/jobs/receive", {"topic": "jobs", "max_records": 1_000, "wait_ms": 1_000})
+        assert reply.status in (200, 429) and len(reply.body) < 1 << 20, (reply.status, len(reply.body))
+        jobs.extend(reply.json()["jobs"] if reply.status == 200 else [])
+        return len(jobs) >= 3
+
+    wait_until("three jobs", receive)
+    assert [(it["record"]["offset"], it["delivery_count"]) for it in jobs] == [(1, 1), (2, 1), (3, 1)]
+
+
 def limits(site: Site) -> None:
     with site.nodes("limits", memory_bytes="128MiB") as nodes, socket.create_server((HOST, reserve_port())) as bait:
         (site.directory / "local.json").write_text("{}")
@@ -202,4 +222,5 @@ def limits(site: Site) -> None:
                 stalled.enter_context(nodes.open("GET", "/v1/topics/large/records", accept="text/event-stream"))
             wait_until("room for a request", lambda: nodes.http("POST", "/v1/topics/large", b"x").status == 200)
             assert nodes.memory_mib("RssAnon") - before < 64, "readers that do not read must not hold the topic in memory"
+        compressed_jobs(nodes)
         assert nodes.memory_mib("VmHWM") < 300

@@ -6,17 +6,15 @@ use tidemark_client::ConsumedBatch;
 use tidemark_formats::schemas::{Decoded, Decoder};
 use tidemark_protocol::{
     ErrorCode, Offset, PartitionIndex,
-    batch::{BatchError, Record, Records},
-    limits::BATCH_DECOMPRESSED_BYTES_MAX,
+    batch::{BatchError, Record},
 };
 
+use super::unpack::{Unpacked, detach};
 use crate::{
-    ApiError, Call, Reservation,
+    ApiError, Call,
     cursor::{Cursor, Place},
 };
 
-/// What a batch may decompress to before it needs a reservation of its own.
-const DECOMPRESSED_BYTES_MIN: usize = 512 << 10;
 /// The fields of a record besides its topic, key, value and headers, in either encoding.
 const RECORD_BYTES: usize = 64;
 
@@ -49,7 +47,7 @@ pub(super) struct Feed {
     decoder: Option<Decoder>,
     batches: VecDeque<ConsumedBatch>,
     /// The unread records of the first batch.
-    open: Option<(Records, Option<Reservation>)>,
+    open: Option<Unpacked>,
 }
 
 impl Feed {
@@ -89,12 +87,12 @@ impl Feed {
         while let Some(batch) = self.batches.front().filter(|_| !limits.is_reached()) {
             let mut open = match self.open.take() {
                 Some(open) => open,
-                None => open(&self.call, batch)?,
+                None => Unpacked::new(&self.call, &batch.batch, |error| corrupt(batch, error))?,
             };
             let (topic, partition) = (&batch.topic, batch.partition);
             let mut next = batch.position;
             while !limits.is_reached() && next < batch.batch.header.next_offset() {
-                let Some(record) = open.0.next() else {
+                let Some(record) = open.next() else {
                     // Compaction may have removed the last records of the batch.
                     next = batch.batch.header.next_offset();
                     break;
@@ -103,7 +101,7 @@ impl Feed {
                 if record.offset < batch.position {
                     continue;
                 }
-                if open.1.is_some() {
+                if open.is_large() {
                     detach(&mut record);
                 }
                 let parts = [record.key.as_deref(), record.value.as_deref()];
@@ -139,39 +137,12 @@ impl Delivered {
         ]
     }
 
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let headers = self.record.headers.iter();
         let headers = headers
             .map(|it| RECORD_BYTES + it.key.len() + it.value.as_ref().map_or(0, bytes::Bytes::len));
         let parts = self.parts().into_iter().flatten().map(<[u8]>::len);
         RECORD_BYTES + self.topic.len() + headers.chain(parts).sum::<usize>()
-    }
-}
-
-/// Copies a record, so that it does not keep a large batch in memory beyond its reservation.
-fn detach(record: &mut Record) {
-    let headers = record.headers.iter_mut().map(|header| &mut header.value);
-    for part in headers.chain([&mut record.key, &mut record.value]).flatten() {
-        *part = bytes::Bytes::copy_from_slice(part);
-    }
-}
-
-/// The size of a decompressed batch is not known in advance, so the limit grows in steps.
-fn open(call: &Call, batch: &ConsumedBatch) -> Result<(Records, Option<Reservation>), ApiError> {
-    let (mut limit_bytes, mut memory) = (DECOMPRESSED_BYTES_MIN, None);
-    loop {
-        match batch.batch.iter_records_within(limit_bytes) {
-            Ok(records) => return Ok((records, memory)),
-            Err(error)
-                if error.exceeds_decompression_limit()
-                    && limit_bytes < BATCH_DECOMPRESSED_BYTES_MAX =>
-            {
-                limit_bytes *= 4;
-                drop(memory);
-                memory = Some(call.reserve(limit_bytes)?);
-            }
-            Err(error) => return Err(corrupt(batch, &error)),
-        }
     }
 }
 
