@@ -22,10 +22,14 @@ TOPIC = "jobs"
 COMMIT_PAUSE = 0.05
 IDLE_COMMITS = 100
 TOOLS = "org.apache.kafka.tools"
+SYSTEMS = ("kafka", "tidemark")
+# The tool applies it to the whole run.
+TIMEOUT_MS = 300_000
 
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="what to measure")
     parser.add_argument("--records", type=int, default=3_000_000, help="records in the topic")
     parser.add_argument("--bytes", type=int, default=100, help="size of a value")
     parser.add_argument("--partitions", type=int, default=6, help="partitions of the topic")
@@ -69,7 +73,7 @@ class Benchmark:
         common = ["--bootstrap-server", self.cluster.bootstrap, "--group", group]
         run_tool([*self.jvm, f"{TOOLS}.ConfigCommand", *common, "--alter", "--add-config", "share.auto.offset.reset=earliest"])
         load = ["--topic", TOPIC, "--num-records", str(self.options.records), "--threads", str(self.options.threads)]
-        command = [*self.jvm, f"{TOOLS}.ShareConsumerPerformance", *common, *load, "--timeout", "60000"]
+        command = [*self.jvm, f"{TOOLS}.ShareConsumerPerformance", *common, *load, "--timeout", str(TIMEOUT_MS)]
         before = self.cpu_ns()
         process: subprocess.Popen[bytes]
         with child(command, self.log) as process:
@@ -79,7 +83,9 @@ class Benchmark:
         result = dict(zip(rows[-2], rows[-1], strict=True)) if len(rows) >= 2 else {}
         if int(result.get("data.consumed.in.nMsg", 0)) < self.options.records:
             raise BenchmarkError(f"not all records were consumed:\n{self.log.read_text()[-2000:]}")
-        return float(result["nMsg.sec"]), cpu_ns / 1000 / self.options.records, statistics.median(latencies)
+        rate, cpu, latency = float(result["nMsg.sec"]), cpu_ns / 1000 / self.options.records, statistics.median(latencies)
+        print(f"  {group}: {rate:,.0f} records/s, {cpu:.2f} µs of CPU per record, commits {latency:.1f} ms", flush=True)
+        return rate, cpu, latency
 
     def cpu_ns(self) -> int:
         return sum(process_usage(broker.pid).cpu for broker in self.cluster.brokers)
@@ -98,7 +104,8 @@ def main() -> None:
     options = parse_options()
     print(describe_host())
     try:
-        for name, system in (("Kafka", Kafka(kafka_classpath())), ("Tidemark", Tidemark(options.programs / "tidemarkd"))):
+        for name in options.systems:
+            system = Kafka(kafka_classpath()) if name == "kafka" else Tidemark(options.programs / "tidemarkd")
             with tempfile.TemporaryDirectory(dir=options.dir) as directory:
                 with running_cluster(system, Path(directory) / "cluster", options.port, []) as cluster:
                     print(f"{name}: {Benchmark(options, cluster, Path(directory) / 'tool.log').run()}", flush=True)
