@@ -27,7 +27,7 @@ MILLION = 1_000_000
 KEYS = 10_000
 MEMORY_BYTES = 2 << 30
 # Outlasts the intake of a million records, and a failover.
-DELAY_MS = 120_000
+DELAY_MS = 90_000
 LOG_LINES_SHOWN = 15
 
 # A key and headers.
@@ -138,20 +138,30 @@ class Suite:
         workers = self.create("order", 2, "--order", "key", "--attempts", "100")
         workers.start(*CLIENTS)
         places: list[Place] = []
+
+        def load_until_served(client: str) -> None:
+            before = workers.counts[client]
+
+            def is_served() -> bool:
+                places.extend(self.produce("order", ((str(number % KEYS), {}) for number in range(3 * KEYS))))
+                workers.await_more_than(len(places) - 2 * KEYS)
+                return workers.counts[client] > before
+
+            wait_until(f"ordered records for {client}", is_served)
+
         for client in CLIENTS * 2:
-            places += self.produce("order", ((str(number % KEYS), {}) for number in range(5 * KEYS)))
+            load_until_served(client)
             workers.kill(client)
             workers.start(client)
             if client == CLIENTS[1]:
                 self.restart(self.leader("order"), workers.read)
-            workers.await_more_than(len(places) - 4 * KEYS)
         self.await_records(workers)
         workers.finish(set(places))
         for earlier, later in zip(places, places[KEYS:], strict=False):
             assert workers.last_us[earlier] < workers.first_us[later], f"{later} has overtaken {earlier}"
 
     def delay(self) -> None:
-        """A million delayed records survive a failover within `memory_bytes`, and none is delivered early."""
+        """A million delayed records survive failovers of the leader and the coordinator within `memory_bytes`, and none is delivered early."""
         workers, first_ms = self.create("delay", 1, "--delay-header"), time.time_ns() // MILLION + DELAY_MS
         # Neighbours have different times, so that every record is stored by itself.
         due_ms = [first_ms + number * 7_919 % 20_000 for number in range(MILLION)]
@@ -164,6 +174,9 @@ class Suite:
         time.sleep(max(0, first_ms / 1000 - time.time()))
         for goal in range(0, MILLION, MILLION // 10):
             workers.await_more_than(goal)
+            if goal == MILLION // 2:
+                peaks += self.peak_bytes()
+                self.restart(self.describe("delay")["coordinator"], workers.read)
         self.await_records(workers)
         workers.finish(set(places))
         early = [place for place, at_ms in zip(places, due_ms, strict=True) if workers.first_us[place] < at_ms * 1000]
