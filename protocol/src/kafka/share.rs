@@ -64,10 +64,12 @@ pub fn acknowledgements<'a>(
             }
         };
         for (code, start) in types.iter().zip(start..) {
-            let outcome = match code.cast_unsigned() {
-                0 => QueueOutcome::Release,
-                code => QueueOutcome::try_from(code)
-                    .map_err(|_| invalid(format!("unknown acknowledgement type {code}")))?,
+            let outcome = match code {
+                1 => QueueOutcome::Accept,
+                0 | 2 => QueueOutcome::Release,
+                3 => QueueOutcome::Reject,
+                4 => QueueOutcome::Renew,
+                _ => return Err(invalid(format!("unknown acknowledgement type {code}"))),
             };
             match all.last_mut() {
                 Some(before) if (before.offsets.end, before.outcome) == (start, outcome) => {
