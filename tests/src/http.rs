@@ -9,7 +9,9 @@ use std::{
 use anyhow::{Context, Result};
 
 /// Longest wait for any part of an answer.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A debug build on a busy machine needs more than ten seconds to list 15,000 topics.
+const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Status code and body.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,8 +22,8 @@ pub struct Answer {
 
 /// Gets `path` from a server that closes the connection after its answer.
 pub fn get(address: SocketAddr, path: &str) -> Result<Answer> {
-    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
     let mut text = String::new();
     stream.read_to_string(&mut text).with_context(|| format!("GET {path}"))?;
