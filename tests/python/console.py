@@ -39,6 +39,7 @@ def look_at_every_view(context, name):
     visit(page, "#/topics/orders/details", "Topics / orders", f"{name}-details")
     visit(page, "#/groups", "Groups", f"{name}-groups")
     visit(page, "#/groups/billing", "Groups / billing", f"{name}-group")
+    visit(page, "#/groups/mailer", "Groups / mailer", f"{name}-queue")
     page.close()
 
 
@@ -155,6 +156,18 @@ def set_back_and_undo(page):
     page.get_by_text("lag 0 records").wait_for()
 
 
+def redrive_dead_letters(page):
+    page.goto(HTTP + "#/groups/mailer")
+    page.get_by_role("button", name="Redrive…").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_text("2 records will be delivered to this group again.").wait_for()
+    dialog.get_by_role("button", name="Redrive", exact=True).click()
+    dialog.get_by_text("2 records requeued.").wait_for()
+    page.keyboard.press("Escape")
+    # Topic, partition, start offset, and the records by state.
+    page.get_by_role("row", name="jobs 0 0 2 0 0 0 0 0").wait_for()
+
+
 def follow_a_group_from_its_topic(page):
     page.goto(HTTP + "#/topics/orders/details")
     page.get_by_role("link", name="billing").click()
@@ -208,6 +221,7 @@ def main():
                     binary_that_is_utf8_is_escaped(page)
                     download_whole_or_not_at_all(page)
                     set_back_and_undo(page)
+                    redrive_dead_letters(page)
                     write_and_follow(page)
                     follow_a_group_from_its_topic(page)
                     print("the first view takes {:.0f} ms, {:.0f} ms of the processor".format(*first_view_ms(context)))

@@ -72,11 +72,21 @@ async fn fill(address: &str) -> Result<()> {
     Ok(())
 }
 
+/// The share group `mailer`, with two dead letters.
+fn fail_jobs(cli: &Cli) {
+    cli.done(&["topic", "create", "jobs", "--partitions", "1"]);
+    cli.done(&["group", "alter", "mailer", "--dead-letters", "dead"]);
+    cli.pipe(&["produce", "jobs"], b"one\ntwo\n").exits(0);
+    cli.done(&["consume", "jobs", "--queue", "mailer", "-n", "2", "--exec", "exit 65"]);
+    cli.done(&["consume", "dead", "-n", "2"]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn people_find_their_way_in_a_browser() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = BrokerConfig::new(dir.path())?.flag("console", "write").start()?;
     fill(&broker.address()).await?;
+    fail_jobs(&Cli::new(&broker));
     let mut script = python("console.py", &["playwright==1.66.1"])?;
     script.env("HTTP", broker.http_address().to_string());
     let output = tokio::task::spawn_blocking(move || script.output()).await?.context("python3")?;
