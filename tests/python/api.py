@@ -31,6 +31,9 @@ def documented(source: Path) -> dict[str, dict]:
     build = WORK / f"build-{source.name}"
     settings = {"CARGO_TARGET_DIR": str(build), "RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": flags}
     command = "cargo doc --no-deps --lib --workspace --exclude tidemark-tests --exclude tidemark-benches"
+    if source.name == FIRST_RELEASE:
+        # It optimizes all dependencies, also those that only run while it is documented.
+        command += ' --config profile.dev.package."*".opt-level=0'
     subprocess.run(command.split(), cwd=source, env={**os.environ, **settings}, check=True)
     crates = {}
     for file in (build / "doc").glob("*.json"):
