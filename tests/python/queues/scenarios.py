@@ -161,7 +161,7 @@ class Suite:
             assert workers.last_us[earlier] < workers.first_us[later], f"{later} has overtaken {earlier}"
 
     def delay(self) -> None:
-        """A million delayed records survive failovers of the leader and the coordinator within `memory_bytes`, and none is delivered early."""
+        """A million delayed records outlast their leader and coordinator within `memory_bytes`. None is delivered early."""
         workers, first_ms = self.create("delay", 1, "--delay-header"), time.time_ns() // MILLION + DELAY_MS
         # Neighbours have different times, so that every record is stored by itself.
         due_ms = [first_ms + number * 7_919 % 20_000 for number in range(MILLION)]
