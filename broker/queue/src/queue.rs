@@ -220,7 +220,7 @@ impl Queue {
     }
 
     /// Makes due records available, or blocked by their keys. Unless they are stored as available or
-    /// as due, the caller touches them.
+    /// delayed, the caller touches them.
     fn offer(&mut self, mut offsets: Range<Offset>, deliveries: u16) {
         let deleted = offsets.start..offsets.end.min(self.log_start_offset);
         if !deleted.is_empty() {

@@ -21,7 +21,7 @@ use super::{Queue, log};
 /// Of a larger batch, only the acquired records are sent if they are less than a quarter. Otherwise a
 /// batch of 1 MiB that is taken one record at a time would be sent a thousand times.
 const WHOLE_BATCH_BYTES_MAX: usize = 16 << 10;
-/// A response ends when the batches that were read for it have this size, however little of them is sent.
+/// Most bytes that a fetch reads of one partition, however little of them is sent. The last read may exceed it.
 const READ_BYTES_MAX: usize = 32 << 20;
 
 /// How to read what a fetch has acquired.

@@ -23,7 +23,7 @@ pub struct QueueBatch {
     pub lock_duration: Duration,
     /// The locked offsets in this batch, in ascending order.
     pub(super) ranges: Vec<AcquiredRange>,
-    /// Those of the records differ from it only in the offset.
+    /// A record's receipt is this one with the record's offset.
     pub(super) receipt: QueueReceipt,
 }
 
