@@ -12,14 +12,16 @@ use tidemark_protocol::{ErrorCode, Failure};
 pub struct FeatureLevel(u8);
 
 impl FeatureLevel {
-    /// The first release. Every cluster starts here.
+    /// The first release.
     pub const V1: Self = Self(1);
     /// Users, ACLs, quotas, and the topic settings for timestamps and compaction.
     pub const V2: Self = Self(2);
     /// The first level that the metadata log records explicitly.
     pub const V3: Self = Self(3);
+    /// Typed metadata records, and the record of accepted losses.
+    pub const V4: Self = Self(4);
     /// The highest level that this build supports.
-    pub const LATEST: Self = Self::V3;
+    pub const LATEST: Self = Self::V4;
 
     /// The level with this number, which a newer node may have sent. There is no level 0.
     pub const fn new(number: u8) -> Option<Self> {
