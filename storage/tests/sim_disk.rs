@@ -191,3 +191,53 @@ fn the_same_seed_makes_the_same_choices_and_a_fork_its_own() {
     assert_ne!(forked, after(&original));
     assert_eq!(forked, after(&overwritten(1).fork(9)), "a fork's choices follow from its seed");
 }
+
+#[test]
+fn unreadable_bytes_fail_until_they_are_rewritten_or_replaced() {
+    let (disk, path) = (overwritten(1), Path::new("/a"));
+    disk.make_unreadable(path, 512..1024);
+    disk.power_loss();
+    let file = disk.open(path, 0).expect("open");
+    assert!(file.populate_read(0..512).is_ok() && file.read_stored(1024..2048).is_ok());
+    assert!(file.read_at(1023, &mut [0; 2]).is_err() && file.read_stored(0..513).is_err());
+    assert!(!file.is_resident(512..513) && disk.read_file(path, BYTES).is_err());
+    file.write_at(600, &[3; 100]).expect("write");
+    assert_eq!(disk.unreadable(path), [512..600, 700..1024]);
+    assert_eq!(file.slice(600..700), [3; 100][..]);
+    disk.write_file(path, b"new").expect("replace");
+    assert_eq!(content(&disk, "/a"), b"new");
+}
+
+#[test]
+#[should_panic(expected = "SIGBUS")]
+fn a_slice_of_unreadable_bytes_panics() {
+    let disk = overwritten(1);
+    disk.make_unreadable(Path::new("/a"), 512..1024);
+    content(&disk, "/a");
+}
+
+#[test]
+fn a_file_that_is_truncated_while_open_keeps_its_length_until_it_is_closed() {
+    let (disk, path) = (overwritten(1), Path::new("/a"));
+    let file = disk.open(path, 0).expect("open");
+    disk.truncate(path, 100);
+    assert_eq!((file.len(), disk.files()), (PAGES * PAGE_BYTES, vec![(path.to_owned(), 100)]));
+    assert!(file.populate_read(0..100).is_ok() && file.populate_read(0..101).is_err());
+    file.write_at(101, &[3]).expect("write");
+    drop(file);
+    assert_eq!(content(&disk, "/a"), [&[2; 100][..], &[0, 3]].concat());
+}
+
+#[test]
+fn a_power_loss_does_not_bring_back_a_deleted_file() {
+    for seed in 0..8 {
+        let disk = overwritten(seed);
+        disk.rename(Path::new("/a"), Path::new("/b")).expect("rename");
+        let file = disk.create(Path::new("/c"), 1, 0).expect("create");
+        disk.delete(Path::new("/b"));
+        disk.delete(Path::new("/c"));
+        file.write_at(0, b"x").expect("an open file stays usable");
+        disk.power_loss();
+        assert_eq!(disk.files(), []);
+    }
+}

@@ -18,6 +18,7 @@ mod image;
 use std::{
     collections::VecDeque,
     fmt, io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -194,6 +195,46 @@ impl SimDisk {
         state.image.flip_bit(inode, offset, bit, false);
     }
 
+    /// Makes reads of these bytes fail until they are written again, as bad sectors do. A slice of
+    /// them panics, because a mapping would raise SIGBUS. Panics if there are no such bytes.
+    #[doc(hidden)]
+    pub fn make_unreadable(&self, path: &Path, range: Range<u64>) {
+        let mut state = self.lock_state();
+        let inode = state.image.file_at(path).expect("the file to damage exists");
+        state.image.make_unreadable(inode, range);
+    }
+
+    /// What remains of the ranges that [`SimDisk::make_unreadable`] was given for a file.
+    #[doc(hidden)]
+    pub fn unreadable(&self, path: &Path) -> Vec<Range<u64>> {
+        let state = self.lock_state();
+        state.image.file_at(path).map_or(Vec::new(), |it| state.image.unreadable(it).to_vec())
+    }
+
+    /// Shortens a file durably, also while it is open. Its handles then keep their length, and
+    /// cannot read beyond `len`. Panics unless the file is longer.
+    #[doc(hidden)]
+    pub fn truncate(&self, path: &Path, len: u64) {
+        let mut state = self.lock_state();
+        let inode = state.image.file_at(path).expect("the file to truncate exists");
+        state.image.truncate(inode, len);
+    }
+
+    /// Deletes a file or a whole directory durably. Open files stay usable. Panics if there is no
+    /// such name.
+    #[doc(hidden)]
+    pub fn delete(&self, path: &Path) {
+        let mut state = self.lock_state();
+        let (dir, name) = state.image.parent_of(Operation::Unlink, path).expect("it has a parent");
+        state.image.delete(dir, &name);
+    }
+
+    /// All files with their lengths, sorted by path.
+    #[doc(hidden)]
+    pub fn files(&self) -> Vec<(PathBuf, u64)> {
+        self.lock_state().image.files()
+    }
+
     /// Drops all clean pages from the page cache, as a kernel does when it needs memory.
     pub fn evict(&self) {
         self.lock_state().image.evict();
@@ -305,10 +346,10 @@ impl State {
         Ok(())
     }
 
-    fn check_readable(&self, path: &Path) -> Result<()> {
-        if self.faults.unreadable.iter().any(|unreadable| unreadable == path) {
-            // This stands for EIO, whose number depends on the platform.
-            let source = io::Error::other("simulated read error");
+    fn check_readable(&self, path: &Path, inode: InodeId, range: &Range<u64>) -> Result<()> {
+        let is_listed = self.faults.unreadable.iter().any(|unreadable| unreadable == path);
+        if is_listed || !self.image.is_readable(inode, range) {
+            let source = io::Error::from(rustix::io::Errno::IO);
             return Err(DiskError::Io { operation: Operation::Read, path: path.into(), source });
         }
         Ok(())
@@ -423,8 +464,8 @@ impl Disk for SimDisk {
     fn read_file(&self, path: &Path, max_bytes: usize) -> Result<Option<Vec<u8>>> {
         self.query(|state| {
             let Some(inode) = state.image.file_at(path) else { return Ok(None) };
-            state.check_readable(path)?;
             let len = state.image.len(inode);
+            state.check_readable(path, inode, &(0..len))?;
             if len > max_bytes as u64 {
                 return Err(DiskError::TooLarge { path: path.to_owned(), max_bytes });
             }

@@ -68,7 +68,7 @@ impl SimFile {
         state.check_running()?;
         self.handle.check_alive(state, Operation::Read)?;
         check_range(range, state.image.len(self.handle.inode));
-        state.check_readable(&self.handle.path)
+        state.check_readable(&self.handle.path, self.handle.inode, range)
     }
 }
 
@@ -113,6 +113,11 @@ impl DiskFile for SimFile {
             self.handle.path.display()
         );
         check_range(&range, state.image.len(self.handle.inode));
+        assert!(
+            state.image.is_readable(self.handle.inode, &range),
+            "a slice of the unreadable bytes {range:?} of {} would raise SIGBUS",
+            self.handle.path.display()
+        );
         let copy = state.image.read(self.handle.inode, range);
         drop(state);
         Bytes::from_owner(Slice { copy, _handle: Arc::clone(&self.handle) })

@@ -4,6 +4,8 @@
 //! its durable names. The only faults that are simulated here are the results of a power loss and
 //! of a failed sync.
 
+mod damage;
+
 use std::{
     collections::BTreeMap,
     ops::Range,
@@ -11,6 +13,7 @@ use std::{
     sync::Arc,
 };
 
+use self::damage::Damage;
 use super::{FaultCounts, Rng};
 use crate::disk::{DirEntry, DiskError, Operation, PAGE_BYTES, Result};
 
@@ -48,6 +51,7 @@ struct FileImage {
     pages: Vec<Page>,
     /// Open handles and slices.
     open_count: usize,
+    damage: Damage,
 }
 
 /// One page. `dirty`: a sync would write it. `resident`: it is in the page cache; its `cached`
@@ -146,7 +150,7 @@ impl Image {
         let entry = |(name, inode): (&String, &InodeId)| {
             let (is_dir, bytes) = match &self.inodes[inode] {
                 Inode::Dir { .. } => (true, 0),
-                Inode::File(file) => (false, file.len),
+                Inode::File(file) => (false, file.stored_len()),
             };
             DirEntry { name: name.clone(), is_dir, bytes }
         };
@@ -270,6 +274,7 @@ impl Image {
             modified_ms: self.now_ms,
             pages: Vec::new(),
             open_count: 0,
+            damage: Damage::default(),
         };
         let inode = self.add(Inode::File(file));
         self.grow(inode, bytes);
@@ -316,6 +321,7 @@ impl Image {
     pub(super) fn close(&mut self, inode: InodeId) {
         let file = self.file_mut(inode);
         file.open_count -= 1;
+        file.complete_truncation();
         if file.open_count == 0 && !self.is_reachable(inode) {
             self.inodes.remove(&inode);
         }
@@ -325,6 +331,7 @@ impl Image {
         for inode in self.inodes.values_mut() {
             if let Inode::File(file) = inode {
                 file.open_count = 0;
+                file.complete_truncation();
             }
         }
         self.forget_unreachable();
@@ -370,23 +377,12 @@ impl Image {
             file.pages.resize(pages, page);
         }
         file.len = file.len.max(len);
+        file.damage.grown();
     }
 
     pub(super) fn shrink(&mut self, inode: InodeId, len: u64) {
-        if len >= self.len(inode) {
-            return;
-        }
-        let file = self.change(inode);
-        file.len = len;
-        let pages = usize::try_from(len.div_ceil(PAGE_BYTES)).expect("a file in memory");
-        // On a real disk a power loss could bring back the old length until the new one is durable.
-        // To keep this simple, the new length is durable at once.
-        file.durable_len = file.durable_len.min(len);
-        file.pages.truncate(pages);
-        if let (Some(page), used @ 1..) = (file.pages.last_mut(), len % PAGE_BYTES) {
-            let used = usize::try_from(used).expect("less than a page");
-            Arc::make_mut(&mut page.cached)[used..].fill(0);
-            Arc::make_mut(&mut page.durable)[used..].fill(0);
+        if len < self.len(inode) {
+            self.change(inode).shrink(len);
         }
     }
 
@@ -413,6 +409,7 @@ impl Image {
 
     pub(super) fn write(&mut self, inode: InodeId, offset: u64, bytes: &[u8]) {
         let file = self.change(inode);
+        file.damage.written(offset..offset + bytes.len() as u64);
         let mut rest = bytes;
         for (page, within) in pages_of(&(offset..offset + bytes.len() as u64)) {
             let (now, later) = rest.split_at(within.len());
@@ -457,20 +454,6 @@ impl Image {
                 0 => page.durable = Arc::clone(&page.cached),
                 1 => page.cached = Arc::clone(&page.durable),
                 _ => {}
-            }
-        }
-    }
-
-    pub(super) fn flip_bit(&mut self, inode: InodeId, offset: u64, bit: u8, in_cache: bool) {
-        let file = self.file_mut(inode);
-        assert!(offset < file.len, "there is a byte to rot");
-        for (page, within) in pages_of(&(offset..offset + 1)) {
-            let page = &mut file.pages[page];
-            Arc::make_mut(&mut page.durable)[within.start] ^= 1 << (bit % 8);
-            if in_cache {
-                Arc::make_mut(&mut page.cached)[within.start] ^= 1 << (bit % 8);
-                // Memory does not rot here: the page was dropped and is read again.
-                page.resident = false;
             }
         }
     }
