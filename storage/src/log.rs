@@ -20,6 +20,7 @@ mod removals;
 mod restart;
 pub(crate) mod restore;
 mod retention;
+mod start;
 mod summary;
 mod truncate;
 
@@ -176,6 +177,8 @@ pub struct Log<D: Disk> {
     /// Where the synced part ends.
     recovery_point: Option<RecoveryPoint>,
     truncations: Truncations,
+    /// The name of the file that holds the log start while the disk is full; see [`start`].
+    start_marker: Option<String>,
     compaction: compact::Progress,
     /// Segment files that compaction replaced.
     replaced: Vec<compact::ReplacedSegment>,
@@ -245,6 +248,7 @@ impl<D: Disk> Log<D> {
             epochs_saved: 0,
             recovery_point: None,
             truncations: Truncations::default(),
+            start_marker: None,
             compaction: compact::Progress::default(),
             replaced: Vec::new(),
             flushing: Weak::new(),

@@ -28,7 +28,7 @@ use group::{Group, Limits};
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::Offset;
 
-use super::{Log, SegmentList, Shared};
+use super::{Log, SegmentList, Shared, quarantine};
 use crate::{
     compaction::{
         self, AbortedRange, CleanedSegment, Gate, LastBatches, LatestOffsets, Rewriter, Rules,
@@ -345,6 +345,8 @@ impl<D: Disk> Log<D> {
             lag_ms => now_ms.saturating_sub(signed(lag_ms)),
         };
         let durable = last_stable_offset.min(self.shared.flushed.load(Ordering::Acquire));
+        // A tombstone must outlive the older records that a repair may still bring back.
+        let durable = quarantine::first(&self.shared).map_or(durable, |it| it.min(durable));
         let cleaned_end = self.compaction.cleaned_end;
         let segments = self.compactable(durable, newest);
         let end = segments.last()?.sealed()?.offset;

@@ -271,7 +271,17 @@ impl<D: Disk> LogReader<D> {
         upper_bound: Offset,
         limit_bytes: usize,
     ) -> Result<TimestampSearch, ReadError> {
-        self.attempt(|| self.try_offset_for_timestamp(timestamp, upper_bound, limit_bytes))
+        let found =
+            self.attempt(|| self.try_offset_for_timestamp(timestamp, upper_bound, limit_bytes))?;
+        // If quarantined offsets come right before the result, the record may be among them.
+        let end = upper_bound.min(self.log_end_offset());
+        if let Ok(hit) = &found
+            && let Some(before) = hit.map_or(end, |(offset, _)| offset).checked_sub(1)
+            && before >= self.log_start_offset()
+        {
+            self.sound_until(before)?;
+        }
+        Ok(found)
     }
 
     fn attempt<T>(
@@ -311,6 +321,10 @@ impl<D: Disk> LogReader<D> {
         let mut request = request;
         let segments = self.shared.segments.load_full();
         let first = segments.partition_point(|segment| segment.base <= request.offset);
+        if first == 0 {
+            // The oldest segments are missing, and must not be skipped.
+            self.sound_until(request.offset)?;
+        }
         for segment in &segments[first.saturating_sub(1)..] {
             if segment.base >= upper_bound {
                 break;

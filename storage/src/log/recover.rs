@@ -154,10 +154,8 @@ impl<D: Disk> Opening<D> {
         shared.removals_end.store(self.plan.removals_end, Ordering::Release);
         shared.state_files().truncations = self.log.truncations.count();
         self.load_epochs();
-        self.adopt_sealed();
-        for range in std::mem::take(&mut self.plan.missing) {
-            self.report_corrupt(range);
-        }
+        self.log.start_marker = self.plan.start_marker.take();
+        self.adopt_sealed()?;
         self.report.from_checkpoint = self.plan.recovery_point.is_some();
         match self.plan.recovery_point {
             // Scan if there are further segments: a truncation may have left an empty one after
@@ -183,12 +181,14 @@ impl<D: Disk> Opening<D> {
         self.log.epochs = history.unwrap_or_default();
     }
 
-    /// Takes over the sealed segments of the checkpoint, without reading them.
-    fn adopt_sealed(&mut self) {
+    /// Takes over the sealed segments of the checkpoint, and quarantines what is missing of them. It
+    /// reads only those that are too short.
+    fn adopt_sealed(&mut self) -> Result<(), DiskError> {
         let sealed = std::mem::take(&mut self.plan.sealed);
         let mut list = Vec::with_capacity(sealed.len() + 1);
-        let shared = &self.log.shared;
+        let shared = Arc::clone(&self.log.shared);
         for SealedSegment { base, end } in sealed {
+            self.report_corrupt(self.expected..base);
             let start = SegmentStart {
                 recent_from: end,
                 end: end.position,
@@ -196,12 +196,19 @@ impl<D: Disk> Opening<D> {
                 salt: self.log.meta.salt(base),
                 capacity_bytes: end.position,
             };
-            let segment = Segment::new(&shared.files, &shared.dir, base, start);
+            let segment = Arc::new(Segment::new(&shared.files, &shared.dir, base, start));
             segment.seal(end);
-            list.push(Arc::new(segment));
+            if self.plan.short.contains(&base) {
+                self.report_corrupt(scan::cut_off(&segment)?);
+            }
+            list.push(segment);
             self.expected = end.offset;
         }
         self.log.segments_with(|segments| *segments = list);
+        if let Some(point) = self.plan.recovery_point {
+            self.report_corrupt(self.expected..point.segment_base);
+        }
+        Ok(())
     }
 
     /// Continues where the log was closed, without reading.
@@ -247,14 +254,8 @@ impl<D: Disk> Opening<D> {
             && let Some(&first) = bases.first()
             && self.log.segment_count() == 0
         {
-            if first > self.plan.log_start && first >= self.plan.durable_end {
-                // Retention records the log start before it deletes segments. So the missing first
-                // segments were never flushed, and the later ones cannot continue a log without
-                // them.
-                return self.discard(&bases);
-            }
-            self.expected = first;
-            self.plan.log_start = self.plan.log_start.max(first);
+            // A first segment above the log start leaves a gap, like any other missing segment.
+            self.expected = first.min(self.plan.log_start);
         }
         for (index, &base) in bases.iter().enumerate() {
             let from_recovery_point =
@@ -406,6 +407,9 @@ impl<D: Disk> Opening<D> {
             dir = %self.log.shared.dir.display(), ?range,
             "offsets that were durable are missing or damaged"
         );
+        if !self.log.dir_exists {
+            self.log.dir_exists = self.log.shared.create_dir().is_ok();
+        }
         let range = quarantine::add(&self.log.shared, range);
         self.report.corrupt.retain(|other| other.end < range.start || other.start > range.end);
         self.report.corrupt.push(range);
@@ -485,6 +489,7 @@ impl<D: Disk> Opening<D> {
     fn complete_truncation(&mut self) -> Result<(), OpenError> {
         let log = &mut self.log;
         let disk = log.shared.disk();
+        log.remove_indexes_from(log.log_end_offset())?;
         if let Some(tail) = &log.tail {
             match disk.unlink(&tail.segment.index_path()) {
                 Err(error) if !error.is_not_found() => return Err(error.into()),

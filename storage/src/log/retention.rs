@@ -15,12 +15,8 @@ use crate::{
     config::LogConfig,
     disk::{Disk, DiskError},
     error::StorageError,
-    file_names::LOG_START_FILE,
     segment::Segment,
-    state_file::{self, Kind},
 };
-
-pub(super) const LOG_START_BYTES_MAX: usize = 256;
 
 /// What retention deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,9 +79,10 @@ impl<D: Disk> Log<D> {
     }
 
     /// Raises the log start and deletes the segments below it. The log start is recorded first. If
-    /// the disk is too full for that, segments are deleted one by one until it is possible.
+    /// the disk is too full even for a start marker, segments are deleted one by one until it is
+    /// possible. After a crash in between they count as missing, which is safe.
     fn trim_front(&mut self, start: Offset) -> Result<TrimOutcome, StorageError> {
-        let mut recorded = self.record_log_start(start);
+        let mut recorded = self.record_higher_start(start);
         self.raise_log_start(start);
         if start == self.log_end_offset() {
             self.roll();
@@ -93,13 +90,10 @@ impl<D: Disk> Log<D> {
         let (mut segments, mut bytes) = (0, 0);
         while recorded.as_ref().is_err_and(DiskError::is_full) && self.deletable_segments(false) > 0
         {
-            // Until the log start is recorded, only the names of the segments show where the log
-            // begins, so they must be durable.
-            self.shared.disk().sync_dir(&self.shared.dir)?;
             bytes += self.delete_oldest(1)?;
             segments += 1;
             self.shared.disk().sync_dir(&self.shared.dir)?;
-            recorded = self.record_log_start(start);
+            recorded = self.record_higher_start(start);
         }
         if recorded.is_ok() {
             // Save the epoch history first: the batches from which it could be rebuilt are about to
@@ -134,7 +128,8 @@ impl<D: Disk> Log<D> {
         let mut total: u64 = segments.iter().map(|segment| segment.end()).sum();
         let mut start = before;
         for (index, segment) in segments.iter().enumerate() {
-            let end = segments.get(index + 1).map_or(self.log_end_offset(), |next| next.base);
+            // Not the base of the next segment: missing offsets in between may be younger.
+            let end = segment.last().offset;
             let last = index + 1 == segments.len();
             let expired = self.is_expired(segment, now_ms);
             let oversize =
@@ -148,7 +143,7 @@ impl<D: Disk> Log<D> {
                 break;
             }
             total -= segment.end();
-            start = end;
+            start = start.max(end);
             deleted.oversize_bytes += if expired { 0 } else { segment.end() };
         }
         if start > before {
@@ -186,15 +181,6 @@ impl<D: Disk> Log<D> {
                 }
             },
         }
-    }
-
-    pub(super) fn record_log_start(&mut self, start: Offset) -> Result<(), DiskError> {
-        if !self.dir_exists {
-            return Ok(());
-        }
-        self.make_dir_durable()?;
-        let path = self.shared.path(LOG_START_FILE);
-        state_file::write(self.shared.disk(), &path, Kind::LogStart, &start)
     }
 
     fn raise_log_start(&mut self, start: Offset) {

@@ -23,7 +23,7 @@ use crate::{
     error::{FlushError, ReadError, StorageError},
     file_names::{REPLACED_FILE, TRUNCATIONS_FILE},
     index::IndexEntry,
-    segment::{OpenFile, Segment, SegmentStart, first_entry},
+    segment::{OpenFile, Segment, SegmentStart, base_of, first_entry},
     state_file::{self, Kind},
     truncations::Truncations,
     walk::{Walk, WalkError},
@@ -75,8 +75,11 @@ impl<D: Disk> Log<D> {
         let keep = segments.partition_point(|segment| segment.base <= offset);
         let (kept, gone) = segments.split_at(keep);
         let Some(last) = kept.last() else {
-            // The segment with this offset is missing and everything after it is removed, so
-            // nothing is left.
+            // The segment with this offset is missing. A restart above the log start would pass
+            // the missing records off as deleted.
+            if offset > range.start {
+                return Err(ReadError::Corrupt { range: range.start..offset }.into());
+            }
             return self.restart_at(offset);
         };
         let (at, last_batch) = self.verified_boundary(last, offset)?;
@@ -252,6 +255,9 @@ impl<D: Disk> Log<D> {
         for gone in gone {
             self.unlink(gone)?;
         }
+        if !self.shared.quarantine.load().is_empty() {
+            self.remove_indexes_from(at.offset)?;
+        }
         match self.shared.disk().unlink(&rest.index_path()) {
             Err(error) if !error.is_not_found() => return Err(error.into()),
             _ => self.shared.disk().sync_dir(&self.shared.dir)?,
@@ -291,6 +297,18 @@ impl<D: Disk> Log<D> {
         self.clip_removals(at.offset)?;
         self.truncations.pending = None;
         self.save_truncations()?;
+        Ok(())
+    }
+
+    /// Deletes the indexes that missing segments have left behind. After a truncation they would
+    /// make recovery look for the removed records.
+    pub(super) fn remove_indexes_from(&self, offset: Offset) -> Result<(), DiskError> {
+        let disk = self.shared.disk();
+        for entry in disk.list(&self.shared.dir)? {
+            if base_of(&entry.name, "index").is_some_and(|base| base >= offset) {
+                disk.unlink(&self.shared.path(&entry.name))?;
+            }
+        }
         Ok(())
     }
 

@@ -14,6 +14,7 @@ mod hostile;
 mod journal;
 mod memory;
 mod merging;
+mod missing;
 mod model;
 mod random;
 mod removals;

@@ -1,7 +1,7 @@
 //! Makes the manifest agree with the log: in the records that both have, and in those that are deleted.
 
 use tidemark_bucket::{Entry, Manifest, Retention};
-use tidemark_protocol::Offset;
+use tidemark_protocol::{ErrorCode, Failure, Offset};
 use tidemark_storage::EpochEnd;
 
 use super::copier::{Step, Stop};
@@ -21,6 +21,14 @@ impl Step<'_> {
         }
         if self.common_end(&next.entries, trusted).await? == Some(next.end) {
             return Ok(());
+        }
+        if let Some(offset) = view.reader.damaged_from() {
+            let message = format!(
+                "the bucket has records that the log of {} lacks, and that log is damaged from \
+                 offset {offset}; the backup is kept as it is until the damage is repaired",
+                view.name()
+            );
+            return Err(Failure::new(ErrorCode::CorruptData, message).into());
         }
         let common = self.common_end(&bucket.entries(next).await?, trusted).await?;
         let common = common.unwrap_or(0).max(tiering.floor);

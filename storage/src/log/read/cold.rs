@@ -71,7 +71,11 @@ impl<'a, D: Disk> VerifyingWalk<'a, D> {
         &mut self,
         check_crc: impl FnOnce(&IndexEntry) -> bool,
     ) -> Result<NextBatch, WalkError> {
-        let Some(header) = self.walk.peek()? else { return Ok(NextBatch::End) };
+        let Some(header) = self.walk.peek()? else {
+            // The file may end before the segment does.
+            let is_cut = self.at.position < self.last.position;
+            return Ok(if is_cut { NextBatch::Damage } else { NextBatch::End });
+        };
         if header.base_offset != self.at.offset {
             return Ok(NextBatch::Damage);
         }

@@ -1,7 +1,7 @@
 //! Decides, from the file names and the checkpoint, which segments recovery trusts and which it
 //! scans.
 
-use std::{collections::BTreeMap, ops::Range, path::Path};
+use std::{collections::BTreeMap, path::Path};
 
 use tidemark_protocol::Offset;
 
@@ -15,8 +15,7 @@ use crate::{
     index::{IndexEntry, IndexFile},
     log::{
         compact::{REPLACED_BYTES_MAX, ReplacedSegment},
-        removals,
-        retention::LOG_START_BYTES_MAX,
+        removals, start,
     },
     meta::PartitionMeta,
     segment::{INDEX_FILE_BYTES_MAX, base_of},
@@ -36,16 +35,17 @@ pub(super) struct Plan {
     pub pending_truncation: Option<Offset>,
     /// Where the scan begins. `None`: at the start of the first segment in `scan`.
     pub recovery_point: Option<RecoveryPoint>,
-    /// Segments to take over unread.
+    /// Segments to take over unread. Those whose files are missing leave gaps.
     pub sealed: Vec<SealedSegment>,
+    /// Base offsets of those among them whose files are too short.
+    pub short: Vec<Offset>,
     /// Base offsets of the segments to scan.
     pub scan: Vec<Offset>,
     /// Segments below the log start that are not in the checkpoint, and segments that compaction
     /// has merged into others.
     pub obsolete: Vec<Offset>,
-    /// Offsets that were durable according to the checkpoint, but whose files are missing or too
-    /// short.
-    pub missing: Vec<Range<Offset>>,
+    /// The name of the start marker, if it is newer than `log-start`.
+    pub start_marker: Option<String>,
     pub epochs: Option<Vec<EpochStart>>,
     pub has_epochs: bool,
     pub has_quarantine: bool,
@@ -92,10 +92,9 @@ impl Plan {
             });
         }
         if has(LOG_START_FILE) {
-            let path = dir.join(LOG_START_FILE);
-            let stored = state_file::read(disk, &path, Kind::LogStart, LOG_START_BYTES_MAX)?;
-            plan.log_start = stored.unwrap_or(0);
+            plan.log_start = start::stored(disk, dir)?.unwrap_or(0);
         }
+        plan.apply_start_markers(names, meta);
         plan.replaced = stored_replacements(disk, dir, names)?;
         plan.removals_end = removals::stored(disk, dir, names)?;
         let files: Vec<(Offset, u64)> = names
@@ -105,9 +104,15 @@ impl Plan {
         let compacted = Compacted::new(&plan.replaced, &files);
         let (merged, files): (Vec<_>, Vec<_>) =
             files.into_iter().partition(|&(base, _)| compacted.has_merged(base));
+        let mut scanned_from = 0;
         match checkpoint.filter(|checkpoint| checkpoint.incarnation == meta.incarnation) {
-            Some(checkpoint) => plan.apply_checkpoint(checkpoint, &files, &compacted),
-            None => plan.apply_index_seals(disk, dir, meta, names, &files),
+            Some(checkpoint) => {
+                scanned_from = plan.apply_checkpoint(checkpoint, &files, &compacted)
+            }
+            None => plan.scan = files.iter().map(|&(base, _)| base).collect(),
+        }
+        if !plan.clean {
+            plan.apply_index_seals(disk, dir, meta, names, scanned_from);
         }
         plan.obsolete.extend(merged.into_iter().map(|(base, _)| base));
         if plan.durable_end <= plan.log_start {
@@ -117,12 +122,24 @@ impl Plan {
         Ok(plan)
     }
 
+    fn apply_start_markers(&mut self, names: &[DirEntry], meta: &PartitionMeta) {
+        let newest = start::marked(names, meta.incarnation);
+        if let Some((offset, name)) = newest.filter(|(offset, _)| *offset > self.log_start) {
+            (self.log_start, self.start_marker) = (offset, Some(name.to_owned()));
+        }
+        let outdated = names.iter().map(|entry| &entry.name).filter(|name| {
+            start::parse_marker(name).is_some() && self.start_marker.as_ref() != Some(name)
+        });
+        self.leftovers.extend(outdated.cloned());
+    }
+
+    /// Returns the offset from which segments are scanned.
     fn apply_checkpoint(
         &mut self,
         checkpoint: Checkpoint,
         files: &[(Offset, u64)],
         compacted: &Compacted,
-    ) {
+    ) -> Offset {
         let bytes_of =
             |base: Offset| files.iter().find(|&&(other, _)| other == base).map(|&(_, bytes)| bytes);
         self.log_start = self.log_start.max(checkpoint.log_start);
@@ -134,8 +151,6 @@ impl Plan {
         self.durable_end = checkpoint.flushed_offset.min(limit);
         let point = checkpoint.recovery_point.filter(|point| point.at.offset <= limit);
         self.clean = checkpoint.clean && lowest.is_none() && self.pending_truncation.is_none();
-        // Missing segments at the start are no damage: retention deleted them.
-        let first = files.first().map_or(Offset::MAX, |&(base, _)| base);
         // Segments may have been compacted since the checkpoint, even that of the recovery point if
         // it was rolled.
         let point = point.filter(|point| !compacted.has_merged(point.segment_base));
@@ -150,31 +165,22 @@ impl Plan {
             .filter(|sealed| sealed.end.offset <= limit)
             .collect();
         let mut next = 0;
-        for sealed in kept.into_iter().skip_while(|sealed| sealed.base < first) {
-            match bytes_of(sealed.base) {
-                Some(bytes) if bytes >= sealed.end.position => self.sealed.push(sealed),
-                _ => self.missing.push(sealed.base.max(self.log_start)..sealed.end.offset),
+        for sealed in kept {
+            if let Some(bytes) = bytes_of(sealed.base) {
+                self.sealed.push(sealed);
+                if bytes < sealed.end.position {
+                    self.short.push(sealed.base);
+                }
             }
             next = sealed.end.offset;
         }
         let point = point.filter(|point| {
             next = point.segment_base;
-            if next < first && first < Offset::MAX {
-                // Retention deleted this segment as well, on a disk that was too full to record the
-                // log start.
-                self.log_start = self.log_start.max(first);
-                return false;
-            }
             let bytes = bytes_of(point.segment_base);
-            if bytes.is_none_or(|bytes| bytes < point.at.position) {
-                // These offsets are lost, except for those below the log start.
-                self.missing.push(point.segment_base.max(self.log_start)..point.at.offset);
-            }
+            // A scan finds out how much is left.
+            self.clean &= bytes.is_some_and(|bytes| bytes >= point.at.position);
             bytes.is_some()
         });
-        if let Some(first) = self.sealed.first().map(|sealed| sealed.base).or(point.map(|_| next)) {
-            self.log_start = self.log_start.max(first);
-        }
         self.recovery_point = point;
         let (scan, known): (Vec<_>, Vec<_>) =
             files.iter().map(|&(base, _)| base).partition(|&base| base >= next);
@@ -184,27 +190,26 @@ impl Plan {
         self.obsolete.retain(|base| {
             *base < self.log_start && !self.sealed.iter().any(|sealed| sealed.base == *base)
         });
+        next
     }
 
-    /// Plans a recovery without a checkpoint: all segments are scanned, and only the seals of the
-    /// indexes show what was durable.
+    /// The seals of the indexes show what became durable after the checkpoint, or without one. An
+    /// index counts even if its segment is missing.
     fn apply_index_seals<D: Disk>(
         &mut self,
         disk: &D,
         dir: &Path,
         meta: &PartitionMeta,
         names: &[DirEntry],
-        files: &[(Offset, u64)],
+        from: Offset,
     ) {
-        for base in names.iter().filter_map(|entry| base_of(&entry.name, "index")) {
-            if let Some(index) = read_index(disk, dir, meta, base)
-                && files.iter().any(|&(other, _)| other == base)
-            {
+        let bases = names.iter().filter_map(|entry| base_of(&entry.name, "index"));
+        for base in bases.filter(|base| *base >= from) {
+            if let Some(index) = read_index(disk, dir, meta, base) {
                 self.durable_end = self.durable_end.max(index.seal.offset);
             }
         }
         self.durable_end = self.durable_end.min(self.pending_truncation.unwrap_or(Offset::MAX));
-        self.scan = files.iter().map(|&(base, _)| base).collect();
     }
 }
 
@@ -244,8 +249,11 @@ impl Compacted {
 
 /// See [`super::Extent::read`].
 pub(super) fn read_extent<D: Disk>(disk: &D, dir: &Path) -> Result<super::Extent, OpenError> {
-    let log_start = dir.join(LOG_START_FILE);
-    let log_start = state_file::read(disk, &log_start, Kind::LogStart, LOG_START_BYTES_MAX)?;
+    let mut log_start = start::stored(disk, dir)?;
+    if let Ok(Some(meta)) = PartitionMeta::read_any(disk, dir) {
+        let names = disk.list(dir)?;
+        log_start = log_start.max(start::marked(&names, meta.incarnation).map(|it| it.0));
+    }
     let truncations = dir.join(TRUNCATIONS_FILE);
     let truncations: Option<Truncations> =
         state_file::read(disk, &truncations, Kind::Truncations, TRUNCATIONS_BYTES_MAX)?;

@@ -1,6 +1,6 @@
 //! Scans one segment batch by batch and verifies everything.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use tidemark_protocol::{LeaderEpoch, Offset, batch::BatchHeader};
 
@@ -260,4 +260,22 @@ pub(super) fn confirms<D: Disk>(
         Err(WalkError::NoBatch) => Ok(false),
         Err(WalkError::Disk(error)) => Err(error),
     }
+}
+
+/// The offsets that a sealed segment has lost because its file is too short.
+pub(super) fn cut_off<D: Disk>(segment: &Arc<Segment<D>>) -> Result<Range<Offset>, DiskError> {
+    let (file, end) = (segment.file()?, segment.last().offset);
+    let len = file.file.len();
+    let mut at = segment.floor_in(&segment.load_older()?, |entry| entry.position <= len);
+    let mut walk = Walk::new(file, at.position, len, true);
+    loop {
+        match walk.step(&mut at) {
+            Ok(true) => {}
+            Ok(false) | Err(WalkError::NoBatch) => break,
+            Err(WalkError::Disk(error)) => return Err(error),
+        }
+    }
+    // Otherwise this is not the file that the checkpoint describes.
+    let is_plausible = (segment.base..end).contains(&at.offset);
+    Ok(if is_plausible { at.offset..end } else { segment.base..end })
 }

@@ -81,28 +81,6 @@ fn retention_by_age_deletes_everything_old_and_the_log_continues() {
     assert_eq!(read_all(&log, 3000), [3000]);
 }
 
-/// On a full disk the log start is not recorded. Here the checkpoint is from a time when the
-/// deleted segment was the last one.
-#[test]
-fn a_segment_deleted_on_a_full_disk_is_not_reported_missing() {
-    let bench = Bench::new();
-    let mut log = bench.create();
-    fill(&mut log, 2);
-    flush(&mut log);
-    let checkpoint = log.checkpoint();
-    fill(&mut log, 100);
-    flush(&mut log);
-    let start = log.shared.segments.load()[1].base;
-    drop(log);
-    for name in [&bench.names("log")[0], &bench.names("index")[0]] {
-        bench.files.disk().unlink(&bench.path(name)).unwrap();
-    }
-    let (log, recovery) = bench.open(Some(checkpoint));
-    assert_eq!((log.log_start_offset(), log.log_end_offset()), (start, 510));
-    assert_eq!((recovery.corrupt, recovery.segments_removed), (vec![], 0));
-    assert_eq!(read_all(&log, start), every_fifth(start..510));
-}
-
 #[test]
 fn a_log_restarts_at_a_higher_or_lower_offset() {
     let bench = Bench::new();
