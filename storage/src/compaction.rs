@@ -217,12 +217,23 @@ fn walk_failed(error: WalkError, offset: Offset) -> StorageError {
 struct Batches<D: Disk> {
     walk: Walk<D>,
     expected: Offset,
+    base: Offset,
+    /// The running checksum over the headers, which covers the fields that a batch's CRC does not.
+    chain: u32,
+    end: IndexEntry,
 }
 
 impl<D: Disk> Batches<D> {
     fn new(segment: &Arc<Segment<D>>) -> Result<Self, StorageError> {
-        let walk = Walk::new(segment.file()?, 0, segment.end(), true);
-        Ok(Self { walk, expected: segment.base })
+        let (base, end) = (segment.base, segment.last());
+        let file = match segment.file() {
+            Err(error) if error.is_not_found() || error.is_unreadable() => {
+                return Err(corrupt(base, end.offset));
+            }
+            file => file?,
+        };
+        let walk = Walk::new(file, 0, end.position, true);
+        Ok(Self { walk, expected: base, base, chain: segment.salt, end })
     }
 
     /// Moves past the next batch without verifying it.
@@ -238,13 +249,18 @@ impl<D: Disk> Batches<D> {
     fn next(&mut self) -> Result<Option<Batch>, StorageError> {
         let expected = self.expected;
         let failed = |error| walk_failed(error, expected);
-        let Some(header) = self.walk.peek().map_err(failed)? else { return Ok(None) };
+        let Some(header) = self.walk.peek().map_err(failed)? else {
+            // A new index would make a short file or a corrupt leader epoch look intact.
+            let is_whole = (expected, self.chain) == (self.end.offset, self.end.chain);
+            return if is_whole { Ok(None) } else { Err(corrupt(self.base, self.end.offset)) };
+        };
         let batch = self.walk.batch(&header).map_err(failed)?;
         if header.base_offset != expected || batch.verify_crc().is_err() {
             return Err(corrupt(expected, header.next_offset().max(expected + 1)));
         }
         self.walk.skip(&header);
         self.expected = header.next_offset();
+        self.chain = segment::chain(self.chain, batch.bytes());
         Ok(Some(batch))
     }
 }

@@ -27,6 +27,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use rustix::io::Errno;
 
 pub(crate) use overlay::OverlayDisk;
 pub use real::{Capabilities, MappedFile, RealDisk, RealLock};
@@ -43,6 +44,13 @@ pub use FaultCounts as Mishaps;
 /// Bytes of a page: the unit of the page cache, and the unit in which a power loss keeps or loses
 /// data.
 pub const PAGE_BYTES: u64 = 4096;
+
+/// Splits a range at page boundaries.
+pub(crate) fn pages(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    let numbers = range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES);
+    numbers
+        .map(move |it| (it * PAGE_BYTES).max(range.start)..((it + 1) * PAGE_BYTES).min(range.end))
+}
 
 /// The outcome of a disk operation.
 pub type Result<T, E = DiskError> = std::result::Result<T, E>;
@@ -239,6 +247,21 @@ impl DiskError {
     /// Whether the file or directory does not exist.
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::NotFound { .. })
+    }
+
+    /// Whether stored bytes cannot be read back: the device or the file system reports an error, or
+    /// the file has become shorter. Unlike a lack of memory or descriptors, this is damage.
+    #[doc(hidden)]
+    pub fn is_unreadable(&self) -> bool {
+        use Operation::{List, Open, Read, Stat};
+        let Self::Io { operation: Read | Open | Stat | List, source, .. } = self else {
+            return false;
+        };
+        // A mapping reports EFAULT or EHWPOISON where touching it would raise SIGBUS. File systems
+        // report their own checksum failures as EBADMSG or EUCLEAN.
+        let codes = [Errno::IO, Errno::FAULT, Errno::HWPOISON, Errno::BADMSG, Errno::UCLEAN];
+        source.kind() == io::ErrorKind::UnexpectedEof
+            || Errno::from_io_error(source).is_some_and(|code| codes.contains(&code))
     }
 
     /// Classifies an error of the operating system.

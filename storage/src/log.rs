@@ -34,7 +34,7 @@ use std::{
     },
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 pub use compact::{CompactionBounds, CompactionJob, CompactionOutcome, CompactionStats};
 pub use flush::{FlushJob, FlushOutcome};
 pub use journaled::{JournalReceipt, Journaled};
@@ -78,6 +78,8 @@ struct Shared<D: Disk> {
     quarantine: ArcSwap<Vec<Range<Offset>>>,
     /// Ranges whose bytes are damaged on disk and still whole in memory, from where they are served.
     only_in_memory: ArcSwap<Vec<Range<Offset>>>,
+    /// What this process has last found wrong with the log, for operators.
+    damage_cause: ArcSwapOption<String>,
     /// Serialises changes to the small files of the directory. Readers of data never lock it.
     state_files: Mutex<StateFiles>,
 }
@@ -107,6 +109,10 @@ impl<D: Disk> Shared<D> {
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
+    }
+
+    fn set_damage_cause(&self, cause: String) {
+        self.damage_cause.store(Some(Arc::new(cause)));
     }
 
     fn state_files(&self) -> MutexGuard<'_, StateFiles> {
@@ -228,6 +234,7 @@ impl<D: Disk> Log<D> {
             fenced: AtomicBool::new(false),
             quarantine: ArcSwap::default(),
             only_in_memory: ArcSwap::default(),
+            damage_cause: ArcSwapOption::empty(),
             state_files: Mutex::default(),
         };
         Self {

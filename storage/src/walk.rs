@@ -20,7 +20,8 @@ const WINDOW_BYTES: u64 = 256 << 10;
 /// Why a walk cannot continue.
 #[derive(Debug)]
 pub(crate) enum WalkError {
-    /// No valid batch starts here: zeros, garbage, or a batch that would reach beyond the end.
+    /// No valid batch starts here: zeros, garbage, unreadable bytes, or a batch that would reach
+    /// beyond the end.
     NoBatch,
     Disk(DiskError),
 }
@@ -42,6 +43,12 @@ pub(crate) struct Walk<D: Disk> {
     /// Read bytes into memory before touching them, so that a read error is an error and not a
     /// signal.
     populate: bool,
+    /// Below this position only the bytes that are needed are read, because a larger read failed.
+    careful_until: u64,
+    /// No window reaches beyond this position unless a batch does.
+    window_end_max: u64,
+    /// The last failure to read bytes that were needed.
+    read_error: Option<DiskError>,
 }
 
 impl<D: Disk> Walk<D> {
@@ -49,7 +56,27 @@ impl<D: Disk> Walk<D> {
         // The file may have been cut by another program. That is damage, but the walk must stay
         // within the mapping.
         let end = end.min(file.file.len());
-        Self { file, position, end, window: Bytes::new(), window_start: position, populate }
+        Self {
+            file,
+            position,
+            end,
+            window: Bytes::new(),
+            window_start: position,
+            populate,
+            careful_until: 0,
+            window_end_max: end,
+            read_error: None,
+        }
+    }
+
+    /// Keeps a walk that does not populate away from bytes that may not be in memory.
+    pub(crate) fn within(self, window_end_max: u64) -> Self {
+        Self { window_end_max: window_end_max.min(self.end), ..self }
+    }
+
+    /// The cause of the last [`WalkError::NoBatch`] that was due to unreadable bytes.
+    pub(crate) fn take_read_error(&mut self) -> Option<DiskError> {
+        self.read_error.take()
     }
 
     /// Where the next batch starts.
@@ -119,6 +146,24 @@ impl<D: Disk> Walk<D> {
         usize::try_from(self.position - self.window_start).expect("a window fits memory")
     }
 
+    /// Reads from the current position up to `end`, or only up to `needed` if there are unreadable
+    /// bytes in between. Returns how far it has read.
+    fn load(&mut self, needed: u64, end: u64) -> Result<u64, WalkError> {
+        if self.position >= self.careful_until && end > needed {
+            match self.file.load(self.position..end) {
+                Err(error) if error.is_unreadable() => self.careful_until = end,
+                loaded => return Ok(loaded.map(|()| end)?),
+            }
+        }
+        match self.file.load(self.position..needed) {
+            Err(error) if error.is_unreadable() => {
+                self.read_error = Some(error);
+                Err(WalkError::NoBatch)
+            }
+            loaded => Ok(loaded.map(|()| needed)?),
+        }
+    }
+
     /// `wanted` bytes at the current position.
     fn bytes(&mut self, wanted: usize) -> Result<&[u8], WalkError> {
         let until = self.position + wanted as u64;
@@ -127,9 +172,9 @@ impl<D: Disk> Walk<D> {
         }
         let window_end = self.window_start + self.window.len() as u64;
         if self.position < self.window_start || until > window_end {
-            let end = self.end.min(self.position + WINDOW_BYTES.max(wanted as u64));
+            let mut end = self.window_end_max.min(self.position + WINDOW_BYTES).max(until);
             if self.populate {
-                self.file.load(self.position..end)?;
+                end = self.load(until, end)?;
             }
             self.window = self.file.file.slice(self.position..end);
             self.window_start = self.position;

@@ -73,6 +73,7 @@ async fn compact(node: &Node, partition: TopicPartition) {
     let Some(view) = node.partitions.get(partition) else { return };
     let begun = view.shard.ask(|reply| Command::BeginCompaction { partition, reply }).await;
     let Ok(Some(mut job)) = begun else { return };
+    let was_intact = view.reader.damaged_from().is_none();
     if may_remove_markers(node, job.has_expired_markers()).await {
         job = job.removing_markers();
     }
@@ -101,6 +102,10 @@ async fn compact(node: &Node, partition: TopicPartition) {
     let done = match outcome {
         Ok(done) => done,
         Err(error) => {
+            if was_intact && view.reader.damaged_from().is_some() {
+                node.metrics.disk().checksum_failed();
+                node.tasks.report(Report::Happened("corruption found by compaction"));
+            }
             tracing::warn!(topic = %view.topic, %partition, %error, "compaction failed; the log is unchanged");
             return;
         }

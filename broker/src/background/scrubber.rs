@@ -90,7 +90,7 @@ fn scrub(view: &PartitionView, offset: Offset, metrics: &Metrics) -> (Option<Off
         }
         Err(error) => {
             let next = match &error {
-                ReadError::Corrupt { range } => Some(range.end),
+                ReadError::Corrupt { range } => Some(range.end.max(offset + 1)),
                 ReadError::OutOfRange { .. } | ReadError::Disk(_) => None,
             };
             let failure = read_failure(view, offset, error, metrics);

@@ -381,6 +381,11 @@ impl DiskFile for MappedFile {
             Err(error) if is_unsupported(&error) => {
                 read_through(&self.file, range).map_err(self.failed(Operation::Read))
             }
+            // "Bad address" does not suggest a disk. A plain read names the cause.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::FAULT) => {
+                let cause = read_through(&self.file, range).err().unwrap_or(error);
+                Err(self.failed(Operation::Read)(cause))
+            }
             outcome => outcome.map_err(self.failed(Operation::Read)),
         }
     }

@@ -28,14 +28,14 @@ use group::{Group, Limits};
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::Offset;
 
-use super::{Log, SegmentList, Shared, quarantine};
+use super::{Log, LogReader, SegmentList, Shared, quarantine};
 use crate::{
     compaction::{
         self, AbortedRange, CleanedSegment, Gate, LastBatches, LatestOffsets, Rewriter, Rules,
         Tombstones, cleaned_path,
     },
     disk::{Disk, DiskError},
-    error::StorageError,
+    error::{ReadError, StorageError},
     file_names::REPLACED_FILE,
     index::{IndexEntry, IndexFile},
     segment::{Segment, SegmentStart},
@@ -187,7 +187,7 @@ impl<D: Disk> CompactionJob<D> {
         self
     }
 
-    /// Writes new files beside the old ones. Neither success nor an error changes the log.
+    /// Writes new files beside the old ones. It changes no records, but quarantines damage that it finds.
     pub fn run(self) -> Result<CompactionOutcome<D>, StorageError> {
         self.run_reserving(Gate::OPEN.0)
     }
@@ -203,6 +203,11 @@ impl<D: Disk> CompactionJob<D> {
             for segment in &segments {
                 discard(&shared, segment);
             }
+        }
+        if let Err(StorageError::Read(ReadError::Corrupt { range })) = &outcome {
+            // A read finds the exact range. It finds nothing if the bytes are intact and compaction
+            // cannot process them, which no other replica could cure.
+            LogReader::new(shared).verify(range.clone(), drop)?;
         }
         outcome
     }

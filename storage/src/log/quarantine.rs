@@ -35,22 +35,36 @@ pub(super) fn add<D: Disk>(shared: &Shared<D>, range: Range<Offset>) -> Range<Of
     merged
 }
 
-/// Notes that a range is damaged on disk and whole in memory. Nothing is refused for it: a read from
-/// disk will find the damage once memory has let go of it.
+/// Notes that a range is damaged on disk and whole in memory. This process refuses nothing for it: a
+/// read from disk will find the damage once memory has let go of it. The next process quarantines it.
 pub(super) fn add_only_in_memory<D: Disk>(shared: &Shared<D>, range: Range<Offset>) {
-    let _alone = shared.state_files();
-    let mut ranges = Vec::clone(&shared.only_in_memory.load());
-    merge(&mut ranges, range);
-    shared.only_in_memory.store(Arc::new(ranges));
+    change_only_in_memory(shared, |ranges| drop(merge(ranges, range)));
 }
 
 /// Notes that the disk has a range whole, whatever was said of it before.
 pub(super) fn is_stored<D: Disk>(shared: &Shared<D>, range: &Range<Offset>) {
     if !shared.only_in_memory.load().is_empty() {
-        let _alone = shared.state_files();
-        let mut ranges = Vec::clone(&shared.only_in_memory.load());
-        ranges.retain(|other| other.start < range.start || range.end < other.end);
-        shared.only_in_memory.store(Arc::new(ranges));
+        change_only_in_memory(shared, |ranges| {
+            ranges.retain(|other| other.start < range.start || range.end < other.end);
+        });
+    }
+}
+
+fn change_only_in_memory<D: Disk>(
+    shared: &Shared<D>,
+    change: impl FnOnce(&mut Vec<Range<Offset>>),
+) {
+    let state_files = shared.state_files();
+    let mut ranges = Vec::clone(&shared.only_in_memory.load());
+    change(&mut ranges);
+    if ranges == **shared.only_in_memory.load() {
+        return;
+    }
+    shared.only_in_memory.store(Arc::new(ranges));
+    if !state_files.deleted
+        && let Err(error) = write(shared, &shared.quarantine.load())
+    {
+        tracing::warn!(%error, "cannot save the list of corrupt offsets");
     }
 }
 
@@ -65,10 +79,11 @@ pub(super) fn clip<D: Disk>(shared: &Shared<D>, kept: &Range<Offset>) -> Result<
         return Ok(());
     }
     let state_files = shared.state_files();
-    shared.only_in_memory.store(Arc::new(clipped(&shared.only_in_memory.load(), kept)));
+    let served = Arc::new(clipped(&shared.only_in_memory.load(), kept));
+    let is_served_same = shared.only_in_memory.swap(Arc::clone(&served)) == served;
     let ranges = shared.quarantine.load();
     let clipped = clipped(&ranges, kept);
-    if clipped == **ranges {
+    if clipped == **ranges && is_served_same {
         return Ok(());
     }
     if !state_files.deleted
@@ -125,9 +140,13 @@ pub(super) fn load<D: Disk>(shared: &Shared<D>) {
     shared.quarantine.store(Arc::new(merged));
 }
 
-fn write<D: Disk>(shared: &Shared<D>, ranges: &Vec<Range<Offset>>) -> Result<(), DiskError> {
-    let path = shared.path(QUARANTINE_FILE);
-    state_file::write(shared.disk(), &path, Kind::Quarantine, ranges)
+/// Stores these ranges, and those that are intact only in memory.
+fn write<D: Disk>(shared: &Shared<D>, ranges: &[Range<Offset>]) -> Result<(), DiskError> {
+    let mut all = ranges.to_vec();
+    for range in shared.only_in_memory.load().iter() {
+        merge(&mut all, range.clone());
+    }
+    state_file::write(shared.disk(), &shared.path(QUARANTINE_FILE), Kind::Quarantine, &all)
 }
 
 fn remove<D: Disk>(shared: &Shared<D>) -> Result<(), DiskError> {

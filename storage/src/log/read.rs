@@ -7,10 +7,11 @@
 //! Bytes are *hot* if this process has recently written or verified them and the kernel reports
 //! them as resident. They are served after checking only a few headers. All other bytes are *cold*:
 //! they are first read into memory, so that an I/O error is an error and not a signal, and are
-//! verified (CRC, contiguity, checksum chain) before they are served. Corrupt bytes are
+//! verified (CRC, contiguity, checksum chain) before they are served. Corrupt or unreadable bytes are
 //! quarantined: recorded, rejected from then on, and never deleted by a read.
 
 mod cold;
+mod damage;
 mod hot;
 mod scrub;
 
@@ -27,6 +28,7 @@ use tidemark_protocol::{
     limits::BATCH_DECOMPRESSED_BYTES_MAX,
 };
 
+pub(super) use self::damage::cause;
 pub use self::scrub::Scrubbed;
 use super::{Shared, external_timestamp, quarantine};
 use crate::{
@@ -364,10 +366,7 @@ impl<D: Disk> LogReader<D> {
     }
 
     fn open(&self, segment: &Arc<Segment<D>>) -> Result<Arc<OpenFile<D>>, AttemptError> {
-        match segment.file() {
-            Err(_) if !self.is_listed(segment) => Err(AttemptError::Changed),
-            other => Ok(other?),
-        }
+        segment.file().or_else(|error| self.cannot_open(segment, error))
     }
 
     fn load_and_floor(
@@ -375,10 +374,7 @@ impl<D: Disk> LogReader<D> {
         segment: &Arc<Segment<D>>,
         before: impl Fn(&IndexEntry) -> bool,
     ) -> Result<IndexEntry, AttemptError> {
-        let older = match segment.load_older() {
-            Err(_) if !self.is_listed(segment) => return Err(AttemptError::Changed),
-            other => other?,
-        };
+        let older = segment.load_older().or_else(|error| self.cannot_open(segment, error))?;
         Ok(segment.floor_in(&older, before))
     }
 
@@ -396,69 +392,6 @@ impl<D: Disk> LogReader<D> {
             Some(range) => Ok(range.start),
             None => Ok(Offset::MAX),
         }
-    }
-
-    /// Quarantines the batch at `offset`, whose bytes at `position` are corrupt, and everything
-    /// after it up to the next known good boundary.
-    fn damage<T>(
-        &self,
-        segment: &Arc<Segment<D>>,
-        file: &Arc<OpenFile<D>>,
-        position: u64,
-        offset: Offset,
-    ) -> Result<T, AttemptError> {
-        let end = self.good_after(segment, file, position, offset);
-        self.quarantine(segment, offset..end)
-    }
-
-    /// Quarantines a range of offsets, unless the segment was removed or replaced during the read.
-    fn quarantine<T>(
-        &self,
-        segment: &Arc<Segment<D>>,
-        range: Range<Offset>,
-    ) -> Result<T, AttemptError> {
-        if !self.is_listed(segment) {
-            return Err(AttemptError::Changed);
-        }
-        tracing::error!(
-            segment = %segment.path().display(), ?range,
-            "corrupt data on disk: quarantined, not served"
-        );
-        let range = quarantine::add(&self.shared, range);
-        Err(ReadError::Corrupt { range }.into())
-    }
-
-    fn good_after(
-        &self,
-        segment: &Arc<Segment<D>>,
-        file: &Arc<OpenFile<D>>,
-        position: u64,
-        offset: Offset,
-    ) -> Offset {
-        // If the header still leads to the next batch, only this batch is corrupt.
-        let end = segment.end();
-        let mut walk = Walk::new(Arc::clone(file), position, end, true);
-        if let Ok(Some(header)) = walk.peek()
-            && header.base_offset == offset
-        {
-            walk.skip(&header);
-            let continued = match walk.peek() {
-                Ok(Some(next)) => next.base_offset == header.next_offset(),
-                Ok(None) => true,
-                Err(_) => false,
-            };
-            if continued {
-                return header.next_offset();
-            }
-        }
-        // Otherwise everything up to the next index entry is considered corrupt.
-        let older = segment.load_older().unwrap_or_default();
-        if let Some(next) = segment.entry_after(&older, position).filter(|e| e.offset > offset) {
-            return next.offset;
-        }
-        let segments = self.shared.segments.load();
-        let next = segments.iter().find(|other| other.base > segment.base);
-        next.map_or_else(|| self.log_end_offset(), |next| next.base)
     }
 
     fn try_offset_for_timestamp(

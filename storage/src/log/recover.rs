@@ -29,7 +29,7 @@ use super::{DirtyRange, Log, Tail, quarantine, restore::restore_deferred};
 use crate::{
     checkpoint::{Checkpoint, RecoveryPoint, SealedSegment},
     config::{APPEND_BYTES_MAX, LogConfig, LogIdentity},
-    disk::{Disk, DiskError, DiskFile},
+    disk::{Disk, DiskError, DiskFile, pages},
     epochs::{EpochHistory, EpochStart},
     error::OpenError,
     file_names::{DEFERRED_FILE, EPOCHS_FILE},
@@ -188,7 +188,7 @@ impl<D: Disk> Opening<D> {
         let mut list = Vec::with_capacity(sealed.len() + 1);
         let shared = Arc::clone(&self.log.shared);
         for SealedSegment { base, end } in sealed {
-            self.report_corrupt(self.expected..base);
+            self.report_corrupt(self.expected..base, None);
             let start = SegmentStart {
                 recent_from: end,
                 end: end.position,
@@ -199,14 +199,14 @@ impl<D: Disk> Opening<D> {
             let segment = Arc::new(Segment::new(&shared.files, &shared.dir, base, start));
             segment.seal(end);
             if self.plan.short.contains(&base) {
-                self.report_corrupt(scan::cut_off(&segment)?);
+                self.report_corrupt(scan::cut_off(&segment)?, None);
             }
             list.push(segment);
             self.expected = end.offset;
         }
         self.log.segments_with(|segments| *segments = list);
         if let Some(point) = self.plan.recovery_point {
-            self.report_corrupt(self.expected..point.segment_base);
+            self.report_corrupt(self.expected..point.segment_base, None);
         }
         Ok(())
     }
@@ -265,7 +265,7 @@ impl<D: Disk> Opening<D> {
                     return self.discard(&bases[index..]);
                 }
                 // The missing segment was durable.
-                self.report_corrupt(self.expected..base);
+                self.report_corrupt(self.expected..base, None);
             }
             if !self.scan_one(base, bases.get(index + 1).copied())? {
                 return self.discard(&bases[index + 1..]);
@@ -307,7 +307,13 @@ impl<D: Disk> Opening<D> {
             let stop = scan.run(&segment, self.log.config.index_interval_bytes)?;
             let at = scan.at();
             let complete = next_base == Some(at.offset);
-            if stop == Stop::Truncation || at.offset >= self.plan.durable_end || complete {
+            let read_error = scan.take_read_error();
+            if stop == Stop::Truncation || complete {
+                break stop;
+            }
+            if at.offset >= self.plan.durable_end {
+                // Unreadable bytes may be acknowledged records, and must not be cleared as torn.
+                read_error.map_or(Ok(()), Err)?;
                 break stop;
             }
             // These bytes were durable and are damaged now. The log continues at the next boundary
@@ -323,12 +329,12 @@ impl<D: Disk> Opening<D> {
             // The file may be shorter now than a known boundary says.
             let next = near.or_else(|| scan.known_after()).or(point);
             if let Some(entry) = next.filter(|entry| entry.position <= file.file.len()) {
-                self.report_corrupt(at.offset..entry.offset);
+                self.report_corrupt(at.offset..entry.offset, Some(&segment));
                 scan.resume(&segment, entry);
             } else {
                 let until = next_base.unwrap_or(self.plan.durable_end);
                 self.finish_scan(&segment, &file, &mut scan, from.at.position)?;
-                self.report_corrupt(at.offset..until);
+                self.report_corrupt(at.offset..until, Some(&segment));
                 self.continue_at(until);
                 return Ok(true);
             }
@@ -397,16 +403,18 @@ impl<D: Disk> Opening<D> {
         Ok(())
     }
 
-    fn report_corrupt(&mut self, range: Range<Offset>) {
+    /// Quarantines offsets that are damaged in this segment, or missing.
+    fn report_corrupt(&mut self, range: Range<Offset>, segment: Option<&Segment<D>>) {
         // Offsets below the log start were deleted, so they are not missing.
         let range = range.start.max(self.plan.log_start)..range.end;
         if range.is_empty() {
             return;
         }
-        tracing::error!(
-            dir = %self.log.shared.dir.display(), ?range,
-            "offsets that were durable are missing or damaged"
-        );
+        let dir = self.log.shared.dir.display();
+        let missing = || format!("a segment in {dir} is missing or too short");
+        let cause = segment.map_or_else(missing, super::read::cause);
+        tracing::error!(%dir, ?range, cause, "offsets that were durable are missing or damaged");
+        self.log.shared.set_damage_cause(cause);
         if !self.log.dir_exists {
             self.log.dir_exists = self.log.shared.create_dir().is_ok();
         }
@@ -420,7 +428,7 @@ impl<D: Disk> Opening<D> {
     fn complete(&mut self) -> Result<(), OpenError> {
         let durable_end = self.plan.durable_end;
         if self.expected < durable_end {
-            self.report_corrupt(self.expected..durable_end);
+            self.report_corrupt(self.expected..durable_end, None);
             self.continue_at(durable_end);
         }
         if let Some(tail) = &self.log.tail
@@ -527,9 +535,28 @@ fn write_again<D: Disk>(file: &OpenFile<D>, range: Range<u64>) -> Result<(), Dis
     while at < range.end {
         // At most `REWRITE_BYTES`, so the cast is safe.
         buffer.resize((range.end - at).min(REWRITE_BYTES) as usize, 0);
-        file.file.read_at(at, &mut buffer)?;
-        file.file.write_at(at, &buffer)?;
-        at += buffer.len() as u64;
+        let piece = at..at + buffer.len() as u64;
+        at = piece.end;
+        if copy_in_place(file, piece.start, &mut buffer)? {
+            continue;
+        }
+        // The scan has quarantined the batches in unreadable pages.
+        for page in pages(piece) {
+            buffer.resize(usize::try_from(page.end - page.start).expect("a page"), 0);
+            copy_in_place(file, page.start, &mut buffer)?;
+        }
     }
     Ok(())
+}
+
+/// Returns `false` if the bytes are unreadable.
+fn copy_in_place<D: Disk>(
+    file: &OpenFile<D>,
+    position: u64,
+    buffer: &mut [u8],
+) -> Result<bool, DiskError> {
+    match file.file.read_at(position, buffer) {
+        Err(error) if error.is_unreadable() => Ok(false),
+        read => read.and_then(|()| file.file.write_at(position, buffer)).map(|()| true),
+    }
 }

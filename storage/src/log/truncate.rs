@@ -9,6 +9,7 @@
 //! states either way.
 
 use std::{
+    ops::Range,
     path::PathBuf,
     sync::{Arc, atomic::Ordering},
 };
@@ -72,7 +73,13 @@ impl<D: Disk> Log<D> {
             return Ok(self.save_own_epochs()?);
         }
         let segments = self.shared.segments.load_full();
-        let keep = segments.partition_point(|segment| segment.base <= offset);
+        // If the damage begins with a segment, nothing of it is kept: its file may be gone.
+        let is_damaged = quarantine::first(&self.shared) == Some(offset);
+        let keep = match (is_damaged, offset == range.start) {
+            (true, true) => 0,
+            (true, false) => segments.partition_point(|segment| segment.base < offset),
+            (false, _) => segments.partition_point(|segment| segment.base <= offset),
+        };
         let (kept, gone) = segments.split_at(keep);
         let Some(last) = kept.last() else {
             // The segment with this offset is missing. A restart above the log start would pass
@@ -95,10 +102,22 @@ impl<D: Disk> Log<D> {
         if marked.is_err() && removal == Removal::ReplaceFile {
             self.discard_copy(last);
         }
-        let copy = marked?;
+        let copy = marked.map_err(|error| self.quarantine_unreadable(error, last.base..offset))?;
         self.forget_epochs(offset);
         self.carry_out_truncation(last, gone, (at, last_batch), copy)
             .map_err(|error| self.fence_interrupted(error))
+    }
+
+    /// If the batches that were to be kept are unreadable, quarantines them, so that the next
+    /// truncation is before them.
+    fn quarantine_unreadable(&self, error: StorageError, kept: Range<Offset>) -> StorageError {
+        let is_unreadable = matches!(&error, StorageError::Disk(error) if error.is_unreadable());
+        if is_unreadable && self.reader().verify(kept.clone(), drop).is_ok() {
+            let first = quarantine::first(&self.shared).filter(|first| *first < kept.end);
+            return first
+                .map_or(error, |first| ReadError::Corrupt { range: first..kept.end }.into());
+        }
+        error
     }
 
     /// Like [`boundary`], which trusts batch headers. A corrupt one must not move the cut to before

@@ -7,7 +7,7 @@ use std::{
     io,
     ops::Range,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use crate::{
     checked::Checked,
-    disk::{BatchStart, Disk, DiskError, DiskFile, Verifier},
+    disk::{BatchStart, Disk, DiskError, DiskFile, Verifier, pages},
     segment_files::OpenTicket,
     walk::{Walk, WalkError},
 };
@@ -36,12 +36,20 @@ pub(crate) struct OpenFile<D: Disk> {
     /// The period of the last append, unless the file was synced since.
     append_period: AtomicU64,
     ticket: OpenTicket,
+    /// The first error that showed bytes of the file to be unreadable.
+    read_error: OnceLock<String>,
 }
 
 impl<D: Disk> OpenFile<D> {
     pub(crate) fn new(file: D::File, ticket: OpenTicket) -> Self {
         let append_period = AtomicU64::new(NO_PERIOD);
-        Self { file, checked: Checked::default(), append_period, ticket }
+        Self {
+            file,
+            checked: Checked::default(),
+            append_period,
+            ticket,
+            read_error: OnceLock::new(),
+        }
     }
 
     /// Notes that a range was just written or verified.
@@ -78,13 +86,41 @@ impl<D: Disk> OpenFile<D> {
     /// Reads bytes into memory, so that a read error is an error and not a signal.
     pub(crate) fn load(&self, range: Range<u64>) -> Result<(), DiskError> {
         self.before_read(&range);
-        self.file.populate_read(range)
+        self.file.populate_read(range).inspect_err(|error| self.note(error))
     }
 
-    /// See [`DiskFile::read_stored`], which uses the page cache on some file systems.
+    /// See [`DiskFile::read_stored`], which uses the page cache on some file systems. The result
+    /// ends early at the end of the file, or at the first page that is unreadable.
     pub(crate) fn read_stored(&self, range: Range<u64>) -> Result<Bytes, DiskError> {
+        let range = range.start..range.end.min(self.file.len());
+        if range.is_empty() {
+            return Ok(Bytes::new());
+        }
         self.before_read(&range);
-        self.file.read_stored(range)
+        match self.file.read_stored(range.clone()) {
+            Err(error) if error.is_unreadable() => self.note(&error),
+            read => return read,
+        }
+        let mut readable = Vec::new();
+        for page in pages(range) {
+            match self.file.read_stored(page) {
+                Ok(bytes) => readable.extend_from_slice(&bytes),
+                Err(error) if error.is_unreadable() => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(readable.into())
+    }
+
+    fn note(&self, error: &DiskError) {
+        if error.is_unreadable() {
+            self.read_error.get_or_init(|| error.to_string());
+        }
+    }
+
+    /// Why bytes of the file were unreadable, if any were.
+    pub(crate) fn read_error(&self) -> Option<&str> {
+        self.read_error.get().map(String::as_str)
     }
 
     /// Forgets what a read of `range` may bring back from the disk.
@@ -136,7 +172,7 @@ impl<D: Disk> Verifier for OpenFile<D> {
         }
         let corrupt = |at: BatchStart| {
             let message =
-                format!("the batch at offset {} has changed since it was read", at.offset);
+                format!("the batch at offset {} has changed or become unreadable", at.offset);
             tracing::error!("dropped a queued response: {message}");
             io::Error::new(io::ErrorKind::InvalidData, message)
         };

@@ -459,7 +459,7 @@ fn a_missing_or_foreign_index_is_rebuilt() {
 }
 
 #[test]
-fn an_unreadable_segment_is_an_error_and_the_others_are_served() {
+fn an_unreadable_segment_is_quarantined_and_the_others_are_served() {
     let filled = filled(1);
     let checkpoint = filled.checkpoint(true);
     let (log, _) = filled.place.open(&small_config(), Some(checkpoint)).unwrap();
@@ -471,14 +471,17 @@ fn an_unreadable_segment_is_an_error_and_the_others_are_served() {
     for batch in &filled.model.batches {
         match reader.read(batch.base, end, 1, Residency::Any) {
             Ok(ReadOutcome::Batches { bytes, .. }) => assert_eq!(bytes, batch.bytes),
-            Err(ReadError::Disk(_)) => errors += 1,
+            Err(ReadError::Corrupt { .. }) => errors += 1,
             other => panic!("{other:?}"),
         }
     }
     assert!((1..filled.model.batches.len() / 2).contains(&errors), "{errors} errors");
-    // A read error is not damage: once the file is readable again, its batches are served.
+    assert!(log.reader().damage_cause().unwrap().contains("read error"));
+    // If the fault was temporary, an operator can delete the quarantine file.
+    drop(log);
     filled.disk.set_faults(Faults::default());
-    filled.model.check(&log);
+    filled.disk.unlink(&filled.place.dir.join("quarantine")).unwrap();
+    filled.model.check(&filled.place.open(&small_config(), None).unwrap().0);
 }
 
 #[test]

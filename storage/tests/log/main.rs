@@ -21,3 +21,4 @@ mod removals;
 mod retention;
 mod scrub;
 mod truncation;
+mod unreadable;

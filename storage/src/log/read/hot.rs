@@ -55,7 +55,8 @@ impl<'a, D: Disk> HotWalk<'a, D> {
                 return None;
             }
         }
-        Some(Self { file, walk: Walk::new(Arc::clone(file), from, end, false), hot, end })
+        let walk = Walk::new(Arc::clone(file), from, end, false).within(hot.end);
+        Some(Self { file, walk, hot, end })
     }
 
     /// `is_first`: nothing is served yet, so the batch may be longer than the read was meant to be.

@@ -9,7 +9,9 @@ use tidemark_protocol::{
     batch::{Batch, BatchError, BatchHeader},
 };
 
-use super::{AttemptError, LogReader, cold::VerifyingWalk, quarantine};
+use super::{
+    AttemptError, LogReader, ReadOutcome, Residency, cause, cold::VerifyingWalk, quarantine,
+};
 use crate::{
     disk::Disk,
     error::ReadError,
@@ -71,13 +73,18 @@ impl<D: Disk> LogReader<D> {
         };
         let floor = self.load_and_floor(segment, |entry| entry.offset <= offset)?;
         let (file, last) = (self.open(segment)?, segment.last());
+        if offset < last.offset && self.shared.disk().exists(segment.path()).is_ok_and(|it| !it) {
+            return self.unlinked(segment);
+        }
         let end = last.position;
         let mut until = end.min(floor.position.saturating_add(max_bytes));
         loop {
             let bytes = file.read_stored(floor.position..until)?;
             let read_bytes = bytes.len() as u64;
+            let is_short = floor.position + read_bytes < until;
             let (damaged, refused) = match verify(segment, floor..last, &bytes, offset..upper_bound)
             {
+                Stored::Cut(at, _) if at.offset <= offset && is_short => (at, None),
                 Stored::Cut(at, more) if at.offset <= offset => {
                     until = more;
                     continue;
@@ -94,14 +101,38 @@ impl<D: Disk> LogReader<D> {
             };
             if let Some(range) = self.whole_in_memory(segment, &file, damaged)? {
                 let next = range.end;
+                self.shared.set_damage_cause(cause(segment));
                 quarantine::add_only_in_memory(&self.shared, range.clone());
                 return Ok(Scrubbed { only_in_memory: Some(range), ..step(next, read_bytes) });
+            }
+            if is_short && self.sound_until(damaged.offset).is_err() {
+                // Known unreadable bytes lie between the index entry and `offset`. A read skips them.
+                let next = match self.read(offset, Offset::MAX, 1, Residency::Any)? {
+                    ReadOutcome::Batches { next_offset, .. } => next_offset,
+                    ReadOutcome::Cold => offset,
+                };
+                return Ok(step(next.max(offset + 1), read_bytes));
             }
             return match refused {
                 Some(range) => self.quarantine(segment, range),
                 None => self.damage(segment, &file, damaged.position, damaged.offset),
             };
         }
+    }
+
+    /// Handles a segment whose file was deleted while it is open. It can be read until it is closed.
+    fn unlinked(&self, segment: &Arc<Segment<D>>) -> Result<Scrubbed, AttemptError> {
+        if !self.is_listed(segment) {
+            return Err(AttemptError::Changed);
+        }
+        let range = segment.base..segment.last().offset;
+        self.shared.set_damage_cause(format!("{} was deleted", segment.path().display()));
+        quarantine::add_only_in_memory(&self.shared, range.clone());
+        Ok(Scrubbed {
+            next_offset: Some(range.end).filter(|next| *next < self.flushed_offset()),
+            read_bytes: 0,
+            only_in_memory: Some(range),
+        })
     }
 
     /// The offsets from a boundary up to the next one in the index, if a usual read finds them sound:

@@ -77,6 +77,11 @@ impl<D: Disk> Scan<D> {
         self.at
     }
 
+    /// The read error that made the last [`Self::run`] stop, if one did.
+    pub(super) fn take_read_error(&mut self) -> Option<DiskError> {
+        self.walk.take_read_error()
+    }
+
     pub(super) fn last_batch(&self) -> u64 {
         self.last_batch
     }
@@ -138,6 +143,7 @@ impl<D: Disk> Scan<D> {
         segment: &Segment<D>,
         index_interval_bytes: u64,
     ) -> Result<Stop, DiskError> {
+        self.walk.take_read_error();
         loop {
             let header = match self.walk.peek() {
                 Ok(Some(header)) => header,
