@@ -6,6 +6,7 @@
 
 pub(crate) mod delivery;
 pub(crate) mod host;
+pub(crate) mod letter_rights;
 pub(crate) mod letters;
 pub(crate) mod log;
 pub(crate) mod measure;

@@ -4,6 +4,7 @@ mod access_changes;
 mod certificate_errors;
 mod certificates;
 mod console_acls;
+mod dead_letters;
 pub(crate) mod nodes;
 pub(crate) mod sasl;
 mod secured_cluster;

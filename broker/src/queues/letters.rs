@@ -1,8 +1,8 @@
 //! Writes dead letters (KIP-1191), and never drops one.
 //!
 //! A record is committed as archiving, its letter is produced with `acks=all`, and only then the record is
-//! finished. A crash in between repeats the letter. While the topic is missing or refuses, records stay
-//! archiving.
+//! finished. A crash in between repeats the letter. While the topic is missing or refuses, or the ACLs
+//! forbid the copies, records stay archiving.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use tidemark_protocol::{
 };
 use tidemark_queue::Failed;
 
-use super::{Queue, log};
+use super::{Queue, letter_rights, log};
 
 /// Most letters in one batch.
 const LETTERS_MAX: usize = 1_000;
@@ -91,6 +91,7 @@ async fn write(queue: &Arc<Queue>, produce: &Produce) -> Result<(), Failure> {
     let topic = topic(&image, name)?;
     let max_bytes = topic.config.max_batch_bytes as usize;
     let contents = if settings.copies_records {
+        letter_rights::check(&image, &queue.group, &queue.view.topic)?;
         let offsets: Vec<_> = failed.iter().map(|one| one.offset).collect();
         let copies = log::records(queue, &offsets, move |record| copy(record, max_bytes)).await?;
         copies.into_iter().map(|copy| copy.unwrap_or_else(|| omitted("deleted"))).collect()

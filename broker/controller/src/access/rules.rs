@@ -109,6 +109,37 @@ impl Access {
     }
 }
 
+impl Access {
+    /// Whether every client that may read `topic` may also read `other`. It compares the ACLs one by one,
+    /// so it may say no where only a combination of them makes it true.
+    #[doc(hidden)]
+    pub fn readers_also_read(&self, topic: &str, other: &str) -> bool {
+        let reads = |name, permission| -> Vec<&Grant> {
+            let all = self.rules.about(ResourceKind::Topic, name).filter(|(pattern, grant)| {
+                let names_it = !is_internal_topic(name) || *pattern == name;
+                grant.permission == permission
+                    && implies(grant.operation, Operation::Read)
+                    && (names_it || permission == Permission::Deny)
+            });
+            all.map(|(_, grant)| grant).collect()
+        };
+        let (allowed, denied) = (reads(other, Permission::Allow), reads(other, Permission::Deny));
+        let denied_both = reads(topic, Permission::Deny);
+        reads(topic, Permission::Allow).into_iter().all(|reader| {
+            let covers = |it: &&Grant| {
+                (it.principal() == reader.principal()
+                    || (it.user == ANY && reader.user != ANONYMOUS))
+                    && (it.host == ANY || it.hosts == reader.hosts)
+            };
+            let may_exclude = |it: &&Grant| {
+                (it.principal() == reader.principal() || it.user == ANY || reader.user == ANY)
+                    && !denied_both.contains(it)
+            };
+            allowed.iter().any(covers) && !denied.iter().any(may_exclude)
+        })
+    }
+}
+
 /// Whether the right to do `granted` is the right to do `other`, too.
 fn implies(granted: Operation, other: Operation) -> bool {
     use Operation::{All, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
@@ -367,6 +398,26 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn no_reader_of_one_topic_is_overlooked(
+            rules in prop::collection::vec(rule(), 0..12),
+            (topic, other) in (NAME, NAME),
+        ) {
+            let (resource, operation) = (ResourceKind::Topic, Operation::Read);
+            let rules: Vec<_> = rules.into_iter().map(|it| Rule { resource, operation, ..it }).collect();
+            let access = Access { rules: rules.into(), ..Access::default() };
+            prop_assert!(access.readers_also_read(&topic, &topic));
+            if access.readers_also_read(&topic, &other) {
+                for user in [None, Some("shop"), Some("audit"), Some("other")] {
+                    for address in ADDRESSES {
+                        let asker = Asker { user, address: address.parse().unwrap() };
+                        let reads = |name| access.allows(asker, operation, resource, name);
+                        prop_assert!(!reads(&topic) || reads(&other), "{:?}", asker);
+                    }
+                }
+            }
+        }
+
         #[test]
         fn decisions_are_those_of_all_rules(
             rules in prop::collection::vec((rule(), prop::bool::weighted(0.8)), 0..40),

@@ -1,21 +1,25 @@
 //! Reads and changes the settings of share groups.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use tidemark_controller::{ChangeGroupSettings, Image, Submission};
 use tidemark_protocol::{
-    Failure,
-    messages::{Operation, QueueSettingsRequest, QueueSettingsResponse},
+    ErrorCode, Failure, TopicId, TopicPartition,
+    messages::{DescribeQueueRequest, Operation, QueueSettingsRequest, QueueSettingsResponse},
     queue::setting,
 };
 use tidemark_queue::settings::{SETTINGS, Setting, find};
 
-use super::require_group;
+use super::{administer::stored, require_group};
 use crate::{
+    coordinators::topics::{GROUPS, partition_of_group},
     node::Node,
-    queues::letters,
+    queues::{letter_rights, letters},
     service::{Guarded, timeout, topic},
 };
+
+/// How long a change waits for the group's coordinator to name the group's topics.
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The value of a setting that a group does not set.
 pub(crate) fn default_of(node: &Node, setting: &Setting) -> String {
@@ -46,13 +50,64 @@ pub(crate) async fn alter(
         broker.require_by(&image, Operation::Write, topic(name))?;
         letters::topic(&image, name)?;
     }
+    let asked = format!("{changes:?}");
+    let before = image.group_settings(group).cloned().unwrap_or_default();
+    if letter_rights::record(image.access(), broker.caller(), &before, &mut changes) {
+        require_read_of_topics(broker, &image, group).await?;
+    }
     if validate_only {
         return Ok(());
     }
     let change = ChangeGroupSettings::new(group.to_owned(), changes);
     let submission = Submission::ChangeGroupSettings(change.clone());
     let is_done = (broker.images.clone(), |image: &Image| change.is_in(image));
-    broker.control.submit_until(&submission, is_done, timeout(timeout_ms)).await
+    let outcome = broker.control.submit_until(&submission, is_done, timeout(timeout_ms)).await;
+    let (user, client) = (&broker.caller().identity, broker.caller().peer_ip.to_canonical());
+    match &outcome {
+        Ok(()) => tracing::info!(%user, %client, ?group, "group settings changed: {asked}"),
+        Err(failure) if failure.code != ErrorCode::InvalidConfig => {
+            tracing::info!(%user, %client, ?group, "group settings may still change: {asked}");
+        }
+        Err(_) => {}
+    }
+    outcome
+}
+
+/// Refuses a change that would only stall the group's dead letters. The leaders authorize each copy, so
+/// nothing depends on an answer from the coordinator.
+async fn require_read_of_topics(
+    broker: &Guarded,
+    image: &Image,
+    group: &str,
+) -> Result<(), Failure> {
+    if !image.access().enforced {
+        return Ok(());
+    }
+    let topics = tokio::time::timeout(COORDINATOR_TIMEOUT, topics_of(broker, image, group)).await;
+    let topics = topics.ok().flatten().unwrap_or_default();
+    if topics.into_iter().all(|id| broker.require_id(image, Operation::Read, id).is_ok()) {
+        return Ok(());
+    }
+    // The caller may not be allowed to know the topic's name.
+    let message = format!(
+        "dead letters have copies of the records of group {group:?}, so this change requires `read` \
+         on all topics of the group; an administrator can add an ACL with `tidemark user grant`"
+    );
+    Err(Failure::new(ErrorCode::TopicNotAuthorized, message))
+}
+
+async fn topics_of(broker: &Guarded, image: &Image, group: &str) -> Option<Vec<TopicId>> {
+    let partition = partition_of_group(image, group).ok()?;
+    let id = TopicPartition { topic_id: image.topic(GROUPS)?.id, partition };
+    let coordinator = image.partition(id)?.leader?;
+    let partitions = if coordinator == broker.id {
+        stored(broker, group).await.into_iter().map(|(_, one)| one).collect()
+    } else {
+        let (peers, request) =
+            (broker.control.peers(), DescribeQueueRequest::new(group.to_owned()));
+        peers.ask_added(coordinator, &request, COORDINATOR_TIMEOUT).await.ok()?.partitions
+    };
+    Some(partitions.into_iter().map(|one| one.partition.topic_id).collect())
 }
 
 /// Serves [`QueueSettingsRequest`].
@@ -68,6 +123,7 @@ pub(crate) async fn queue_settings(
     }
     let mut response = QueueSettingsResponse::default();
     response.given = broker.image().group_settings(&group).cloned().unwrap_or_default();
+    response.given.retain(|name, _| find(name).is_ok());
     response.defaults =
         SETTINGS.iter().map(|it| (it.name.to_owned(), default_of(&broker, it))).collect();
     Ok(response)
