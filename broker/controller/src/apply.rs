@@ -12,7 +12,7 @@ use crate::{
     definitions::PRODUCER_IDS_END,
     feature_level::FeatureLevel,
     image::{Broker, Image, Partition, Topic},
-    record::{MetadataRecord, PartitionChange},
+    record::{LogEntry, PartitionChange, Record},
     settings::{self, TopicConfig},
 };
 
@@ -28,34 +28,24 @@ pub enum ApplyError {
 }
 
 impl Image {
+    /// [`Image::apply`] for an entry as the log stores it.
+    #[doc(hidden)]
+    pub fn apply_entry(&mut self, index: u64, entry: &LogEntry) -> Result<(), ApplyError> {
+        self.apply_records(index, &entry.records)
+    }
+
     /// Applies the entry at `index`, which must equal [`Image::metadata_index`]. The entry may have
     /// no records. After an error the image is incomplete: drop it.
-    pub fn apply(&mut self, index: u64, records: &[MetadataRecord]) -> Result<(), ApplyError> {
+    pub(crate) fn apply_records(
+        &mut self,
+        index: u64,
+        records: &[Record],
+    ) -> Result<(), ApplyError> {
         if index != self.metadata_index {
             return Err(ApplyError::Gap { expected: self.metadata_index, found: index });
         }
         for record in records {
-            if let Some(level) = record.raised_level() {
-                self.apply_level(index, level)?;
-            } else if let Some((broker_id, listeners)) = record.listeners() {
-                self.broker(broker_id).ok_or_else(|| unknown_broker(index, broker_id))?;
-                let all = Arc::make_mut(&mut self.listeners);
-                all.insert(broker_id, listeners);
-                all.retain(|_, listeners| !listeners.is_empty());
-            } else if let Some(tiering) = record.tiering() {
-                if !self.apply_tiering(tiering) {
-                    let problem = "changes the tiering of something that does not exist";
-                    return Err(contradiction(index, problem.to_owned()));
-                }
-            } else if let Some(encoded) = record.mirroring() {
-                let problem =
-                    || contradiction(index, "has an invalid change of a mirror".to_owned());
-                self.apply_mirroring(encoded).ok_or_else(problem)?;
-            } else if let Some((group, settings)) = record.group_settings() {
-                self.set_group_settings(group, settings);
-            } else {
-                self.apply_record(index, record)?;
-            }
+            self.apply_record(index, record)?;
             // Level 2 has no record of its own: it begins with the first record that needs it.
             if self.feature_level == FeatureLevel::V1 {
                 self.feature_level = record.required_level().min(FeatureLevel::V2);
@@ -78,72 +68,72 @@ impl Image {
         Ok(())
     }
 
-    fn apply_record(&mut self, index: u64, record: &MetadataRecord) -> Result<(), ApplyError> {
+    fn apply_record(&mut self, index: u64, record: &Record) -> Result<(), ApplyError> {
         match record {
-            MetadataRecord::BrokerRegistered { .. } => self.apply_registration(index, record),
-            MetadataRecord::BrokerChanged { .. } => self.apply_broker(index, record)?,
-            MetadataRecord::BrokerUnregistered { broker_id } => {
+            Record::BrokerRegistered { .. } => self.apply_registration(index, record),
+            Record::BrokerChanged { .. } => self.apply_broker(index, record)?,
+            Record::BrokerUnregistered { broker_id } => {
                 let removed = Arc::make_mut(&mut self.brokers).remove(broker_id);
                 removed.ok_or_else(|| unknown_broker(index, *broker_id))?;
                 Arc::make_mut(&mut self.listeners).remove(broker_id);
                 self.set_short_of_space(*broker_id, false);
             }
-            MetadataRecord::TopicCreated { id, name, settings, given } => {
+            Record::TopicCreated { id, name, settings, given } => {
                 self.apply_topic(index, *id, name, (settings, given.as_ref()))?;
             }
-            MetadataRecord::PartitionsAdded { topic_id, first_partition, replicas } => {
+            Record::PartitionsAdded { topic_id, first_partition, replicas } => {
                 self.apply_partitions(index, *topic_id, *first_partition, replicas)?;
             }
-            MetadataRecord::PartitionsChanged { topic_id, changes } => {
+            Record::PartitionsChanged { topic_id, changes } => {
                 let topic = self.topic_mut(index, *topic_id)?;
                 changes.iter().try_for_each(|change| apply_change(index, topic, change))?;
+                self.note_losses(*topic_id, changes);
             }
-            MetadataRecord::TopicSettingsChanged { topic_id, settings, given } => {
-                let topic = self.topic_mut(index, *topic_id)?;
-                let before = (&topic.settings, &topic.given);
-                let given = given.clone();
-                let given =
-                    given.unwrap_or_else(|| settings::given_by_first_release(before, settings));
-                topic.config = parse(index, settings, &given)?;
-                topic.settings.clone_from(settings);
-                topic.given = given;
-                let config = topic.config;
-                self.topic_mut(index, *topic_id)?.config = self.config_in_force(*topic_id, config);
+            Record::TopicSettingsChanged { topic_id, settings, given } => {
+                self.apply_settings(index, *topic_id, (settings, given.as_ref()))?;
             }
-            MetadataRecord::TopicDeleted { topic_id } => {
-                let topic =
-                    self.topics.remove(topic_id).ok_or_else(|| unknown(index, *topic_id))?;
-                self.names.remove(&topic.name);
-                self.forget_tiering(&topic);
-                self.forget_mirroring(&topic);
-                self.partition_count -= topic.partition_count();
-            }
-            MetadataRecord::ReplicationThrottled { bytes_per_second } => {
+            Record::TopicDeleted { topic_id } => self.apply_deletion(index, *topic_id)?,
+            Record::ReplicationThrottled { bytes_per_second } => {
                 self.replication_throttle = *bytes_per_second;
             }
-            MetadataRecord::ProducerIdsAllocated { next } => {
-                if *next <= self.next_producer_id || *next > PRODUCER_IDS_END {
-                    let problem = format!(
-                        "allocates producer ids up to {next}, which are allocated already or too \
-                         large"
-                    );
-                    return Err(contradiction(index, problem));
-                }
-                self.next_producer_id = *next;
-            }
-            MetadataRecord::AccessChanged { changes } => {
+            Record::ProducerIdsAllocated { next } => self.apply_producer_ids(index, *next)?,
+            Record::AccessChanged { changes } => {
                 let access = Arc::make_mut(&mut self.access);
                 for change in changes {
                     let changed = access.change(change);
                     changed.map_err(|failure| contradiction(index, failure.message))?;
                 }
             }
+            Record::LevelRaised { level } => self.apply_level(index, *level)?,
+            Record::ListenersChanged { broker_id, listeners } => {
+                self.broker(*broker_id).ok_or_else(|| unknown_broker(index, *broker_id))?;
+                let all = Arc::make_mut(&mut self.listeners);
+                all.insert(*broker_id, listeners.clone());
+                all.retain(|_, listeners| !listeners.is_empty());
+            }
+            Record::TieringChanged { topic_id, partitions } => {
+                let problem = "changes the tiering of a partition that does not exist";
+                let applied = self.apply_tiering(*topic_id, partitions);
+                applied.ok_or_else(|| contradiction(index, problem.to_owned()))?;
+            }
+            Record::DiskSpaceChanged { broker_id, is_short } => {
+                self.broker(*broker_id).ok_or_else(|| unknown_broker(index, *broker_id))?;
+                self.set_short_of_space(*broker_id, *is_short);
+            }
+            Record::MirrorChanged(record) => {
+                let problem = "has an invalid change of a mirror";
+                let applied = self.apply_mirroring(record.clone());
+                applied.ok_or_else(|| contradiction(index, problem.to_owned()))?;
+            }
+            Record::GroupSettingsChanged { group, settings } => {
+                self.set_group_settings(group, settings.clone());
+            }
         }
         Ok(())
     }
 
-    fn apply_registration(&mut self, index: u64, record: &MetadataRecord) {
-        let MetadataRecord::BrokerRegistered {
+    fn apply_registration(&mut self, index: u64, record: &Record) {
+        let Record::BrokerRegistered {
             broker_id,
             incarnation,
             directory,
@@ -173,8 +163,8 @@ impl Image {
         self.set_short_of_space(*broker_id, false);
     }
 
-    fn apply_broker(&mut self, index: u64, record: &MetadataRecord) -> Result<(), ApplyError> {
-        let MetadataRecord::BrokerChanged {
+    fn apply_broker(&mut self, index: u64, record: &Record) -> Result<(), ApplyError> {
+        let Record::BrokerChanged {
             broker_id,
             broker_epoch,
             fenced,
@@ -222,6 +212,46 @@ impl Image {
         };
         self.topics.insert(id, Arc::new(topic));
         self.names.insert(name, id);
+        Ok(())
+    }
+
+    fn apply_settings(
+        &mut self,
+        index: u64,
+        id: TopicId,
+        (settings, given): (&TopicSettings, Option<&TopicSettings>),
+    ) -> Result<(), ApplyError> {
+        let topic = self.topic_mut(index, id)?;
+        let before = (&topic.settings, &topic.given);
+        let given = given.cloned();
+        let given = given.unwrap_or_else(|| settings::given_by_first_release(before, settings));
+        topic.config = parse(index, settings, &given)?;
+        topic.settings.clone_from(settings);
+        topic.given = given;
+        let config = topic.config;
+        self.topic_mut(index, id)?.config = self.config_in_force(id, config);
+        Ok(())
+    }
+
+    fn apply_deletion(&mut self, index: u64, id: TopicId) -> Result<(), ApplyError> {
+        let topic = self.topics.remove(&id).ok_or_else(|| unknown(index, id))?;
+        self.names.remove(&topic.name);
+        self.forget_tiering(&topic);
+        self.forget_mirroring(&topic);
+        self.forget_losses(&topic);
+        self.partition_count -= topic.partition_count();
+        Ok(())
+    }
+
+    fn apply_producer_ids(&mut self, index: u64, next: u64) -> Result<(), ApplyError> {
+        if next <= self.next_producer_id || next > PRODUCER_IDS_END {
+            let problem = format!(
+                "allocates producer ids up to {next}, which are allocated already or too \
+                 large"
+            );
+            return Err(contradiction(index, problem));
+        }
+        self.next_producer_id = next;
         Ok(())
     }
 

@@ -26,22 +26,25 @@ use tidemark_protocol::{
 };
 
 use self::change::{Change, ChangedPartition};
-pub use crate::definitions::CLUSTER_PARTITIONS_MAX;
 use crate::{
     command::{Answer, Command},
     image::{Broker, Image, Partition, Topic},
     names::quote,
-    record::{MetadataRecord, PartitionChange},
+    record::{self, PartitionChange, Record},
     settings::TopicConfig,
 };
-
-/// Records to commit together, and the answer to give afterwards. Without records nothing changes.
-pub type Decision = (Vec<MetadataRecord>, Answer);
+pub use crate::{definitions::CLUSTER_PARTITIONS_MAX, record::released::Decision};
 
 impl Image {
+    /// The response that the command would get on this image.
+    #[doc(hidden)]
+    pub fn validate(&self, command: &Command) -> Result<Answer, Failure> {
+        self.decide_records(command).map(|(_records, answer)| answer)
+    }
+
     /// Checks the command against this image and returns the records to commit. They apply to this
     /// image only.
-    pub fn decide(&self, command: &Command) -> Result<Decision, Failure> {
+    pub(crate) fn decide_records(&self, command: &Command) -> Result<record::Decision, Failure> {
         self.check_upgraded(None, command)?;
         self.check_not_mirrored(command)?;
         let (mut records, answer) = self.dispatch(command)?;
@@ -49,7 +52,7 @@ impl Image {
         Ok((records, answer))
     }
 
-    pub(crate) fn dispatch(&self, command: &Command) -> Result<Decision, Failure> {
+    pub(crate) fn dispatch(&self, command: &Command) -> Result<record::Decision, Failure> {
         match command {
             Command::RegisterBroker(command) => register_broker::decide(self, command),
             Command::FenceBroker(run) => broker_state::fence(self, *run),
@@ -154,10 +157,10 @@ impl Changes {
         }
     }
 
-    fn into_records(self) -> impl Iterator<Item = MetadataRecord> {
+    fn into_records(self) -> impl Iterator<Item = Record> {
         self.0
             .into_iter()
-            .map(|(topic_id, changes)| MetadataRecord::PartitionsChanged { topic_id, changes })
+            .map(|(topic_id, changes)| Record::PartitionsChanged { topic_id, changes })
     }
 }
 
@@ -168,19 +171,19 @@ fn new_partitions(
     (topic_id, config): (TopicId, &TopicConfig),
     first_partition: PartitionIndex,
     replicas: Vec<Vec<BrokerId>>,
-) -> impl Iterator<Item = MetadataRecord> + use<> {
+) -> impl Iterator<Item = Record> + use<> {
     let mut changes = Changes::default();
     for (partition, replicas) in (first_partition..).zip(&replicas) {
         let fresh = Partition::new(replicas.clone());
         changes.add(topic_id, partition, Change::of(image, config, &fresh).build());
     }
-    let added = MetadataRecord::PartitionsAdded { topic_id, first_partition, replicas };
+    let added = Record::PartitionsAdded { topic_id, first_partition, replicas };
     std::iter::once(added).chain(changes.into_records())
 }
 
 /// The record of a broker's present state.
-fn broker_changed(broker: &Broker) -> MetadataRecord {
-    MetadataRecord::BrokerChanged {
+fn broker_changed(broker: &Broker) -> Record {
+    Record::BrokerChanged {
         broker_id: broker.id,
         broker_epoch: broker.epoch,
         fenced: broker.fenced,
@@ -193,13 +196,13 @@ fn broker_changed(broker: &Broker) -> MetadataRecord {
 
 /// Repeats which brokers support access, when one of the first release was upgraded: the snapshots of
 /// that release lack it, and a node may have read one.
-fn support_repeated(image: &Image) -> impl Iterator<Item = MetadataRecord> {
+fn support_repeated(image: &Image) -> impl Iterator<Item = Record> {
     image.brokers().filter(|broker| broker.supports_access).map(broker_changed)
 }
 
-fn throttle(image: &Image, bytes_per_second: Option<u64>) -> Option<MetadataRecord> {
+fn throttle(image: &Image, bytes_per_second: Option<u64>) -> Option<Record> {
     let is_new = image.replication_throttle != bytes_per_second;
-    is_new.then_some(MetadataRecord::ReplicationThrottled { bytes_per_second })
+    is_new.then_some(Record::ReplicationThrottled { bytes_per_second })
 }
 
 /// Refuses more partitions than one decision can handle.

@@ -1,8 +1,7 @@
 //! The settings of share groups. They are in the metadata because every partition leader needs them,
 //! also before the group exists.
 //!
-//! The controller only bounds them: brokers know their names and values. Like brokers' listeners, they
-//! are stored as settings of the metadata log.
+//! The controller only bounds them: brokers know their names and values.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,10 +9,9 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::{ErrorCode, Failure, messages::TopicSettings};
 
 use crate::{
-    definitions::METADATA_TOPIC_ID,
     feature_level::{Feature, FeatureLevel},
     image::Image,
-    record::MetadataRecord,
+    record::Record,
 };
 
 /// Share groups have records of their own, in the metadata and in `__groups`.
@@ -22,9 +20,6 @@ pub const SHARE_GROUPS: Feature = Feature::new(FeatureLevel::V3, "share groups")
 const GROUPS_MAX: usize = 10_000;
 /// Most bytes of a group's name and all its settings.
 const GROUP_BYTES_MAX: usize = 4_096;
-/// The setting that names the group, and the prefix of its own.
-const GROUP_SETTING: &str = "settings_of_group";
-const PREFIX: &str = "group.";
 
 /// Sets some settings of a group, and removes others. It can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,20 +56,6 @@ impl ChangeGroupSettings {
     }
 }
 
-impl MetadataRecord {
-    /// The group whose settings this record replaces, and the new ones.
-    pub(crate) fn group_settings(&self) -> Option<(&str, TopicSettings)> {
-        let Self::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, .. } = self else {
-            return None;
-        };
-        let group = settings.get(GROUP_SETTING)?;
-        let own = settings.iter().filter_map(|(name, value)| {
-            Some((name.strip_prefix(PREFIX)?.to_owned(), value.clone()))
-        });
-        Some((group, own.collect()))
-    }
-}
-
 impl Image {
     /// `None` if the group has only defaults.
     pub fn group_settings(&self, group: &str) -> Option<&TopicSettings> {
@@ -97,7 +78,7 @@ impl Image {
     pub(crate) fn decide_group_settings(
         &self,
         change: &ChangeGroupSettings,
-    ) -> Result<Vec<MetadataRecord>, Failure> {
+    ) -> Result<Vec<Record>, Failure> {
         if change.is_in(self) {
             return Ok(Vec::new());
         }
@@ -113,11 +94,8 @@ impl Image {
             );
             return Err(Failure::new(ErrorCode::InvalidConfig, message));
         }
-        let own = after.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value));
-        let settings = own.chain([(GROUP_SETTING.to_owned(), change.group.clone())]).collect();
-        let topic_id = METADATA_TOPIC_ID;
         let mut records =
-            vec![MetadataRecord::TopicSettingsChanged { topic_id, settings, given: None }];
+            vec![Record::GroupSettingsChanged { group: change.group.clone(), settings: after }];
         self.raise_level_for(&mut records);
         Ok(records)
     }
@@ -131,7 +109,7 @@ mod tests {
         let changes = BTreeMap::from([(name.to_owned(), value.map(str::to_owned))]);
         let change = ChangeGroupSettings::new("jobs".to_owned(), changes);
         let records = image.decide_group_settings(&change).unwrap();
-        image.apply(image.metadata_index(), &records).unwrap();
+        image.apply_records(image.metadata_index(), &records).unwrap();
         assert!(change.is_in(image));
         assert_eq!(&Image::from_snapshot(&image.to_snapshot()).unwrap(), image);
         records.len()

@@ -128,6 +128,8 @@ pub struct Image {
     pub(crate) mirrors: Mirrors,
     /// Of the share groups that have any.
     pub(crate) group_settings: SharedMap<Arc<str>, Arc<TopicSettings>>,
+    /// See [`Image::loss_epoch`].
+    pub(crate) loss_epochs: SharedMap<TopicPartition, LeaderEpoch>,
 }
 
 impl Image {

@@ -22,6 +22,7 @@ mod first_release;
 mod group_settings;
 pub mod image;
 mod listeners;
+mod losses;
 pub mod machine;
 mod mirror;
 pub mod names;
@@ -64,6 +65,8 @@ pub use quorum::{
     QuorumError, QuorumEvent, QuorumStatus, RaftQuorum, RecoveryPlan, Superseded, VoterChange,
     VoterStatus,
 };
+#[doc(hidden)]
+pub use record::LogEntry;
 pub use record::{MetadataRecord, PartitionChange, RecordError, decode_entry, encode_entry};
 pub use recovery::Survival;
 pub use settings::{BucketConfig, CleanupPolicy, TopicConfig, TopicDurability};

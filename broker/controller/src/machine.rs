@@ -8,10 +8,11 @@
 //! arguments. The only I/O is the quorum's disk access.
 //!
 //! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `levels`,
-//! `maintenance`, `healing`, [`refusal`].
+//! `founding`, `maintenance`, `healing`, [`refusal`].
 
 mod audit;
 pub mod event;
+mod founding;
 mod healing;
 mod heartbeat;
 mod levels;
@@ -28,6 +29,7 @@ pub use self::levels::NodeSupport;
 use self::{
     audit::unclean_elections,
     event::{CommittedAnswer, ControllerConfig, ControllerEffect, ControllerEvent, Token},
+    founding::Founding,
     healing::Healing,
     levels::ControllerReports,
     maintenance::Maintenance,
@@ -39,8 +41,8 @@ use crate::{
     command::{Answer, Command, RegisterBroker},
     feature_level::FeatureLevel,
     image::Image,
-    quorum::{Committed, EntryId, Quorum, QuorumAction, QuorumEvent},
-    record::MetadataRecord,
+    quorum::{Action, Committed, EntryId, Quorum, QuorumEvent},
+    record::{LogEntry, Record},
 };
 
 /// Most commands and heartbeats that wait for a commit; further ones are refused as overloaded.
@@ -52,6 +54,8 @@ pub struct ControllerMachine<Q> {
     config: ControllerConfig,
     /// The highest feature level that this node supports.
     supported_level: FeatureLevel,
+    /// The highest feature level at which a new cluster starts.
+    initial_level: FeatureLevel,
     /// `None`: replicas stay on dead brokers.
     dead_broker_timeout_ms: Option<u64>,
     committed: Arc<Image>,
@@ -68,7 +72,7 @@ pub struct ControllerMachine<Q> {
     failure: Option<Failure>,
     wants_flush: bool,
     last_step_ms: u64,
-    actions: Vec<QuorumAction>,
+    actions: Vec<Action>,
 }
 
 /// State that only the active controller has.
@@ -78,6 +82,7 @@ struct Active {
     pending: Pending,
     sessions: Sessions,
     reports: ControllerReports,
+    founding: Option<Founding>,
     maintenance: Maintenance,
     healing: Healing,
 }
@@ -98,6 +103,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             quorum,
             config,
             supported_level: FeatureLevel::LATEST,
+            initial_level: FeatureLevel::V1,
             dead_broker_timeout_ms: None,
             committed: Arc::new(image),
             term: 0,
@@ -174,6 +180,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         {
             return;
         }
+        self.raise_initial_level(now_ms);
         match event {
             ControllerEvent::Quorum(event) => self.step_quorum(now_ms, event, effects),
             ControllerEvent::Command { token, command } => {
@@ -249,6 +256,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             return Err(Failure::new(ErrorCode::Overloaded, message));
         }
         if let Command::RegisterBroker(command) = command {
+            founding::admit_broker(active, now_ms)?;
             levels::admit_broker(active, command, sender)?;
             check_other_run(active, now_ms, command)?;
         }
@@ -265,11 +273,11 @@ impl<Q: Quorum> ControllerMachine<Q> {
 
     /// Decides a command on all earlier decisions, and proposes the records to the quorum.
     fn decide(&mut self, command: &Command) -> Result<Answer, Failure> {
-        let (records, mut answer) = self.require_active()?.image.decide(command)?;
+        let (records, mut answer) = self.require_active()?.image.decide_records(command)?;
         if records.is_empty() {
             return Ok(answer);
         }
-        let id = self.propose(&records)?;
+        let id = self.propose(records)?;
         if let Answer::BrokerRegistered { broker_epoch } = &mut answer {
             *broker_epoch = id.index;
         }
@@ -277,21 +285,25 @@ impl<Q: Quorum> ControllerMachine<Q> {
     }
 
     /// Proposes records that were decided on the active controller's image, and applies them to it.
-    fn propose(&mut self, records: &[MetadataRecord]) -> Result<EntryId, Failure> {
+    fn propose(&mut self, records: Vec<Record>) -> Result<EntryId, Failure> {
         let active = self.active.as_mut().expect("only the active controller decides");
-        let proposed = self.quorum.propose(records);
+        let entry = LogEntry::new(active.image.feature_level(), records);
+        let proposed = self.quorum.propose_entry(&entry);
         let id = proposed.map_err(|error| not_proposed(&error, self.leader))?;
         assert_eq!(id.term, self.term, "a deposed leader has left the active state");
         // The quorum may have added entries of its own, such as changes of voters.
         while active.image.metadata_index() < id.index {
             let index = active.image.metadata_index();
-            active.image.apply(index, &[]).expect("an entry without records always applies");
+            active
+                .image
+                .apply_records(index, &[])
+                .expect("an entry without records always applies");
         }
         active
             .image
-            .apply(id.index, records)
+            .apply_entry(id.index, &entry)
             .expect("a decision applies to the image it was made on");
-        if let Some(level) = records.iter().find_map(MetadataRecord::raised_level) {
+        if let Some(level) = entry.records.iter().find_map(Record::raised_level) {
             tracing::info!(%level, "raising the feature level; nodes below it can no longer join");
         }
         active.pending.push(id);
@@ -347,29 +359,29 @@ impl<Q: Quorum> ControllerMachine<Q> {
     ) {
         self.track_peers(now_ms, &event);
         let mut actions = std::mem::take(&mut self.actions);
-        self.quorum.step(now_ms, event, &mut actions);
+        self.quorum.step_entries(now_ms, event, &mut actions);
         let (entries, answers, last_image) = (Vec::new(), Vec::new(), Arc::clone(&self.committed));
         let mut unpublished = Unpublished { entries, answers, last_image };
         for action in actions.drain(..) {
             match action {
-                QuorumAction::Send { to, message, is_sign_of_life } => {
+                Action::Send { to, message, is_sign_of_life } => {
                     effects.push(ControllerEffect::Send { to, message, is_sign_of_life });
                 }
-                QuorumAction::Committed(entry) => {
-                    self.commit(now_ms, entry, &mut unpublished, effects);
+                Action::Committed(id, entry) => {
+                    self.commit(now_ms, (id, entry), &mut unpublished, effects);
                 }
-                QuorumAction::Restored { image } => {
+                Action::Restored { image } => {
                     self.publish(&mut unpublished, effects);
                     self.committed = Arc::new(image);
                     unpublished.last_image = Arc::clone(&self.committed);
                     let (image, entries) = (Arc::clone(&self.committed), Vec::new());
                     effects.push(ControllerEffect::Published { image, entries });
                 }
-                QuorumAction::Role { term, leader, is_leader } => {
+                Action::Role { term, leader, is_leader } => {
                     self.publish(&mut unpublished, effects);
                     self.change_role(term, leader, is_leader, effects);
                 }
-                QuorumAction::Failed { error } => {
+                Action::Failed { error } => {
                     self.publish(&mut unpublished, effects);
                     self.fail(&error.to_string(), effects);
                 }
@@ -425,7 +437,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
     fn commit(
         &mut self,
         now_ms: u64,
-        entry: Committed,
+        (id, entry): (EntryId, LogEntry),
         unpublished: &mut Unpublished,
         effects: &mut Vec<ControllerEffect>,
     ) {
@@ -436,7 +448,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             unpublished.answers.extend(unclean_elections(&self.committed, &entry.records));
         }
         let image = Arc::make_mut(&mut self.committed);
-        if let Err(error) = image.apply(entry.index, &entry.records) {
+        if let Err(error) = image.apply_entry(id.index, &entry) {
             // The image is incomplete now. The last published one stays, and later answers become
             // refusals.
             self.committed = Arc::clone(&unpublished.last_image);
@@ -447,8 +459,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             effects.extend(answers);
             return;
         }
-        let id = EntryId { index: entry.index, term: entry.term };
-        unpublished.entries.push(entry);
+        unpublished.entries.push(Committed::of(id, entry));
         if let Some(active) = &mut self.active {
             let settled = active.pending.settle(id);
             unpublished.answers.extend(settled.into_iter().map(|waiting| self.answer(waiting)));
@@ -501,6 +512,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
             pending: Pending::default(),
             sessions,
             reports: ControllerReports::new(now_ms),
+            founding: self.founding(now_ms),
             maintenance: Maintenance::new(now_ms, &self.config),
             healing: Healing::default(),
         });

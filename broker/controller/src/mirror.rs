@@ -1,6 +1,4 @@
 //! Mirrors, and the topics that they copy. See `docs/design/mirroring.md`.
-//!
-//! Like the tiering state, a record of them is stored as a setting of the metadata log.
 
 mod decide;
 
@@ -11,25 +9,20 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
-    ErrorCode, Failure, TimestampMs, TopicId, TopicPartition, messagepack,
-    messages::{MirrorConfig, Quota, QuotaEntity, Rule, TopicSettings},
-    scram::{from_text, to_text},
+    ErrorCode, Failure, TimestampMs, TopicId, TopicPartition,
+    messages::{MirrorConfig, Quota, QuotaEntity, Rule},
 };
 
 pub use self::decide::{ChangeMirror, FollowTopic, is_mirrored_setting};
 use crate::{
     access::AccessChange,
-    definitions::{CLUSTER_PARTITIONS_MAX, METADATA_TOPIC_ID},
     feature_level::{Feature, FeatureLevel},
     image::{Image, Topic},
-    record::MetadataRecord,
     settings::TopicConfig,
     shared_map::SharedMap,
 };
 
 pub(crate) const MIRRORS: Feature = Feature::new(FeatureLevel::V3, "mirrors");
-/// The setting that holds a record, as `MessagePack` in Base64.
-const RECORD_SETTING: &str = "mirror";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -85,7 +78,7 @@ pub(crate) struct Mirrors {
     halted: SharedMap<TopicPartition, String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MirrorRecord {
     /// `None` also forgets its topics.
     Mirror(String, Option<Mirror>),
@@ -102,25 +95,6 @@ pub(crate) struct SnapshotMirrors {
     access: Vec<(String, CopiedAccess)>,
     topics: Vec<(TopicId, MirroredTopic)>,
     halted: Vec<(TopicPartition, String)>,
-}
-
-impl MirrorRecord {
-    fn encode(&self) -> MetadataRecord {
-        let mut bytes = Vec::new();
-        messagepack::encode(self, &mut bytes).expect("plain data encodes into a vector");
-        let settings = TopicSettings::from([(RECORD_SETTING.to_owned(), to_text(&bytes))]);
-        MetadataRecord::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, given: None }
-    }
-}
-
-impl MetadataRecord {
-    /// The encoded record, if this is one of mirrors.
-    pub(crate) fn mirroring(&self) -> Option<&str> {
-        let Self::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, .. } = self else {
-            return None;
-        };
-        settings.get(RECORD_SETTING).map(String::as_str)
-    }
 }
 
 impl Image {
@@ -189,10 +163,9 @@ impl Image {
         TopicConfig { retention_ms: None, retention_bytes: None, ..config }
     }
 
-    /// `None`: the record cannot be decoded, or names something that does not exist.
-    pub(crate) fn apply_mirroring(&mut self, encoded: &str) -> Option<()> {
-        let record = messagepack::decode(&from_text(encoded)?, CLUSTER_PARTITIONS_MAX as usize);
-        match record.ok()? {
+    /// `None`: the record names something that does not exist.
+    pub(crate) fn apply_mirroring(&mut self, record: MirrorRecord) -> Option<()> {
+        match record {
             MirrorRecord::Mirror(name, Some(mirror)) => {
                 Arc::make_mut(&mut self.mirrors.by_name).insert(name, mirror);
             }

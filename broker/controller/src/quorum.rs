@@ -5,6 +5,7 @@
 //! voters have no records; they are delivered as well, so that the index of an image equals the
 //! number of applied entries.
 
+mod action;
 mod config;
 mod entry;
 mod generation;
@@ -22,6 +23,8 @@ mod wire;
 use bytes::Bytes;
 use tidemark_protocol::{NodeId, messages::VoterId};
 
+#[doc(hidden)]
+pub use self::action::Action;
 pub use self::{
     config::QuorumConfig,
     generation::Superseded,
@@ -30,7 +33,10 @@ pub use self::{
     wal::METADATA_TOPIC_ID,
     wire::MESSAGE_BYTES_MAX,
 };
-use crate::{image::Image, record::MetadataRecord};
+use crate::{
+    image::Image,
+    record::{LogEntry, MetadataRecord},
+};
 
 /// The cause of an error in the layers below.
 type Boxed = Box<dyn std::error::Error + Send + Sync>;
@@ -48,6 +54,20 @@ pub trait Quorum {
 
     /// Handles one event and appends the actions that it requires, in order.
     fn step(&mut self, now_ms: u64, event: QuorumEvent, actions: &mut Vec<QuorumAction>);
+
+    /// Like [`Quorum::propose`], for an entry that knows its format. The controller calls this.
+    #[doc(hidden)]
+    fn propose_entry(&mut self, entry: &LogEntry) -> Result<EntryId, ProposeError> {
+        self.propose(&entry.clone().into_released())
+    }
+
+    /// Like [`Quorum::step`], with entries in the controller's own form. The controller calls this.
+    #[doc(hidden)]
+    fn step_entries(&mut self, now_ms: u64, event: QuorumEvent, actions: &mut Vec<Action>) {
+        let mut released = Vec::new();
+        self.step(now_ms, event, &mut released);
+        actions.extend(released.into_iter().map(Action::from_released));
+    }
 
     fn status(&self) -> QuorumStatus;
 

@@ -1,39 +1,40 @@
 //! Records of the metadata log. Every node applies them in the same order.
 //!
-//! An entry of the log holds the records of one decision: a version byte, then a `MessagePack`
-//! array. Records evolve by optional fields added at the end. An older build stops at a kind of
-//! record that it does not know: if it skipped the record, its metadata would diverge from that of
-//! the other nodes.
+//! The controller works with the private `Record`, which can grow. [`MetadataRecord`] is its
+//! released counterpart: it serves the public API, and is the log's format below feature level 4.
+//! `docs/design/feature-level.md` explains how to add a record.
 //!
-//! The version of an entry is 1, unless it raises the feature level. Then it is that level, so that
-//! builds which do not support the level stop at this entry.
+//! Variants are stored by name, and fields by position. A new field goes at the end, with a
+//! default. An older build stops at a variant that it does not know: if it skipped the record, its
+//! metadata would diverge from that of the other nodes.
+
+mod entry;
+mod pseudo_topic;
+pub(crate) mod released;
+#[cfg(test)]
+mod tests;
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
-    BrokerEpoch, BrokerId, DirectoryId, PartitionIndex, TopicId,
-    messagepack::{self, MessageError},
+    BrokerEpoch, BrokerId, DirectoryId, PartitionIndex, TopicId, messagepack::MessageError,
     messages::TopicSettings,
 };
 
+#[doc(hidden)]
+pub use self::entry::LogEntry;
+pub use self::released::{MetadataRecord, decode_entry, encode_entry};
 pub use crate::definitions::IncarnationId;
 use crate::{
-    access::AccessChange,
-    definitions::{CLUSTER_PARTITIONS_MAX, METADATA_TOPIC_ID},
-    feature_level::FeatureLevel,
-    image::Partition,
+    access::AccessChange, command::Answer, feature_level::FeatureLevel, image::Partition,
+    listeners::Listeners, mirror::MirrorRecord, tiering::Tiering,
 };
 
-/// Version byte at the start of an entry that does not raise the feature level.
-const ENTRY_VERSION: u8 = 1;
-/// The setting of the metadata log that holds the cluster's feature level.
-const LEVEL_SETTING: &str = "feature_level";
-/// Longest list in a record, and most records in an entry. A decision about a broker has a record
-/// for each topic, and some for brokers.
-const LIST_ELEMENTS_MAX: usize = 2 * CLUSTER_PARTITIONS_MAX as usize;
+/// Records to commit together, and the response to send afterwards. Without records nothing changes.
+pub(crate) type Decision = (Vec<Record>, Answer);
 
 /// One change of the metadata. The records of a decision are committed together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MetadataRecord {
+pub(crate) enum Record {
     /// A broker process started. It is fenced, and its broker epoch is the index of this entry. A
     /// broker that was draining stays so.
     BrokerRegistered {
@@ -44,7 +45,6 @@ pub enum MetadataRecord {
         port: u16,
         rack: Option<String>,
         /// See [`RegisterBroker::supports_access`](crate::RegisterBroker::supports_access).
-        #[serde(default)]
         supports_access: bool,
     },
     /// The state of a broker after a change.
@@ -54,10 +54,8 @@ pub enum MetadataRecord {
         fenced: bool,
         in_controlled_shutdown: bool,
         draining: bool,
-        #[serde(default)]
         read_only: bool,
         /// Once true it stays so for this run. Controllers of the first release leave it out.
-        #[serde(default)]
         supports_access: bool,
     },
     /// The broker is removed. It holds no replicas.
@@ -68,7 +66,6 @@ pub enum MetadataRecord {
         name: String,
         settings: TopicSettings,
         /// `None`: written by the first release.
-        #[serde(default)]
         given: Option<TopicSettings>,
     },
     /// Partitions were added, from index `first_partition` on. All replicas of an empty log are in
@@ -83,14 +80,11 @@ pub enum MetadataRecord {
     },
     /// Partitions of one topic, after a change.
     PartitionsChanged { topic_id: TopicId, changes: Vec<PartitionChange> },
-    /// All settings of a topic that differ from their default, after a change. The metadata log
-    /// itself has settings too: the [feature level](MetadataRecord::raised_level) and brokers'
-    /// [listeners](crate::SetListeners).
+    /// All settings of a topic that differ from their default, after a change.
     TopicSettingsChanged {
         topic_id: TopicId,
         settings: TopicSettings,
         /// `None`: written by the first release.
-        #[serde(default)]
         given: Option<TopicSettings>,
     },
     /// The topic, its partitions and their data are deleted.
@@ -101,22 +95,25 @@ pub enum MetadataRecord {
     ProducerIdsAllocated { next: u64 },
     /// Users and rules change, in this order. The first release stops at it.
     AccessChanged { changes: Vec<AccessChange> },
+    /// The cluster's feature level rises. It comes before the records that need the level.
+    LevelRaised { level: FeatureLevel },
+    /// All additional listeners of a broker, after a change.
+    ListenersChanged { broker_id: BrokerId, listeners: Listeners },
+    /// The tiering state of some partitions of one topic, after a change.
+    TieringChanged { topic_id: TopicId, partitions: Vec<(PartitionIndex, Tiering)> },
+    /// A broker asks for its replicas to be offloaded, or stops asking.
+    DiskSpaceChanged { broker_id: BrokerId, is_short: bool },
+    /// A mirror changes, or something that it copies.
+    MirrorChanged(MirrorRecord),
+    /// All settings of a group, after a change.
+    GroupSettingsChanged { group: String, settings: TopicSettings },
 }
 
-impl MetadataRecord {
-    /// The record that raises the cluster's feature level.
-    pub(crate) fn raising_level(level: FeatureLevel) -> Self {
-        let settings = TopicSettings::from([(LEVEL_SETTING.to_owned(), level.to_string())]);
-        Self::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, given: None }
-    }
-
-    /// The level to which this record raises the cluster, if it does. The level is a setting of the
-    /// metadata log.
-    pub fn raised_level(&self) -> Option<FeatureLevel> {
+impl Record {
+    /// The level to which this record raises the cluster, if it does.
+    pub(crate) fn raised_level(&self) -> Option<FeatureLevel> {
         match self {
-            Self::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, .. } => {
-                FeatureLevel::new(settings.get(LEVEL_SETTING)?.parse().ok()?)
-            }
+            Self::LevelRaised { level } => Some(*level),
             _ => None,
         }
     }
@@ -142,73 +139,4 @@ pub enum RecordError {
     Version { found: u8 },
     #[error("the entry cannot be decoded: {0}")]
     Decode(#[from] MessageError),
-}
-
-/// Encodes an entry, for the log and the wire. Without records it is empty.
-pub fn encode_entry(records: &[MetadataRecord]) -> Vec<u8> {
-    if records.is_empty() {
-        return Vec::new();
-    }
-    let raised = records.iter().find_map(MetadataRecord::raised_level);
-    let mut bytes = vec![raised.map_or(ENTRY_VERSION, FeatureLevel::number)];
-    messagepack::encode(&records, &mut bytes).expect("plain data encodes into a vector");
-    bytes
-}
-
-/// Decodes what [`encode_entry`] wrote; refuses any other bytes.
-pub fn decode_entry(bytes: &[u8]) -> Result<Vec<MetadataRecord>, RecordError> {
-    let versions = ENTRY_VERSION..=FeatureLevel::LATEST.number();
-    match bytes.split_first() {
-        None => Ok(Vec::new()),
-        Some((version, body)) if versions.contains(version) => {
-            Ok(messagepack::decode(body, LIST_ELEMENTS_MAX)?)
-        }
-        Some((&found, _)) => Err(RecordError::Version { found }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The records of the first release that have changed since, as it reads and writes them.
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    enum First {
-        BrokerRegistered,
-        BrokerChanged,
-        BrokerUnregistered,
-        TopicCreated { id: TopicId, name: String, settings: TopicSettings },
-        PartitionsAdded,
-        PartitionsChanged,
-        TopicSettingsChanged { topic_id: TopicId, settings: TopicSettings },
-    }
-
-    #[test]
-    fn nodes_of_the_first_release_read_these_records_and_are_read() {
-        let (id, name) = (TopicId([1; 16]), "orders".to_owned());
-        let settings = TopicSettings::from([("retention_ms".to_owned(), "1".to_owned())]);
-        let given = Some(TopicSettings::from([("retention_ms".to_owned(), "0".to_owned())]));
-        let first = [
-            First::TopicCreated { id, name: name.clone(), settings: settings.clone() },
-            First::TopicSettingsChanged { topic_id: id, settings: settings.clone() },
-        ];
-        let now = |given: Option<TopicSettings>| {
-            let (name, settings) = (name.clone(), settings.clone());
-            vec![
-                MetadataRecord::TopicCreated {
-                    id,
-                    name,
-                    settings: settings.clone(),
-                    given: given.clone(),
-                },
-                MetadataRecord::TopicSettingsChanged { topic_id: id, settings, given },
-            ]
-        };
-        let entry = encode_entry(&now(given));
-        let read: Vec<First> = messagepack::decode(&entry[1..], LIST_ELEMENTS_MAX).unwrap();
-        assert_eq!(read, first);
-        let mut entry = vec![ENTRY_VERSION];
-        messagepack::encode(&first, &mut entry).unwrap();
-        assert_eq!(decode_entry(&entry).unwrap(), now(None));
-    }
 }

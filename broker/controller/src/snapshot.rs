@@ -2,17 +2,21 @@
 //! result.
 //!
 //! `"TDMI" | u16 version | u32 payload bytes | payload (MessagePack) | u32 CRC-32`, big-endian. The
-//! CRC covers everything before it. The version is the cluster's feature level.
+//! CRC covers everything before it. The version is the cluster's feature level. From version 4
+//! on, the payload is a list of named sections; `positional` has the earlier layout.
+
+mod positional;
 
 use std::{borrow::Cow, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
-    BrokerId, Failure, TopicId, TopicPartition,
+    BrokerId, Failure, LeaderEpoch, TopicId, TopicPartition,
     messagepack::{self, MessageError},
     messages::TopicSettings,
 };
 
+use self::positional::Positional;
 use crate::{
     access::Access,
     decide::upgrade::level_of_settings,
@@ -20,13 +24,14 @@ use crate::{
     feature_level::FeatureLevel,
     image::{Broker, Image, Partition, Topic},
     listeners::Listeners,
-    mirror::{Mirrors, SnapshotMirrors},
+    mirror::SnapshotMirrors,
     settings::{self, TopicConfig},
-    shared_map::SharedMap,
     tiering::Tiering,
 };
 
 const MAGIC: [u8; 4] = *b"TDMI";
+/// The first version whose payload is a [`Snapshot`].
+const WITH_SECTIONS: FeatureLevel = FeatureLevel::V4;
 const HEAD_BYTES: usize = 10;
 const CRC_BYTES: usize = 4;
 /// Longest list in a snapshot: neither a topic nor the cluster has more partitions.
@@ -50,33 +55,28 @@ pub enum SnapshotError {
     Settings { topic: TopicId, failure: Failure },
 }
 
+/// The payload from version 4 on.
 #[derive(Serialize, Deserialize)]
 struct Snapshot<'a> {
     metadata_index: u64,
-    brokers: Vec<Cow<'a, Broker>>,
-    topics: Vec<SnapshotTopic<'a>>,
-    replication_throttle: Option<u64>,
-    #[serde(default)]
-    next_producer_id: u64,
-    /// From version 2 on.
-    #[serde(default)]
-    access: Option<Cow<'a, Access>>,
-    /// From version 3 on.
-    /// Fields are positional, so it is present, even if empty, whenever the next one is.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    listeners: Option<Vec<(BrokerId, Listeners)>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    tiering: Option<SnapshotTiering>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    mirrors: Option<SnapshotMirrors>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    group_settings: Vec<(Cow<'a, str>, Cow<'a, TopicSettings>)>,
+    sections: Vec<Section<'a>>,
 }
 
-#[derive(Default, Serialize, Deserialize)]
-struct SnapshotTiering {
-    partitions: Vec<(TopicPartition, Tiering)>,
-    short_of_space: Vec<BrokerId>,
+/// One part of the image. Sections are stored by name, and a missing one is empty. Each comes after
+/// those that it refers to. A build refuses a snapshot with a section that it does not know.
+#[derive(Serialize, Deserialize)]
+enum Section<'a> {
+    Brokers(Vec<Cow<'a, Broker>>),
+    Topics(Vec<SnapshotTopic<'a>>),
+    ReplicationThrottle(Option<u64>),
+    NextProducerId(u64),
+    Access(Cow<'a, Access>),
+    Listeners(Vec<(BrokerId, Listeners)>),
+    Tiering(Vec<(TopicPartition, Tiering)>),
+    ShortOfSpace(Vec<BrokerId>),
+    Mirrors(SnapshotMirrors),
+    GroupSettings(Vec<(Cow<'a, str>, Cow<'a, TopicSettings>)>),
+    LossEpochs(Vec<(TopicPartition, LeaderEpoch)>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -93,90 +93,120 @@ struct SnapshotTopic<'a> {
 impl Image {
     /// Encodes the image, for [`Image::from_snapshot`].
     pub fn to_snapshot(&self) -> Vec<u8> {
-        let has_access = *self.access != Access::default();
-        let tiering = SnapshotTiering {
-            partitions: self.tiering.iter().map(|(id, tiering)| (*id, *tiering)).collect(),
-            short_of_space: self.short_of_space.iter().copied().collect(),
-        };
-        let groups = self.configured_groups();
-        let group_settings: Vec<_> =
-            groups.map(|(name, it)| (name.into(), Cow::Borrowed(it))).collect();
-        let mirrors = self.mirrors_to_snapshot();
-        let mirrors =
-            mirrors.or_else(|| (!group_settings.is_empty()).then(SnapshotMirrors::default));
-        let has_tiering = mirrors.is_some()
-            || !tiering.partitions.is_empty()
-            || !tiering.short_of_space.is_empty();
-        let listeners = self.listeners.iter().map(|(id, all)| (*id, all.clone()));
-        let snapshot = Snapshot {
-            metadata_index: self.metadata_index,
-            brokers: self.brokers.values().map(Cow::Borrowed).collect(),
-            topics: self.topics().map(|topic| SnapshotTopic::of(topic)).collect(),
-            replication_throttle: self.replication_throttle,
-            next_producer_id: self.next_producer_id,
-            access: has_access.then_some(Cow::Borrowed(&*self.access)),
-            listeners: (has_tiering || !self.listeners.is_empty()).then(|| listeners.collect()),
-            tiering: has_tiering.then_some(tiering),
-            mirrors,
-            group_settings,
-        };
-        encode(&snapshot, self.feature_level)
+        let snapshot = Snapshot { metadata_index: self.metadata_index, sections: self.sections() };
+        if self.feature_level >= WITH_SECTIONS {
+            encode(&snapshot, self.feature_level)
+        } else {
+            encode(&Positional::from(snapshot), self.feature_level)
+        }
     }
 
     /// Decodes what [`Image::to_snapshot`] wrote; refuses any other bytes.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
-        let (mut feature_level, payload) = payload(bytes)?;
-        let snapshot: Snapshot<'_> = messagepack::decode(payload, LIST_ELEMENTS_MAX)?;
-        let mut names = SharedMap::default();
-        let mut topics = SharedMap::default();
-        let mut partition_count = 0_u32;
-        for topic in snapshot.topics {
-            let topic = topic.restore()?;
-            if feature_level == FeatureLevel::V1 {
-                // Builds of level 2 chose the version by users, ACLs and quotas alone.
-                feature_level = level_of_settings(&topic.given).min(FeatureLevel::V2);
-            }
-            let id = topic.id;
-            let refuse = |problem| SnapshotError::Contradiction { topic: id, problem };
-            partition_count = partition_count
-                .checked_add(topic.partition_count())
-                .ok_or_else(|| refuse("has a partition count that overflows"))?;
-            if names.insert(topic.name.clone(), id).is_some() {
-                return Err(refuse("has the same name as another topic"));
-            }
-            if topics.insert(id, Arc::new(topic)).is_some() {
-                return Err(refuse("appears twice"));
-            }
-        }
-        let brokers = snapshot.brokers.into_iter().map(|b| (b.id, b.into_owned())).collect();
-        let SnapshotTiering { partitions, short_of_space } = snapshot.tiering.unwrap_or_default();
-        let mut tiering = SharedMap::default();
-        for (id, state) in partitions {
-            tiering.insert(id, state);
-        }
-        let mut image = Self {
-            metadata_index: snapshot.metadata_index,
-            brokers: Arc::new(brokers),
-            topics,
-            names,
-            partition_count,
-            replication_throttle: snapshot.replication_throttle,
-            next_producer_id: snapshot.next_producer_id,
-            access: Arc::new(snapshot.access.unwrap_or_default().into_owned()),
-            feature_level,
-            listeners: Arc::new(snapshot.listeners.into_iter().flatten().collect()),
-            tiering,
-            short_of_space: Arc::new(short_of_space.into_iter().collect()),
-            mirrors: Mirrors::default(),
-            group_settings: SharedMap::default(),
+        let (feature_level, payload) = payload(bytes)?;
+        let Snapshot { metadata_index, sections } = if feature_level >= WITH_SECTIONS {
+            messagepack::decode(payload, LIST_ELEMENTS_MAX)?
+        } else {
+            messagepack::decode::<Positional<'_>>(payload, LIST_ELEMENTS_MAX)?.into()
         };
-        for (group, settings) in snapshot.group_settings {
-            image.set_group_settings(&group, settings.into_owned());
-        }
-        let unknown =
-            |topic| SnapshotError::Contradiction { topic, problem: "is only in a mirror" };
-        image.restore_mirrors(snapshot.mirrors.unwrap_or_default()).map_err(unknown)?;
+        let mut image = Self { metadata_index, feature_level, ..Self::default() };
+        sections.into_iter().try_for_each(|section| image.restore(section))?;
         Ok(image)
+    }
+
+    fn sections(&self) -> Vec<Section<'_>> {
+        // Without `..`, so that a new field cannot be forgotten.
+        let Self {
+            metadata_index: _,
+            feature_level: _,
+            brokers,
+            topics: _,
+            names: _,
+            partition_count: _,
+            replication_throttle,
+            next_producer_id,
+            access,
+            listeners,
+            tiering,
+            short_of_space,
+            mirrors: _,
+            group_settings: _,
+            loss_epochs,
+        } = self;
+        let groups = self.configured_groups().map(|(name, it)| (name.into(), Cow::Borrowed(it)));
+        let mut sections = vec![
+            Section::Brokers(brokers.values().map(Cow::Borrowed).collect()),
+            Section::Topics(self.topics().map(|topic| SnapshotTopic::of(topic)).collect()),
+            Section::ReplicationThrottle(*replication_throttle),
+            Section::NextProducerId(*next_producer_id),
+            Section::Access(Cow::Borrowed(access)),
+            Section::Listeners(listeners.iter().map(|(id, all)| (*id, all.clone())).collect()),
+            Section::Tiering(tiering.iter().map(|(id, state)| (*id, *state)).collect()),
+            Section::ShortOfSpace(short_of_space.iter().copied().collect()),
+            Section::GroupSettings(groups.collect()),
+            Section::LossEpochs(loss_epochs.iter().map(|(id, epoch)| (*id, *epoch)).collect()),
+        ];
+        sections.extend(self.mirrors_to_snapshot().map(Section::Mirrors));
+        sections
+    }
+
+    fn restore(&mut self, section: Section<'_>) -> Result<(), SnapshotError> {
+        let refuse = |topic, problem| SnapshotError::Contradiction { topic, problem };
+        match section {
+            Section::Brokers(brokers) => {
+                let brokers = brokers.into_iter().map(|broker| (broker.id, broker.into_owned()));
+                self.brokers = Arc::new(brokers.collect());
+            }
+            Section::Topics(topics) => {
+                topics.into_iter().try_for_each(|topic| self.restore_topic(topic.restore()?))?;
+            }
+            Section::ReplicationThrottle(throttle) => self.replication_throttle = throttle,
+            Section::NextProducerId(next) => self.next_producer_id = next,
+            Section::Access(access) => self.access = Arc::new(access.into_owned()),
+            Section::Listeners(all) => self.listeners = Arc::new(all.into_iter().collect()),
+            Section::Tiering(partitions) => {
+                for (id, state) in partitions {
+                    self.tiering.insert(id, state);
+                }
+            }
+            Section::ShortOfSpace(all) => self.short_of_space = Arc::new(all.into_iter().collect()),
+            Section::Mirrors(mirrors) => {
+                self.restore_mirrors(mirrors).map_err(|id| refuse(id, "is only in a mirror"))?;
+            }
+            Section::GroupSettings(groups) => {
+                for (group, settings) in groups {
+                    self.set_group_settings(&group, settings.into_owned());
+                }
+            }
+            Section::LossEpochs(partitions) => {
+                for (id, epoch) in partitions {
+                    let problem = "has an accepted loss in a partition that does not exist";
+                    self.partition(id).ok_or_else(|| refuse(id.topic_id, problem))?;
+                    self.accept_loss(id, epoch);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn restore_topic(&mut self, topic: Topic) -> Result<(), SnapshotError> {
+        if self.feature_level == FeatureLevel::V1 {
+            // Builds of level 2 chose the version by users, ACLs and quotas alone.
+            self.feature_level = level_of_settings(&topic.given).min(FeatureLevel::V2);
+        }
+        let id = topic.id;
+        let refuse = |problem| SnapshotError::Contradiction { topic: id, problem };
+        self.partition_count = self
+            .partition_count
+            .checked_add(topic.partition_count())
+            .ok_or_else(|| refuse("has a partition count that overflows"))?;
+        if self.names.insert(topic.name.clone(), id).is_some() {
+            return Err(refuse("has the same name as another topic"));
+        }
+        if self.topics.insert(id, Arc::new(topic)).is_some() {
+            return Err(refuse("appears twice"));
+        }
+        Ok(())
     }
 }
 

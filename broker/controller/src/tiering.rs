@@ -1,6 +1,4 @@
 //! Which records of a partition may be only in the bucket. See `docs/design/object-storage.md`.
-//!
-//! Like brokers' listeners, this state is stored as settings of the metadata log.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,19 +10,14 @@ use tidemark_protocol::{
 
 use crate::{
     command::{BrokerRun, Command, CreateTopic},
-    definitions::{METADATA_TOPIC_ID, PRODUCER_IDS_END},
+    definitions::PRODUCER_IDS_END,
     feature_level::{Feature, FeatureLevel},
     image::{Image, Topic},
-    record::MetadataRecord,
+    record::Record,
     settings::BucketConfig,
 };
 
 pub(crate) const TIERING: Feature = Feature::new(FeatureLevel::V3, "records in a bucket");
-/// The setting that names the topic, and the prefix of those that name its partitions.
-const TOPIC_SETTING: &str = "tiering_of";
-const PARTITION_PREFIX: &str = "partition.";
-/// The settings that list a broker as short of disk space, and as no longer so.
-const SHORT_SETTINGS: [&str; 2] = ["has_space", "short_of_space"];
 
 /// The state of one partition. The default is that of a partition that is wholly on local disks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,26 +52,6 @@ impl Tiering {
     pub fn import_end(&self) -> Offset {
         self.origin.filter(|_| self.is_importing).map_or(0, |(_, end)| end)
     }
-
-    fn encode(&self) -> String {
-        let Self { floor, floor_epoch, is_remote, is_importing, origin } = self;
-        let origin = origin.map(|(id, end)| format!(" {id} {end}")).unwrap_or_default();
-        format!("{floor} {floor_epoch} {is_remote} {is_importing}{origin}")
-    }
-
-    fn decode(text: &str) -> Option<Self> {
-        let mut words = text.split(' ');
-        Some(Self {
-            floor: words.next()?.parse().ok()?,
-            floor_epoch: words.next()?.parse().ok()?,
-            is_remote: words.next()?.parse().ok()?,
-            is_importing: words.next()?.parse().ok()?,
-            origin: match words.next() {
-                Some(id) => Some((TopicId::parse(id)?, words.next()?.parse().ok()?)),
-                None => None,
-            },
-        })
-    }
 }
 
 /// A change of the tiering state. Each can be repeated.
@@ -97,49 +70,6 @@ pub enum ChangeTiering {
     Restore { topic: CreateTopic, partitions: Vec<Tiering>, next_producer_id: u64 },
 }
 
-/// A decoded record.
-pub(crate) enum TieringRecord {
-    Partitions(TopicId, Vec<(PartitionIndex, Tiering)>),
-    ShortOfSpace(BrokerId, bool),
-}
-
-impl TieringRecord {
-    fn encode(self) -> MetadataRecord {
-        let settings = match self {
-            Self::Partitions(topic_id, partitions) => {
-                let one =
-                    |(index, it): (_, Tiering)| (format!("{PARTITION_PREFIX}{index}"), it.encode());
-                let topic = (TOPIC_SETTING.to_owned(), topic_id.to_string());
-                partitions.into_iter().map(one).chain([topic]).collect()
-            }
-            Self::ShortOfSpace(broker, is_short) => {
-                let name = SHORT_SETTINGS[usize::from(is_short)];
-                TopicSettings::from([(name.to_owned(), broker.to_string())])
-            }
-        };
-        MetadataRecord::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, given: None }
-    }
-}
-
-impl MetadataRecord {
-    pub(crate) fn tiering(&self) -> Option<TieringRecord> {
-        let Self::TopicSettingsChanged { topic_id: METADATA_TOPIC_ID, settings, .. } = self else {
-            return None;
-        };
-        for (name, is_short) in SHORT_SETTINGS.into_iter().zip([false, true]) {
-            if let Some(broker) = settings.get(name) {
-                return Some(TieringRecord::ShortOfSpace(broker.parse().ok()?, is_short));
-            }
-        }
-        let topic_id = TopicId::parse(settings.get(TOPIC_SETTING)?)?;
-        let partitions = settings.iter().filter_map(|(name, text)| {
-            let index = name.strip_prefix(PARTITION_PREFIX)?;
-            Some(index.parse().ok().zip(Tiering::decode(text)))
-        });
-        Some(TieringRecord::Partitions(topic_id, partitions.collect::<Option<_>>()?))
-    }
-}
-
 impl Image {
     pub fn tiering(&self, partition: TopicPartition) -> Tiering {
         self.tiering.get(&partition).copied().unwrap_or_default()
@@ -155,21 +85,18 @@ impl Image {
         self.next_producer_id
     }
 
-    /// Applies a record. `false`: it names a partition or a broker that does not exist.
-    pub(crate) fn apply_tiering(&mut self, record: TieringRecord) -> bool {
-        match record {
-            TieringRecord::Partitions(topic_id, partitions) => {
-                partitions.into_iter().all(|(partition, tiering)| {
-                    let id = TopicPartition { topic_id, partition };
-                    self.tiering.insert(id, tiering);
-                    self.partition(id).is_some()
-                })
-            }
-            TieringRecord::ShortOfSpace(broker, is_short) => {
-                self.set_short_of_space(broker, is_short);
-                self.broker(broker).is_some()
-            }
+    /// `None`: one of the partitions does not exist.
+    pub(crate) fn apply_tiering(
+        &mut self,
+        topic_id: TopicId,
+        partitions: &[(PartitionIndex, Tiering)],
+    ) -> Option<()> {
+        for &(partition, tiering) in partitions {
+            let id = TopicPartition { topic_id, partition };
+            self.partition(id)?;
+            self.tiering.insert(id, tiering);
         }
+        Some(())
     }
 
     pub(crate) fn set_short_of_space(&mut self, broker: BrokerId, is_short: bool) {
@@ -218,10 +145,7 @@ impl Image {
         Err(Failure::new(ErrorCode::InvalidConfig, message))
     }
 
-    pub(crate) fn decide_tiering(
-        &self,
-        change: &ChangeTiering,
-    ) -> Result<Vec<MetadataRecord>, Failure> {
+    pub(crate) fn decide_tiering(&self, change: &ChangeTiering) -> Result<Vec<Record>, Failure> {
         let mut records = match *change {
             ChangeTiering::Offload { partition, leader_epoch, floor: (floor, floor_epoch) } => {
                 let (topic, before) = self.tiering_for_leader(partition, leader_epoch)?;
@@ -240,8 +164,8 @@ impl Image {
             ChangeTiering::ShortOfSpace { run, is_short } => {
                 self.require_run(run.broker_id, run.broker_epoch)?;
                 let is_new = self.short_of_space.contains(&run.broker_id) != is_short;
-                let record = TieringRecord::ShortOfSpace(run.broker_id, is_short);
-                is_new.then(|| record.encode()).into_iter().collect()
+                let record = Record::DiskSpaceChanged { broker_id: run.broker_id, is_short };
+                is_new.then_some(record).into_iter().collect()
             }
             ChangeTiering::Restore { ref topic, ref partitions, next_producer_id } => {
                 self.decide_restore(topic, partitions, next_producer_id)?
@@ -270,24 +194,25 @@ impl Image {
         topic: &CreateTopic,
         partitions: &[Tiering],
         next_producer_id: u64,
-    ) -> Result<Vec<MetadataRecord>, Failure> {
+    ) -> Result<Vec<Record>, Failure> {
         if partitions.len() != topic.partitions as usize || next_producer_id > PRODUCER_IDS_END {
             let message = format!("the backup of topic {} is inconsistent", topic.name);
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
-        let (mut records, _) = self.decide(&Command::CreateTopic(topic.clone()))?;
+        let (mut records, _) = self.decide_records(&Command::CreateTopic(topic.clone()))?;
         if !records.is_empty() {
             let partitions = (0..).zip(partitions.iter().copied()).collect();
-            records.push(TieringRecord::Partitions(topic.id, partitions).encode());
+            records.push(Record::TieringChanged { topic_id: topic.id, partitions });
             if next_producer_id > self.next_producer_id {
-                records.push(MetadataRecord::ProducerIdsAllocated { next: next_producer_id });
+                records.push(Record::ProducerIdsAllocated { next: next_producer_id });
             }
         }
         Ok(records)
     }
 }
 
-fn change_of(id: TopicPartition, before: Tiering, after: Tiering) -> Vec<MetadataRecord> {
-    let record = TieringRecord::Partitions(id.topic_id, vec![(id.partition, after)]);
-    (after != before).then(|| record.encode()).into_iter().collect()
+fn change_of(id: TopicPartition, before: Tiering, after: Tiering) -> Vec<Record> {
+    let partitions = vec![(id.partition, after)];
+    let record = Record::TieringChanged { topic_id: id.topic_id, partitions };
+    (after != before).then_some(record).into_iter().collect()
 }

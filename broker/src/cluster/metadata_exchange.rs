@@ -4,11 +4,13 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use tidemark_controller::{Committed, Image, LatestSnapshot, Quorum, decode_entry, encode_entry};
+use tidemark_controller::{EntryId, Image, LatestSnapshot, LogEntry, Quorum as _, RaftQuorum};
 use tidemark_protocol::{
     NodeId,
     messages::{FetchMetadataRequest, FetchMetadataResponse, MetadataEntry, MetadataSnapshot},
 };
+
+use crate::disk::Disk;
 
 /// What a node has yet to learn that has applied the metadata up to some index.
 #[derive(Clone, Debug)]
@@ -16,7 +18,8 @@ pub(crate) struct MetadataNews {
     pub(crate) leader: Option<NodeId>,
     term: u64,
     committed_index: u64,
-    entries: Vec<Committed>,
+    /// With their records as the log stores them.
+    entries: Vec<(EntryId, Bytes)>,
     /// Instead of entries.
     snapshot: Option<LatestSnapshot>,
 }
@@ -25,12 +28,12 @@ impl MetadataNews {
     /// Everything from `from_index` on, about `bytes_max` of it. `previous_term`: of the last entry
     /// that the node has.
     pub(crate) fn since(
-        quorum: &impl Quorum,
+        quorum: &RaftQuorum<Disk>,
         (from_index, previous_term): (u64, u64),
         bytes_max: usize,
     ) -> Self {
         let status = quorum.status();
-        let entries = quorum.committed_entries(from_index, previous_term, bytes_max);
+        let entries = quorum.encoded_entries(from_index, previous_term, bytes_max);
         // A node that is ahead waits for this controller to follow.
         let newer = || quorum.latest_snapshot().filter(|latest| latest.index >= from_index);
         let snapshot = if entries.is_none() { newer() } else { None };
@@ -63,8 +66,7 @@ impl MetadataNews {
             bytes
         } else {
             let mut payload = BytesMut::new();
-            for Committed { index, term, records } in self.entries {
-                let records = encode_entry(&records);
+            for (EntryId { index, term }, records) in self.entries {
                 let record_bytes = u32::try_from(records.len()).expect("bounded by a commit");
                 payload.extend_from_slice(&records);
                 response.entries.push(MetadataEntry { index, term, record_bytes });
@@ -152,8 +154,8 @@ impl FetchedMetadata {
                 return Err(format!("entry {} conflicts with the previous entry", entry.index));
             }
             let records =
-                decode_entry(&payload.split_to(record_bytes)).map_err(|error| error.to_string())?;
-            self.image.apply(entry.index, &records).map_err(|error| error.to_string())?;
+                LogEntry::decode(&payload.split_to(record_bytes)).map_err(|it| it.to_string())?;
+            self.image.apply_entry(entry.index, &records).map_err(|error| error.to_string())?;
             self.term = entry.term;
         }
         Ok(!response.entries.is_empty())

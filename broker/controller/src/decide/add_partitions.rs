@@ -2,11 +2,12 @@
 
 use tidemark_protocol::{ErrorCode, Failure, messages::AddPartitionsResponse};
 
-use super::{Decision, new_partitions, placement};
+use super::{new_partitions, placement};
 use crate::{
     assignment::{assign, candidates_for},
     command::{AddPartitions, Answer},
     image::Image,
+    record::Decision,
 };
 
 pub(super) fn decide(image: &Image, command: &AddPartitions) -> Result<Decision, Failure> {

@@ -3,12 +3,11 @@
 
 use tidemark_protocol::{ErrorCode, Failure};
 
-use super::Decision;
 use crate::{
     command::{Answer, BrokerRun},
     definitions::PRODUCER_IDS_END,
     image::Image,
-    record::MetadataRecord,
+    record::{Decision, Record},
 };
 
 /// Ids in one block: the number of producers that can start before the broker asks again.
@@ -22,6 +21,6 @@ pub(super) fn decide(image: &Image, run: BrokerRun) -> Result<Decision, Failure>
         let message = "all producer ids of this cluster are allocated";
         return Err(Failure::new(ErrorCode::Internal, message));
     }
-    let record = MetadataRecord::ProducerIdsAllocated { next: end };
+    let record = Record::ProducerIdsAllocated { next: end };
     Ok((vec![record], Answer::ProducerIdsAllocated { first, end }))
 }

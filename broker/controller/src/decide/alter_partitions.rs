@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, TopicPartition};
 
 use super::{
-    Changes, Decision,
+    Changes,
     change::{Change, ChangedPartition},
     check_request_partitions, duplicate_partition,
 };
 use crate::{
     command::{AlterPartition, AlterPartitions, Answer, IsrMember, PartitionState},
     image::{Broker, Image, Partition},
+    record::Decision,
 };
 
 pub(super) fn decide(image: &Image, command: &AlterPartitions) -> Result<Decision, Failure> {

@@ -3,11 +3,11 @@
 
 use tidemark_protocol::{Failure, messages::AlterTopicResponse};
 
-use super::{Changes, Decision, change::Change};
+use super::{Changes, change::Change};
 use crate::{
     command::{AlterTopic, Answer},
     image::{Image, Topic},
-    record::MetadataRecord,
+    record::{Decision, Record},
     settings::{self, SettingChanges, TopicConfig},
 };
 
@@ -34,7 +34,7 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
     if is_changed && !command.validate_only {
         let config = TopicConfig::new(&settings, &given)?;
         let (topic_id, given) = (topic.id, Some(given));
-        records.push(MetadataRecord::TopicSettingsChanged { topic_id, settings, given });
+        records.push(Record::TopicSettingsChanged { topic_id, settings, given });
         records.extend(partition_changes(image, topic, &config).into_records());
     }
     Ok((records, Answer::TopicAltered(answer)))

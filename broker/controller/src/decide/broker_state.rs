@@ -4,10 +4,11 @@
 
 use tidemark_protocol::Failure;
 
-use super::{Changes, Decision, broker_changed, change::Change, support_repeated};
+use super::{Changes, broker_changed, change::Change, support_repeated};
 use crate::{
     command::{Answer, BrokerRun, SetDraining},
     image::{Broker, Image},
+    record::{Decision, Record},
 };
 
 /// Removes the broker from all in-sync sets; other brokers take over its partitions.
@@ -80,7 +81,7 @@ pub(super) fn set_draining(image: &Image, command: SetDraining) -> Result<Decisi
     Ok((records, Answer::DrainingSet))
 }
 
-fn demote(image: &Image, broker: Broker) -> Vec<crate::record::MetadataRecord> {
+fn demote(image: &Image, broker: Broker) -> Vec<Record> {
     let mut records = vec![broker_changed(&broker)];
     let (id, after) = (broker.id, image.with_broker(broker));
     let mut changes = Changes::default();

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use tidemark_protocol::{ErrorCode, Failure};
 
-use super::Decision;
 use crate::{
     access::{AccessChange, CHANGES_MAX, check_verifier},
     command::Answer,
     image::Image,
-    record::MetadataRecord,
+    record::{Decision, Record},
 };
 
 pub(super) fn decide(image: &Image, changes: &[AccessChange]) -> Result<Decision, Failure> {
@@ -35,7 +34,7 @@ pub(super) fn decide(image: &Image, changes: &[AccessChange]) -> Result<Decision
     let answers: Vec<_> = changes.iter().map(&mut apply).collect();
     let mut records = Vec::new();
     if after != image.access {
-        records.push(MetadataRecord::AccessChanged { changes: applied });
+        records.push(Record::AccessChanged { changes: applied });
     }
     Ok((records, Answer::AccessChanged(answers)))
 }

@@ -2,14 +2,14 @@
 
 use tidemark_protocol::{ErrorCode, Failure, TopicId, messages::CreateTopicResponse};
 
-use super::{Decision, new_partitions, placement};
+use super::{new_partitions, placement};
 use crate::{
     assignment::{assign, candidates_for},
     command::{Answer, CreateTopic},
     definitions::REPLICAS_MAX,
     image::{Image, Topic},
     names::check_topic_name,
-    record::MetadataRecord,
+    record::{Decision, Record},
     settings::{self, TopicConfig},
 };
 
@@ -58,7 +58,7 @@ pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, F
     response.id = *id;
     let config = TopicConfig::new(&settings, &given)?;
     let (name, given) = (name.clone(), Some(given));
-    let mut records = vec![MetadataRecord::TopicCreated { id: *id, name, settings, given }];
+    let mut records = vec![Record::TopicCreated { id: *id, name, settings, given }];
     records.extend(new_partitions(image, (*id, &config), 0, replicas));
     Ok((records, Answer::TopicCreated(response)))
 }

@@ -2,11 +2,10 @@
 
 use tidemark_protocol::{ErrorCode, Failure, messages::DeleteTopicResponse};
 
-use super::Decision;
 use crate::{
     command::{Answer, DeleteTopic},
     image::Image,
-    record::MetadataRecord,
+    record::{Decision, Record},
 };
 
 pub(super) fn decide(image: &Image, command: &DeleteTopic) -> Result<Decision, Failure> {
@@ -25,6 +24,6 @@ pub(super) fn decide(image: &Image, command: &DeleteTopic) -> Result<Decision, F
         );
         return Err(Failure::new(ErrorCode::UnknownTopicOrPartition, message));
     }
-    let records = vec![MetadataRecord::TopicDeleted { topic_id: topic.id }];
+    let records = vec![Record::TopicDeleted { topic_id: topic.id }];
     Ok((records, Answer::TopicDeleted(DeleteTopicResponse { id: topic.id })))
 }

@@ -8,13 +8,14 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Changes, Decision,
+    Changes,
     change::{Change, ChangedPartition},
     check_request_partitions, duplicate_partition,
 };
 use crate::{
     command::{Answer, ElectLeaders, Elected, Election},
     image::{Image, Partition},
+    record::Decision,
     settings::TopicConfig,
 };
 

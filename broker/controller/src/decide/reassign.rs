@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use tidemark_protocol::{BrokerId, ErrorCode, Failure, TopicPartition};
 
 use super::{
-    Changes, Decision,
+    Changes,
     change::{Change, ChangedPartition},
     check_request_partitions, duplicate_partition,
     placement::{check_brokers, check_not_draining},
@@ -16,6 +16,7 @@ use super::{
 use crate::{
     command::{Answer, Reassign, ReassignPartition},
     image::{Image, Partition},
+    record::Decision,
 };
 
 pub(super) fn decide(image: &Image, command: &Reassign) -> Result<Decision, Failure> {

@@ -5,14 +5,14 @@
 use tidemark_protocol::{ErrorCode, Failure};
 
 use super::{
-    Changes, Decision,
+    Changes,
     change::{Change, Restart},
     support_repeated,
 };
 use crate::{
     command::{Answer, RegisterBroker},
     image::{Broker, Image},
-    record::MetadataRecord,
+    record::{Decision, Record},
 };
 
 /// Longest host name, as in DNS, and longest rack, in bytes.
@@ -31,7 +31,7 @@ pub(super) fn decide(image: &Image, command: &RegisterBroker) -> Result<Decision
     if let Some(broker) = known.filter(|broker| broker.incarnation == command.incarnation) {
         return Ok((Vec::new(), Answer::BrokerRegistered { broker_epoch: broker.epoch }));
     }
-    let mut records = vec![MetadataRecord::BrokerRegistered {
+    let mut records = vec![Record::BrokerRegistered {
         broker_id: command.broker_id,
         incarnation: command.incarnation,
         directory: command.directory,

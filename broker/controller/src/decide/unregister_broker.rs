@@ -2,11 +2,10 @@
 
 use tidemark_protocol::{ErrorCode, Failure};
 
-use super::Decision;
 use crate::{
     command::{Answer, UnregisterBroker},
     image::Image,
-    record::MetadataRecord,
+    record::{Decision, Record},
 };
 
 pub(super) fn decide(image: &Image, command: UnregisterBroker) -> Result<Decision, Failure> {
@@ -24,5 +23,5 @@ pub(super) fn decide(image: &Image, command: UnregisterBroker) -> Result<Decisio
         let message = format!("broker {broker_id} holds {held} replicas; drain it first");
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
-    Ok((vec![MetadataRecord::BrokerUnregistered { broker_id }], Answer::BrokerUnregistered))
+    Ok((vec![Record::BrokerUnregistered { broker_id }], Answer::BrokerUnregistered))
 }

@@ -12,7 +12,7 @@ use crate::{
     image::Image,
     listeners::LISTENERS,
     mirror::MIRRORS,
-    record::MetadataRecord,
+    record::Record,
     settings,
     tiering::TIERING,
 };
@@ -73,7 +73,7 @@ impl Command {
     }
 }
 
-impl MetadataRecord {
+impl Record {
     /// The lowest level at which every node understands the record.
     pub(crate) fn required_level(&self) -> FeatureLevel {
         match self {
@@ -82,11 +82,22 @@ impl MetadataRecord {
             }
             Self::TopicCreated { given: Some(given), .. }
             | Self::TopicSettingsChanged { given: Some(given), .. } => level_of_settings(given),
-            _ if self.listeners().is_some() => LISTENERS.level(),
-            _ if self.tiering().is_some() => TIERING.level(),
-            _ if self.mirroring().is_some() => MIRRORS.level(),
-            _ if self.group_settings().is_some() => SHARE_GROUPS.level(),
-            _ => FeatureLevel::V1,
+            Self::ListenersChanged { .. } => LISTENERS.level(),
+            Self::TieringChanged { .. } | Self::DiskSpaceChanged { .. } => TIERING.level(),
+            Self::MirrorChanged(_) => MIRRORS.level(),
+            Self::GroupSettingsChanged { .. } => SHARE_GROUPS.level(),
+            Self::BrokerRegistered { .. }
+            | Self::BrokerChanged { .. }
+            | Self::BrokerUnregistered { .. }
+            | Self::TopicCreated { given: None, .. }
+            | Self::PartitionsAdded { .. }
+            | Self::PartitionsChanged { .. }
+            | Self::TopicSettingsChanged { given: None, .. }
+            | Self::TopicDeleted { .. }
+            | Self::ReplicationThrottled { .. }
+            | Self::ProducerIdsAllocated { .. }
+            // It needs no earlier raise.
+            | Self::LevelRaised { .. } => FeatureLevel::V1,
         }
     }
 }
@@ -94,11 +105,11 @@ impl MetadataRecord {
 impl Image {
     /// Puts a raise of the level in front of records that need one. It is derived from the records,
     /// so a command that is refused or changes nothing leaves the level alone.
-    pub(crate) fn raise_level_for(&self, records: &mut Vec<MetadataRecord>) {
-        let required = records.iter().map(MetadataRecord::required_level).max().unwrap_or_default();
+    pub(crate) fn raise_level_for(&self, records: &mut Vec<Record>) {
+        let required = records.iter().map(Record::required_level).max().unwrap_or_default();
         // Level 2 has no record of its own: its nodes could not read one.
         if required > self.feature_level.max(FeatureLevel::V2) {
-            records.insert(0, MetadataRecord::raising_level(required));
+            records.insert(0, Record::LevelRaised { level: required });
         }
     }
 

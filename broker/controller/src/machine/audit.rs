@@ -7,17 +7,17 @@ use tidemark_protocol::TopicPartition;
 use super::event::{ControllerEffect, UncleanElection};
 use crate::{
     image::{Image, Topic},
-    record::{MetadataRecord, PartitionChange},
+    record::{PartitionChange, Record},
     settings::TopicDurability,
 };
 
 /// The unclean elections among the records, which are not applied to `before` yet.
 pub(super) fn unclean_elections(
     before: &Image,
-    records: &[MetadataRecord],
+    records: &[Record],
 ) -> impl Iterator<Item = ControllerEffect> {
     let changes = records.iter().filter_map(|record| match record {
-        MetadataRecord::PartitionsChanged { topic_id, changes } => {
+        Record::PartitionsChanged { topic_id, changes } => {
             Some((before.topic_by_id(*topic_id)?, changes))
         }
         _ => None,

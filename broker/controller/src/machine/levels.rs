@@ -18,7 +18,7 @@ use crate::{
     listeners::{LISTENERS, SetListeners},
     mirror::{ChangeMirror, MIRRORS},
     quorum::{Quorum, VoterStatus},
-    record::MetadataRecord,
+    record::Record,
     tiering::{ChangeTiering, TIERING},
 };
 
@@ -145,7 +145,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
         self.check_support(now_ms, feature)?;
         if !self.require_active()?.image.has_feature(feature) {
-            self.propose(&[MetadataRecord::raising_level(feature.level())])?;
+            self.propose(vec![Record::LevelRaised { level: feature.level() }])?;
         }
         Ok(())
     }
@@ -157,7 +157,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let records = self.require_active()?.image.decide_listeners(command)?;
         if !records.is_empty() {
             self.check_support(now_ms, &LISTENERS)?;
-            self.propose(&records)?;
+            self.propose(records)?;
         }
         Ok(())
     }
@@ -168,7 +168,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let records = self.require_active()?.image.decide_tiering(change)?;
         if !records.is_empty() {
             self.check_support(now_ms, &TIERING)?;
-            self.propose(&records)?;
+            self.propose(records)?;
         }
         Ok(())
     }
@@ -179,7 +179,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let records = self.require_active()?.image.decide_mirror(change)?;
         if !records.is_empty() {
             self.check_support(now_ms, &MIRRORS)?;
-            self.propose(&records)?;
+            self.propose(records)?;
         }
         Ok(())
     }
@@ -194,7 +194,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let records = self.require_active()?.image.decide_group_settings(change)?;
         if !records.is_empty() {
             self.check_support(now_ms, &SHARE_GROUPS)?;
-            self.propose(&records)?;
+            self.propose(records)?;
         }
         Ok(())
     }

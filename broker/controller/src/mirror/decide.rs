@@ -13,7 +13,7 @@ use crate::{
     decide::alter_topic,
     image::{Image, Topic},
     names::check_topic_name,
-    record::MetadataRecord,
+    record::Record,
     settings::{self, MIN_INSYNC_REPLICAS, SETTINGS},
 };
 
@@ -103,7 +103,7 @@ fn refusal(message: String) -> Failure {
     Failure::new(ErrorCode::InvalidRequest, message)
 }
 
-type Decided = Result<Vec<MetadataRecord>, Failure>;
+type Decided = Result<Vec<Record>, Failure>;
 
 impl Image {
     /// Whether the change is in effect. Fails if the controller would refuse it.
@@ -151,7 +151,7 @@ impl Image {
                     && self.halted(*partition).is_none();
                 let reason = reason[..reason.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
                 let record = MirrorRecord::Halted(*partition, reason);
-                (is_leader && is_new).then(|| record.encode()).into_iter().collect()
+                (is_leader && is_new).then_some(Record::MirrorChanged(record)).into_iter().collect()
             }
             ChangeMirror::Access { mirror, changes } => self.copy_access(mirror, changes)?,
             ChangeMirror::BeginPromotion { mirror, topics } => {
@@ -216,7 +216,7 @@ impl Image {
         };
         let is_new = known != Some(&mirror);
         let record = MirrorRecord::Mirror(name.to_owned(), Some(mirror));
-        Ok(is_new.then(|| record.encode()).into_iter().collect())
+        Ok(is_new.then_some(Record::MirrorChanged(record)).into_iter().collect())
     }
 
     fn follow_topic(&self, follow: &FollowTopic) -> Decided {
@@ -314,13 +314,13 @@ impl Image {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
-        let note = MirrorRecord::Access(mirror.to_owned(), changes.clone()).encode();
+        let note = Record::MirrorChanged(MirrorRecord::Access(mirror.to_owned(), changes.clone()));
         let (mut records, _) = self.dispatch(&Command::ChangeAccess { changes })?;
         records.push(note);
         Ok(records)
     }
 
-    fn begin_promotion(&self, name: &str, only: Option<&[TopicId]>) -> Vec<MetadataRecord> {
+    fn begin_promotion(&self, name: &str, only: Option<&[TopicId]>) -> Vec<Record> {
         let chosen: Vec<_> = match only {
             Some(ids) => ids.to_vec(),
             None => self.topics_of_mirror(name).map(|(topic, _)| topic.id).collect(),
@@ -333,7 +333,8 @@ impl Image {
         };
         let ending = self.mirror(name).filter(|mirror| only.is_none() && !mirror.is_ending);
         let ending = ending.map(|mirror| Mirror { is_ending: true, ..mirror.clone() });
-        let ending = ending.map(|it| MirrorRecord::Mirror(name.to_owned(), Some(it)).encode());
+        let ending =
+            ending.map(|it| Record::MirrorChanged(MirrorRecord::Mirror(name.to_owned(), Some(it))));
         chosen.into_iter().filter_map(promote).chain(ending).collect()
     }
 
@@ -350,16 +351,18 @@ impl Image {
         Ok(vec![topic_record(id, MirroredTopic { phase: MirrorPhase::Promoted, ..state.clone() })])
     }
 
-    fn delete_mirror(&self, name: &str, is_meant: impl Fn(&Mirror) -> bool) -> Vec<MetadataRecord> {
+    fn delete_mirror(&self, name: &str, is_meant: impl Fn(&Mirror) -> bool) -> Vec<Record> {
         if !self.mirror(name).is_some_and(is_meant) {
             return Vec::new();
         }
         let topics = self.topics_of_mirror(name);
-        let deleted = topics.map(|(topic, _)| MetadataRecord::TopicDeleted { topic_id: topic.id });
-        deleted.chain([MirrorRecord::Mirror(name.to_owned(), None).encode()]).collect()
+        let deleted = topics.map(|(topic, _)| Record::TopicDeleted { topic_id: topic.id });
+        deleted
+            .chain([Record::MirrorChanged(MirrorRecord::Mirror(name.to_owned(), None))])
+            .collect()
     }
 }
 
-fn topic_record(id: TopicId, state: MirroredTopic) -> MetadataRecord {
-    MirrorRecord::Topic(id, state).encode()
+fn topic_record(id: TopicId, state: MirroredTopic) -> Record {
+    Record::MirrorChanged(MirrorRecord::Topic(id, state))
 }

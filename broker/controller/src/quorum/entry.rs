@@ -7,8 +7,11 @@
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 
-use super::membership::{ChangeError, MembershipChange};
-use crate::record::{self, MetadataRecord, RecordError};
+use super::{
+    EntryId,
+    membership::{ChangeError, MembershipChange},
+};
+use crate::record::{LogEntry, RecordError};
 
 /// The kind of an entry's payload, on disk and on the wire.
 pub(super) const RECORDS: u8 = 0;
@@ -19,8 +22,18 @@ const OVERHEAD_BYTES: usize = 32;
 
 #[derive(Debug)]
 pub(super) enum Content {
-    Records(Vec<MetadataRecord>),
+    Records(LogEntry),
     Change(MembershipChange),
+}
+
+impl Content {
+    /// A change of voters has no records.
+    pub(super) fn into_records(self) -> LogEntry {
+        match self {
+            Self::Records(records) => records,
+            Self::Change(_) => LogEntry::default(),
+        }
+    }
 }
 
 /// An entry that this build cannot read.
@@ -75,8 +88,12 @@ pub(super) fn content(entry: &Entry) -> Result<Content, EntryError> {
         let change = MembershipChange::decode(payload);
         return change.map(Content::Change).map_err(|source| EntryError::Change { index, source });
     }
-    let records = record::decode_entry(payload);
+    let records = LogEntry::decode(payload);
     records.map(Content::Records).map_err(|source| EntryError::Records { index, source })
+}
+
+pub(super) fn id(entry: &Entry) -> EntryId {
+    EntryId { index: metadata_index(entry.index), term: entry.term }
 }
 
 /// The metadata index, which counts from 0. The library counts from 1.

@@ -33,7 +33,7 @@ use tidemark_storage::Disk;
 use self::elections::Elections;
 pub use self::recover::RecoveryPlan;
 use super::{
-    Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumError,
+    Action, Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumError,
     QuorumEvent, QuorumStatus, VoterStatus,
     config::QuorumConfig,
     entry::{self, Content, metadata_index},
@@ -47,7 +47,7 @@ use super::{
 };
 use crate::{
     image::Image,
-    record::{self, MetadataRecord},
+    record::{LogEntry, MetadataRecord},
 };
 
 /// The log between two snapshots is `snapshot_every_bytes` for each so many bytes of a snapshot.
@@ -244,15 +244,25 @@ impl Latest {
 
 impl<D: Disk> Quorum for RaftQuorum<D> {
     fn propose(&mut self, records: &[MetadataRecord]) -> Result<EntryId, ProposeError> {
+        self.propose_entry(&LogEntry::from_released(records.to_vec()))
+    }
+
+    fn propose_entry(&mut self, entry: &LogEntry) -> Result<EntryId, ProposeError> {
         self.check_can_propose()?;
-        let payload = record::encode_entry(records);
-        let id = self.write_ahead(Payload::Records(&payload), may_use_reserve(records))?;
+        let payload = entry.encode();
+        let id = self.write_ahead(Payload::Records(&payload), may_use_reserve(&entry.records))?;
         let proposed = self.node.propose(Vec::new(), payload);
         proposed.expect("a leader that transfers nothing takes every proposal");
         Ok(id)
     }
 
     fn step(&mut self, now_ms: u64, event: QuorumEvent, actions: &mut Vec<QuorumAction>) {
+        let mut own = Vec::new();
+        self.step_entries(now_ms, event, &mut own);
+        actions.extend(own.into_iter().map(Action::into_released));
+    }
+
+    fn step_entries(&mut self, now_ms: u64, event: QuorumEvent, actions: &mut Vec<Action>) {
         self.now_ms = now_ms;
         let is_behind = !self.disk.wal.is_durable() || self.node.has_ready();
         if is_behind && matches!(self.disk_state, DiskState::Working) {
@@ -275,7 +285,7 @@ impl<D: Disk> Quorum for RaftQuorum<D> {
                 tracing::error!(%error, "this controller has failed; restart it when its disk \
                                          works again");
                 let text = error.to_string();
-                actions.push(QuorumAction::Failed { error });
+                actions.push(Action::Failed { error });
                 DiskState::Failed(text)
             }
             other => other,
@@ -342,6 +352,29 @@ impl<D: Disk> Quorum for RaftQuorum<D> {
         previous_term: u64,
         max_bytes: usize,
     ) -> Option<Vec<Committed>> {
+        let entries = self.encoded_entries(from_index, previous_term, max_bytes)?.into_iter();
+        entries.map(|(id, bytes)| Some(Committed::of(id, LogEntry::decode(&bytes).ok()?))).collect()
+    }
+
+    fn latest_snapshot(&self) -> Option<LatestSnapshot> {
+        let latest = self.latest.as_ref()?;
+        Some(LatestSnapshot {
+            index: latest.position.raft_index,
+            term: latest.position.term,
+            bytes: latest.image.clone(),
+        })
+    }
+}
+
+impl<D: Disk> RaftQuorum<D> {
+    /// Like [`Quorum::committed_entries`], with the records as the log stores them.
+    #[doc(hidden)]
+    pub fn encoded_entries(
+        &self,
+        from_index: u64,
+        previous_term: u64,
+        max_bytes: usize,
+    ) -> Option<Vec<(EntryId, Bytes)>> {
         let store = self.node.store();
         // The entry before has the library's index `from_index`, since the library counts from 1.
         if from_index > self.applied || store.term_at(from_index)? != previous_term {
@@ -356,31 +389,13 @@ impl<D: Disk> Quorum for RaftQuorum<D> {
                 break;
             }
             room = room.saturating_sub(bytes);
-            found.push(committed(entry, entry::content(entry).ok()?));
+            let (kind, payload) = entry::payload(entry);
+            let records = if kind == entry::RECORDS { payload.clone() } else { Bytes::new() };
+            found.push((entry::id(entry), records));
         }
         Some(found)
     }
 
-    fn latest_snapshot(&self) -> Option<LatestSnapshot> {
-        let latest = self.latest.as_ref()?;
-        Some(LatestSnapshot {
-            index: latest.position.raft_index,
-            term: latest.position.term,
-            bytes: latest.image.clone(),
-        })
-    }
-}
-
-/// Converts an entry to the form in which it is delivered.
-fn committed(entry: &Entry, content: Content) -> Committed {
-    let records = match content {
-        Content::Records(records) => records,
-        Content::Change(_) => Vec::new(),
-    };
-    Committed { index: metadata_index(entry.index), term: entry.term, records }
-}
-
-impl<D: Disk> RaftQuorum<D> {
     fn write_snapshot(&mut self, image: &Image) -> Result<(), super::Boxed> {
         let end = image.metadata_index();
         let previous = self.latest.as_ref().map(|latest| latest.position.raft_index);

@@ -1,6 +1,8 @@
 //! Three controllers over the real quorum, on simulated disks and a network without delay. The
 //! leaderships of a failed node, whether it was the active controller or not, move within a second.
 
+mod founding;
+
 use std::{collections::BTreeMap, path::Path};
 
 use bytes::Bytes;
@@ -30,6 +32,7 @@ struct Cluster {
     old: Option<NodeId>,
     /// A node that supports feature level 2 at most.
     of_level_2: Option<NodeId>,
+    initial_level: FeatureLevel,
     disks: BTreeMap<NodeId, SimDisk>,
     nodes: BTreeMap<NodeId, Machine>,
     /// Brokers on the same nodes, with the epochs of their registrations.
@@ -57,9 +60,14 @@ fn as_of_first_release(message: &Bytes) -> Bytes {
 
 impl Cluster {
     fn new() -> Self {
+        Self::starting_at(FeatureLevel::V1)
+    }
+
+    fn starting_at(initial_level: FeatureLevel) -> Self {
         let mut cluster = Self {
             old: None,
             of_level_2: None,
+            initial_level,
             disks: BTreeMap::new(),
             nodes: BTreeMap::new(),
             epochs: BTreeMap::new(),
@@ -83,7 +91,7 @@ impl Cluster {
         let disk = self.disks[&node].clone();
         let (quorum, image) = RaftQuorum::open(disk, Path::new(DIR), voter(node), config).unwrap();
         let machine = ControllerMachine::new(quorum, image, ControllerConfig::default());
-        self.nodes.insert(node, machine);
+        self.nodes.insert(node, machine.with_initial_level(self.initial_level));
     }
 
     /// Kills the process, which closes its connections.

@@ -154,7 +154,7 @@ pub(in crate::kafka) async fn alter(
         wanted.iter().filter_map(|wanted| wanted.as_ref().ok().cloned()).collect();
     let command = Command::ChangeAccess { changes };
     let decided = if request.validate_only {
-        image.decide(&command).map(|(_records, answer)| answer)
+        image.validate(&command)
     } else {
         context.broker.change_metadata(command, TIMEOUT_MS).await
     };

@@ -32,7 +32,7 @@ pub(crate) async fn change_broker(
         }
     };
     if request.validate_only {
-        image.decide(&command)?;
+        image.validate(&command)?;
     } else {
         broker.change_metadata(command, request.timeout_ms).await?;
     }

@@ -48,7 +48,7 @@ pub(crate) async fn begin_moves(
         keeps_replica_count,
     });
     let answer = if request.validate_only {
-        broker.image().decide(&command)?.1
+        broker.image().validate(&command)?
     } else {
         broker.change_metadata(command, request.timeout_ms).await?
     };

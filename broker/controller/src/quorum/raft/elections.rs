@@ -11,7 +11,7 @@ use tidemark_storage::Disk;
 
 use super::RaftQuorum;
 use crate::quorum::{
-    QuorumAction,
+    Action,
     config::{QuorumConfig, Ticks},
     random::Random,
     store::Store,
@@ -87,7 +87,7 @@ impl Elections {
 }
 
 impl<D: Disk> RaftQuorum<D> {
-    pub(super) fn tick(&mut self, actions: &mut Vec<QuorumAction>) {
+    pub(super) fn tick(&mut self, actions: &mut Vec<Action>) {
         self.elections.now_ticks += 1;
         if self.elections.now_ticks.is_multiple_of(RESERVE_TICKS) {
             self.disk.reserve.create();
@@ -143,7 +143,7 @@ impl<D: Disk> RaftQuorum<D> {
         }
     }
 
-    fn tick_transfers(&mut self, actions: &mut Vec<QuorumAction>) {
+    fn tick_transfers(&mut self, actions: &mut Vec<Action>) {
         if !self.is_leader() {
             self.outgoing.clear();
             return;
@@ -165,7 +165,7 @@ impl<D: Disk> RaftQuorum<D> {
         &mut self,
         to: u64,
         progress: Progress,
-        actions: &mut Vec<QuorumAction>,
+        actions: &mut Vec<Action>,
     ) {
         match progress {
             Progress::Done => self.node.report_snapshot(to, SnapshotStatus::Finish),
@@ -173,7 +173,7 @@ impl<D: Disk> RaftQuorum<D> {
             Progress::Send(part) => {
                 let Some(voter) = self.voter_id(to) else { return };
                 let message = wire::encode_part(to, self.node.raft.term, part);
-                actions.push(QuorumAction::Send { to: voter, message, is_sign_of_life: false });
+                actions.push(Action::Send { to: voter, message, is_sign_of_life: false });
             }
         }
     }

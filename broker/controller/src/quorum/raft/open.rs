@@ -29,7 +29,7 @@ use crate::{
         vote_file::{Vote, VoteFile},
         wal::{self, Contents, RESERVE_FILE, Reserve, Wal, WalError},
     },
-    record::{self, MetadataRecord},
+    record::{self, LogEntry, MetadataRecord},
 };
 
 /// Bytes of entries in one message of the library.
@@ -378,10 +378,10 @@ fn replay(
             Content::Records(records) => records,
             Content::Change(change) => {
                 membership.apply(&change);
-                Vec::new()
+                LogEntry::default()
             }
         };
-        image.apply(entry::metadata_index(index), &records)?;
+        image.apply_entry(entry::metadata_index(index), &records)?;
     }
     Ok((image, membership))
 }

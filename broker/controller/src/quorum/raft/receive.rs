@@ -12,7 +12,7 @@ use tidemark_storage::Disk;
 
 use super::RaftQuorum;
 use crate::quorum::{
-    QuorumAction,
+    Action,
     generation::{Superseded, generation},
     membership::raft_id,
     snapshots::Snapshot,
@@ -32,12 +32,7 @@ const LOST_ENTRIES: &str = "this controller has lost entries that it had acknowl
 const TERM_MAX: u64 = (u32::MAX - 1_000_000) as u64;
 
 impl<D: Disk> RaftQuorum<D> {
-    pub(super) fn receive(
-        &mut self,
-        from: VoterId,
-        message: &[u8],
-        actions: &mut Vec<QuorumAction>,
-    ) {
+    pub(super) fn receive(&mut self, from: VoterId, message: &[u8], actions: &mut Vec<Action>) {
         let id = raft_id(&from);
         if id == self.my_id {
             return;
@@ -77,12 +72,7 @@ impl<D: Disk> RaftQuorum<D> {
     }
 
     /// Whether a message belongs to this node's generation. If not, the older side has to stop.
-    fn admit_generation(
-        &mut self,
-        from: VoterId,
-        term: u64,
-        actions: &mut Vec<QuorumAction>,
-    ) -> bool {
+    fn admit_generation(&mut self, from: VoterId, term: u64, actions: &mut Vec<Action>) -> bool {
         let Some(own) = self.generation().filter(|own| *own != generation(term)) else {
             return true;
         };
@@ -91,7 +81,7 @@ impl<D: Disk> RaftQuorum<D> {
             // Releases that know no generations ignore this message, instead of adopting its term.
             let ack = Ack { end: 0, bytes: 0 };
             let message = wire::encode_ack(raft_id(&from), self.node.raft.term, ack);
-            actions.push(QuorumAction::Send { to: from, message, is_sign_of_life: false });
+            actions.push(Action::Send { to: from, message, is_sign_of_life: false });
         } else if term <= TERM_MAX && self.membership.get(raft_id(&from)).is_some() {
             // A stored term of a later generation than the log also refuses the next start.
             let cause = match self.disk.votes.store(Vote { term, for_id: 0 }) {
@@ -210,7 +200,7 @@ impl<D: Disk> RaftQuorum<D> {
         Ok(())
     }
 
-    fn receive_part(&mut self, from: u64, term: u64, part: &Part, actions: &mut Vec<QuorumAction>) {
+    fn receive_part(&mut self, from: u64, term: u64, part: &Part, actions: &mut Vec<Action>) {
         let raft = &self.node.raft;
         let is_leaders = term == raft.term && from == raft.leader_id;
         if !is_leaders || raft.state != StateRole::Follower {
@@ -236,7 +226,7 @@ impl<D: Disk> RaftQuorum<D> {
         }
         if let Some(to) = self.voter_id(from) {
             let message = wire::encode_ack(from, term, ack);
-            actions.push(QuorumAction::Send { to, message, is_sign_of_life: false });
+            actions.push(Action::Send { to, message, is_sign_of_life: false });
         }
     }
 

@@ -9,7 +9,7 @@ use std::{
 use tidemark_protocol::{NodeId, PartitionIndex, messages::VoterId};
 use tidemark_storage::Disk;
 
-use super::{Content, RaftQuorum, entry};
+use super::{RaftQuorum, entry};
 use crate::{
     quorum::{
         Boxed, QuorumConfig, QuorumError,
@@ -48,11 +48,8 @@ impl<D: Disk> RaftQuorum<D> {
             }
             // The lost leader may have committed and acted on any entry that this node has stored.
             for index in quorum.applied + 1..=store.last() {
-                let records = match entry::content(store.get(index).expect("it is in the log"))? {
-                    Content::Records(records) => records,
-                    Content::Change(_) => Vec::new(),
-                };
-                image.apply(entry::metadata_index(index), &records)?;
+                let content = entry::content(store.get(index).expect("it is in the log"))?;
+                image.apply_entry(entry::metadata_index(index), &content.into_records())?;
             }
             let members = quorum.membership.voters().chain(quorum.membership.learners());
             let mut lost: Vec<_> = members.map(|(_, voter)| voter.node).collect();

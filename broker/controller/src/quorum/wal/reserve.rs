@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use tidemark_storage::{Disk, DiskError};
 
-use crate::record::MetadataRecord;
+use crate::record::Record;
 
 /// Sizes of the reserve, tried from the largest on. 4 MiB suffice for thousands of deletions, or
 /// for a start with tens of thousands of partitions.
@@ -83,13 +83,13 @@ impl<D: Disk> Reserve<D> {
 }
 
 /// Whether the records must be written even if the disk is full.
-pub(in crate::quorum) fn may_use_reserve(records: &[MetadataRecord]) -> bool {
+pub(in crate::quorum) fn may_use_reserve(records: &[Record]) -> bool {
     records.iter().any(|record| {
         matches!(
             record,
-            MetadataRecord::TopicDeleted { .. }
-                | MetadataRecord::BrokerRegistered { .. }
-                | MetadataRecord::BrokerChanged { .. }
+            Record::TopicDeleted { .. }
+                | Record::BrokerRegistered { .. }
+                | Record::BrokerChanged { .. }
         )
     })
 }

@@ -1,0 +1,129 @@
+//! The formats of entries and snapshots at levels 3 and 4.
+//!
+//! Commit f786c966 wrote `tests/data/metadata-3.entries`, a log with every kind of record, and
+//! `metadata-3.snapshot`, its result. The files of level 4 hold the same history after a raise to
+//! that level, followed by an unclean election. Each entry is preceded by its length.
+
+use std::{env, fs, path::PathBuf};
+
+use proptest::prelude::*;
+use tidemark_protocol::{TopicId, TopicPartition};
+
+use super::*;
+use crate::image::Image;
+
+const ORDERS: TopicPartition = TopicPartition { topic_id: TopicId([7; 16]), partition: 1 };
+
+fn path(name: &str) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/data").join(name)
+}
+
+fn stored_entries(level: u8) -> Vec<Vec<u8>> {
+    let file = fs::read(path(&format!("metadata-{level}.entries"))).unwrap();
+    let (mut rest, mut entries) = (&file[..], Vec::new());
+    while let Some((length, tail)) = rest.split_first_chunk() {
+        let (entry, tail) = tail.split_at(u32::from_be_bytes(*length) as usize);
+        entries.push(entry.to_vec());
+        rest = tail;
+    }
+    entries
+}
+
+/// Encodes and applies records as the controller does.
+fn commit(image: &mut Image, records: Vec<Record>) -> Vec<u8> {
+    let entry = LogEntry::new(image.feature_level(), records);
+    image.apply_entry(image.metadata_index(), &entry).unwrap();
+    entry.encode()
+}
+
+/// Checks that this build reads the files of a level, and would write the same bytes.
+fn replay(level: u8) -> Image {
+    let (mut image, mut by_public_api) = (Image::default(), Image::default());
+    for (index, bytes) in (0..).zip(stored_entries(level)) {
+        assert_eq!(commit(&mut image, LogEntry::decode(&bytes).unwrap().records), bytes);
+        let released = decode_entry(&bytes).unwrap();
+        assert_eq!(decode_entry(&encode_entry(&released)).unwrap(), released);
+        by_public_api.apply(index, &released).unwrap();
+        assert_eq!(by_public_api, image);
+    }
+    let snapshot = fs::read(path(&format!("metadata-{level}.snapshot"))).unwrap();
+    assert_eq!(Image::from_snapshot(&snapshot).unwrap(), image);
+    assert_eq!(image.to_snapshot(), snapshot);
+
+    assert_eq!(image.feature_level().number(), level);
+    assert_eq!(image.listener(1, "outside"), Some("lb:2"));
+    assert_eq!(image.tiering(ORDERS).floor, 100);
+    assert_eq!(Vec::from_iter(image.short_of_space()), [&2]);
+    assert_eq!(image.mirrored(image.topic("copy").unwrap().id).unwrap().mirror, "east");
+    assert_eq!(image.group_settings("jobs").unwrap()["attempts"], "3");
+    image
+}
+
+#[test]
+fn level_3_is_read_and_written_as_by_its_release() {
+    replay(3);
+}
+
+#[test]
+fn level_4_is_read_and_written_with_typed_records() {
+    if env::var_os("UPDATE_DOCS").is_some() && !path("metadata-4.entries").exists() {
+        write_files_of_level_4();
+    }
+    assert_eq!(replay(4).loss_epoch(ORDERS), Some(2));
+    for bytes in stored_entries(4).iter().filter(|bytes| !bytes.is_empty()) {
+        assert_eq!(bytes[0], 4);
+        let records = LogEntry::decode(bytes).unwrap().records;
+        let is_untyped = |record: &Record| matches!(record, Record::TopicSettingsChanged { topic_id, .. } if *topic_id != ORDERS.topic_id);
+        assert!(!records.iter().any(is_untyped), "{records:?}");
+    }
+}
+
+fn write_files_of_level_4() {
+    let (mut image, mut file) = (Image::default(), Vec::new());
+    let mut append = |image: &mut Image, records| {
+        let bytes = commit(image, records);
+        file.extend(u32::try_from(bytes.len()).unwrap().to_be_bytes());
+        file.extend(bytes);
+    };
+    // In place of the first entry, which is empty, so that the broker epochs stay the same.
+    append(&mut image, vec![Record::LevelRaised { level: FeatureLevel::V4 }]);
+    for bytes in &stored_entries(3)[1..] {
+        let mut records = LogEntry::decode(bytes).unwrap().records;
+        records.retain(|record| record.raised_level().is_none());
+        append(&mut image, records);
+    }
+    let before = Partition::clone(image.partition(ORDERS).unwrap());
+    let (leader_epoch, partition_epoch) = (before.leader_epoch + 1, before.partition_epoch + 1);
+    let state = Partition { leader_epoch, partition_epoch, ..before };
+    let changes = vec![PartitionChange { partition: ORDERS.partition, state, is_unclean: true }];
+    append(&mut image, vec![Record::PartitionsChanged { topic_id: ORDERS.topic_id, changes }]);
+    fs::write(path("metadata-4.entries"), file).unwrap();
+    fs::write(path("metadata-4.snapshot"), image.to_snapshot()).unwrap();
+}
+
+#[test]
+fn a_record_without_a_released_form_passes_through_the_pseudo_topic() {
+    let record = Record::ProducerIdsAllocated { next: 7 };
+    assert_eq!(pseudo_topic::decode(&pseudo_topic::encode(record.clone())), Some(record));
+}
+
+proptest! {
+    #[test]
+    fn a_changed_byte_in_an_entry_causes_no_panic(
+        level in 3..=4_u8,
+        (entry, place) in any::<(prop::sample::Index, prop::sample::Index)>(),
+        byte in any::<u8>(),
+    ) {
+        let mut entries = stored_entries(level);
+        let entry = entry.get_mut(&mut entries);
+        prop_assume!(!entry.is_empty());
+        *place.get_mut(entry) = byte;
+        let mut image = Image::default();
+        for (index, bytes) in (0..).zip(&entries) {
+            let Ok(entry) = LogEntry::decode(bytes) else { break };
+            if image.apply_entry(index, &entry).is_err() {
+                break;
+            }
+        }
+    }
+}
