@@ -11,6 +11,7 @@ mod groups;
 mod handshake;
 mod head;
 mod history;
+mod levels;
 mod login;
 mod members;
 mod metadata;
@@ -265,6 +266,7 @@ impl NativeHandler {
             Some(AddedApi::Relay) => Box::pin(relay::begin(self, frame)).await,
             Some(AddedApi::ProbeAddress) => cluster::probe_address(self, frame),
             Some(AddedApi::DescribeHistory) => history::begin(self, frame),
+            Some(AddedApi::RaiseLevel) => levels::raise(self, frame),
             Some(AddedApi::DescribeBucket) => bucket::describe(self, frame),
             Some(AddedApi::Registry) => registry::begin(self, frame),
             Some(AddedApi::RegistryStore) => registry::begin_store(self, frame),

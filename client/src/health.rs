@@ -2,6 +2,7 @@
 
 mod backup;
 mod damage;
+pub(crate) mod levels;
 mod mirror;
 mod quorum;
 
@@ -61,8 +62,9 @@ impl Admin {
         let brokers = join_all(serving.map(|broker| broker_state(call, broker.id)));
         let (quorum, backup) =
             (quorum::problems(call, &metadata), call.backup_of(&metadata, false));
-        let (brokers, quorum, backup, mirrors) =
-            tokio::join!(brokers, quorum, backup, call.mirrors_of(&metadata));
+        let inactive = levels::notes(call, &metadata);
+        let (brokers, quorum, backup, mirrors, inactive) =
+            tokio::join!(brokers, quorum, backup, call.mirrors_of(&metadata), inactive);
         problems.extend(brokers.into_iter().flatten().chain(quorum));
         // Any other problem may keep followers silent, or their brokers from answering.
         if problems.is_empty() {
@@ -76,7 +78,7 @@ impl Admin {
         let more_notes = backup_note.into_iter().chain(mirrors.iter().map(mirror::note));
         Ok(Health {
             problems,
-            notes: notes(&metadata).into_iter().chain(more_notes).collect(),
+            notes: notes(&metadata).into_iter().chain(more_notes).chain(inactive).collect(),
             brokers: metadata.brokers.len(),
             topics: metadata.topics.len(),
             partitions: metadata.topics.iter().map(|topic| topic.partitions.len()).sum(),

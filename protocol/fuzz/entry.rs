@@ -29,8 +29,8 @@ use tidemark_protocol::{
         ProbeAddressRequest, ProduceRequest, PushHeader, QueueAcknowledgeRequest,
         QueueFetchRequest, QueueHeartbeatRequest, QueueSettingsRequest, QuorumHelloRequest,
         QuorumMessageRequest, QuorumWithLevelsRequest, RackFetchRequest, RackSubscribeRequest,
-        ReassignPartitionsRequest, RegistryRequest, RegistryStoreRequest, RelayRequest,
-        RemoveMemberRequest, ReplicateRequest, RestoreRequest, SeekGroupRequest,
+        RaiseLevelRequest, ReassignPartitionsRequest, RegistryRequest, RegistryStoreRequest,
+        RelayRequest, RemoveMemberRequest, ReplicateRequest, RestoreRequest, SeekGroupRequest,
         SeekHistoryRequest, UndoSeekRequest, VerifyMirrorRequest, WriteMarkersRequest,
         WriteQueuesRequest,
     },
@@ -120,6 +120,7 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
         Some(AddedApi::DescribeBucket) => {
             added_request_or_response::<DescribeBucketRequest>(kind, header);
         }
+        Some(AddedApi::RaiseLevel) => added_request_or_response::<RaiseLevelRequest>(kind, header),
         Some(AddedApi::Restore) => added_request_or_response::<RestoreRequest>(kind, header),
         Some(AddedApi::ChangeMirror) => {
             added_request_or_response::<ChangeMirrorRequest>(kind, header);

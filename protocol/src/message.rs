@@ -221,6 +221,8 @@ apis! {
     WriteQueues = 119, "write_queues";
     /// Its state at a leader: [`crate::messages::MeasureQueuesRequest`].
     MeasureQueues = 120, "measure_queues";
+    /// Raise the cluster's feature level: [`crate::messages::RaiseLevelRequest`].
+    RaiseLevel = 124, "raise_level";
 }
 
 #[cfg(test)]

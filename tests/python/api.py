@@ -14,7 +14,7 @@ import tarfile
 from pathlib import Path
 
 FIRST_RELEASE = "87e1a3f"
-RELEASES = (FIRST_RELEASE, "710ffec4")
+RELEASES = (FIRST_RELEASE, "710ffec4", "f786c966")
 ROOT = Path(__file__).resolve().parents[2]
 WORK = ROOT / "target/api"
 KNOWN = ROOT / "tests/data/api-differences.txt"

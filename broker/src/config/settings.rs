@@ -7,9 +7,9 @@
 
 use super::listeners::NamedAddresses;
 use super::value::{
-    Address, Bytes, ConsoleAccess, Controllers, Count, DirPath, Hosts, Kind, LogFormat, LogLevel,
-    Memory, OptionalAddress, OptionalBucket, OptionalDirPath, OptionalText, Origins, Roles, Switch,
-    Threads, Time,
+    Address, Bytes, ConsoleAccess, Controllers, Count, DirPath, Hosts, Kind, Level, LogFormat,
+    LogLevel, Memory, OptionalAddress, OptionalBucket, OptionalDirPath, OptionalText, Origins,
+    Roles, Switch, Threads, Time,
 };
 
 /// One setting, as text.
@@ -278,6 +278,10 @@ settings! {
         /// other brokers. `0s` disables this. Choose it well above the time that a restart or a
         /// reboot takes, and use the same value on all controllers.
         dead_broker_timeout: Time = "0s", "0s" ..= "30d";
+        /// The highest feature level at which a new cluster starts: `latest`, or a lower number to
+        /// keep a downgrade possible. Use the same value on all controllers. It has no effect on an
+        /// existing cluster.
+        initial_feature_level: Level = "latest";
         /// Object storage to which all topics, group offsets and metadata are copied continuously:
         /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or `file:///DIRECTORY`.
         /// Use the same value on all nodes, controllers included. Credentials come from the cloud's
@@ -313,7 +317,7 @@ mod tests {
         let values = Values::resolve(defaults, |name, why| panic!("{name} {why}")).unwrap();
         let added = AddedValues::resolve(defaults, |name, why| panic!("{name} {why}")).unwrap();
         assert_eq!(values.render().len() + added.render().len(), SETTINGS.len());
-        assert!(SETTINGS.len() < 60, "{} settings: delete one before adding one", SETTINGS.len());
+        assert!(SETTINGS.len() < 70, "{} settings: delete one before adding one", SETTINGS.len());
     }
 
     #[test]

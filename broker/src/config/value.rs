@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use tidemark_controller::FeatureLevel;
 use tidemark_protocol::quantity::{parse_bytes, parse_duration_ms};
 
 use super::memory_limit;
@@ -134,6 +135,27 @@ impl Kind for Count {
 
     fn render(value: &u32) -> String {
         value.to_string()
+    }
+}
+
+/// A feature level that this build supports, or `latest` for the highest.
+#[derive(Debug)]
+pub struct Level;
+
+impl Kind for Level {
+    type Value = FeatureLevel;
+    const PLACEHOLDER: &'static str = "LEVEL";
+
+    fn parse(text: &str) -> Result<FeatureLevel, String> {
+        let latest = FeatureLevel::LATEST;
+        let level = text.parse().ok().and_then(FeatureLevel::new).filter(|level| *level <= latest);
+        level
+            .or((text == "latest").then_some(latest))
+            .ok_or_else(|| format!("must be `latest` or a number from 1 to {latest}, not `{text}`"))
+    }
+
+    fn render(value: &FeatureLevel) -> String {
+        if *value == FeatureLevel::LATEST { "latest".to_owned() } else { value.to_string() }
     }
 }
 

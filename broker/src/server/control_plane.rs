@@ -58,6 +58,7 @@ impl ControlPlane {
                 election_timeout: config.election_timeout,
                 leader_balance_interval: config.leader_balance_interval,
                 dead_broker_timeout: config.added.dead_broker_timeout,
+                initial_level: config.added.initial_feature_level,
                 sandbox: tasks.sandbox.clone(),
             };
             let outlets = (images_in.clone(), leader_in.clone(), peers.clone());

@@ -10,4 +10,5 @@ pub(crate) mod elect_leaders;
 pub(crate) mod internode;
 pub(crate) mod plan_moves;
 pub(crate) mod quorum;
+pub(crate) mod raise_level;
 pub(crate) mod reassign_partitions;

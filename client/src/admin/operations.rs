@@ -9,8 +9,8 @@ use tidemark_protocol::{
         BrokerChange, ChangeBrokerRequest, ChangeBrokerResponse, ChangeQuorumRequest,
         DescribeQuorumRequest, DescribeQuorumResponse, DescribeReplicasRequest,
         ElectLeadersRequest, Election, FeatureLevels, PartitionMove, PartitionReplicas,
-        PlanMovesRequest, PlanMovesResponse, QuorumWithLevelsRequest, ReassignPartitionsRequest,
-        VoterId,
+        PlanMovesRequest, PlanMovesResponse, QuorumWithLevelsRequest, RaiseLevelRequest,
+        ReassignPartitionsRequest, VoterId,
     },
 };
 
@@ -44,6 +44,16 @@ impl Admin {
     /// active controller, or the broker that relays the request, is too old to report them.
     pub async fn feature_levels(&self) -> Result<Option<FeatureLevels>, AdminError> {
         Ok(self.read(&Target::Controller, &QuorumWithLevelsRequest::new(true)).await?.levels)
+    }
+
+    /// Raises the cluster's feature level, unless it is that high already, and returns the level
+    /// afterwards. Releases that do not support it can never join the cluster again. Fails while a
+    /// node is down or runs such a release.
+    pub async fn raise_feature_level(&self, level: u8) -> Result<u8, AdminError> {
+        let call = self.begin_call();
+        let broker = call.newest_metadata(Some(Vec::new())).await?.broker_id;
+        let request = RaiseLevelRequest::new(level, call.timeout_ms());
+        Ok(call.ask_alone(broker, &request).await?.level)
     }
 
     /// Adds the running node at `address` (`host:port`) to the controllers. Returns the voters

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{DescribeQuorumResponse, QuorumMember};
 use crate::{
     NodeId,
-    message::{Api, Request},
+    message::{AddedApi, AddedRequest, Api, Request},
 };
 
 /// A [`DescribeQuorumRequest`](super::DescribeQuorumRequest) that can ask for feature levels, too.
@@ -77,4 +77,36 @@ impl NodeLevel {
     pub fn new(node: NodeId, supported: Option<u8>) -> Self {
         Self { node, supported }
     }
+}
+
+/// Raises the cluster's feature level, unless it is that high already. This cannot be undone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RaiseLevelRequest {
+    pub level: u8,
+    pub timeout_ms: u32,
+}
+
+impl RaiseLevelRequest {
+    pub fn new(level: u8, timeout_ms: u32) -> Self {
+        Self { level, timeout_ms }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RaiseLevelResponse {
+    /// The cluster's level afterwards.
+    pub level: u8,
+}
+
+impl RaiseLevelResponse {
+    pub fn new(level: u8) -> Self {
+        Self { level }
+    }
+}
+
+impl AddedRequest for RaiseLevelRequest {
+    const API: AddedApi = AddedApi::RaiseLevel;
+    type Response = RaiseLevelResponse;
 }

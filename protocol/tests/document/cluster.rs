@@ -74,6 +74,7 @@ fn quorum(all: &mut Vec<Sample>) {
         &QuorumWithLevelsRequest::new(true),
         QuorumWithLevelsResponse::new(quorum, Some(levels)),
     );
+    added_api(all, &RaiseLevelRequest::new(4, 30_000), RaiseLevelResponse::new(4));
     let add =
         ChangeQuorumRequest { node: 2, add_at: Some("b:9092".to_owned()), timeout_ms: 30_000 };
     api(all, &add, ChangeQuorumResponse { voters: vec![VOTER, OTHER] });

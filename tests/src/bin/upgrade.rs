@@ -34,8 +34,9 @@ const ADDRESS_RANGE: &str = "127.0.0.0/8";
 struct Arguments {
     /// The `tidemarkd` of the earlier release.
     earlier: PathBuf,
-    /// The feature level of the earlier release. At 2 the cluster has an ACL and a quota from the start.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
+    /// The feature level of the earlier release. From 2 on, the cluster has an ACL and a quota from
+    /// the start. At 3 it also has an ACL for a CIDR block and a share group's settings.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
     level: u8,
     /// Faults before the first node is upgraded, and after each change of a node's version.
     #[arg(long, default_value_t = 4)]
@@ -58,9 +59,13 @@ fn main() -> Result<()> {
             // Small segments, so that each build reads whole ones of the other.
             cluster.create_topic(topic.setting("segment_bytes", "1MiB"))?;
         }
-        if arguments.level == 2 {
+        if arguments.level >= 2 {
             allow_from(cluster, "127.0.0.1")?;
             cluster.cli().done(&["quota", "set", "--client-id", "reports", "--consume", "10MiB"]);
+        }
+        if arguments.level >= 3 {
+            allow_from(cluster, ADDRESS_RANGE)?;
+            configure_queue(cluster, 2);
         }
         let workload =
             Workload::start(cluster.client_config(), WorkloadConfig::new(LEDGER, PARTITIONS))?;
@@ -99,6 +104,11 @@ fn allow_from(cluster: &Cluster, host: &str) -> Result<()> {
     cluster.ask(async |admin| Ok(admin.change_access(changes).await?.remove(0)?))
 }
 
+/// Writes a record that the metadata log stores differently at levels 3 and 4.
+fn configure_queue(cluster: &Cluster, attempts: u32) {
+    cluster.cli().done(&["group", "alter", "jobs", "--attempts", &attempts.to_string()]);
+}
+
 struct Run<'a> {
     cluster: &'a mut Cluster,
     workload: &'a Workload,
@@ -118,16 +128,21 @@ impl Run<'_> {
         allow_from(self.cluster, ADDRESS_RANGE).context("use a feature of level 3")?;
         self.expect_level(3)?;
         self.strike()?;
+        self.await_in_sync()?;
+        self.cluster.ask(async |admin| Ok(admin.raise_feature_level(4).await?))?;
+        self.expect_level(4)?;
+        configure_queue(self.cluster, 3);
+        self.strike()?;
         for node in self.cluster.ids() {
             self.await_in_sync()?;
             self.cluster.terminate(node)?;
             let output = self.cluster.start_refused(node, earlier)?;
             let said = String::from_utf8_lossy(&output.stderr);
-            let is_refused = !output.status.success() && said.contains("format version 3");
+            let is_refused = !output.status.success() && said.contains("format version 4");
             ensure!(is_refused, "the earlier release does not refuse node {node}: {said}");
             self.cluster.start_node(node)?;
         }
-        println!("at level 3 the earlier release refuses every data directory");
+        println!("at level 4 the earlier release refuses every data directory");
         Ok(())
     }
 
@@ -146,11 +161,24 @@ impl Run<'_> {
             let pause = self.workload.await_progress(PATIENCE)?;
             println!("node {node} is {verb}d; goes on after {pause:?}");
             self.strike()?;
+            if self.arguments.level >= 3 {
+                configure_queue(self.cluster, 4 + node);
+            }
             if !left.is_empty() {
-                let refused = allow_from(self.cluster, ADDRESS_RANGE).err();
-                println!("  refused: {}", refused.context("a mixed cluster has used level 3")?);
+                self.expect_refusals()?;
             }
         }
+        Ok(())
+    }
+
+    /// A cluster of two releases must stay at the level of the earlier one.
+    fn expect_refusals(&self) -> Result<()> {
+        if self.arguments.level < 3 {
+            let refused = allow_from(self.cluster, ADDRESS_RANGE).err();
+            println!("  refused: {}", refused.context("a mixed cluster has used level 3")?);
+        }
+        let refused = self.cluster.ask(async |admin| Ok(admin.raise_feature_level(4).await?)).err();
+        println!("  refused: {}", refused.context("a mixed cluster has reached level 4")?);
         Ok(())
     }
 

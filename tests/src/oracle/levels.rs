@@ -26,7 +26,7 @@ impl Levels {
     ) -> Verdict {
         let level = after.feature_level();
         let has_risen = level > before.feature_level();
-        if has_risen && level == FeatureLevel::LATEST {
+        if has_risen && level == FeatureLevel::LATEST && before.brokers().len() > 0 {
             figures.happened("feature level raised");
         }
         for broker in after.brokers() {

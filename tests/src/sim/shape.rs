@@ -2,7 +2,7 @@
 //! and enabled faults. As in swarm testing, each fault class is enabled in half of all seeds, so
 //! every pair occurs together in a quarter, and each occurs alone in some.
 
-use tidemark_controller::{CreateTopic, settings};
+use tidemark_controller::{CreateTopic, FeatureLevel, settings};
 use tidemark_protocol::{NodeId, messages::TopicSettings};
 
 use super::{
@@ -65,7 +65,7 @@ pub enum FaultClass {
     LateAnswer,
     /// Rules of access change, often together with a leader.
     Rules,
-    /// A node is upgraded or downgraded, and a broker asks for the newest feature level.
+    /// A node is upgraded or downgraded, and a broker asks for a higher feature level.
     Release,
     /// A controller loses power just after it has voted.
     PowerLossAtVote,
@@ -178,6 +178,8 @@ pub struct Shape {
     pub controllers: Vec<NodeId>,
     /// After which the replicas of a fenced broker are moved; 0: never.
     pub dead_broker_ms: u64,
+    /// The feature level at which the cluster starts.
+    pub initial_level: FeatureLevel,
     /// All nodes; every one is a broker.
     pub nodes: Vec<NodeId>,
     pub shards: usize,
@@ -252,6 +254,7 @@ impl Shape {
         let mut shape = Self {
             controllers: (1..=controllers).collect(),
             dead_broker_ms: 0,
+            initial_level: FeatureLevel::LATEST,
             nodes,
             shards: usize::try_from(random.between(1, 3)).expect("a few"),
             queue_max: usize::try_from(random.between(2, 64)).expect("a few"),
@@ -365,6 +368,12 @@ impl Shape {
         if apart.one_in(3) {
             // Twice as often as others: few writes are torn where it matters.
             self.faults.extend([FaultClass::TornFlush; 2]);
+        }
+        // A cluster that starts at the latest level can neither be downgraded nor raised.
+        let is_upgraded = self.faults.contains(&FaultClass::Release);
+        if apart.one_in(3) || (is_upgraded && !apart.one_in(4)) {
+            self.initial_level =
+                *apart.pick(&[FeatureLevel::V1, FeatureLevel::V2, FeatureLevel::V3]);
         }
     }
 

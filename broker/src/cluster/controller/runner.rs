@@ -64,6 +64,8 @@ pub(crate) struct RunnerConfig {
     pub(crate) leader_balance_interval: Duration,
     /// Zero: never.
     pub(crate) dead_broker_timeout: Duration,
+    /// The highest feature level at which a new cluster starts.
+    pub(crate) initial_level: FeatureLevel,
     pub(crate) sandbox: Option<Arc<dyn Sandbox>>,
 }
 
@@ -143,6 +145,7 @@ impl Runner {
         let level = supported_level(config.sandbox.as_deref());
         let machine = ControllerMachine::new(quorum, image, machine)
             .with_supported_level(level)
+            .with_initial_level(config.initial_level)
             .with_dead_broker_timeout_ms(
                 Some(millis(config.dead_broker_timeout)).filter(|ms| *ms > 0),
             );

@@ -104,7 +104,8 @@ async fn negative_offsets_are_stored_and_native_clients_see_no_offset() {
 
 /// Three brokers with one record deleted from the topic. The first is the group's coordinator.
 async fn cluster(disks: &[(TempDir, FaultyDisk); 3], port: usize) -> Vec<TestBroker> {
-    let mut brokers = TestBroker::start_cluster(disks, port, &[]).await;
+    let mut brokers =
+        TestBroker::start_cluster(disks, port, &[("initial_feature_level", "1")]).await;
     let partition = brokers[0].connect().await.create_topic(TOPIC, 1).await;
     let leader = brokers[0].inner().image().partition(partition).unwrap().leader.unwrap();
     let mut native = brokers[leader as usize - 1].connect().await;

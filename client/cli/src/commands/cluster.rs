@@ -5,6 +5,7 @@ mod health;
 mod info;
 mod quorum;
 mod secure;
+mod upgrade;
 
 use clap::{Args, Subcommand};
 
@@ -27,6 +28,7 @@ enum Verb {
     Quorum(quorum::QuorumArgs),
     AddController(quorum::AddArgs),
     RemoveController(quorum::RemoveArgs),
+    Upgrade(upgrade::UpgradeArgs),
     Restore(restore::ClusterArgs),
     Secure(secure::SecureArgs),
     Access(access::AccessArgs),
@@ -40,6 +42,7 @@ pub(crate) async fn run(session: &Session, args: ClusterArgs) -> Result<Exit, Cl
         Verb::Quorum(args) => quorum::run(session, &args).await,
         Verb::AddController(args) => quorum::add(session, args).await,
         Verb::RemoveController(args) => quorum::remove(session, args).await,
+        Verb::Upgrade(args) => upgrade::run(session, &args).await,
         Verb::Restore(args) => restore::cluster(session, args).await,
         Verb::Secure(args) => secure::run(session, &args),
         Verb::Access(args) => access::show(session, &args).await,

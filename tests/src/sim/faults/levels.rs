@@ -4,27 +4,33 @@ use tidemark_controller::{Feature, FeatureLevel};
 
 use super::{FaultClass, NodeId, Verdict, World};
 
-const FEATURE: Feature = Feature::new(FeatureLevel::LATEST, "the simulation");
-/// The level of the release before this one.
-const EARLIER: FeatureLevel = FeatureLevel::V2;
+/// The levels of the earlier releases that a node is downgraded to.
+const EARLIER: [FeatureLevel; 2] = [FeatureLevel::V2, FeatureLevel::V3];
+/// The levels that brokers ask for.
+const REQUESTED: [FeatureLevel; 2] = [FeatureLevel::V3, FeatureLevel::V4];
 const RAISE_TIMEOUT_MS: u32 = 4_000;
 
 impl World {
-    /// Restarts a node with the other release, and has any broker ask for the newest level
+    /// Restarts a node with another release, and has any broker ask for a higher level
     /// meanwhile. The operator does not look at the cluster's level before a downgrade.
     pub(super) fn change_release(&mut self, id: NodeId) -> Verdict {
         self.injected(FaultClass::Release, id);
-        let earlier = self.nodes.values().find(|node| node.level == EARLIER).map(|node| node.id);
+        let earlier =
+            self.nodes.values().find(|node| node.level < FeatureLevel::LATEST).map(|node| node.id);
         match earlier {
             Some(earlier) if self.core.chance(600) => {
                 self.install(earlier, FeatureLevel::LATEST)?;
             }
             Some(_) if self.core.chance(700) => {}
-            _ => self.install(id, EARLIER)?,
+            _ => {
+                let level = *self.core.random.pick(&EARLIER);
+                self.install(id, level)?;
+            }
         }
         let asking = *self.core.random.pick(&self.shape.nodes);
+        let feature = Feature::new(*self.core.random.pick(&REQUESTED), "the simulation");
         self.with_process(asking, |process, _| {
-            process.broker.require_feature(FEATURE, RAISE_TIMEOUT_MS);
+            process.broker.require_feature(feature, RAISE_TIMEOUT_MS);
         });
         Ok(())
     }

@@ -19,6 +19,7 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         ("replica_lag_timeout", &format!("{}ms", shape.replica_lag_ms)),
         ("leader_balance_interval", &format!("{}ms", io.core.draw(1_000, 20_000))),
         ("dead_broker_timeout", &format!("{}ms", shape.dead_broker_ms)),
+        ("initial_feature_level", &shape.initial_level.to_string()),
         ("rack", &rack_name(node.id)),
         ("network_threads", "1"),
         ("shard_threads", &shape.shards.to_string()),

@@ -44,23 +44,58 @@ fn await_levels(cluster: &Cluster, level: u8, supported: [Option<u8>; 3]) -> Res
     })
 }
 
+fn await_format(cluster: &Cluster, version: u8) -> Result<()> {
+    cluster.ids().into_iter().try_for_each(|node| {
+        let format = cluster.files(node)?.join("format");
+        eventually("the format version", || Ok(fs::read(&format)?[4..6] == [0, version]))
+    })
+}
+
 #[test]
 fn the_level_rises_only_while_all_nodes_are_up_and_marks_their_directories() -> Result<()> {
-    cluster::with(ClusterConfig::apart(1, 2), |cluster| {
-        await_levels(cluster, 1, [Some(3); 3])?;
+    cluster::with(ClusterConfig::apart(1, 2).flag("initial-feature-level", "1"), |cluster| {
+        await_levels(cluster, 1, [Some(4); 3])?;
         cluster.kill(3)?;
-        await_levels(cluster, 1, [Some(3), Some(3), None])?;
+        await_levels(cluster, 1, [Some(4), Some(4), None])?;
         let refused = add_cidr_acl(cluster).err().context("the level has risen")?.to_string();
         ensure!(refused.contains("broker 3 is down"), "{refused}");
 
         cluster.start_node(3)?;
-        await_levels(cluster, 1, [Some(3); 3])?;
+        await_levels(cluster, 1, [Some(4); 3])?;
         add_cidr_acl(cluster)?;
-        await_levels(cluster, 3, [Some(3); 3])?;
-        for node in cluster.ids() {
-            let format = cluster.files(node)?.join("format");
-            eventually("format version 3", || Ok(fs::read(&format)?[4..6] == [0, 3]))?;
-        }
+        await_levels(cluster, 3, [Some(4); 3])?;
+        await_format(cluster, 3)?;
+
+        let health =
+            |cluster: &Cluster| cluster.cli().done(&["cluster", "health", "--wait", "30s"]);
+        let before = health(cluster).text().to_owned();
+        ensure!(before.contains("`tidemark cluster upgrade` raises"), "{before}");
+        cluster.kill(3)?;
+        await_levels(cluster, 3, [Some(4), Some(4), None])?;
+        ensure!(!cluster.cli().run(&["cluster", "upgrade", "--dry-run"]).is_done());
+        let refused = cluster.ask(async |admin| Ok(admin.raise_feature_level(4).await?));
+        let refused = refused.err().context("the level has risen")?.to_string();
+        ensure!(refused.contains("broker 3 is down"), "{refused}");
+
+        cluster.start_node(3)?;
+        await_levels(cluster, 3, [Some(4); 3])?;
+        let preview = cluster.cli().done(&["cluster", "upgrade", "--dry-run"]);
+        ensure!(preview.text().contains("would rise from 3 to 4"), "{}", preview.text());
+        ensure!(!cluster.cli().run(&["cluster", "upgrade"]).is_done(), "it needs consent");
+        await_levels(cluster, 3, [Some(4); 3])?;
+        cluster.cli().done(&["cluster", "upgrade", "--yes"]);
+        await_levels(cluster, 4, [Some(4); 3])?;
+        await_format(cluster, 4)?;
+        ensure!(!health(cluster).text().contains("cluster upgrade"));
         Ok(())
+    })
+}
+
+#[test]
+fn a_new_cluster_has_the_latest_level_as_soon_as_it_is_ready() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(3), |cluster| {
+        cluster.kill(3)?;
+        add_cidr_acl(cluster)?;
+        await_levels(cluster, 4, [Some(4), Some(4), None])
     })
 }
