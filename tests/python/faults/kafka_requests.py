@@ -8,7 +8,7 @@ from typing import Any
 from local_cluster import Failure, Node
 from processes import HOST, PATIENCE_S
 
-OFFSET_COMMIT, OFFSET_FETCH, FIND_COORDINATOR, ALTER_CLIENT_QUOTAS = 8, 9, 10, 49
+OFFSET_COMMIT, OFFSET_FETCH, FIND_COORDINATOR, INIT_PRODUCER_ID, ALTER_CLIENT_QUOTAS = 8, 9, 10, 22, 49
 
 
 def string(text: str) -> bytes:
@@ -61,6 +61,13 @@ def fetch_offsets(node: Node, group: str) -> dict[int, int] | None:
             response.string()
             errors.append(response.number("h"))
     return None if response.number("h") or any(errors) else offsets
+
+
+def init_producer(node: Node, transactional_id: str) -> tuple[int, int] | None:
+    """The producer id and its new epoch. `None` after an error, such as that the node is not the coordinator."""
+    response = call(node, INIT_PRODUCER_ID, 0, string(transactional_id) + struct.pack(">i", 60_000))
+    _throttle_ms, error, producer_id, epoch = struct.unpack(">ihqh", response.read())
+    return None if error else (producer_id, epoch)
 
 
 def set_quotas(node: Node, client_ids: list[str], rate: float) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 import tidemark_client
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from kafka_requests import commit_offset, fetch_offsets, find_coordinator, set_quotas
+from kafka_requests import commit_offset, fetch_offsets, find_coordinator, init_producer, set_quotas
 from local_cluster import Cluster, Failure, Node
 from processes import PATIENCE_S, wait_until
 
@@ -54,7 +54,8 @@ class Ledger:
     trims: dict[Partition, int] = field(default_factory=dict)
     # The offsets that every group has committed for `events`, by partition.
     commits: dict[int, int] = field(default_factory=dict)
-    transactions: dict[str, Any] = field(default_factory=dict)
+    # The producer id and epoch of each transactional id.
+    producers: dict[str, tuple[int, int]] = field(default_factory=dict)
 
     def partitions(self, *topics: str) -> list[Partition]:
         return [(topic, index) for topic in topics or TOPICS for index in range(self.partition_counts[topic])]
@@ -134,6 +135,9 @@ class Workload:
             wait_until(f"an offset commit of {group}", partial(is_committed, group))
         self.ledger.commits[index] = offset
 
+    def bump_epoch(self, transactional_id: str) -> tuple[int, int] | None:
+        return next(filter(None, (init_producer(node, transactional_id) for node in self.cluster.nodes)), None)
+
     def populate(self, flags: list[str]) -> None:
         """Fills a new cluster. Node 1 is restarted with `flags` on the way."""
         ledger, first = self.ledger, self.cluster.nodes[0]
@@ -170,8 +174,6 @@ class Workload:
             for topic, index in partitions:
                 path = first.data / "topics" / topic / str(index) / name
                 wait_until(str(path), path.exists)
-        ledger.transactions = self.list_transactions()
-        assert ledger.transactions.keys() == set(TRANSACTIONAL_IDS.values()), ledger.transactions
 
     def take_metadata_snapshots(self) -> None:
         """Grows the metadata log with changes of quotas, until every node has two snapshots."""
@@ -192,6 +194,8 @@ class Workload:
         self.write(ledger.partitions("bulk"), numbered("recent", 3), BULK_RECORD_BYTES)
         self.write(ledger.partitions("table"), ["kept-0"], size=None)
         self.commit(1, 11)
+        for name in TRANSACTIONAL_IDS.values():
+            ledger.producers[name] = wait_until(f"a new epoch for {name}", partial(self.bump_epoch, name))
         for key in numbered("recent", 3):
             self.write(ledger.partitions("events", "table"), [key], 500)
         self.trim_two_records()
@@ -217,11 +221,11 @@ class Workload:
         consumer.close()
         return {partition: found[partition] for partition in complete}
 
-    def list_transactions(self) -> dict[str, Any]:
-        """The producer id and state of each transactional id whose coordinator responds."""
+    def list_producers(self) -> dict[str, tuple[int, int]]:
+        """The producer id and epoch of each transactional id whose coordinator responds."""
         output = self.cluster.cli("txn", "list", "-o", "json", "--timeout=5s").stdout
         listed = json.loads(output)["transactions"] if output else []
-        return {entry["transactional_id"]: (entry["producer_id"], entry["status"]) for entry in listed}
+        return {entry["transactional_id"]: (entry["producer_id"], entry["epoch"]) for entry in listed}
 
     def verify(self, leader: Node, partitions: list[Partition], seconds: float) -> dict[Partition, str | None]:
         """Says what is wrong with each partition at its leader. Omits those that did not respond in time."""
@@ -234,12 +238,12 @@ class Workload:
                 verdicts[GROUPS, index] = None if stored == ledger.commits else f"offsets are {stored}, not {ledger.commits}"
 
         indexes = [index for topic, index in partitions if topic == TRANSACTIONS]
-        listed = self.list_transactions() if indexes else {}
+        listed = self.list_producers() if indexes else {}
         for index in indexes:
             # An id is also absent while its coordinator loads. If it stays absent, the caller's deadline reports it.
             if state := listed.get(TRANSACTIONAL_IDS[index]):
-                expected = ledger.transactions[TRANSACTIONAL_IDS[index]]
-                verdicts[TRANSACTIONS, index] = None if state == expected else f"the transaction is {state}, not {expected}"
+                expected = ledger.producers[TRANSACTIONAL_IDS[index]]
+                verdicts[TRANSACTIONS, index] = None if state == expected else f"id and epoch are {state}, not {expected}"
         return verdicts
 
 

@@ -1,6 +1,7 @@
 """One round of the fault matrix: start a copy of a filled cluster, stop it, damage one node, and check every replica."""
 
 import contextlib
+import re
 import time
 from collections import defaultdict
 from collections.abc import Iterable
@@ -233,6 +234,16 @@ class Round:
         for key in pending:
             self.problems[key] = f"node {node.number} does not serve it (leader {states[key].leader}, ISR {states[key].isr})"
 
+    def unhealthy_partitions(self) -> dict[Partition, str]:
+        problems = {
+            key: f"it does not recover (leader {state.leader}, ISR {state.isr})"
+            for key, state in self.states().items()
+            if state.leader is None or len(state.isr) < len(state.replicas)
+        }
+        health = self.cluster.cli("cluster", "health", "--deep").stdout
+        named = re.findall(r"^ +(\w+)/(\d+):? (.*)", health, re.MULTILINE)
+        return problems | {(topic, int(index)): text for topic, index, text in named}
+
     def verify(self) -> None:
         ledger = self.workload.ledger
         if self.node_cell and self.node_cell.kind == IDENTITY:
@@ -242,11 +253,7 @@ class Round:
         except Failure:
             self.cluster.check_running()
             # The other partitions of the round can still be checked.
-            self.problems = {
-                key: f"it does not recover (leader {state.leader}, ISR {state.isr})"
-                for key, state in self.states().items()
-                if state.leader is None or len(state.isr) < len(state.replicas)
-            }
+            self.problems = self.unhealthy_partitions()
             if self.node_cell or not self.problems:
                 raise
         if missing := ledger.records.keys() - self.states().keys():
