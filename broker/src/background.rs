@@ -4,6 +4,7 @@
 pub(crate) mod assignments;
 pub(crate) mod backup;
 pub(crate) mod compactor;
+pub(crate) mod damage_watch;
 pub(crate) mod deleted_files;
 pub(crate) mod directory_version;
 pub(crate) mod journal;

@@ -6,6 +6,7 @@
 mod act_for;
 mod bucket;
 mod cluster;
+mod damage;
 mod fetch;
 mod groups;
 mod handshake;
@@ -267,6 +268,7 @@ impl NativeHandler {
             Some(AddedApi::ProbeAddress) => cluster::probe_address(self, frame),
             Some(AddedApi::DescribeHistory) => history::begin(self, frame),
             Some(AddedApi::RaiseLevel) => levels::raise(self, frame),
+            Some(AddedApi::DescribeDamage) => damage::describe(self, frame),
             Some(AddedApi::DescribeBucket) => bucket::describe(self, frame),
             Some(AddedApi::Registry) => registry::begin(self, frame),
             Some(AddedApi::RegistryStore) => registry::begin_store(self, frame),

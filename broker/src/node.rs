@@ -3,6 +3,8 @@
 //! Background tasks, coordinators and request handlers all work on a [`Node`]. It imports nothing
 //! that is built on it: [`crate::broker::Broker`] puts the layers together.
 
+mod damage;
+
 use std::{
     sync::{
         Arc,

@@ -10,6 +10,7 @@ pub(crate) mod flusher;
 pub(crate) mod kept;
 pub(crate) mod log_dirs;
 pub(crate) mod orphans;
+pub(crate) mod problems;
 pub(crate) mod producers;
 pub(crate) mod reads;
 pub(crate) mod registry;

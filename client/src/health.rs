@@ -65,11 +65,13 @@ impl Admin {
         let inactive = levels::notes(call, &metadata);
         let (brokers, quorum, backup, mirrors, inactive) =
             tokio::join!(brokers, quorum, backup, call.mirrors_of(&metadata), inactive);
+        let (brokers, damaged): (Vec<_>, Vec<_>) = brokers.into_iter().unzip();
         problems.extend(brokers.into_iter().flatten().chain(quorum));
         // Any other problem may keep followers silent, or their brokers from answering.
         if problems.is_empty() {
             problems.extend(damage::problem(call, &metadata).await);
         }
+        problems.extend(damaged.concat());
         // A broker that refuses has refused to describe itself too, which is a problem already.
         let (backup_problems, backup_note) = backup::describe(backup.unwrap_or_default());
         let mirrors = mirrors.unwrap_or_default();
@@ -86,13 +88,17 @@ impl Admin {
     }
 }
 
-/// The problems of one broker.
-async fn broker_state(admin: &Admin, id: BrokerId) -> Vec<String> {
-    let state = admin.describe_broker(Some(id), false);
-    match tokio::try_join!(state, admin.describe_disks(Some(id))) {
-        Ok((state, described)) => broker_problems(&state, &described.dirs),
-        Err(error) => vec![format!("broker {id} is not responding: {error}")],
-    }
+/// The problems of one broker, and the damage that it reports.
+async fn broker_state(admin: &Admin, id: BrokerId) -> (Vec<String>, Vec<String>) {
+    // The first two requests are retried, so the third finds a broker that responds.
+    let ask = async {
+        let state = admin.describe_broker(Some(id), false);
+        let (state, described) = tokio::try_join!(state, admin.describe_disks(Some(id)))?;
+        Ok((broker_problems(&state, &described.dirs), damage::reported(admin, id).await?))
+    };
+    ask.await.unwrap_or_else(|error: AdminError| {
+        (vec![format!("broker {id} is not responding: {error}")], Vec::new())
+    })
 }
 
 /// A kind of problem: which partitions have it, and its description.

@@ -226,6 +226,14 @@ groups:
           summary: "{{ $labels.instance }} found corrupt data on disk"
           description: The corrupt range is quarantined; other replicas have intact copies. Check the disk and replace it.
 
+      - alert: TidemarkDamageNotRepaired
+        expr: tidemark_damaged_replicas > 0
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} damaged replicas ({{ $labels.kind }})"
+          description: Automatic repair has not finished, or is impossible. `tidemark cluster health` names the partitions and the next step.
+
       - alert: TidemarkSlowFlush
         expr: histogram_quantile(0.99, sum by (job, namespace, instance, le) (rate(tidemark_fsync_seconds_bucket[5m]))) > 0.1
         for: 15m

@@ -17,14 +17,14 @@ use tidemark_protocol::{
         CommitOffsetsRequest, CommitRedriveRequest, CommitTransactionalOffsetsRequest,
         ControllerCommandRequest, CreateTopicRequest, CreditHeader, DeleteGroupRequest,
         DeleteOffsetsRequest, DeleteRecordsRequest, DeleteTopicRequest, DescribeAccessRequest,
-        DescribeBrokerRequest, DescribeBucketRequest, DescribeGroupRequest, DescribeHistoryRequest,
-        DescribeLagRequest, DescribeMirrorsRequest, DescribeQueueRequest, DescribeReplicasRequest,
-        DescribeTransactionRequest, ElectLeadersRequest, EndTransactionRequest,
-        FetchOffsetsRequest, FindCoordinatorRequest, GroupHeartbeatRequest, HeartbeatRequest,
-        InitProducerIdRequest, Introduction, JoinTransactionRequest, ListGroupsRequest,
-        ListOffsetsRequest, ListOpenTransactionsRequest, ListQueueRecordsRequest,
-        ListTransactionsRequest, MeasureLagRequest, MeasureQueuesRequest, MirrorOffsetsRequest,
-        MirrorProgressRequest, OpenQueueRequest, PagedDescribeTopicRequest,
+        DescribeBrokerRequest, DescribeBucketRequest, DescribeDamageRequest, DescribeGroupRequest,
+        DescribeHistoryRequest, DescribeLagRequest, DescribeMirrorsRequest, DescribeQueueRequest,
+        DescribeReplicasRequest, DescribeTransactionRequest, ElectLeadersRequest,
+        EndTransactionRequest, FetchOffsetsRequest, FindCoordinatorRequest, GroupHeartbeatRequest,
+        HeartbeatRequest, InitProducerIdRequest, Introduction, JoinTransactionRequest,
+        ListGroupsRequest, ListOffsetsRequest, ListOpenTransactionsRequest,
+        ListQueueRecordsRequest, ListTransactionsRequest, MeasureLagRequest, MeasureQueuesRequest,
+        MirrorOffsetsRequest, MirrorProgressRequest, OpenQueueRequest, PagedDescribeTopicRequest,
         PagedFetchMetadataRequest, PagedLogDirsRequest, PagedMetadataRequest, PlanMovesRequest,
         ProbeAddressRequest, ProduceRequest, PushHeader, QueueAcknowledgeRequest,
         QueueFetchRequest, QueueHeartbeatRequest, QueueSettingsRequest, QuorumHelloRequest,
@@ -116,6 +116,9 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
         }
         Some(AddedApi::DescribeHistory) => {
             added_request_or_response::<DescribeHistoryRequest>(kind, header);
+        }
+        Some(AddedApi::DescribeDamage) => {
+            added_request_or_response::<DescribeDamageRequest>(kind, header);
         }
         Some(AddedApi::DescribeBucket) => {
             added_request_or_response::<DescribeBucketRequest>(kind, header);

@@ -223,6 +223,8 @@ apis! {
     MeasureQueues = 120, "measure_queues";
     /// Raise the cluster's feature level: [`crate::messages::RaiseLevelRequest`].
     RaiseLevel = 124, "raise_level";
+    /// Unrepaired damage on a broker: [`crate::messages::DescribeDamageRequest`].
+    DescribeDamage = 126, "describe_damage";
 }
 
 #[cfg(test)]

@@ -383,9 +383,14 @@ impl<D: Disk> DataDir<D> {
             self.disk.sync_dir(&self.root)?;
         }
         let path = self.root.join(CHECKPOINT_FILE);
-        let Some(bytes) = self.disk.read_file(&path, CHECKPOINT_BYTES_MAX)? else {
-            return Ok(Checkpoints::default());
+        let bytes = match self.disk.read_file(&path, CHECKPOINT_BYTES_MAX) {
+            Err(error) if error.is_unreadable() => {
+                tracing::error!(%error, "reading all logs instead");
+                None
+            }
+            read => read?,
         };
+        let Some(bytes) = bytes else { return Ok(Checkpoints::default()) };
         let entries: Vec<(TopicPartition, Checkpoint)> =
             match state_file::decode(Kind::Checkpoint, &bytes) {
                 Ok(entries) => entries,

@@ -27,6 +27,18 @@ pub enum OpenError {
     Locked { path: PathBuf, holder: String },
 }
 
+impl OpenError {
+    /// Whether stored data is corrupt or unreadable, so that another attempt would fail too.
+    #[doc(hidden)]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Damaged { .. } | Self::Disk(DiskError::TooLarge { .. }) => true,
+            Self::Disk(error) => error.is_unreadable(),
+            _ => false,
+        }
+    }
+}
+
 /// Why nothing was appended. The log is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum AppendError {

@@ -1,5 +1,5 @@
 //! The files in a log's directory, besides its segments (`NNNNNNNNNNNNNNNNNNNN.log`, named after
-//! the first offset) and their indexes (`.index`). All of them but `torn/` are state files.
+//! the first offset) and their indexes (`.index`). Most of them are state files.
 
 /// The partition that the directory belongs to; see [`crate::meta`].
 pub(crate) const META_FILE: &str = "partition.meta";
@@ -20,5 +20,7 @@ pub(crate) const QUARANTINE_FILE: &str = "quarantine";
 pub(crate) const SUMMARY_FILE: &str = "summary";
 /// Journal entries that a replay could not apply; see [`crate::log::restore`].
 pub(crate) const DEFERRED_FILE: &str = "journal-entries";
+/// An empty file: the log may lack its newest records; see [`crate::log::incomplete`].
+pub(crate) const INCOMPLETE_FILE: &str = "incomplete";
 /// The directory for batches that recovery found after the end of the log.
 pub(crate) const TORN_DIR: &str = "torn";

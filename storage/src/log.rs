@@ -12,7 +12,9 @@
 mod append;
 mod compact;
 mod flush;
+pub(crate) mod incomplete;
 mod journaled;
+mod mend;
 mod quarantine;
 mod read;
 mod recover;
@@ -38,6 +40,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 pub use compact::{CompactionBounds, CompactionJob, CompactionOutcome, CompactionStats};
 pub use flush::{FlushJob, FlushOutcome};
 pub use journaled::{JournalReceipt, Journaled};
+pub use mend::Mending;
 pub use read::{LogReader, ReadOutcome, Residency, Scrubbed};
 pub use recover::{Extent, Recovery};
 pub use retention::RetentionStats;
@@ -78,6 +81,8 @@ struct Shared<D: Disk> {
     quarantine: ArcSwap<Vec<Range<Offset>>>,
     /// Ranges whose bytes are damaged on disk and still whole in memory, from where they are served.
     only_in_memory: ArcSwap<Vec<Range<Offset>>>,
+    /// Where the log may lack records; see [`incomplete`].
+    incomplete_from: AtomicU64,
     /// What this process has last found wrong with the log, for operators.
     damage_cause: ArcSwapOption<String>,
     /// Serialises changes to the small files of the directory. Readers of data never lock it.
@@ -185,6 +190,8 @@ pub struct Log<D: Disk> {
     truncations: Truncations,
     /// The name of the file that holds the log start while the disk is full; see [`start`].
     start_marker: Option<String>,
+    /// The log start, while the disk has refused to store it.
+    unrecorded_start: Option<Offset>,
     compaction: compact::Progress,
     /// Segment files that compaction replaced.
     replaced: Vec<compact::ReplacedSegment>,
@@ -234,6 +241,7 @@ impl<D: Disk> Log<D> {
             fenced: AtomicBool::new(false),
             quarantine: ArcSwap::default(),
             only_in_memory: ArcSwap::default(),
+            incomplete_from: AtomicU64::new(incomplete::COMPLETE),
             damage_cause: ArcSwapOption::empty(),
             state_files: Mutex::default(),
         };
@@ -256,6 +264,7 @@ impl<D: Disk> Log<D> {
             recovery_point: None,
             truncations: Truncations::default(),
             start_marker: None,
+            unrecorded_start: None,
             compaction: compact::Progress::default(),
             replaced: Vec::new(),
             flushing: Weak::new(),
@@ -369,9 +378,10 @@ impl<D: Disk> Log<D> {
         &self.epochs
     }
 
-    /// The first offset that is known to be damaged on disk, if there is one.
+    /// The first offset that is known to be damaged or missing on disk, if there is one. It is the
+    /// log end if the log may have lost its newest records.
     pub fn damaged_from(&self) -> Option<Offset> {
-        quarantine::first(&self.shared)
+        self.shared.damaged_from()
     }
 
     /// Where `epoch` ends in this log; see [`EpochHistory::end_offset_for`].

@@ -62,6 +62,12 @@ impl Truncations {
         self.restart = Some(restart);
     }
 
+    /// Makes up for a lost history: nothing that was recorded at a count below `count` is valid.
+    pub(crate) fn invalidate_before(&mut self, count: u64) {
+        self.count = count;
+        self.steps = if count == 0 { Vec::new() } else { vec![(count, 0)] };
+    }
+
     /// The lowest offset to which the log was truncated since there were `count` truncations.
     /// `None`: it was not truncated since.
     pub(crate) fn lowest_since(&self, count: u64) -> Option<Offset> {

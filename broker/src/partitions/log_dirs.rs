@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use tidemark_controller::Topic;
+use tidemark_controller::{Topic, TopicDurability};
 use tidemark_protocol::TopicPartition;
 use tidemark_storage::{
-    Checkpoint, DataDir, Disk as _, DiskError, LogIdentity, OpenError, Recovery, StorageError,
-    delete_log_dir, is_unowned_log_dir, log_dir_owner,
+    Checkpoint, DataDir, Disk as _, DiskError, LogIdentity, Mending, OpenError, Recovery,
+    StorageError, delete_log_dir, is_unowned_log_dir, log_dir_owner,
 };
 
 use crate::{
@@ -46,6 +46,8 @@ impl LogDirs {
         let dir = self.dir(topic, id.partition);
         let identity = LogIdentity { partition: id };
         let config = log_config(&topic.config);
+        let has_peers = topic.partition(id.partition).is_some_and(|it| it.replicas.len() > 1);
+        let mending = Mending::new(has_peers, topic.config.durability == TopicDurability::Disk);
         let open = || {
             self.clear_nobodys(&dir, checkpoint, now_ms)?;
             if checkpoint.is_none() && self.is_free(&dir)? {
@@ -54,7 +56,7 @@ impl LogDirs {
                 let log = Log::create(&self.files, &dir, identity, config.clone(), now_ms)?;
                 return Ok((log, Recovery::default()));
             }
-            Log::open(&self.files, &dir, identity, config.clone(), checkpoint.cloned())
+            Log::open_mending(&self.files, &dir, (identity, config.clone()), checkpoint, mending)
         };
         let (mut log, recovery) = match open() {
             Err(OpenError::Foreign { found, .. }) if stray == Stray::MoveAside => {
@@ -63,6 +65,22 @@ impl LogDirs {
                 tracing::warn!(dir = %dir.display(), %found, "another partition's directory occupies this path");
                 self.orphans.move_aside(&dir, now_ms)?;
                 open()?
+            }
+            // Without a checkpoint or current metadata, it may be the directory of another topic.
+            Err(error)
+                if error.is_damage()
+                    && has_peers
+                    && (checkpoint.is_some() || stray == Stray::MoveAside) =>
+            {
+                let aside = self.orphans.keep_damaged(&dir, now_ms)?;
+                let cause = format!("{error}; the log was moved to {}", aside.display());
+                tracing::error!(
+                    cause,
+                    "a log cannot be opened, and is copied again from other replicas"
+                );
+                let (mut log, recovery) = open()?;
+                log.mark_incomplete(cause)?;
+                (log, recovery)
             }
             other => other?,
         };
@@ -143,7 +161,12 @@ impl LogDirs {
         now_ms: u64,
     ) -> Result<(), OpenError> {
         let was_flushed = checkpoint.is_some_and(|checkpoint| checkpoint.flushed_offset > 0);
-        if was_flushed || self.is_free(dir)? || !is_unowned_log_dir(self.disk(), dir)? {
+        let is_unowned = || match is_unowned_log_dir(self.disk(), dir) {
+            // Opening the log handles that.
+            Err(error) if error.is_damage() => Ok(false),
+            other => other,
+        };
+        if was_flushed || self.is_free(dir)? || !is_unowned()? {
             return Ok(());
         }
         tracing::warn!(dir = %dir.display(), "a directory does not identify its partition, and was never flushed");

@@ -2,7 +2,8 @@
 //! that a crash or a failing disk interrupted.
 //!
 //! They are moved to `left-behind/` at the start, and deleted a day later. Nothing here opens a
-//! log, and only directories that are named like a partition are moved.
+//! log, and only directories that are named like a partition are moved. Logs that are too damaged to
+//! be opened go to `damaged/` instead, which is never emptied.
 
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,7 @@ use crate::disk::Disk;
 /// metadata was restored.
 const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 const DIR: &str = "left-behind";
+const DAMAGED_DIR: &str = "damaged";
 
 /// The place for orphaned directories.
 #[derive(Clone, Debug)]
@@ -58,20 +60,36 @@ impl OrphanedLogs {
 
     /// Moves the directory of a partition, `topics/<topic>/<partition>`, out of the way.
     pub(crate) fn move_aside(&self, path: &Path, now_ms: u64) -> Result<(), DiskError> {
-        match self.disk.create_dir(&self.dir) {
+        let aside = self.move_into(&self.dir, path, now_ms)?;
+        tracing::warn!(
+            dir = %path.display(), aside = %aside.display(),
+            "moved an orphaned partition directory aside; it will be deleted in a day"
+        );
+        Ok(())
+    }
+
+    /// Moves the directory of a log that cannot be opened out of the way, for good. Returns where.
+    pub(crate) fn keep_damaged(&self, path: &Path, now_ms: u64) -> Result<PathBuf, DiskError> {
+        let aside = self.move_into(&self.dir.with_file_name(DAMAGED_DIR), path, now_ms)?;
+        // The new name has to be durable, and the old one gone, before another log takes its place.
+        for dir in [self.dir.parent(), path.parent()].into_iter().flatten() {
+            self.disk.sync_dir(dir)?;
+        }
+        Ok(aside)
+    }
+
+    fn move_into(&self, dir: &Path, path: &Path, now_ms: u64) -> Result<PathBuf, DiskError> {
+        match self.disk.create_dir(dir) {
             Ok(()) | Err(DiskError::Exists { .. }) => {}
             Err(error) => return Err(error),
         }
         let below = path.strip_prefix(&self.topics_dir).unwrap_or(path);
         let names: Vec<_> = below.iter().map(|name| name.to_string_lossy()).collect();
-        let aside = self.dir.join(format!("{}-{now_ms}", names.join("-")));
+        let aside = dir.join(format!("{}-{now_ms}", names.join("-")));
         self.disk.rename(path, &aside)?;
-        tracing::warn!(
-            dir = %path.display(), aside = %aside.display(),
-            "moved an orphaned partition directory aside; it will be deleted in a day"
-        );
         // If a power loss undoes the move, the next start repeats it.
-        self.disk.sync_dir(&self.dir)
+        self.disk.sync_dir(dir)?;
+        Ok(aside)
     }
 
     /// Deletes directories that were moved here long ago.

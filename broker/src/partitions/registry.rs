@@ -25,14 +25,15 @@ pub(crate) struct PartitionRegistry {
 #[derive(Debug, Default)]
 struct NotOpen {
     known: Option<Checkpoint>,
-    has_failed: bool,
+    /// Why it could not be opened.
+    failure: Option<String>,
 }
 
 impl PartitionRegistry {
     /// An empty register with the checkpoints of the last process. The metadata at hand may be too
     /// old to name those logs.
     pub(crate) fn expecting(known: BTreeMap<TopicPartition, Checkpoint>) -> Self {
-        let log = |known| NotOpen { known: Some(known), has_failed: false };
+        let log = |known| NotOpen { known: Some(known), failure: None };
         let not_open = known.into_iter().map(|(id, known)| (id, log(known))).collect();
         Self { views: RwLock::default(), not_open: Mutex::new(not_open) }
     }
@@ -61,7 +62,7 @@ impl PartitionRegistry {
     /// Forgets the checkpoints of logs that were not found. Call it when the metadata is newer than
     /// all that the last process knew, and every log that it names was looked for.
     pub(crate) fn end_expecting(&self) {
-        lock(&self.not_open).retain(|_, log| log.has_failed);
+        lock(&self.not_open).retain(|_, log| log.failure.is_some());
     }
 
     /// The checkpoint of a log that is about to be opened.
@@ -70,24 +71,36 @@ impl PartitionRegistry {
     }
 
     /// Records that a log could not be opened. Returns whether that is new.
-    pub(crate) fn add_unopened(&self, id: TopicPartition) -> bool {
-        !std::mem::replace(&mut lock(&self.not_open).entry(id).or_default().has_failed, true)
+    pub(crate) fn add_unopened(&self, id: TopicPartition, failure: String) -> bool {
+        lock(&self.not_open).entry(id).or_default().failure.replace(failure).is_none()
     }
 
     /// Removes a log that is open now or was deleted. Returns whether it could not be opened
     /// before.
     pub(crate) fn remove_unopened(&self, id: TopicPartition) -> bool {
-        lock(&self.not_open).remove(&id).is_some_and(|log| log.has_failed)
+        lock(&self.not_open).remove(&id).is_some_and(|log| log.failure.is_some())
     }
 
     pub(crate) fn is_unopened(&self, id: TopicPartition) -> bool {
-        lock(&self.not_open).get(&id).is_some_and(|log| log.has_failed)
+        lock(&self.not_open).get(&id).is_some_and(|log| log.failure.is_some())
     }
 
     /// Partitions whose logs could not be opened.
     pub(crate) fn unopened(&self) -> Vec<TopicPartition> {
         let not_open = lock(&self.not_open);
-        not_open.iter().filter(|(_, log)| log.has_failed).map(|(id, _)| *id).collect()
+        not_open.iter().filter(|(_, log)| log.failure.is_some()).map(|(id, _)| *id).collect()
+    }
+
+    /// The same, with the reasons.
+    pub(crate) fn open_failures(&self) -> Vec<(TopicPartition, String)> {
+        let not_open = lock(&self.not_open);
+        not_open.iter().filter_map(|(id, log)| Some((*id, log.failure.clone()?))).collect()
+    }
+
+    /// Whether this process has found any damage, even if it is repaired, or could not open a log.
+    pub(crate) fn has_found_damage(&self) -> bool {
+        let was_damaged = |view: &Arc<PartitionView>| view.reader.damage_cause().is_some();
+        self.are_damaged() || self.all().iter().any(was_damaged) || !self.unopened().is_empty()
     }
 
     /// Number of logs that are not open, or may exist.

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use crate::{
     disk::Reader,
     metrics::TopicMetrics,
-    partitions::{remote::Remote, shard::ShardHandle},
+    partitions::{problems::Problems, remote::Remote, shard::ShardHandle},
 };
 
 /// Value of `PartitionView::leadership` while this broker does not lead the partition.
@@ -41,6 +41,7 @@ pub(crate) struct PartitionView {
     /// The local log. Older records may be in the bucket.
     pub(crate) reader: Reader,
     pub(crate) remote: Remote,
+    pub(crate) problems: Problems,
     /// The shard that owns the log.
     pub(crate) shard: ShardHandle,
     high_watermark: AtomicU64,
@@ -91,6 +92,7 @@ impl PartitionView {
             metrics,
             reader,
             remote: Remote::default(),
+            problems: Problems::default(),
             shard,
             high_watermark: AtomicU64::new(0),
             last_stable: AtomicU64::new(0),

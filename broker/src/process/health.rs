@@ -108,12 +108,14 @@ impl HealthState {
 #[derive(Clone, Debug)]
 pub struct Health {
     state: watch::Sender<HealthState>,
+    /// A summary of unrepaired damage. It does not affect readiness.
+    damage: watch::Sender<Option<String>>,
 }
 
 impl Health {
     /// A broker that starts, and is not ready.
     pub fn starting() -> Self {
-        let health = Self { state: watch::Sender::default() };
+        let health = Self { state: watch::Sender::default(), damage: watch::Sender::default() };
         health.raise(Reason::Starting, "opening the data directory");
         health
     }
@@ -129,6 +131,14 @@ impl Health {
     /// Clears a reason. Clearing [`Reason::Starting`] last makes a broker ready.
     pub fn clear(&self, reason: Reason) {
         self.state.send_if_modified(|state| state.reasons.remove(&reason).is_some());
+    }
+
+    pub(crate) fn set_damage(&self, summary: Option<String>) {
+        self.damage.send_replace(summary);
+    }
+
+    pub(crate) fn damage(&self) -> Option<String> {
+        self.damage.borrow().clone()
     }
 
     /// Sets the address of the data port.

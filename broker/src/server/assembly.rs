@@ -87,7 +87,7 @@ impl Server {
         config: Config,
         environment: Environment,
     ) -> Result<(Self, Start, Workers), ServerError> {
-        let mut checkpoints = recover(&data_dir, &environment)?;
+        let mut checkpoints = recover(&data_dir, &config, &environment)?;
         let (root, health) = (data_dir.root().to_owned(), environment.health.clone());
         let disk_watch = DiskWatch::new(root, config.disk_reserve_bytes, health);
         let plane = ControlPlane::open(&data_dir, &config, &environment, &disk_watch)?;
@@ -170,12 +170,16 @@ fn log_dirs(data_dir: &DataDir<Disk>, open_segments_max: usize) -> LogDirs {
 /// Replays the journal of the last process, and loads its checkpoints.
 fn recover(
     data_dir: &DataDir<Disk>,
+    config: &Config,
     environment: &Environment,
 ) -> Result<Checkpoints, ServerError> {
     let Environment { clock, metrics, health, tasks, .. } = environment;
     health.raise(Reason::Starting, "replaying the journal");
     let began = clock.now();
-    let checkpoints = data_dir.recover(environment.replay_threads)?;
+    // The journal of a single broker may be the only copy, so an operator decides about its loss.
+    let is_alone = config.controllers.keys().all(|id| *id == config.node_id);
+    let recover = if is_alone { DataDir::recover } else { DataDir::recover_salvaging };
+    let checkpoints = recover(data_dir, environment.replay_threads)?;
     let (replayed, took) = (checkpoints.replayed(), clock.since(began));
     metrics.disk().replayed(took);
     if replayed.frames > 0 {
@@ -183,7 +187,7 @@ fn recover(
         tracing::info!(frames, bytes, logs, ?took, "replayed the journal");
         tasks.report(Report::Happened("journals replayed"));
     }
-    if replayed.corrupt_frames > 0 {
+    if replayed.is_damaged() {
         metrics.disk().checksum_failed();
         tasks.report(Report::Happened("corrupt journals found"));
     }

@@ -150,22 +150,25 @@ async fn live() -> Response {
 }
 
 async fn ready(State(shared): State<Shared>) -> Response {
-    answer(HealthState::is_ready, &shared.health.state())
+    answer(HealthState::is_ready, &shared.health)
 }
 
 async fn caught_up(State(shared): State<Shared>) -> Response {
-    answer(HealthState::has_caught_up, &shared.health.state())
+    answer(HealthState::has_caught_up, &shared.health)
 }
 
-fn answer(is_so: impl Fn(&HealthState) -> bool, state: &HealthState) -> Response {
+fn answer(is_so: impl Fn(&HealthState) -> bool, health: &Health) -> Response {
+    let state = &health.state();
     let status = if is_so(state) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    respond(status, &ready_json(state))
+    respond(status, &ready_json(state, health.damage()))
 }
 
 /// `{"ready":false,"reasons":[{"reason":"starting","blocks":true,"detail":"recovering logs 3 of 10"}]}`
-fn ready_json(state: &HealthState) -> Value {
+fn ready_json(state: &HealthState, damage: Option<String>) -> Value {
     let describe = |(reason, detail): (&Reason, &String)| json!({ "reason": reason.name(), "blocks": reason.blocks_readiness(), "detail": detail });
-    json!({ "ready": state.is_ready(), "reasons": state.reasons.iter().map(describe).collect::<Vec<_>>() })
+    let damage = damage.map(|it| json!({ "reason": "damaged", "blocks": false, "detail": it }));
+    let reasons: Vec<_> = state.reasons.iter().map(describe).chain(damage).collect();
+    json!({ "ready": state.is_ready(), "reasons": reasons })
 }
 
 fn respond(status: StatusCode, body: &Value) -> Response {

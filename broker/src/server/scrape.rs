@@ -14,7 +14,7 @@ use crate::{
     bucket::status::Status,
     coordinators::Counts,
     metrics::{Scrape, ScrapeSource, table},
-    partitions::view::PartitionView,
+    partitions::{problems::ProblemKind, view::PartitionView},
 };
 
 impl ScrapeSource for Broker {
@@ -45,6 +45,11 @@ impl ScrapeSource for Broker {
         }
         for (topic, records) in undecided {
             scrape.gauge(&table::UNDECIDED_RECORDS, &[topic], records);
+        }
+        let damage = self.damage();
+        for kind in ProblemKind::ALL {
+            let count = damage.iter().filter(|problem| problem.kind == kind).count();
+            scrape.gauge(&table::DAMAGED_REPLICAS, &[kind.name()], count as u64);
         }
         self.scrape_lag(scrape, &views);
         self.scrape_moves(scrape, &views);

@@ -12,8 +12,8 @@ use super::Server;
 use crate::{
     background::{
         assignments::AssignmentsTask,
-        backup, compactor, deleted_files, directory_version, journal, leader_handoff, listeners,
-        log_clock,
+        backup, compactor, damage_watch, deleted_files, directory_version, journal, leader_handoff,
+        listeners, log_clock,
         maintenance::{self, Maintenance},
         quorum_repair, readiness,
         registration::RegistrationTask,
@@ -65,7 +65,7 @@ impl Start {
     /// The broker epoch of the last process, if it shut down cleanly. A damaged log may lack
     /// records, however cleanly it was closed, so then the broker does not claim that.
     pub(crate) fn previous_broker_epoch(&self, node: &Node) -> Option<BrokerEpoch> {
-        self.checkpoints.clean_epoch().filter(|_| !node.partitions.are_damaged())
+        self.checkpoints.clean_epoch().filter(|_| !node.partitions.has_found_damage())
     }
 }
 
@@ -164,6 +164,7 @@ impl Server {
         tasks.spawn("copying", copying::run(Arc::clone(&broker.sessions), node(), shutdown()));
         tasks.spawn("quorum-repair", quorum_repair::run(node(), shutdown()));
         tasks.spawn("compactor", compactor::run(node(), shutdown()));
+        tasks.spawn("damage-watch", damage_watch::run(node(), shutdown()));
         tasks.spawn("scrubber", scrubber::run(node(), shutdown()));
         if broker.bucket.is_some() {
             tasks.spawn("backup", backup::run(node(), shutdown()));

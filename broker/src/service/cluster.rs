@@ -3,6 +3,7 @@
 
 pub(crate) mod change_broker;
 pub(crate) mod describe_broker;
+pub(crate) mod describe_damage;
 pub(crate) mod describe_history;
 pub(crate) mod describe_log_dirs;
 pub(crate) mod describe_replicas;

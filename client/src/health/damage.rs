@@ -1,5 +1,7 @@
-//! Finds partitions whose in-sync replicas are all corrupt. Their metadata looks healthy, but they
-//! commit nothing: each replica hands off leadership, and none follows another.
+//! Asks the brokers for damage that is not repaired yet.
+//!
+//! It also finds partitions whose in-sync replicas are all corrupt. Their metadata looks healthy, but
+//! they may commit nothing.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -8,12 +10,13 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use tidemark_protocol::{
-    BrokerId, TopicPartition,
-    messages::{MetadataResponse, PartitionReplicas},
+    BrokerId, ErrorCode, TopicPartition,
+    messages::{DescribeDamageResponse, MetadataResponse, PartitionReplicas},
 };
 
 use crate::{
     admin::Admin,
+    error::AdminError,
     placement::{self, Partition},
     quantity,
 };
@@ -23,7 +26,34 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Topics that brokers are asked about at the same time.
 const QUESTIONS_IN_FLIGHT: usize = 16;
 
-/// Names such partitions, if there are any.
+/// Most problems that are shown for one broker.
+const SHOWN_MAX: usize = 10;
+
+/// The damage that a broker reports. One of an earlier release cannot be asked.
+pub(super) async fn reported(admin: &Admin, id: BrokerId) -> Result<Vec<String>, AdminError> {
+    match admin.describe_damage(id).await {
+        Ok(response) => Ok(describe(id, &response)),
+        Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn describe(id: BrokerId, response: &DescribeDamageResponse) -> Vec<String> {
+    let shown = response.problems.iter().take(SHOWN_MAX);
+    let mut lines: Vec<_> = shown
+        .map(|it| format!("broker {id}: {}/{}: {}", it.topic, it.partition, it.message))
+        .collect();
+    if let hidden @ 1.. = response.count.saturating_sub(lines.len() as u64) {
+        let noun = if lines.is_empty() { "problem" } else { "more problem" };
+        lines.push(format!(
+            "broker {id}: {} with damaged replicas",
+            quantity::counted(hidden, noun)
+        ));
+    }
+    lines
+}
+
+/// Names the partitions whose in-sync replicas are all corrupt, if there are any.
 pub(super) async fn problem(admin: &Admin, metadata: &MetadataResponse) -> Option<String> {
     let suspects = with_silent_followers(&admin.begin_step(TIMEOUT), metadata).await;
     let troubled = troubled_logs(&admin.begin_step(TIMEOUT), &suspects).await;

@@ -12,6 +12,7 @@ pub(crate) fn operations(all: &mut Vec<Sample>) {
     quorum(all);
     moves(all);
     history(all);
+    damage(all);
     addresses(all);
     bucket(all);
     mirrors(all);
@@ -251,6 +252,14 @@ fn history(all: &mut Vec<Sample>) {
     let mut response = DescribeHistoryResponse::default();
     (response.traffic, response.lag) = (vec![traffic], vec![lag]);
     added_api(all, &DescribeHistoryRequest::new(Some("billing")), response);
+}
+
+fn damage(all: &mut Vec<Sample>) {
+    let problem = ReplicaProblem::new("orders", 3, "corrupt", "offsets 5 to 9".to_owned());
+    part(all, &problem);
+    let mut response = DescribeDamageResponse::default();
+    (response.count, response.problems) = (1, vec![problem]);
+    added_api(all, &DescribeDamageRequest::default(), response);
 }
 
 fn bucket(all: &mut Vec<Sample>) {

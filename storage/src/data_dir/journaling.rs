@@ -1,7 +1,10 @@
 //! The data directory's part in the journal: the replay at the start, and the format version that
 //! keeps older releases from opening a directory whose journal they would ignore.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::{
+    path::Path,
+    sync::{MutexGuard, PoisonError},
+};
 
 use super::{Checkpoints, DataDir};
 use crate::{
@@ -9,7 +12,7 @@ use crate::{
     disk::{Disk, DiskError},
     error::OpenError,
     journal,
-    log::restore::Restored,
+    log::{incomplete, restore::Restored},
 };
 
 /// Version 1 with a journal that may hold records. Later versions may always have one.
@@ -31,24 +34,58 @@ impl<D: Disk> DataDir<D> {
     ///
     /// A corrupt checkpoint file counts as missing: all logs are then scanned in full.
     pub fn recover(&self, threads: usize) -> Result<Checkpoints, OpenError> {
+        self.recover_with(threads, false)
+    }
+
+    /// Like [`Self::recover`], but a journal with damaged files is replayed as far as it is intact.
+    /// For a node whose logs can be completed from other nodes.
+    #[doc(hidden)]
+    pub fn recover_salvaging(&self, threads: usize) -> Result<Checkpoints, OpenError> {
+        self.recover_with(threads, true)
+    }
+
+    fn recover_with(&self, threads: usize, may_salvage: bool) -> Result<Checkpoints, OpenError> {
         let mut phase = self.journal_phase();
         assert_ne!(*phase, JournalPhase::InUse, "a journal in use must not be replayed");
-        let replayed = journal::replay(self, threads)?;
+        let replayed = journal::replay(self, threads, may_salvage)?;
         let mut checkpoints = self.read_checkpoints()?;
-        let is_corrupt = replayed.corrupt_frames > 0;
-        if is_corrupt {
-            // A lost frame leaves a hole in a segment. With proof of how much was durable, the scan
-            // quarantines the hole instead of taking it for the end of the log.
-            replayed.logs.iter().for_each(|log| checkpoints.prove(log));
+        let is_corrupt = replayed.is_damaged();
+        // A lost frame or segment leaves a hole. With proof of how much was durable, the scan
+        // quarantines the hole instead of taking it for the end of the log.
+        let is_doubtful =
+            |log: &&Restored| is_corrupt || replayed.is_unchecked || log.lacks_segment;
+        let doubtful: Vec<_> = replayed.logs.iter().filter(is_doubtful).collect();
+        if !doubtful.is_empty() {
+            for log in doubtful {
+                checkpoints.prove(log);
+            }
             let logs: Vec<_> = checkpoints.by_log.clone().into_iter().collect();
             if let Err(error) = self.write_checkpoints(&logs) {
                 tracing::warn!(%error, "cannot write the checkpoint file");
             }
         }
+        if is_corrupt {
+            self.mark_logs_incomplete()?;
+        }
         journal::retire(self, is_corrupt)?;
         *phase = JournalPhase::Replayed;
         checkpoints.replayed = replayed;
         Ok(checkpoints)
+    }
+
+    /// A lost frame may have held the last entry of any log.
+    fn mark_logs_incomplete(&self) -> Result<(), DiskError> {
+        let subdirs = |dir: &Path| match self.disk.list(dir) {
+            // Its logs cannot be opened either.
+            Err(error) if error.is_unreadable() => Ok(Vec::new()),
+            listed => listed.map(|entries| {
+                entries.into_iter().filter(|it| it.is_dir).map(|it| dir.join(it.name)).collect()
+            }),
+        };
+        for topic in subdirs(&self.topics_dir())? {
+            subdirs(&topic)?.iter().try_for_each(|log| incomplete::mark(&self.disk, log))?;
+        }
+        Ok(())
     }
 
     pub(crate) fn claim_journal(&self) {
@@ -74,7 +111,7 @@ impl<D: Disk> DataDir<D> {
 impl Checkpoints {
     /// Records that a log was durable as far as the journal restored it.
     fn prove(&mut self, restored: &Restored) {
-        let Restored { log, truncations, end_offset } = *restored;
+        let Restored { log, truncations, end_offset, .. } = *restored;
         let is_current = |known: &&mut Checkpoint| {
             (known.incarnation, known.truncations) == (log.incarnation, truncations)
         };
@@ -82,9 +119,10 @@ impl Checkpoints {
             known.flushed_offset = known.flushed_offset.max(end_offset);
             return;
         }
+        let older = self.by_log.get(&log.partition).filter(|it| it.incarnation == log.incarnation);
         let checkpoint = Checkpoint {
             incarnation: log.incarnation,
-            log_start: 0,
+            log_start: older.map_or(0, |older| older.log_start),
             flushed_offset: end_offset,
             sealed: Vec::new(),
             recovery_point: None,

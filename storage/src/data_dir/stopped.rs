@@ -20,7 +20,6 @@ use crate::{
     Log, LogConfig, LogIdentity, LogReader, ReadOutcome, Recovery, Residency, SegmentFiles,
     disk::{Disk, DiskError, Operation, OverlayDisk},
     error::{OpenError, ReadError},
-    journal,
     meta::PartitionMeta,
 };
 
@@ -32,7 +31,6 @@ const READ_BYTES: usize = 1 << 20;
 pub struct StoppedDataDir {
     dir: DataDir<OverlayDisk>,
     checkpoints: Checkpoints,
-    is_journal_lost: bool,
 }
 
 /// What a data directory has of a topic.
@@ -63,15 +61,9 @@ impl StoppedDataDir {
             return Err(DiskError::NotFound { operation, path }.into());
         };
         let dir = locked.open(identity)?;
-        let (checkpoints, is_journal_lost) = match dir.recover(1) {
-            // A broker would refuse to start. The segments are worth reading anyway.
-            Err(OpenError::Damaged { .. }) => {
-                journal::retire(&dir, true)?;
-                (dir.recover(1)?, true)
-            }
-            recovered => (recovered?, false),
-        };
-        Ok(Self { dir, checkpoints, is_journal_lost })
+        // A single broker would refuse a damaged journal. The logs are worth reading anyway.
+        let checkpoints = dir.recover_salvaging(1)?;
+        Ok(Self { dir, checkpoints })
     }
 
     pub fn identity(&self) -> &DataDirIdentity {
@@ -80,7 +72,7 @@ impl StoppedDataDir {
 
     /// Whether all or part of the journal is corrupt, so that logs may lack their last records.
     pub fn is_journal_corrupt(&self) -> bool {
-        self.is_journal_lost || self.checkpoints.replayed.corrupt_frames > 0
+        self.checkpoints.replayed.is_damaged()
     }
 
     /// The names of the topics, sorted. A topic has no directory before its first record.

@@ -23,7 +23,7 @@ use crate::{
 };
 
 pub(super) const STATE_FILE: &str = "journal-state";
-const DIR: &str = "journal";
+pub(super) const DIR: &str = "journal";
 /// Where the files of a corrupt journal are kept, for inspection.
 pub(super) const CORRUPT_DIR: &str = "journal-corrupt";
 const FILE_BYTES_MIN: u64 = 16 << 10;
@@ -196,16 +196,21 @@ impl<D: Disk> Journal<D> {
 pub(crate) fn retire<D: Disk>(data_dir: &DataDir<D>, is_corrupt: bool) -> Result<(), DiskError> {
     let (disk, root) = (data_dir.disk(), data_dir.root());
     let dir = root.join(DIR);
-    if disk.exists(&dir)? {
+    let has_files = disk.exists(&dir)?;
+    if has_files || is_corrupt {
         unlink(disk, &root.join(STATE_FILE))?;
         // Even if there was none: an earlier process may have been killed before this sync.
         disk.sync_dir(root)?;
+    }
+    if has_files {
         if is_corrupt {
             remove_files(disk, &root.join(CORRUPT_DIR))?;
             disk.rename(&dir, &root.join(CORRUPT_DIR))?;
         } else {
             remove_files(disk, &dir)?;
         }
+        // Files that came back would be replayed.
+        disk.sync_dir(root)?;
     }
     match data_dir.unmark_journaled() {
         Err(error) if error.is_full() => {

@@ -62,6 +62,12 @@ pub(super) fn parse_frame(bytes: &[u8], run_id: u64, tail: u64) -> Option<(u64, 
     (crc32fast::hash(body) == body_crc).then_some((sequence, body))
 }
 
+/// The run id of the frame at the start of `bytes`, if that frame is intact.
+pub(super) fn run_id(bytes: &[u8]) -> Option<u64> {
+    let run_id = u64::from_be_bytes(*bytes.get(MAGIC.len()..)?.first_chunk()?);
+    parse_frame(bytes, run_id, 0).map(|_| run_id)
+}
+
 /// Where the batches of an entry belong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryHeader<'a> {

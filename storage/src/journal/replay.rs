@@ -4,18 +4,21 @@
 //! Every page boundary of every file is examined for a frame, so the order of the files does not
 //! matter and a bad frame hides no other. Only one frame is in flight at a time. A missing frame is
 //! therefore a torn write if it is the last one, and corruption if a later one exists.
+//!
+//! Without its state file, all intact frames of the journal are replayed. Those before the tail only
+//! write again what the segments already have.
 
 use std::{collections::BTreeMap, panic::resume_unwind, path::Path, thread};
 
 use bytes::Bytes;
 
 use super::{
-    files::{CORRUPT_DIR, STATE_FILE, StoredState, file_path},
+    files::{CORRUPT_DIR, DIR, STATE_FILE, StoredState, file_path},
     format::{self, Entry, HEADER_BYTES, padded},
 };
 use crate::{
     DataDir,
-    disk::{Disk, DiskFile, PAGE_BYTES},
+    disk::{Disk, DiskError, DiskFile, PAGE_BYTES, pages},
     error::OpenError,
     log::restore::{Restored, restore_or_defer},
     state_file::{self, Kind},
@@ -33,6 +36,10 @@ pub struct Replayed {
     /// Frames that were durable, and are corrupt now.
     pub corrupt_frames: u64,
     pub(crate) logs: Vec<Restored>,
+    /// A file of the journal is corrupt, missing, too short or unreadable.
+    pub(crate) has_lost_files: bool,
+    /// There was no usable state file, so a corrupt frame could not be told from an outdated one.
+    pub(crate) is_unchecked: bool,
 }
 
 impl Replayed {
@@ -40,30 +47,66 @@ impl Replayed {
     pub fn log_count(&self) -> usize {
         self.logs.len()
     }
+
+    /// Whether entries may have been lost.
+    #[doc(hidden)]
+    pub fn is_damaged(&self) -> bool {
+        self.corrupt_frames > 0 || self.has_lost_files
+    }
 }
 
 /// Writes all entries to their segments and syncs those, on up to `threads` threads. The journal
-/// itself is left unchanged.
+/// itself is left unchanged. Unless `may_salvage`, it fails if a file of the journal is damaged.
 pub(crate) fn replay<D: Disk>(
     data_dir: &DataDir<D>,
     threads: usize,
+    may_salvage: bool,
 ) -> Result<Replayed, OpenError> {
     let (disk, root) = (data_dir.disk(), data_dir.root());
-    let state = state_file::read(disk, &root.join(STATE_FILE), Kind::Journal, STATE_BYTES_MAX);
-    let Some(state): Option<StoredState> = state.map_err(with_cure)? else {
-        return Ok(Replayed::default());
+    let mut faults = Vec::new();
+    let stored = state_file::read(disk, &root.join(STATE_FILE), Kind::Journal, STATE_BYTES_MAX);
+    let stored: Option<StoredState> = match stored {
+        Err(error) if error.is_damage() => {
+            faults.push(error);
+            None
+        }
+        stored => stored?,
     };
-    let files = state.file_bytes.iter().enumerate();
-    let files = files.map(|(number, bytes)| load(disk, &file_path(root, number), *bytes));
-    let files = files.collect::<Result<Vec<_>, _>>().map_err(with_cure)?;
+    let mut files = Vec::new();
+    if let Some(state) = &stored {
+        for (number, bytes) in state.file_bytes.iter().enumerate() {
+            files.push(load(disk, &file_path(root, number), *bytes, &mut faults)?);
+        }
+    } else if disk.exists(&root.join(DIR))? {
+        // The journal was being created or removed, or an operator has accepted its loss.
+        for entry in disk.list(&root.join(DIR))?.into_iter().filter(|entry| !entry.is_dir) {
+            let path = root.join(DIR).join(entry.name);
+            files.push(load(disk, &path, entry.bytes, &mut Vec::new())?);
+        }
+    }
+    let has_lost_files = !faults.is_empty();
+    for fault in faults {
+        if !may_salvage {
+            return Err(with_cure(fault));
+        }
+        tracing::error!(%fault, "the journal is damaged; replaying what is left of it");
+    }
+    let is_unchecked = stored.is_none() && !files.is_empty();
+    let state = stored.unwrap_or_else(|| {
+        // A file begins with a frame, never with the contents of a record.
+        let run_id = files.iter().find_map(|file| format::run_id(file)).unwrap_or(0);
+        StoredState { run_id, tail: 0, file_bytes: Vec::new() }
+    });
     let frames: BTreeMap<u64, &[u8]> = files.iter().flat_map(|file| frames(file, &state)).collect();
     let expected =
         frames.keys().next_back().map_or(0, |last| (last - state.tail).saturating_add(1));
     let mut replayed = Replayed {
         frames: frames.len() as u64,
         bytes: frames.values().map(|body| body.len() as u64).sum(),
-        corrupt_frames: expected - frames.len() as u64,
+        corrupt_frames: if is_unchecked { 0 } else { expected - frames.len() as u64 },
         logs: Vec::new(),
+        has_lost_files,
+        is_unchecked,
     };
     let mut by_log: BTreeMap<(&str, u32), Vec<&[u8]>> = BTreeMap::new();
     for mut body in frames.into_values() {
@@ -87,25 +130,52 @@ pub(crate) fn replay<D: Disk>(
 
 /// Adds to the error for a journal that cannot be read at all what the operator can do.
 fn with_cure(error: OpenError) -> OpenError {
-    let OpenError::Damaged { path, reason } = error else { return error };
+    let (path, reason) = match error {
+        OpenError::Damaged { path, reason } => (path, reason),
+        OpenError::Disk(DiskError::Io { path, source, .. }) => (path, source.to_string()),
+        other => return other,
+    };
     let reason = format!(
         "{reason}. The journal may hold acknowledged records. Restore it, or delete `{STATE_FILE}` in \
-         the data directory to start without them. They are then lost unless other replicas have them"
+         the data directory to start with what is left of it. The rest is then lost unless other \
+         replicas have it"
     );
     OpenError::Damaged { path, reason }
 }
 
-fn load<D: Disk>(disk: &D, path: &Path, bytes: u64) -> Result<Bytes, OpenError> {
-    let damaged = |reason| OpenError::Damaged { path: path.to_owned(), reason };
+/// What is left of a file, with zeros for unreadable pages. Adds to `faults` if that is not all.
+fn load<D: Disk>(
+    disk: &D,
+    path: &Path,
+    bytes: u64,
+    faults: &mut Vec<OpenError>,
+) -> Result<Bytes, DiskError> {
+    let mut fault = |reason| faults.push(OpenError::Damaged { path: path.to_owned(), reason });
     let file = match disk.open(path, 0) {
-        Err(error) if error.is_not_found() => return Err(damaged("it is missing".to_owned())),
+        Err(error) if error.is_not_found() || error.is_unreadable() => {
+            fault(error.to_string());
+            return Ok(Bytes::new());
+        }
         other => other?,
     };
     if file.len() < bytes {
-        return Err(damaged(format!("it has {} of its {bytes} bytes", file.len())));
+        fault(format!("it has {} of its {bytes} bytes", file.len()));
     }
-    file.populate_read(0..bytes).map_err(|error| damaged(error.to_string()))?;
-    Ok(file.slice(0..bytes))
+    let all = 0..bytes.min(file.len());
+    match file.populate_read(all.clone()) {
+        Err(error) if error.is_unreadable() => fault(error.to_string()),
+        populated => return populated.map(|()| file.slice(all)),
+    }
+    let mut readable = Vec::new();
+    for page in pages(all) {
+        let at = readable.len();
+        readable.resize(usize::try_from(page.end).expect("it was mapped"), 0);
+        match file.read_at(page.start, &mut readable[at..]) {
+            Err(error) if error.is_unreadable() => readable[at..].fill(0),
+            read => read?,
+        }
+    }
+    Ok(readable.into())
 }
 
 /// The intact frames in a file from the tail on, with their sequence numbers.

@@ -16,7 +16,7 @@ use super::{DirtyRange, Log, Tail, external_timestamp};
 use crate::{
     compaction::empty_from,
     config::{APPEND_BYTES_MAX, AppendOutcome},
-    disk::{Disk, DiskError, DiskFile},
+    disk::{Disk, DiskError, DiskFile, PAGE_BYTES},
     error::AppendError,
     index::{IndexEntry, NO_MAX_TIMESTAMP},
     segment::{self, OpenFile, Segment, SegmentStart, first_entry},
@@ -124,6 +124,9 @@ impl<D: Disk> Log<D> {
         let (segment, start) = (Arc::clone(&tail.segment), tail.at.position);
         segment.allocate(&file, start + bytes)?;
         if let Err(error) = copy(&file, start, placed, now_ms) {
+            if self.leave_unreadable_tail(&file, start) {
+                return self.write(placed, now_ms);
+            }
             // Whole batches may have been written after the log end, where a recovery would accept
             // them.
             if file.file.zero(start..start + bytes).is_err() {
@@ -148,6 +151,21 @@ impl<D: Disk> Log<D> {
             leader_epoch: last.epoch,
             max_timestamp_ms: external_timestamp(max_timestamp),
         })
+    }
+
+    /// A write into a partly filled page has to read that page first. If it is unreadable, nothing was
+    /// written: this quarantines its batches and rolls the segment. Returns whether it did.
+    #[cold]
+    fn leave_unreadable_tail(&mut self, file: &OpenFile<D>, end: u64) -> bool {
+        let page = end - end % PAGE_BYTES..end;
+        let (Err(error), Some(tail)) = (file.load(page.clone()), &self.tail) else { return false };
+        if page.is_empty() || !error.is_unreadable() {
+            return false;
+        }
+        let floor = tail.segment.floor(|entry| entry.position <= page.start);
+        let from = floor.map_or(tail.segment.base, |floor| floor.offset);
+        self.roll();
+        self.reader().verify(from..Offset::MAX, drop).is_ok()
     }
 
     /// The file of a tail segment that has room for `bytes` more. Rolls the segment and creates a

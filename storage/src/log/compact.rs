@@ -494,6 +494,10 @@ impl<D: Disk> Log<D> {
         listed: &[Arc<Segment<D>>],
         segments: &[Replacement<D>],
     ) -> Result<(), DiskError> {
+        if self.replaced.is_empty() && self.removals_end() == 0 {
+            // A compacted log always has the file, so that its loss can be noticed.
+            self.write_removals(0)?;
+        }
         let mut replaced = self.replaced.clone();
         replaced.retain(|entry| {
             // The entry of a segment that is replaced again is kept, because the old file stays

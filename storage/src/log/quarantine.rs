@@ -15,6 +15,7 @@ use tidemark_protocol::Offset;
 use super::Shared;
 use crate::{
     disk::{Disk, DiskError},
+    error::OpenError,
     file_names::QUARANTINE_FILE,
     state_file::{self, Kind},
 };
@@ -38,7 +39,9 @@ pub(super) fn add<D: Disk>(shared: &Shared<D>, range: Range<Offset>) -> Range<Of
 /// Notes that a range is damaged on disk and whole in memory. This process refuses nothing for it: a
 /// read from disk will find the damage once memory has let go of it. The next process quarantines it.
 pub(super) fn add_only_in_memory<D: Disk>(shared: &Shared<D>, range: Range<Offset>) {
-    change_only_in_memory(shared, |ranges| drop(merge(ranges, range)));
+    change_only_in_memory(shared, |ranges| {
+        merge(ranges, range);
+    });
 }
 
 /// Notes that the disk has a range whole, whatever was said of it before.
@@ -109,6 +112,31 @@ pub(super) fn lift<D: Disk>(
         [clipped(&left, &(0..range.start)), clipped(&left, &(range.end..Offset::MAX))].concat()
     });
     if left == stored { Ok(()) } else { state_file::write(disk, &path, Kind::Quarantine, &left) }
+}
+
+/// The list of the closed log in `dir`.
+pub(super) fn stored<D: Disk>(
+    disk: &D,
+    dir: &Path,
+) -> Result<Option<Vec<Range<Offset>>>, OpenError> {
+    state_file::read(disk, &dir.join(QUARANTINE_FILE), Kind::Quarantine, QUARANTINE_BYTES_MAX)
+}
+
+/// Adds a range to the list of the closed log in `dir`.
+pub(super) fn add_stored<D: Disk>(
+    disk: &D,
+    dir: &Path,
+    range: Range<Offset>,
+) -> Result<(), DiskError> {
+    let mut ranges = stored(disk, dir).ok().flatten().unwrap_or_default();
+    merge(&mut ranges, range);
+    state_file::write(disk, &dir.join(QUARANTINE_FILE), Kind::Quarantine, &ranges)
+}
+
+/// Replaces the file with what is known now.
+pub(super) fn save<D: Disk>(shared: &Shared<D>) -> Result<(), DiskError> {
+    let _alone = shared.state_files();
+    write(shared, &shared.quarantine.load())
 }
 
 fn clipped(ranges: &[Range<Offset>], kept: &Range<Offset>) -> Vec<Range<Offset>> {

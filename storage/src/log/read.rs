@@ -82,7 +82,7 @@ impl From<ReadOutcome<FileSlice>> for ReadOutcome {
 /// log was deleted, but then finds no batches.
 #[derive(Debug)]
 pub struct LogReader<D: Disk> {
-    shared: Arc<Shared<D>>,
+    pub(super) shared: Arc<Shared<D>>,
 }
 
 impl<D: Disk> Clone for LogReader<D> {
@@ -170,9 +170,9 @@ impl<D: Disk> LogReader<D> {
         self.shared.quarantine.load_full()
     }
 
-    /// The first offset that is known to be corrupt on disk, if any.
+    /// See [`super::Log::damaged_from`].
     pub fn damaged_from(&self) -> Option<Offset> {
-        quarantine::first(&self.shared)
+        self.shared.damaged_from()
     }
 
     /// Reads whole batches, beginning with the one that contains `offset`, or that follows it after

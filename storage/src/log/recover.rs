@@ -12,6 +12,7 @@
 //! Recovery may be interrupted at any point and run again.
 
 mod plan;
+mod rewrite;
 mod scan;
 mod torn;
 
@@ -29,19 +30,17 @@ use super::{DirtyRange, Log, Tail, quarantine, restore::restore_deferred};
 use crate::{
     checkpoint::{Checkpoint, RecoveryPoint, SealedSegment},
     config::{APPEND_BYTES_MAX, LogConfig, LogIdentity},
-    disk::{Disk, DiskError, DiskFile, pages},
+    disk::{Disk, DiskError, DiskFile},
     epochs::{EpochHistory, EpochStart},
     error::OpenError,
-    file_names::{DEFERRED_FILE, EPOCHS_FILE},
+    file_names::{DEFERRED_FILE, EPOCHS_FILE, INCOMPLETE_FILE},
     meta::PartitionMeta,
     segment::{OpenFile, Segment, SegmentStart},
     segment_files::SegmentFiles,
     state_file::{self, Kind},
 };
 
-const EPOCHS_BYTES_MAX: usize = 16 << 20;
-/// Bytes that are written again at a time.
-const REWRITE_BYTES: u64 = 1 << 20;
+pub(super) const EPOCHS_BYTES_MAX: usize = 16 << 20;
 
 /// What happened when a log was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,6 +87,8 @@ struct Opening<D: Disk> {
     report: Recovery,
     /// The expected offset of the next batch.
     expected: Offset,
+    /// Below this offset the last batch must have the leader epoch that the `epochs` file gives it.
+    epochs_bind_below: Offset,
 }
 
 impl<D: Disk> Log<D> {
@@ -99,6 +100,19 @@ impl<D: Disk> Log<D> {
         identity: LogIdentity,
         config: LogConfig,
         checkpoint: Option<Checkpoint>,
+    ) -> Result<(Self, Recovery), OpenError> {
+        Self::open_checking(files, dir, identity, config, checkpoint, false)
+    }
+
+    /// `drops_unconfirmed`: a last batch whose leader epoch the `epochs` file does not confirm is
+    /// removed as torn. Either it was never flushed, or that field, which has no CRC, is corrupt.
+    pub(super) fn open_checking(
+        files: &SegmentFiles<D>,
+        dir: &Path,
+        identity: LogIdentity,
+        config: LogConfig,
+        checkpoint: Option<Checkpoint>,
+        drops_unconfirmed: bool,
     ) -> Result<(Self, Recovery), OpenError> {
         let disk = files.disk();
         let names = match disk.list(dir) {
@@ -132,9 +146,14 @@ impl<D: Disk> Log<D> {
         log.meta_durable = has_meta && plan.recovery_point.is_some();
         log.opened_summary =
             summary.filter(|(incarnation, _)| *incarnation == meta.incarnation).map(|it| it.1);
-        let mut opening =
-            Opening { expected: plan.log_start, plan, log, report: Recovery::default() };
+        let epochs_bind_below = if drops_unconfirmed { Offset::MAX } else { plan.durable_end };
+        let (expected, report) = (plan.log_start, Recovery::default());
+        let mut opening = Opening { log, plan, report, expected, epochs_bind_below };
         opening.run()?;
+        if names.iter().any(|entry| entry.name == INCOMPLETE_FILE) {
+            let end = opening.log.log_end_offset();
+            opening.log.shared.incomplete_from.store(end, Ordering::Release);
+        }
         Ok((opening.log, opening.report))
     }
 }
@@ -144,6 +163,7 @@ impl<D: Disk> Opening<D> {
         let shared = Arc::clone(&self.log.shared);
         if self.plan.has_quarantine {
             quarantine::load(&shared);
+            self.plan.apply_quarantine(&shared.quarantine.load());
         }
         for leftover in &self.plan.leftovers {
             shared.disk().unlink(&shared.path(leftover))?;
@@ -170,12 +190,19 @@ impl<D: Disk> Opening<D> {
 
     fn load_epochs(&mut self) {
         let mut entries = self.plan.epochs.take();
-        if self.plan.has_epochs && !(self.plan.clean && entries.is_some()) {
+        let mut is_stored = self.plan.has_epochs;
+        if is_stored && !(self.plan.clean && entries.is_some()) {
             let path = self.log.shared.path(EPOCHS_FILE);
             let disk = self.log.shared.disk();
             let stored: Option<Vec<EpochStart>> =
                 state_file::read_cache(disk, &path, Kind::Epochs, EPOCHS_BYTES_MAX);
+            is_stored = stored.is_some();
             entries = stored.or(entries);
+        }
+        if !is_stored {
+            self.epochs_bind_below = 0;
+            // The next flush writes the file again.
+            self.log.epochs_version += u64::from(entries.as_ref().is_some_and(|it| !it.is_empty()));
         }
         let history = EpochHistory::from_entries(entries.unwrap_or_default());
         self.log.epochs = history.unwrap_or_default();
@@ -301,6 +328,9 @@ impl<D: Disk> Opening<D> {
         };
         let mut scan = Scan::new(&file, from, &self.log.epochs, self.plan.pending_truncation);
         scan.expect(index.as_ref());
+        if next_base.is_none() {
+            scan.bind_last_epoch(self.epochs_bind_below);
+        }
         self.expected = from.at.offset;
         self.push_tail(Arc::clone(&segment), &from);
         let stop = loop {
@@ -361,7 +391,7 @@ impl<D: Disk> Opening<D> {
         from: u64,
     ) -> Result<(), OpenError> {
         let at = scan.at();
-        write_again(file, from..at.position)?;
+        rewrite::write_again(file, from..at.position)?;
         self.report.scanned_bytes += at.position - from;
         segment.publish(at);
         let epochs = scan.take_epochs();
@@ -443,6 +473,16 @@ impl<D: Disk> Opening<D> {
         shared.log_start.store(log_start, Ordering::Release);
         shared.log_end.store(end, Ordering::Release);
         shared.flushed.store(durable_end.clamp(log_start, end), Ordering::Release);
+        let is_cut = self.plan.pending_truncation.is_some() || log.truncations.restart.is_some();
+        if !is_cut && shared.quarantine.load().last().is_some_and(|range| range.end > end) {
+            // What looks like a torn write is known to be damage.
+            match log
+                .mark_incomplete(format!("the damaged end of the log, from {end}, was removed"))
+            {
+                Err(error) if error.is_full() => tracing::warn!(%error, "cannot mark a log"),
+                other => other?,
+            }
+        }
         // Damage that a read found earlier may now be after the log end. It must be removed from
         // the list before batches are appended at the same offsets, or they would be refused.
         quarantine::clip(&shared, &(log_start..end))?;
@@ -520,43 +560,5 @@ impl<D: Disk> Opening<D> {
                 dirty.seal = dirty.segment.sealed();
             }
         }
-    }
-}
-
-/// Writes the same bytes again, so that the next flush is certain to write them to disk.
-///
-/// A failed flush of an earlier process may have left pages that count as clean but are not on
-/// disk. They can be read, but no flush would write them, and a power loss would lose them. If the
-/// write fails, as on a full disk whose file system never overwrites in place, the log does not
-/// open: it could claim that such bytes are durable.
-fn write_again<D: Disk>(file: &OpenFile<D>, range: Range<u64>) -> Result<(), DiskError> {
-    let mut buffer = Vec::new();
-    let mut at = range.start;
-    while at < range.end {
-        // At most `REWRITE_BYTES`, so the cast is safe.
-        buffer.resize((range.end - at).min(REWRITE_BYTES) as usize, 0);
-        let piece = at..at + buffer.len() as u64;
-        at = piece.end;
-        if copy_in_place(file, piece.start, &mut buffer)? {
-            continue;
-        }
-        // The scan has quarantined the batches in unreadable pages.
-        for page in pages(piece) {
-            buffer.resize(usize::try_from(page.end - page.start).expect("a page"), 0);
-            copy_in_place(file, page.start, &mut buffer)?;
-        }
-    }
-    Ok(())
-}
-
-/// Returns `false` if the bytes are unreadable.
-fn copy_in_place<D: Disk>(
-    file: &OpenFile<D>,
-    position: u64,
-    buffer: &mut [u8],
-) -> Result<bool, DiskError> {
-    match file.file.read_at(position, buffer) {
-        Err(error) if error.is_unreadable() => Ok(false),
-        read => read.and_then(|()| file.file.write_at(position, buffer)).map(|()| true),
     }
 }

@@ -12,7 +12,7 @@
 
 use std::{path::Path, sync::atomic::Ordering};
 
-use tidemark_protocol::Offset;
+use tidemark_protocol::{Offset, batch::batches};
 
 use super::Log;
 use crate::{
@@ -67,7 +67,26 @@ impl<D: Disk> Log<D> {
         self.write_removals(end)
     }
 
-    fn write_removals(&self, end: Offset) -> Result<(), DiskError> {
+    /// Replaces a lost offset with an upper bound: the end of the last batch that lacks records.
+    /// Segments that begin after `last_base` are not searched.
+    pub(super) fn derive_removals(&self, last_base: Offset) -> Result<(), DiskError> {
+        let (reader, mut end) = (self.reader(), 0);
+        let segments = self.shared.segments.load_full();
+        for segment in segments.iter().rev().filter(|segment| segment.base <= last_base) {
+            reader.verify(segment.base..segment.last().offset, |bytes| {
+                let headers = batches(bytes).map_while(Result::ok).map(|batch| batch.header);
+                let thinned = headers.filter(|it| it.record_count <= it.last_offset_delta);
+                end = thinned.last().map_or(end, |header| header.next_offset());
+            })?;
+            if end > 0 {
+                break;
+            }
+        }
+        self.shared.removals_end.store(end, Ordering::Release);
+        self.write_removals(end)
+    }
+
+    pub(super) fn write_removals(&self, end: Offset) -> Result<(), DiskError> {
         let path = self.shared.path(REMOVALS_FILE);
         state_file::write(self.shared.disk(), &path, Kind::Removals, &end)
     }

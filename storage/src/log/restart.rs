@@ -76,6 +76,7 @@ impl<D: Disk> Log<D> {
             state_file::write(&disk, &path, Kind::Compacted, &self.replaced)?;
         }
         self.clip_removals(0)?;
+        self.mark_complete()?;
         self.epochs = EpochHistory::default();
         self.epochs_version += 1;
         self.save_own_epochs()?;

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     disk::{Disk, DiskError, DiskFile},
     error::OpenError,
-    file_names::{DEFERRED_FILE, REPLACED_FILE, TRUNCATIONS_FILE},
+    file_names::{DEFERRED_FILE, EPOCHS_FILE, META_FILE, REPLACED_FILE, TRUNCATIONS_FILE},
     journal::format::Entry,
     meta::PartitionMeta,
     segment::log_path,
@@ -40,6 +40,8 @@ pub(crate) struct Restored {
     pub log: PartitionMeta,
     pub truncations: u64,
     pub end_offset: Offset,
+    /// A segment with entries is gone: retention has deleted it, or it was lost.
+    pub lacks_segment: bool,
 }
 
 /// Applies encoded entries, oldest first, to the log in `dir`. Durable when it returns `Ok`.
@@ -52,12 +54,22 @@ pub(crate) fn restore_or_defer<D: Disk>(
     entries: &[&[u8]],
 ) -> Result<Option<Restored>, OpenError> {
     let parsed = entries.iter().filter_map(|entry| Entry::parse(&mut &**entry));
-    restore(disk, dir, parsed).or_else(|error| {
+    let restored = require_meta(disk, dir).and_then(|()| restore(disk, dir, parsed));
+    restored.or_else(|error| {
         tracing::error!(dir = %dir.display(), %error, "cannot replay the journal into a log; opening the log tries again");
         let (path, entries) = (dir.join(DEFERRED_FILE), entries.concat());
         state_file::write(disk, &path, Kind::JournalEntries, &Bytes::new(&entries))?;
         Ok(None)
     })
+}
+
+/// A log that was flushed and has lost `partition.meta` may still need its entries.
+fn require_meta<D: Disk>(disk: &D, dir: &Path) -> Result<(), OpenError> {
+    let path = dir.join(META_FILE);
+    if disk.exists(&path)? || !disk.exists(&dir.join(EPOCHS_FILE))? {
+        return Ok(());
+    }
+    Err(OpenError::Damaged { path, reason: "it is missing".to_owned() })
 }
 
 /// Applies and removes the entries that [`restore_or_defer`] has stored, if there are any.
@@ -80,35 +92,48 @@ fn restore<'a, D: Disk>(
     let path = dir.join(TRUNCATIONS_FILE);
     let truncations = state_file::read(disk, &path, Kind::Truncations, TRUNCATIONS_BYTES_MAX)?;
     let truncations = truncations.as_ref().map_or(0, Truncations::count);
+    let entries: Vec<_> = entries.filter(|entry| entry.header.log == log).collect();
+    if entries.iter().any(|entry| entry.header.truncations > truncations) {
+        let reason = "it is missing, or older than the journal".to_owned();
+        return Err(OpenError::Damaged { path, reason });
+    }
     let path = dir.join(REPLACED_FILE);
     let replaced: Option<Vec<ReplacedSegment>> =
         state_file::read(disk, &path, Kind::Compacted, REPLACED_BYTES_MAX)?;
     let compacted_end = replaced.iter().flatten().map(|segment| segment.end.offset).max();
     let is_live = |Entry { header, .. }: &Entry<'_>| {
         let is_compacted = compacted_end.is_some_and(|end| header.end_offset <= end);
-        header.log == log && header.truncations == truncations && !is_compacted
+        header.truncations == truncations && !is_compacted
     };
-    let live: Vec<_> = entries.filter(is_live).collect();
+    let live: Vec<_> = entries.into_iter().filter(is_live).collect();
+    let (mut restored, mut lacks_segment) = (Vec::new(), false);
     for segment in live.chunk_by(|one, next| one.header.segment_base == next.header.segment_base) {
-        write_segment(disk, dir, segment)?;
+        match write_segment(disk, dir, segment) {
+            Err(error) if error.is_not_found() => lacks_segment = true,
+            written => {
+                restored.extend(written.map(|()| segment)?.iter().filter_map(Entry::offsets));
+            }
+        }
     }
-    quarantine::lift(disk, dir, live.iter().filter_map(Entry::offsets))?;
-    Ok(live.last().map(|last| Restored { log, truncations, end_offset: last.header.end_offset }))
+    quarantine::lift(disk, dir, restored.into_iter())?;
+    let end_offset = live.last().map(|last| last.header.end_offset);
+    Ok(end_offset.map(|end_offset| Restored { log, truncations, end_offset, lacks_segment }))
 }
 
 /// Writes even bytes that seem to be there: after a failed fsync they may be only in the page cache.
 fn write_segment<D: Disk>(disk: &D, dir: &Path, entries: &[Entry<'_>]) -> Result<(), DiskError> {
     let start = entries.iter().map(|entry| entry.header.position).min().unwrap_or(0);
     let end = entries.iter().map(Entry::end_position).max().unwrap_or(0);
-    let file = match disk.open(&log_path(dir, entries[0].header.segment_base), end) {
-        Err(error) if error.is_not_found() => return Ok(()),
-        other => other?,
-    };
+    let file = disk.open(&log_path(dir, entries[0].header.segment_base), end)?;
     // A power loss may have undone the file's growth.
     file.grow(end)?;
     for entry in entries {
         // Not `append_at`, whose padding would erase later batches that bypassed the journal.
-        file.write_at(entry.header.position, entry.batches)?;
+        file.write_at(entry.header.position, entry.batches).map_err(|error| {
+            // A write to part of an unreadable page fails, and so would every later attempt.
+            let read = file.populate_read(entry.header.position..entry.end_position());
+            read.err().filter(DiskError::is_unreadable).unwrap_or(error)
+        })?;
     }
     file.sync(start..end)
 }

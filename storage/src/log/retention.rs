@@ -71,11 +71,11 @@ impl<D: Disk> Log<D> {
         if before > range.end {
             return Err(StorageError::OutOfRange { offset: before, range });
         }
-        if before <= range.start {
-            return Ok(range.start);
+        let start = before.max(range.start);
+        if start > range.start || self.unrecorded_start == Some(start) {
+            self.trim_front(start)?.recorded?;
         }
-        self.trim_front(before)?.recorded?;
-        Ok(before)
+        Ok(start)
     }
 
     /// Raises the log start and deletes the segments below it. The log start is recorded first. If
@@ -146,7 +146,7 @@ impl<D: Disk> Log<D> {
             start = start.max(end);
             deleted.oversize_bytes += if expired { 0 } else { segment.end() };
         }
-        if start > before {
+        if start > before || self.unrecorded_start == Some(start) {
             let trimmed = self.trim_front(start)?;
             (deleted.segments, deleted.bytes) = (trimmed.segments, trimmed.bytes);
             // On a full disk some segments may not be deleted yet.

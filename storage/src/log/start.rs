@@ -59,10 +59,12 @@ impl<D: Disk> Log<D> {
 
     /// Stores a higher log start durably, in a start marker if the disk is full.
     pub(super) fn record_higher_start(&mut self, start: Offset) -> Result<(), DiskError> {
-        match self.record_log_start(start) {
+        let recorded = match self.record_log_start(start) {
             Err(error) if error.is_full() && self.meta_durable => self.mark_log_start(start),
             other => other,
-        }
+        };
+        self.unrecorded_start = recorded.is_err().then_some(start);
+        recorded
     }
 
     fn mark_log_start(&mut self, start: Offset) -> Result<(), DiskError> {

@@ -69,6 +69,7 @@ impl<D: Disk> Log<D> {
             return Err(StorageError::OutOfRange { offset, range });
         }
         if offset >= range.end {
+            self.complete_from(offset)?;
             self.forget_epochs(offset);
             return Ok(self.save_own_epochs()?);
         }
@@ -314,6 +315,7 @@ impl<D: Disk> Log<D> {
         self.save_own_epochs()?;
         self.forget_replacements(at.offset)?;
         self.clip_removals(at.offset)?;
+        self.complete_from(end)?;
         self.truncations.pending = None;
         self.save_truncations()?;
         Ok(())

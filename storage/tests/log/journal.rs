@@ -1,6 +1,7 @@
 //! The journal: its cost, its format version, and what a replay does with corrupt or missing files.
 //! `random` covers crashes.
 
+mod damage;
 mod node;
 mod random;
 
@@ -169,7 +170,7 @@ fn a_journal_that_cannot_be_read_stops_the_start_and_names_the_cure() {
         let error = data_dir(&disk).unwrap().recover(1).unwrap_err();
         assert!(error.to_string().contains("delete `journal-state`"), "{error}");
         disk.unlink(&path("journal-state")).unwrap();
-        assert_eq!(Node::start(&disk, 2).unwrap().replayed.frames, 0);
+        assert!(numbers(&Node::start(&disk, 2).unwrap(), 1).starts_with(&[0]));
     }
 }
 

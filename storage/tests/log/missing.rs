@@ -37,12 +37,12 @@ fn segments(place: &Place<SimDisk>) -> Vec<(Offset, PathBuf)> {
 
 /// The offsets that cannot be read. All others must be as in the model.
 fn refused(log: &Log<SimDisk>, model: &Model) -> Vec<Offset> {
-    let is_refused = |offset: &Offset| match log.reader().read(*offset, END, 1, Residency::Any) {
-        Err(ReadError::Corrupt { .. }) => true,
-        _ => {
+    let is_refused = |offset: &Offset| {
+        let read = log.reader().read(*offset, END, 1, Residency::Any);
+        if read.is_ok() {
             model.check_read(&log.reader(), *offset, END, 1);
-            false
         }
+        matches!(read, Err(ReadError::Corrupt { .. }))
     };
     (0..END).filter(is_refused).collect()
 }
@@ -71,7 +71,7 @@ fn a_short_or_missing_segment_is_quarantined_until_it_is_copied_again() {
             for _ in 0..2 {
                 assert_eq!((log.log_start_offset(), log.log_end_offset()), (0, END), "{context}");
                 assert_eq!(log.damaged_from(), Some(first), "{context}");
-                assert_eq!(refused(&log, &model), Vec::from_iter(first..next), "{context}");
+                assert_eq!(refused(&log, &model), (first..next).collect::<Vec<_>>(), "{context}");
                 let search = log.reader().offset_for_timestamp(1000 * first.cast_signed(), END);
                 assert!(matches!(search, Err(ReadError::Corrupt { .. })), "{context}: {search:?}");
                 // The next start finds the damage again, even without the quarantine file.

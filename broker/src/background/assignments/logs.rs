@@ -89,7 +89,10 @@ impl Logs<'_> {
                     let LocalPartition { id, topic, .. } = &opening.placed;
                     let (topic, partition) = (&topic.name, id.partition);
                     // Logged once, and tried again and again.
-                    if self.partitions.add_unopened(*id) {
+                    if self.partitions.add_unopened(*id, error.to_string()) {
+                        if error.is_damage() {
+                            self.metrics.disk().checksum_failed();
+                        }
                         tracing::error!(%topic, partition, %error, "cannot open a log");
                     }
                 }
@@ -129,6 +132,9 @@ impl Logs<'_> {
         (log, producers): (Log, Producers),
     ) -> (Arc<PartitionView>, oneshot::Receiver<()>) {
         let Opening { placed: LocalPartition { id, topic, .. }, assignment, tiering } = opening;
+        if log.damaged_from().is_some() || log.reader().damage_cause().is_some() {
+            self.metrics.disk().checksum_failed();
+        }
         let shard = owner(self.shards, id);
         let metrics = self.metrics.topic(&topic.name);
         let view =

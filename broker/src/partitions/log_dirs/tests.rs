@@ -3,7 +3,7 @@
 use std::{error::Error, path::Path};
 
 use bytes::Bytes;
-use tidemark_controller::TopicConfig;
+use tidemark_controller::{Partition, TopicConfig};
 use tidemark_protocol::{
     TopicId,
     batch::{Batch, BatchBuilder, Compression, batches},
@@ -194,4 +194,29 @@ fn what_could_not_be_forgotten_is_forgotten_once_there_is_room() {
     drop(data_dir);
     disk.power_loss();
     assert!(found(&disk).is_empty());
+}
+
+#[test]
+fn a_log_that_cannot_be_opened_is_set_aside_only_if_it_has_other_replicas() {
+    let disk = SimDisk::new(1);
+    let (_data_dir, dirs, _) = start(&disk).unwrap();
+    let (mut log, _) = dirs.open(&topic(), ID, None, (Stray::MoveAside, 1000)).unwrap();
+    write(&mut log, &BEFORE).unwrap();
+    flush(&mut log).unwrap();
+    drop(log);
+    disk.bit_rot(Path::new("/data/topics/t/3/partition.meta"), 14, 0);
+    let refusal = dirs.open(&topic(), ID, None, (Stray::MoveAside, 2000)).map(drop).unwrap_err();
+    assert!(refusal.to_string().contains("there is no other replica"), "{refusal}");
+
+    let history = crate::simulation::tests::history();
+    let image = crate::simulation::tests::image(history.len());
+    let mut partition = Partition::clone(&image.topic("t").unwrap().partitions[0]);
+    partition.replicas = [1, 2, 3].into_iter().collect();
+    let replicated = Topic { partitions: vec![partition.into(); 4], ..topic() };
+    assert!(dirs.open(&replicated, ID, None, (Stray::Keep, 2000)).is_err(), "its owner is unknown");
+    for now_ms in [2000, 3000] {
+        let (log, _) = dirs.open(&replicated, ID, None, (Stray::MoveAside, now_ms)).unwrap();
+        assert_eq!((log.log_end_offset(), log.damaged_from()), (0, Some(0)));
+        assert!(disk.exists(Path::new("/data/damaged/t-3-2000/00000000000000000000.log")).unwrap());
+    }
 }

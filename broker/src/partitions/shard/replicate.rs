@@ -161,6 +161,13 @@ impl Partition {
         if is_to_lead && self.replica.leader_epoch().is_none() {
             self.reach_floor(context);
         }
+        // The leader or the controller has compared this log with another, so it lacks nothing.
+        if self.is_in_isr
+            && assignment.replicas.len() > 1
+            && let Err(error) = self.log.mark_complete()
+        {
+            drop(self.storage_failure("marking a log as complete", &error.into(), context));
+        }
         let log = self.log_state();
         let role = |replica: &Replica| (replica.leader_epoch(), replica.following());
         let (before, led_before) = (role(&self.replica), self.replica.in_sync().is_some());

@@ -69,6 +69,9 @@ fn trouble(broker: &Broker, view: &PartitionView) -> Option<String> {
         .then(|| format!("offsets {} are corrupt and not served", damaged.join(", ")));
     let only_in_memory = || {
         let offset = view.reader.damaged_from()?;
+        if view.reader.is_incomplete() {
+            return Some(format!("the log may lack records from offset {offset} on"));
+        }
         Some(format!(
             "data from offset {offset} is corrupt on disk and intact only in the page cache"
         ))

@@ -1,7 +1,7 @@
 //! Decides, from the file names and the checkpoint, which segments recovery trusts and which it
 //! scans.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{collections::BTreeMap, ops::Range, path::Path};
 
 use tidemark_protocol::Offset;
 
@@ -107,7 +107,7 @@ impl Plan {
         let mut scanned_from = 0;
         match checkpoint.filter(|checkpoint| checkpoint.incarnation == meta.incarnation) {
             Some(checkpoint) => {
-                scanned_from = plan.apply_checkpoint(checkpoint, &files, &compacted)
+                scanned_from = plan.apply_checkpoint(checkpoint, &files, &compacted);
             }
             None => plan.scan = files.iter().map(|&(base, _)| base).collect(),
         }
@@ -120,6 +120,19 @@ impl Plan {
             plan.durable_end = 0;
         }
         Ok(plan)
+    }
+
+    /// A quarantined range may be all that still shows how far the log reached. That counts if it is at
+    /// the log start, or if the log continued after it.
+    pub(super) fn apply_quarantine(&mut self, ranges: &[Range<Offset>]) {
+        let is_proof = |range: &&Range<Offset>| {
+            range.contains(&self.log_start) || self.scan.binary_search(&range.end).is_ok()
+        };
+        let last = ranges.iter().rfind(is_proof).filter(|_| self.truncations.restart.is_none());
+        if let Some(last) = last {
+            let limit = self.pending_truncation.unwrap_or(Offset::MAX);
+            self.durable_end = self.durable_end.max(last.end.min(limit));
+        }
     }
 
     fn apply_start_markers(&mut self, names: &[DirEntry], meta: &PartitionMeta) {

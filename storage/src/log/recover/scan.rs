@@ -41,6 +41,8 @@ pub(super) struct Scan<D: Disk> {
     /// the next known boundary.
     chain_holds: bool,
     indexed: u64,
+    /// See [`Self::bind_last_epoch`].
+    epochs_bind_below: Offset,
 }
 
 impl<D: Disk> Scan<D> {
@@ -63,6 +65,7 @@ impl<D: Disk> Scan<D> {
             confirmed: (from.at, epochs.clone()),
             chain_holds: true,
             indexed: from.at.position,
+            epochs_bind_below: 0,
         }
     }
 
@@ -71,6 +74,12 @@ impl<D: Disk> Scan<D> {
         let Some(index) = index else { return };
         self.known = index.entries.iter().chain([&index.seal]).copied().collect();
         self.known.retain(|entry| entry.position > self.at.position);
+    }
+
+    /// Refuses the last batch if it is below `offset` and the history has another epoch for it. No
+    /// later batch can reveal that its epoch is corrupt.
+    pub(super) fn bind_last_epoch(&mut self, offset: Offset) {
+        self.epochs_bind_below = offset;
     }
 
     pub(super) fn at(&self) -> IndexEntry {
@@ -209,6 +218,11 @@ impl<D: Disk> Scan<D> {
             Err(WalkError::NoBatch) => None,
             Err(WalkError::Disk(error)) => return Err(error),
         };
+        if follower.is_none() && header.base_offset < self.epochs_bind_below {
+            self.walk.seek(self.at.position);
+            let known = self.epochs.epoch_at(header.base_offset);
+            return Ok(known.is_some_and(|epoch| epoch != header.leader_epoch));
+        }
         let goes_back = follower.filter(|follower| {
             follower.base_offset == next.offset && follower.leader_epoch < header.leader_epoch
         });

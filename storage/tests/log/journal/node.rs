@@ -37,7 +37,7 @@ pub(super) fn id(partition: usize) -> TopicPartition {
     (TopicId([7; 16]), u32::try_from(partition).unwrap()).into()
 }
 
-fn config(partition: usize) -> LogConfig {
+pub(super) fn config(partition: usize) -> LogConfig {
     let cleanup = Cleanup { delete: false, compact: partition == COMPACTED };
     LogConfig { cleanup, segment_bytes: 16 << 10, min_dirty_ppm: 0, ..small_config() }
 }

@@ -26,8 +26,8 @@ const TOPICS_IN_FLIGHT: usize = 16;
 /// Check cluster health and list any problems
 ///
 /// Exits with 0 if the cluster is healthy and with 6 if it is degraded: a broker is fenced or not
-/// ready, a disk is full or has failed, a partition is offline or under-replicated, every replica
-/// in an ISR is corrupt, a controller is unreachable, or the backup fails or is far behind.
+/// ready, a disk is full or has failed, a partition is offline or under-replicated, a replica
+/// has damage that is not repaired yet, a controller is unreachable, or the backup fails or is far behind.
 /// Reassignments and draining brokers are
 /// listed but do not count as problems.
 ///
@@ -43,7 +43,7 @@ pub(crate) struct HealthArgs {
     #[arg(long, value_name = "DURATION", value_parser = quantity::parse_duration)]
     wait: Option<Duration>,
 
-    /// Also check every partition's log for corruption
+    /// Also describe every partition's log, which finds corruption on brokers of earlier releases
     #[arg(long)]
     deep: bool,
 }

@@ -1,0 +1,40 @@
+//! Keeps the damage that `/health/ready` lists up to date.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::sleep;
+
+use crate::{
+    node::Node,
+    process::{long_scan::long_scan, tasks::Shutdown},
+};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until `shutdown`.
+pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
+    let watching = async {
+        loop {
+            refresh(&node).await;
+            sleep(INTERVAL).await;
+        }
+    };
+    shutdown.or_stop(watching).await;
+}
+
+async fn refresh(node: &Node) {
+    let problems = long_scan(node.partitions.count(), || node.damage());
+    // Without topic names or paths: anyone may read the health endpoints.
+    let summary = (!problems.is_empty()).then(|| {
+        let count = problems.len();
+        format!("unrepaired problems of replicas: {count}; `tidemark cluster health` lists them")
+    });
+    node.health.set_damage(summary);
+    let views = problems.iter().filter_map(|problem| node.partitions.get(problem.id));
+    let marked: Vec<_> = views.filter(|view| view.reader.is_incomplete()).collect();
+    if !marked.is_empty() {
+        let check = move || marked.iter().for_each(|view| view.reader.check_incomplete_marker());
+        // An error means that the broker is stopping.
+        drop(node.cold_reads.run(check).await);
+    }
+}

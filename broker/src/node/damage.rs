@@ -1,0 +1,103 @@
+//! Collects the damage on this node that is not repaired yet. Every report is made from this list.
+
+use std::sync::Arc;
+
+use tidemark_protocol::TopicPartition;
+
+use super::Node;
+use crate::partitions::{problems::ProblemKind, view::PartitionView};
+
+/// Most quarantined ranges that a message lists.
+const RANGES_MAX: usize = 3;
+
+/// One problem of one replica. The order is that of reports.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Problem {
+    pub(crate) kind: ProblemKind,
+    pub(crate) topic: Arc<str>,
+    pub(crate) id: TopicPartition,
+    /// The cause, and what is being done or has to be done.
+    pub(crate) message: String,
+}
+
+impl Node {
+    /// Whether `cluster health` would report damage on this node now. For the simulator.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn reports_damage(&self) -> bool {
+        !self.damage().is_empty()
+    }
+
+    /// All problems at this moment, the most serious first.
+    pub(crate) fn damage(&self) -> Vec<Problem> {
+        let (image, mut problems) = (self.image(), Vec::new());
+        for view in self.partitions.all() {
+            let mut found = view.problems.all();
+            if view.reader.damaged_from().is_some() {
+                let has_peers = image.partition(view.id).is_some_and(|it| it.replicas.len() > 1);
+                found.extend(corruption(&view, has_peers).map(|it| (ProblemKind::Corrupt, it)));
+                if view.reader.is_incomplete() {
+                    found.insert(ProblemKind::Incomplete, incompleteness(&view, has_peers));
+                }
+            }
+            problems.extend(found.into_iter().map(|(kind, message)| Problem {
+                kind,
+                topic: Arc::clone(&view.topic),
+                id: view.id,
+                message,
+            }));
+        }
+        for (id, failure) in self.partitions.open_failures() {
+            let Some(topic) = image.topic_by_id(id.topic_id) else { continue };
+            let message =
+                format!("the log cannot be opened, and the broker keeps trying: {failure}");
+            let (kind, topic) = (ProblemKind::Unopened, Arc::clone(&topic.name));
+            problems.push(Problem { kind, topic, id, message });
+        }
+        problems.sort_unstable();
+        problems
+    }
+}
+
+fn corruption(view: &PartitionView, has_peers: bool) -> Option<String> {
+    let ranges = view.reader.quarantined();
+    let what = if let Some(last) = ranges.last() {
+        let listed = ranges.iter().take(RANGES_MAX).map(|it| format!("{} to {}", it.start, it.end));
+        let more = (ranges.len() > RANGES_MAX).then(|| format!("and more up to {}", last.end));
+        let listed: Vec<_> = listed.chain(more).collect();
+        format!("offsets {} are damaged and not served", listed.join(", "))
+    } else {
+        let from = view.reader.damaged_from().filter(|_| !view.reader.is_incomplete())?;
+        format!("data from offset {from} is damaged on disk and intact only in memory")
+    };
+    let action = match (has_peers, ranges.last()) {
+        (true, _) => "the broker repairs it from another replica; check the disk".to_owned(),
+        (false, None) => {
+            "there is no other replica: export the topic before this broker stops".into()
+        }
+        (false, Some(last)) => format!(
+            "there is no other replica: restore the topic from a backup, or give up the records \
+             below offset {} with `tidemark topic trim`",
+            last.end
+        ),
+    };
+    Some(format!("{what}{}; {action}", cause(view)))
+}
+
+fn incompleteness(view: &PartitionView, has_peers: bool) -> String {
+    let action = if has_peers {
+        "the broker copies them from the leader; check the disk".to_owned()
+    } else {
+        format!(
+            "there is no other replica: to accept the loss, delete the file `topics/{}/incomplete` \
+             in the data directory",
+            view.name()
+        )
+    };
+    let cause = view.reader.damage_cause();
+    let cause = cause.as_deref().map_or("the journal or a state file was damaged", String::as_str);
+    format!("the log may lack its newest records ({cause}); {action}")
+}
+
+fn cause(view: &PartitionView) -> String {
+    view.reader.damage_cause().map_or_else(String::new, |cause| format!(": {cause}"))
+}
