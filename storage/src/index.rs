@@ -4,15 +4,20 @@
 //! any number of readers search, without locks. On disk (`.index`) it is an [`IndexFile`]: the
 //! entries, and a *seal*, which stores how much of the segment was durable when the file was
 //! written, and the running checksum over the batch headers up to there. Both are caches: without
-//! them a log is slower to open and to search, but never wrong.
+//! them a log is slower to open and to search, but never wrong. [`memory`] bounds their size.
+
+pub(crate) mod memory;
 
 use std::sync::{
-    OnceLock,
-    atomic::{AtomicI64, AtomicU32, AtomicU64, AtomicUsize, Ordering},
+    Arc, OnceLock,
+    atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, AtomicUsize, Ordering},
 };
 
+use arc_swap::ArcSwapOption;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{Offset, TimestampMs, batch::BatchHeader};
+
+use self::memory::IndexMemory;
 
 /// There is no timestamp yet. It is lower than every real one.
 pub(crate) const NO_MAX_TIMESTAMP: TimestampMs = i64::MIN;
@@ -23,6 +28,8 @@ const FIRST_CHUNK_SLOTS: usize = 16;
 /// Together about 2^17 times the first chunk: more entries than a 2 GiB segment with one entry per
 /// KiB needs.
 const CHUNKS: usize = 17;
+/// The chunks that an index gets however short memory is: 496 entries in 12 KiB.
+const CHUNKS_GRANTED: usize = 5;
 
 /// A boundary between two batches of a segment, and a digest of the batches before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,22 +59,35 @@ struct Slot {
 #[derive(Debug)]
 pub(crate) struct SparseIndex {
     base: Offset,
-    len: AtomicUsize,
     /// How many batches this process has appended.
     batches: AtomicU32,
     /// From this position on all batches are among these, and have a record for each offset.
     counted_from: AtomicU64,
+    /// `None` before the first entry. The writer replaces it to drop entries.
+    slots: ArcSwapOption<Slots>,
+    /// See [`Self::keep_all`].
+    keeps_all: AtomicBool,
+    memory: Arc<IndexMemory>,
+}
+
+/// The entries of a [`SparseIndex`], in chunks that never move.
+#[derive(Debug)]
+struct Slots {
+    base: Offset,
+    len: AtomicUsize,
     chunks: [OnceLock<Box<[Slot]>>; CHUNKS],
+    memory: Arc<IndexMemory>,
 }
 
 impl SparseIndex {
-    pub(crate) fn new(base: Offset) -> Self {
+    pub(crate) fn new(base: Offset, memory: Arc<IndexMemory>) -> Self {
         Self {
             base,
-            len: AtomicUsize::new(0),
             batches: AtomicU32::new(0),
             counted_from: AtomicU64::new(u64::MAX),
-            chunks: [const { OnceLock::new() }; CHUNKS],
+            slots: ArcSwapOption::empty(),
+            keeps_all: AtomicBool::new(false),
+            memory,
         }
     }
 
@@ -86,8 +106,10 @@ impl SparseIndex {
 
     /// How many batches lie between two entries, if that is known and each of their offsets has a record.
     pub(crate) fn batches_between(&self, from: &IndexEntry, until: &IndexEntry) -> Option<u32> {
+        let slots = self.slots.load();
+        let slots = slots.as_ref()?;
         let batches_at = |position| {
-            let slot = self.slot(self.count_where(|it| it.position <= position).checked_sub(1)?);
+            let slot = slots.slot(slots.count_where(|it| it.position <= position).checked_sub(1)?);
             let is_it = u64::from(slot.position.load(Ordering::Relaxed)) == position;
             is_it.then(|| slot.batches.load(Ordering::Relaxed))
         };
@@ -95,21 +117,74 @@ impl SparseIndex {
         (self.counted_from.load(Ordering::Relaxed) <= from.position).then_some(batches)
     }
 
-    /// Adds an entry after all others. Only the writer of the segment may call this. If the index
-    /// is full, or the entry too far into the segment, it is dropped: searches then take longer, but
-    /// their results stay right.
+    /// Adds an entry after all others. Only the writer of the segment may call this. Entries are
+    /// dropped if memory is short, if the index is full, or if they are too far into the segment:
+    /// searches then take longer, but their results stay right.
     pub(crate) fn push(&self, entry: IndexEntry) {
+        let batches = self.batches.load(Ordering::Relaxed);
+        let slots = match self.slots.load().as_ref() {
+            Some(slots) if self.has_room(slots) => return slots.push(entry, batches),
+            Some(slots) => slots.thinned(),
+            None => Slots::new(self.base, Arc::clone(&self.memory)),
+        };
+        slots.push(entry, batches);
+        self.slots.store(Some(Arc::new(slots)));
+    }
+
+    fn has_room(&self, slots: &Slots) -> bool {
+        let (chunk, slot) = locate(slots.len());
+        slot > 0
+            || chunk < CHUNKS_GRANTED
+            || self.memory.may_grow(chunk_bytes(chunk))
+            || self.keeps_all.load(Ordering::Relaxed)
+    }
+
+    /// Drops no more entries, because readers need them to get past damage.
+    pub(crate) fn keep_all(&self) {
+        self.keeps_all.store(true, Ordering::Relaxed);
+    }
+
+    /// The last entry for which `before` is true; `before` must be true for a prefix of the
+    /// entries.
+    pub(crate) fn last_where(&self, before: impl Fn(&IndexEntry) -> bool) -> Option<IndexEntry> {
+        let slots = self.slots.load();
+        let slots = slots.as_ref()?;
+        slots.count_where(before).checked_sub(1).map(|index| slots.get(index))
+    }
+
+    /// The first entry after `position`.
+    pub(crate) fn first_after(&self, position: u64) -> Option<IndexEntry> {
+        let slots = self.slots.load();
+        let slots = slots.as_ref()?;
+        let len = slots.len();
+        let index = slots.count_where(|entry| entry.position <= position);
+        (index < len).then(|| slots.get(index))
+    }
+
+    pub(crate) fn to_vec(&self) -> Vec<IndexEntry> {
+        let all = |slots: Arc<Slots>| (0..slots.len()).map(|index| slots.get(index)).collect();
+        self.slots.load_full().map(all).unwrap_or_default()
+    }
+}
+
+impl Slots {
+    fn new(base: Offset, memory: Arc<IndexMemory>) -> Self {
+        Self { base, len: AtomicUsize::new(0), chunks: [const { OnceLock::new() }; CHUNKS], memory }
+    }
+
+    fn push(&self, entry: IndexEntry, batches: u32) {
         let index = self.len.load(Ordering::Relaxed);
         let (chunk, slot) = locate(index);
         let Some(chunk_cell) = self.chunks.get(chunk) else { return };
         let Ok(position) = u32::try_from(entry.position) else { return };
         let Ok(relative_offset) = u32::try_from(entry.offset - self.base) else { return };
         let slots = chunk_cell.get_or_init(|| {
+            self.memory.grown(chunk_bytes(chunk));
             std::iter::repeat_with(Slot::default).take(FIRST_CHUNK_SLOTS << chunk).collect()
         });
         let slot = &slots[slot];
         slot.relative_offset.store(relative_offset, Ordering::Relaxed);
-        slot.batches.store(self.batches.load(Ordering::Relaxed), Ordering::Relaxed);
+        slot.batches.store(batches, Ordering::Relaxed);
         slot.position.store(position, Ordering::Relaxed);
         slot.chain.store(entry.chain, Ordering::Relaxed);
         slot.max_timestamp.store(entry.max_timestamp, Ordering::Relaxed);
@@ -117,7 +192,25 @@ impl SparseIndex {
         self.len.store(index + 1, Ordering::Release);
     }
 
-    pub(crate) fn len(&self) -> usize {
+    /// A copy with at most three quarters of the entries: the newest quarter, which tail reads use,
+    /// and evenly spaced older ones.
+    fn thinned(&self) -> Self {
+        let (len, thin) = (self.len(), Self::new(self.base, Arc::clone(&self.memory)));
+        let newest_from = len - len / 4;
+        let gap_bytes = self.get(newest_from).position / (len as u64 / 2) + 1;
+        let mut next_position = 0;
+        for index in 0..len {
+            let entry = self.get(index);
+            if entry.position >= next_position || index >= newest_from {
+                thin.push(entry, self.slot(index).batches.load(Ordering::Relaxed));
+                next_position = (entry.position / gap_bytes + 1) * gap_bytes;
+            }
+        }
+        self.memory.count_eviction();
+        thin
+    }
+
+    fn len(&self) -> usize {
         self.len.load(Ordering::Acquire)
     }
 
@@ -126,7 +219,7 @@ impl SparseIndex {
         &self.chunks[chunk].get().expect("entries below `len` were published")[slot]
     }
 
-    pub(crate) fn get(&self, index: usize) -> IndexEntry {
+    fn get(&self, index: usize) -> IndexEntry {
         let slot = self.slot(index);
         IndexEntry {
             offset: self.base + u64::from(slot.relative_offset.load(Ordering::Relaxed)),
@@ -134,12 +227,6 @@ impl SparseIndex {
             chain: slot.chain.load(Ordering::Relaxed),
             max_timestamp: slot.max_timestamp.load(Ordering::Relaxed),
         }
-    }
-
-    /// The last entry for which `before` is true; `before` must be true for a prefix of the
-    /// entries.
-    pub(crate) fn last_where(&self, before: impl Fn(&IndexEntry) -> bool) -> Option<IndexEntry> {
-        self.count_where(before).checked_sub(1).map(|index| self.get(index))
     }
 
     fn count_where(&self, before: impl Fn(&IndexEntry) -> bool) -> usize {
@@ -150,10 +237,17 @@ impl SparseIndex {
         }
         low
     }
+}
 
-    pub(crate) fn to_vec(&self) -> Vec<IndexEntry> {
-        (0..self.len()).map(|index| self.get(index)).collect()
+impl Drop for Slots {
+    fn drop(&mut self) {
+        let allocated = (0..CHUNKS).filter(|chunk| self.chunks[*chunk].get().is_some());
+        self.memory.released(allocated.map(chunk_bytes).sum());
     }
+}
+
+fn chunk_bytes(chunk: usize) -> usize {
+    (FIRST_CHUNK_SLOTS << chunk) * size_of::<Slot>()
 }
 
 /// Chunk and slot of the entry with this index: chunk `k` holds `FIRST_CHUNK_SLOTS << k` entries.
@@ -210,19 +304,39 @@ mod tests {
 
     #[test]
     fn entries_come_back_across_chunk_boundaries() {
-        let index = SparseIndex::new(1000);
+        let index = SparseIndex::new(1000, Arc::default());
         for i in 0..1000 {
             index.push(entry(i));
         }
-        assert_eq!(index.len(), 1000);
-        for i in 0..1000 {
-            assert_eq!(index.get(usize::try_from(i).unwrap()), entry(i));
-        }
+        assert_eq!(index.to_vec(), (0..1000).map(entry).collect::<Vec<_>>());
+    }
+
+    fn without_memory() -> (SparseIndex, Arc<IndexMemory>) {
+        let memory = Arc::<IndexMemory>::default();
+        memory.set_limit(0);
+        (SparseIndex::new(1000, Arc::clone(&memory)), memory)
+    }
+
+    #[test]
+    fn without_memory_old_entries_are_evenly_spaced_and_new_ones_complete() {
+        let (index, memory) = without_memory();
+        (0..65_536).for_each(|i| index.push(entry(i)));
+        assert!(memory.used_bytes() <= 12 << 10, "{}", memory.used_bytes());
+        let kept = index.to_vec();
+        assert!(kept.ends_with(&(65_536 - 124..65_536).map(entry).collect::<Vec<_>>()));
+        assert!(kept.iter().all(|one| *one == entry(one.position / 4096)));
+        let gap_bytes = kept.windows(2).map(|pair| pair[1].position - pair[0].position).max();
+        assert!(gap_bytes.unwrap() <= 3 << 20, "{gap_bytes:?}");
+        index.keep_all();
+        (65_536..66_536).for_each(|i| index.push(entry(i)));
+        assert!(index.to_vec().starts_with(&kept));
+        drop(index);
+        assert_eq!(memory.used_bytes(), 0);
     }
 
     #[test]
     fn a_search_finds_the_last_entry_at_or_before() {
-        let index = SparseIndex::new(1000);
+        let index = SparseIndex::new(1000, Arc::default());
         assert_eq!(index.last_where(|e| e.offset <= 5000), None);
         for i in 0..100 {
             index.push(entry(i));
@@ -242,7 +356,7 @@ mod tests {
         whole.batch_bytes = 2048;
         let mut compacted = whole;
         compacted.last_offset_delta = 4;
-        let index = SparseIndex::new(1000);
+        let index = SparseIndex::new(1000, Arc::default());
         let append = |at: u64, header| {
             index.push(entry(at));
             index.count(at * 4096, &whole);
@@ -260,11 +374,11 @@ mod tests {
 
     #[test]
     fn readers_see_whole_entries_while_the_writer_appends() {
-        let index = SparseIndex::new(1000);
+        let (index, _) = without_memory();
         std::thread::scope(|scope| {
             scope.spawn(|| (0..20_000).for_each(|i| index.push(entry(i))));
             scope.spawn(|| {
-                while index.len() < 20_000 {
+                while index.last_where(|_| true) != Some(entry(19_999)) {
                     if let Some(last) = index.last_where(|_| true) {
                         assert_eq!(last, entry(last.position / 4096));
                     }

@@ -21,7 +21,10 @@ use tidemark_protocol::{Offset, TimestampMs, batch::BatchHeader};
 pub(crate) use self::open_file::OpenFile;
 use crate::{
     disk::{Disk, DiskError, DiskFile, Operation},
-    index::{IndexEntry, IndexFile, NO_MAX_TIMESTAMP, SparseIndex},
+    index::{
+        IndexEntry, IndexFile, NO_MAX_TIMESTAMP, SparseIndex,
+        memory::{Evictable, LoadedIndex},
+    },
     segment_files::{Closable, SegmentFiles},
     state_file::{self, Kind},
     walk::{Walk, WalkError},
@@ -69,7 +72,7 @@ pub(crate) struct Segment<D: Disk> {
     /// Where `recent` begins. Everything before it is described by `older`, once that is loaded.
     pub recent_from: IndexEntry,
     pub recent: SparseIndex,
-    pub older: ArcSwapOption<Vec<IndexEntry>>,
+    older: LoadedIndex,
     /// The boundary at `end`. Its checksum covers the headers after the last index entry.
     last: Mutex<IndexEntry>,
     /// Where the segment ends, once it takes no more batches.
@@ -135,8 +138,8 @@ impl<D: Disk> Segment<D> {
             end: AtomicU64::new(at.end),
             max_timestamp: AtomicI64::new(at.max_timestamp),
             recent_from: at.recent_from,
-            recent: SparseIndex::new(base),
-            older: ArcSwapOption::empty(),
+            recent: SparseIndex::new(base, Arc::clone(&files.indexes)),
+            older: LoadedIndex::new(Arc::clone(&files.indexes)),
             last: Mutex::new(at.recent_from),
             sealed: OnceLock::new(),
             salt: at.salt,
@@ -292,12 +295,11 @@ impl<D: Disk> Segment<D> {
     /// The first known boundary after `position`.
     pub(crate) fn entry_after(&self, older: &[IndexEntry], position: u64) -> Option<IndexEntry> {
         let above = older.partition_point(|entry| entry.position <= position);
-        let recent = || (0..self.recent.len()).map(|index| self.recent.get(index));
         older
             .get(above)
             .copied()
             .or_else(|| (self.recent_from.position > position).then_some(self.recent_from))
-            .or_else(|| recent().find(|entry| entry.position > position))
+            .or_else(|| self.recent.first_after(position))
     }
 
     /// What is known of the boundary at `position`: an index entry, or `last`, which
@@ -322,15 +324,27 @@ impl<D: Disk> Segment<D> {
         if self.recent_from.position == 0 {
             return Ok(Arc::default());
         }
-        if let Some(older) = self.older.load_full() {
+        if let Some(older) = self.pin_older() {
             return Ok(older);
         }
         let older = Arc::new(self.read_older()?);
         self.check_names()?;
         // Open the file first: closing it is what drops `older` again.
         self.file()?;
-        self.older.store(Some(Arc::clone(&older)));
+        self.keep_older(Arc::clone(&older));
         Ok(older)
+    }
+
+    /// Caches the older part of the index until memory is short. A sealed segment whose index file
+    /// does not have its final name yet must be [pinned](Self::set_pinned) first.
+    pub(crate) fn keep_older(self: &Arc<Self>, entries: Arc<Vec<IndexEntry>>) {
+        self.older.replace(Some(entries));
+        self.files.indexes.watch(&(Arc::clone(self) as Arc<dyn Evictable>));
+    }
+
+    /// The older part of the index, if it is loaded. It is not evicted while the result is held.
+    pub(crate) fn pin_older(&self) -> Option<Arc<Vec<IndexEntry>>> {
+        self.older.pin()
     }
 
     fn read_older(self: &Arc<Self>) -> Result<Vec<IndexEntry>, DiskError> {
@@ -338,6 +352,9 @@ impl<D: Disk> Segment<D> {
         let file: Option<IndexFile> =
             state_file::read_cache(disk, &path, Kind::Index, INDEX_FILE_BYTES_MAX);
         let until = self.recent_from;
+        if let Some(entries) = file.as_ref().and_then(|file| self.confirmed_prefix(file)) {
+            return Ok(entries);
+        }
         let usable = file.filter(|file| {
             let reaches_too_far = file.seal.position > until.position;
             let contradicts = file.seal.position == until.position && file.seal != until;
@@ -349,7 +366,10 @@ impl<D: Disk> Segment<D> {
         });
         let (mut entries, mut at) = match usable {
             Some(file) => (file.entries, file.seal),
-            None => (Vec::new(), first_entry(self.base, self.salt)),
+            None => {
+                self.older.set_rebuilt();
+                (Vec::new(), first_entry(self.base, self.salt))
+            }
         };
         let trusted = entries.len();
         let mut indexed = entries.last().map_or(0, |entry| entry.position);
@@ -372,7 +392,22 @@ impl<D: Disk> Segment<D> {
             // Without them, a read there walks up to `until` and finds the damage.
             entries.truncate(trusted);
         }
+        entries.shrink_to_fit();
         Ok(entries)
+    }
+
+    /// The older entries of an index file that this process has extended, if the batches after the
+    /// last of them lead to `recent_from`.
+    fn confirmed_prefix(self: &Arc<Self>, file: &IndexFile) -> Option<Vec<IndexEntry>> {
+        let until = self.recent_from;
+        if file.seal.position <= until.position || !file.is_consistent(self.base, self.salt) {
+            return None;
+        }
+        let older = &file.entries[..file.entries.partition_point(|it| it.position < until.position)];
+        let mut at = older.last().copied().unwrap_or_else(|| first_entry(self.base, self.salt));
+        let mut walk = Walk::new(self.file().ok()?, at.position, until.position, true);
+        while walk.step(&mut at).ok()? {}
+        (at == until).then(|| older.to_vec())
     }
 
     /// Allocates the file up to `end`, so that a write below it cannot fail because of a full disk.
@@ -412,8 +447,18 @@ impl<D: Disk> Closable for Segment<D> {
             return self.file.load().is_none();
         }
         self.file.store(None);
-        self.older.store(None);
+        self.older.replace(None);
         true
+    }
+}
+
+impl<D: Disk> Evictable for Segment<D> {
+    fn loaded_index(&self) -> &LoadedIndex {
+        &self.older
+    }
+
+    fn is_reloadable(&self) -> bool {
+        self.sealed().is_none() || !self.pinned.load(Ordering::Acquire)
     }
 }
 

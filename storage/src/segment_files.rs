@@ -17,7 +17,7 @@ use std::{
     },
 };
 
-use crate::{directories::Directories, disk::Disk};
+use crate::{directories::Directories, disk::Disk, index::memory::IndexMemory};
 
 /// The holder of an open file, which can close it and open it again.
 pub(crate) trait Closable: Send + Sync {
@@ -32,6 +32,7 @@ pub struct SegmentFiles<D: Disk> {
     disk: D,
     open: Arc<OpenFiles>,
     pub(crate) directories: Arc<Directories>,
+    pub(crate) indexes: Arc<IndexMemory>,
     /// Above every incarnation that journal entries may name.
     incarnation_min: Arc<AtomicU64>,
 }
@@ -76,7 +77,26 @@ impl<D: Disk> SegmentFiles<D> {
             now_ms: AtomicU64::new(0),
         };
         let (directories, incarnation_min) = (Arc::default(), Arc::default());
-        Self { disk, open: Arc::new(open), directories, incarnation_min }
+        Self { disk, open: Arc::new(open), directories, indexes: Arc::default(), incarnation_min }
+    }
+
+    /// Limits the memory of all segment indexes, apart from 12 KiB for each segment that is being
+    /// written. There is no limit by default.
+    #[doc(hidden)]
+    pub fn limit_index_memory(&self, bytes: usize) {
+        self.indexes.set_limit(bytes);
+    }
+
+    /// The memory that segment indexes take now.
+    #[doc(hidden)]
+    pub fn index_memory_bytes(&self) -> usize {
+        self.indexes.used_bytes()
+    }
+
+    /// How often an index was evicted or made sparser to keep the limit.
+    #[doc(hidden)]
+    pub fn index_evictions(&self) -> u64 {
+        self.indexes.evictions()
     }
 
     /// The disk the files are on.

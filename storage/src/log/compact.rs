@@ -312,9 +312,9 @@ impl<D: Disk> CompactionJob<D> {
         };
         let new = Arc::new(Segment::new(&self.shared.files, &self.shared.dir, first.base, start));
         new.seal(end);
-        new.older.store(Some(Arc::new(index.entries)));
         // The file must stay open: it cannot be opened again until it has its final name.
         new.set_pinned(true);
+        new.keep_older(Arc::new(index.entries));
         new.install(file);
         let mark = ReplacedSegment { base: first.base, file_bytes, end };
         Ok(Some(Replacement { old, new, mark }))

@@ -364,7 +364,7 @@ impl<D: Disk> Log<D> {
             },
         ));
         slim.seal(seal);
-        slim.older.store(Some(entries));
+        slim.keep_older(entries);
         slim.adopt(dirty.file);
         if let Some(tail) = &mut self.tail
             && Arc::ptr_eq(&tail.segment, old)

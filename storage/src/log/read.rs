@@ -358,6 +358,7 @@ impl<D: Disk> LogReader<D> {
             Some(floor) => floor,
             None => self.load_and_floor(segment, before)?,
         };
+        let _index = segment.pin_older();
         let file = self.open(segment)?;
         match hot::read(segment, &file, floor, request)? {
             Some(ReadOutcome::Cold) => self.read_cold(segment, &file, floor, request),

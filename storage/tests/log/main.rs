@@ -11,6 +11,7 @@ mod eviction;
 mod faults;
 mod foreign;
 mod hostile;
+mod index_memory;
 mod journal;
 mod memory;
 mod merging;

@@ -250,7 +250,9 @@ impl<D: Disk> Place<D> {
 
     /// Allows only few open files, so that every test closes and reopens them.
     fn files(&self) -> SegmentFiles<D> {
-        SegmentFiles::new(self.disk.clone(), 2)
+        let files = SegmentFiles::new(self.disk.clone(), 2);
+        files.limit_index_memory(0);
+        files
     }
 
     pub(crate) fn create(&self, config: &LogConfig) -> Log<D> {

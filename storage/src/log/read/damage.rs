@@ -103,6 +103,7 @@ impl<D: Disk> LogReader<D> {
         }
         tracing::error!(?range, cause, "corrupt data on disk: quarantined, not served");
         self.shared.set_damage_cause(cause);
+        segment.recent.keep_all();
         let range = quarantine::add(&self.shared, range);
         Err(ReadError::Corrupt { range }.into())
     }

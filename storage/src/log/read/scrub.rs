@@ -72,6 +72,7 @@ impl<D: Disk> LogReader<D> {
             return Ok(step(flushed, 0));
         };
         let floor = self.load_and_floor(segment, |entry| entry.offset <= offset)?;
+        let _index = segment.pin_older();
         let (file, last) = (self.open(segment)?, segment.last());
         if offset < last.offset && self.shared.disk().exists(segment.path()).is_ok_and(|it| !it) {
             return self.unlinked(segment);

@@ -138,6 +138,7 @@ impl<D: Disk> Scan<D> {
     /// Continues the scan at a boundary that is known to be good.
     pub(super) fn resume(&mut self, segment: &Segment<D>, entry: IndexEntry) {
         // Readers need this index entry to skip the damage.
+        segment.recent.keep_all();
         segment.recent.push(entry);
         self.chain_holds = self.known.contains(&entry);
         self.at = entry;
