@@ -3,6 +3,7 @@
 use tidemark_protocol::Offset;
 
 use crate::{
+    committed::CommitGuard,
     event::{Config, Effect, LogState, Settings, StorageDurability},
     progress::stored_offset,
 };
@@ -11,6 +12,7 @@ use crate::{
 pub(crate) struct Core {
     pub(crate) config: Config,
     pub(crate) log: LogState,
+    pub(crate) committed: CommitGuard,
     pub(crate) high_watermark: Offset,
     /// The round of the last fetch that this replica sent as a follower. No round is used twice,
     /// not even with different leaders.
@@ -22,7 +24,8 @@ pub(crate) struct Core {
 impl Core {
     pub(crate) fn new(config: Config) -> Self {
         assert!(config.min_insync_replicas >= 1, "nothing would be replicated: {config:?}");
-        Self { config, log: LogState::default(), high_watermark: 0, round: 0, now_ms: 0 }
+        let committed = CommitGuard::default();
+        Self { config, log: LogState::default(), committed, high_watermark: 0, round: 0, now_ms: 0 }
     }
 
     /// Exclusive end of what this replica holds as durably as the topic asks.

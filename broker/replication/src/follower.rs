@@ -35,6 +35,9 @@ pub(crate) struct Follower {
     is_diverging: bool,
     /// Everything in the log was copied from this leader in this epoch.
     is_copy: bool,
+    /// The leader's last response asked for a truncation to this offset, which would remove
+    /// committed records.
+    pub(crate) refused_truncation: Option<Offset>,
 }
 
 /// Whether the controller may elect this replica, according to the metadata that it has seen.
@@ -93,6 +96,7 @@ impl Follower {
             has_reported: false,
             is_diverging: false,
             is_copy,
+            refused_truncation: None,
         };
         core.request_flush_if_behind(effects);
         follower.fetch_or_truncate(core, effects);
@@ -151,7 +155,13 @@ impl Follower {
                     effects.push(self.report(core));
                 }
             }
-            Event::LogStartMoved { offset } => core.log_start_moved(offset),
+            Event::LogStartMoved { offset } => {
+                core.log_start_moved(offset);
+                // The leader acknowledges a deletion once its followers have applied it.
+                if !self.is_silent() {
+                    effects.push(self.report(core));
+                }
+            }
             Event::LeaderConnected { leader } => {
                 if leader == self.leader {
                     self.fetch_or_truncate(core, effects);
@@ -217,6 +227,9 @@ impl Follower {
             return;
         }
         self.is_diverging = matches!(answer, Answer::Diverging { .. });
+        if !matches!(answer, Answer::Error { .. }) {
+            self.refused_truncation = None;
+        }
         match answer {
             Answer::Batches => {
                 let misses_removals = core.log.log_end_offset < removals_end;
@@ -235,12 +248,12 @@ impl Follower {
             Answer::Diverging { leader, own } => {
                 let ends =
                     own.map_or(leader.end_offset, |own| own.end_offset.min(leader.end_offset));
-                self.truncate(core, ends.min(core.log.log_end_offset), effects);
+                self.truncate_for_leader(core, ends.min(core.log.log_end_offset), effects);
             }
             Answer::OutOfRange { log_start_offset, log_end_offset } => {
                 let end = core.log.log_end_offset;
                 if end > log_end_offset {
-                    self.truncate(core, log_end_offset, effects);
+                    self.truncate_for_leader(core, log_end_offset, effects);
                 } else if end <= log_start_offset {
                     self.restart_at(core, log_start_offset, effects);
                 } else {
@@ -270,6 +283,16 @@ impl Follower {
         apply_leader_offsets(core, high_watermark, log_start_offset, effects);
     }
 
+    /// Truncates records that the leader lacks, unless they were committed.
+    fn truncate_for_leader(&mut self, core: &mut Core, offset: Offset, effects: &mut Vec<Effect>) {
+        if core.committed.forbids(offset, core.log.log_end_offset) {
+            self.refused_truncation = Some(offset);
+            self.pause(core);
+        } else {
+            self.truncate(core, offset, effects);
+        }
+    }
+
     /// Truncates the log to `offset`. The high watermark goes back first, so that readers never see
     /// records that are being removed.
     fn truncate(&mut self, core: &mut Core, offset: Offset, effects: &mut Vec<Effect>) {
@@ -286,14 +309,14 @@ impl Follower {
     /// Starts over because the leader's compaction dropped tombstones after the end of this log:
     /// the log may hold records that they removed, and would keep them for good.
     ///
-    /// No committed record is lost: the leader has all of them, and an electable replica is never
-    /// that far behind the committed records.
+    /// No committed record is lost: the leader has all of them. A replica in the ELR is that far
+    /// behind only if its disk has lost records, and then no election can rely on it.
     fn start_over(&mut self, core: &mut Core, offset: Offset, effects: &mut Vec<Effect>) {
         match self.membership {
-            Membership::Neither => self.restart_at(core, offset, effects),
+            Membership::Neither | Membership::Elr => self.restart_at(core, offset, effects),
             // The metadata that this replica has seen is old: retry when newer metadata has
             // arrived.
-            Membership::Isr | Membership::Elr => self.pause(core),
+            Membership::Isr => self.pause(core),
         }
     }
 

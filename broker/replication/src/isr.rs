@@ -50,6 +50,7 @@ impl Leader {
                     .after_restart(former.as_ref()),
             };
             follower.broker = *broker;
+            follower.is_eligible_leader = assignment.elr.contains(&broker.id);
             follower.set_in_isr(in_isr, core.log.log_end_offset, core.now_ms);
             if self.pending_isr.is_none() {
                 follower.forget_proposal();
@@ -139,10 +140,9 @@ impl Leader {
             self.propose(core, isr, effects);
             return;
         }
-        let (watermark, start_offset) = (core.high_watermark, self.start_offset);
         let mut any_joins = false;
         for follower in &mut self.followers {
-            if follower.may_join(durability, watermark, start_offset) {
+            if follower.may_join(core, self.start_offset) {
                 follower.in_sync = InSync::Proposed;
                 any_joins = true;
             }
@@ -171,10 +171,8 @@ impl Leader {
         let in_isr = self.followers.iter().filter(|follower| follower.is_in_sync());
         let behind_at_ms =
             in_isr.filter_map(|follower| follower.falls_behind_at_ms(durability, end, lag_ms));
-        let joins = self
-            .followers
-            .iter()
-            .any(|follower| follower.may_join(durability, core.high_watermark, self.start_offset));
+        let joins =
+            self.followers.iter().any(|follower| follower.may_join(core, self.start_offset));
         let joins_at_ms = joins.then_some(self.propose_at_ms);
         let first_ms = behind_at_ms.chain(joins_at_ms).min()?;
         Some(first_ms.max(self.propose_at_ms))

@@ -119,7 +119,10 @@ impl Leader {
                 core.log_start_moved(offset);
                 self.share_offsets(core, effects);
             }
-            Event::Tick => self.advance(core, effects),
+            Event::Tick => {
+                self.advance(core, effects);
+                self.expire_fetches(core, effects);
+            }
             // Late responses of the leader that this replica followed before.
             Event::Fetched(_) | Event::LeaderConnected { .. } => {}
             outcome @ (Event::Appended { .. } | Event::Truncated { .. } | Event::EffectRefused) => {
@@ -153,6 +156,12 @@ impl Leader {
         self.followers.iter().filter_map(Progress::reported_end).min().unwrap_or(Offset::MAX)
     }
 
+    /// See [`crate::Replica::replicated_log_start`].
+    pub(crate) fn replicated_log_start(&self, core: &Core) -> Offset {
+        let starts = self.followers.iter().filter_map(Progress::electable_log_start);
+        starts.fold(core.log.log_start_offset, Offset::min)
+    }
+
     pub(crate) fn next_deadline_ms(&self, core: &Core) -> Option<u64> {
         let parked = self.parked.next_deadline_ms();
         if self.followers.is_empty() {
@@ -165,7 +174,8 @@ impl Leader {
         });
         // Followers that have fallen behind already do not hold back the watermark.
         let waits = waits.filter(|at_ms| *at_ms > core.now_ms).min();
-        [parked, waits, self.next_isr_ms(core)].into_iter().flatten().min()
+        let fetches = self.followers.iter().filter_map(Progress::fetch_expires_ms).min();
+        [parked, waits, fetches, self.next_isr_ms(core)].into_iter().flatten().min()
     }
 
     fn produced(&mut self, core: &mut Core, produced: Produced, effects: &mut Vec<Effect>) {
@@ -228,9 +238,19 @@ impl Leader {
     fn share_offsets(&mut self, core: &Core, effects: &mut Vec<Effect>) {
         let (high_watermark, log_start_offset) = (core.high_watermark, core.log.log_start_offset);
         for follower in &mut self.followers {
-            if let Some(round) = follower.send_offsets(high_watermark, log_start_offset) {
+            if let Some(round) = follower.send_offsets(core) {
                 let to = fetch_id(follower, self.epoch, round);
                 effects.push(Effect::ShareWatermark { to, high_watermark, log_start_offset });
+            }
+        }
+    }
+
+    /// Makes the followers that have not reported the new log start fetch again.
+    fn expire_fetches(&mut self, core: &Core, effects: &mut Vec<Effect>) {
+        for follower in &mut self.followers {
+            if let Some(round) = follower.expire_fetch(core.now_ms) {
+                let refusal = ReplicaRefusal::Error { code: ErrorCode::Timeout };
+                effects.push(Effect::Refuse { to: fetch_id(follower, self.epoch, round), refusal });
             }
         }
     }

@@ -7,8 +7,10 @@
 //!
 //! Reading order: [`event`] (inputs and outputs), [`replica`] (the machine and its roles), `core`
 //! (the state that all roles share), `leader`, `progress` (a leader's view of each follower), `isr`
-//! (ISR changes), `parked` (waiting produce requests), `follower`.
+//! (ISR changes), `parked` (waiting produce requests), `follower`, `committed` (what a follower
+//! refuses to truncate).
 
+mod committed;
 mod core;
 pub mod event;
 mod first_release;
@@ -19,6 +21,8 @@ mod parked;
 mod progress;
 pub mod replica;
 
+#[doc(hidden)]
+pub use committed::Committed;
 pub use event::{
     Answer, Assignment, Config, Effect, EpochEnd, Event, FetchId, Fetched, FollowerFetch,
     FollowerStatus, IsrChange, LagOrigin, LogState, ProduceOutcome, Produced, Receipt,

@@ -6,16 +6,28 @@
 
 use tidemark_protocol::{Offset, messages::Position};
 
-use crate::event::{FollowerStatus, LagOrigin, ReplicaBroker, StorageDurability};
+use crate::{
+    core::Core,
+    event::{FollowerStatus, LagOrigin, ReplicaBroker, StorageDurability},
+};
+
+/// How long a follower may take to report a new log start before it is made to fetch again.
+const LOG_START_REPORT_MS: u64 = 500;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
     pub(crate) broker: ReplicaBroker,
     pub(crate) in_sync: InSync,
+    /// In the ELR.
+    pub(crate) is_eligible_leader: bool,
     /// A position was accepted in this leader epoch: `log_end` and `flushed` are valid.
     pub(crate) is_known: bool,
     log_end: Offset,
     flushed: Offset,
+    /// 0 until it reports.
+    log_start: Offset,
+    /// When it was sent a log start that it has not reported yet.
+    log_start_sent_ms: Option<u64>,
     round: u64,
     /// The log end of the last accepted position in this leader epoch, from this or an earlier run.
     reported_end: Option<Offset>,
@@ -69,9 +81,12 @@ impl Progress {
         Self {
             broker,
             in_sync: if in_isr { InSync::Committed } else { InSync::No },
+            is_eligible_leader: false,
             is_known: false,
             log_end: 0,
             flushed: 0,
+            log_start: 0,
+            log_start_sent_ms: None,
             round: 0,
             reported_end: None,
             last_fetch: LastFetch::Refused,
@@ -131,19 +146,35 @@ impl Progress {
         stored_offset(durability, self.log_end, self.flushed)
     }
 
-    /// Whether it may be proposed for the in-sync set of a leader that began at `start_offset`.
-    pub(crate) fn may_join(
-        &self,
-        durability: StorageDurability,
-        high_watermark: Offset,
-        start_offset: Offset,
-    ) -> bool {
-        let reported_offset = self.reported_offset(durability);
+    /// Whether it may be proposed for the in-sync set of a leader that began at `start_offset`. It
+    /// must also have applied the leader's deletions, which may have been acknowledged without it.
+    pub(crate) fn may_join(&self, core: &Core, start_offset: Offset) -> bool {
+        let reported_offset = self.reported_offset(core.config.durability);
         self.in_sync == InSync::No
             && self.broker.eligible
             && self.is_known
-            && reported_offset >= high_watermark
+            && reported_offset >= core.high_watermark
             && reported_offset >= start_offset
+            && self.log_start >= core.log.log_start_offset
+    }
+
+    /// Its log start, if the controller may elect it now or after the pending proposal.
+    pub(crate) fn electable_log_start(&self) -> Option<Offset> {
+        (self.in_sync != InSync::No || self.is_eligible_leader).then_some(self.log_start)
+    }
+
+    /// When [`Self::expire_fetch`] is due.
+    pub(crate) fn fetch_expires_ms(&self) -> Option<u64> {
+        let sent_ms = self.log_start_sent_ms.filter(|_| self.last_fetch == LastFetch::Held)?;
+        Some(sent_ms.saturating_add(LOG_START_REPORT_MS))
+    }
+
+    /// Ends its open fetch if it has not reported the log start that it was sent, and returns the
+    /// round. Followers of earlier releases report it only with their next fetch.
+    pub(crate) fn expire_fetch(&mut self, now_ms: u64) -> Option<u64> {
+        self.fetch_expires_ms().filter(|expires_ms| now_ms >= *expires_ms)?;
+        (self.last_fetch, self.log_start_sent_ms) = (LastFetch::Refused, None);
+        Some(self.round)
     }
 
     pub(crate) fn holds_in_memory(&self, end_offset: Offset) -> bool {
@@ -176,6 +207,10 @@ impl Progress {
 
     /// Accepts a position that agrees with the leader's log.
     pub(crate) fn accept(&mut self, position: &Position) {
+        self.log_start = position.log_start_offset;
+        if self.sent_offsets.is_none_or(|(_, sent)| self.log_start >= sent) {
+            self.log_start_sent_ms = None;
+        }
         self.is_known = true;
         self.log_end = position.fetch_offset;
         self.flushed = position.flushed_offset;
@@ -265,15 +300,18 @@ impl Progress {
         self.last_fetch = LastFetch::Held;
     }
 
-    /// Records that these offsets are sent to it, if it waits and does not know them. Returns the
-    /// round of its fetch, which stays open.
-    pub(crate) fn send_offsets(&mut self, watermark: Offset, log_start: Offset) -> Option<u64> {
-        let sent_offsets = Some((watermark, log_start));
-        if self.last_fetch != LastFetch::Held || self.sent_offsets == sent_offsets {
+    /// Records that the high watermark and the log start are sent to it, if it waits and does not know
+    /// them. Returns the round of its fetch, which stays open.
+    pub(crate) fn send_offsets(&mut self, core: &Core) -> Option<u64> {
+        let log_start = core.log.log_start_offset;
+        if self.last_fetch != LastFetch::Held {
             return None;
         }
-        self.sent_offsets = sent_offsets;
-        Some(self.round)
+        if self.log_start < log_start {
+            self.log_start_sent_ms.get_or_insert(core.now_ms);
+        }
+        let offsets = Some((core.high_watermark, log_start));
+        (std::mem::replace(&mut self.sent_offsets, offsets) != offsets).then_some(self.round)
     }
 
     /// Where its log ended at its last accepted position: it has yet to read everything after that.

@@ -7,8 +7,12 @@ use tidemark_protocol::{
 };
 
 use crate::{
+    committed::Committed,
     core::Core,
-    event::{Assignment, Config, Effect, Event, FetchId, FollowerStatus, LagOrigin, LogState},
+    event::{
+        Assignment, Config, Effect, Event, FetchId, FollowerStatus, LagOrigin, LogState,
+        StorageDurability,
+    },
     follower::{Follower, Membership},
     leader::{Leader, reply_error},
     progress::Progress,
@@ -76,6 +80,8 @@ impl Replica {
     pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
         self.core.now_ms = now_ms;
         let before = (self.leader_epoch(), self.core.high_watermark);
+        // These raise a follower's high watermark to its log start, which its leader has not confirmed.
+        let is_local = matches!(event, Event::Assigned { .. } | Event::Truncated { .. });
         match event {
             _ if matches!(self.role, Role::Ended(_)) => self.refuse(&event, effects),
             Event::Assigned { assignment, settings, log } => {
@@ -99,7 +105,56 @@ impl Replica {
                 Role::Ended(_) => unreachable!("handled above"),
             },
         }
+        if self.core.high_watermark > before.1 && (!is_local || self.leader().is_some()) {
+            self.note_committed();
+        }
         self.check_invariants(before);
+    }
+
+    /// What this replica knows to be committed. It belongs into the log's checkpoint.
+    #[doc(hidden)]
+    pub fn committed(&self) -> Option<Committed> {
+        self.core.committed.known()
+    }
+
+    /// Restores what [`Self::committed`] returned in an earlier run, before the first event.
+    #[doc(hidden)]
+    pub fn restore_committed(&mut self, committed: Committed) {
+        self.core.committed.restore(committed);
+    }
+
+    /// Makes this replica refuse to truncate records that were committed in `loss_epoch` or later.
+    /// That is the epoch of the partition's last unclean election. Call it before each
+    /// [`Event::Assigned`] whose metadata records such elections.
+    #[doc(hidden)]
+    pub fn protect_committed(&mut self, loss_epoch: Option<LeaderEpoch>) {
+        self.core.committed.enable(loss_epoch);
+    }
+
+    /// The offset to which the leader wants this follower to truncate, if that would remove
+    /// committed records.
+    #[doc(hidden)]
+    pub fn refused_truncation(&self) -> Option<Offset> {
+        match &self.role {
+            Role::Follower(follower) => follower.refused_truncation,
+            _ => None,
+        }
+    }
+
+    /// The lowest log start of all replicas that could be elected, this one included: a deletion
+    /// below it survives a failover. `None` if this replica does not lead.
+    #[doc(hidden)]
+    pub fn replicated_log_start(&self) -> Option<Offset> {
+        self.leader().map(|leader| leader.replicated_log_start(&self.core))
+    }
+
+    fn note_committed(&mut self) {
+        if let Some(assigned) = self.assigned
+            && self.core.config.durability == StorageDurability::Disk
+        {
+            let committed = Committed::new(self.core.high_watermark, assigned.leader_epoch);
+            self.core.committed.advance(committed);
+        }
     }
 
     /// Exclusive end of what readers may see.

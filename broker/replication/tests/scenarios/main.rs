@@ -12,7 +12,9 @@ mod line;
 use std::{env, fmt::Write as _, fs, path::Path};
 
 use tidemark_protocol::Offset;
-use tidemark_replication::{Answer, Assignment, EpochEnd, Event, LogState, Produced, Replica};
+use tidemark_replication::{
+    Answer, Assignment, Committed, EpochEnd, Event, LogState, Produced, Replica,
+};
 use tidemark_storage::EpochHistory;
 
 use self::{
@@ -88,6 +90,17 @@ impl Player {
                 let is_known = self.replica.is_watermark_known();
                 return vec![if is_known { "yes" } else { "no" }.to_owned()];
             }
+            "protect" => {
+                self.replica.protect_committed(line.has("loss").then(|| line.small("loss")));
+                return Vec::new();
+            }
+            "restore" => {
+                let committed = Committed::new(line.number("committed"), line.small("epoch"));
+                self.replica.restore_committed(committed);
+                return Vec::new();
+            }
+            "refused_truncation" => return vec![offset(self.replica.refused_truncation())],
+            "replicated_log_start" => return vec![offset(self.replica.replicated_log_start())],
             "followers" => return self.replica.followers().map(status).collect(),
             _ => {}
         }
@@ -225,6 +238,10 @@ impl Player {
         let end = self.history.end_offset_for(epoch, self.log.log_end_offset)?;
         Some(EpochEnd { epoch: end.epoch, end_offset: end.end_offset })
     }
+}
+
+fn offset(offset: Option<Offset>) -> String {
+    offset.map_or("none".to_owned(), |offset| offset.to_string())
 }
 
 fn repeated(line: &Line<'_>) -> Event {
