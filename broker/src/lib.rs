@@ -19,6 +19,7 @@ pub mod config;
 mod connection;
 mod coordinators;
 pub mod disk;
+mod elections;
 mod first_release;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;

@@ -7,6 +7,7 @@ mod act_for;
 mod bucket;
 mod cluster;
 mod damage;
+mod elections;
 mod fetch;
 mod groups;
 mod handshake;
@@ -272,6 +273,9 @@ impl NativeHandler {
             Some(AddedApi::DescribeBucket) => bucket::describe(self, frame),
             Some(AddedApi::Registry) => registry::begin(self, frame),
             Some(AddedApi::RegistryStore) => registry::begin_store(self, frame),
+            Some(AddedApi::DescribeLogs) => elections::describe_logs(self, frame),
+            Some(AddedApi::RaiseLogStarts) => elections::raise_log_starts(self, frame),
+            Some(AddedApi::PlanElections) => elections::plan(self, frame),
             Some(AddedApi::Restore) => bucket::restore(self, frame),
             Some(
                 api @ (AddedApi::ChangeMirror

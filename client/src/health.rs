@@ -2,6 +2,7 @@
 
 mod backup;
 mod damage;
+mod elections;
 pub(crate) mod levels;
 mod mirror;
 mod quorum;
@@ -58,6 +59,7 @@ impl Admin {
             Err(_) => (call.metadata(None).await?, Vec::new()),
         };
         problems.extend(cluster_problems(&metadata));
+        problems.extend(elections::reasons(call, &metadata).await);
         let serving = metadata.brokers.iter().filter(|broker| !broker.fenced);
         let brokers = join_all(serving.map(|broker| broker_state(call, broker.id)));
         let (quorum, backup) =

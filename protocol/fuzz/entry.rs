@@ -18,21 +18,21 @@ use tidemark_protocol::{
         ControllerCommandRequest, CreateTopicRequest, CreditHeader, DeleteGroupRequest,
         DeleteOffsetsRequest, DeleteRecordsRequest, DeleteTopicRequest, DescribeAccessRequest,
         DescribeBrokerRequest, DescribeBucketRequest, DescribeDamageRequest, DescribeGroupRequest,
-        DescribeHistoryRequest, DescribeLagRequest, DescribeMirrorsRequest, DescribeQueueRequest,
-        DescribeReplicasRequest, DescribeTransactionRequest, ElectLeadersRequest,
-        EndTransactionRequest, FetchOffsetsRequest, FindCoordinatorRequest, GroupHeartbeatRequest,
-        HeartbeatRequest, InitProducerIdRequest, Introduction, JoinTransactionRequest,
-        ListGroupsRequest, ListOffsetsRequest, ListOpenTransactionsRequest,
+        DescribeHistoryRequest, DescribeLagRequest, DescribeLogsRequest, DescribeMirrorsRequest,
+        DescribeQueueRequest, DescribeReplicasRequest, DescribeTransactionRequest,
+        ElectLeadersRequest, EndTransactionRequest, FetchOffsetsRequest, FindCoordinatorRequest,
+        GroupHeartbeatRequest, HeartbeatRequest, InitProducerIdRequest, Introduction,
+        JoinTransactionRequest, ListGroupsRequest, ListOffsetsRequest, ListOpenTransactionsRequest,
         ListQueueRecordsRequest, ListTransactionsRequest, MeasureLagRequest, MeasureQueuesRequest,
         MirrorOffsetsRequest, MirrorProgressRequest, OpenQueueRequest, PagedDescribeTopicRequest,
         PagedFetchMetadataRequest, PagedLogDirsRequest, PagedMetadataRequest, PlanMovesRequest,
         ProbeAddressRequest, ProduceRequest, PushHeader, QueueAcknowledgeRequest,
         QueueFetchRequest, QueueHeartbeatRequest, QueueSettingsRequest, QuorumHelloRequest,
         QuorumMessageRequest, QuorumWithLevelsRequest, RackFetchRequest, RackSubscribeRequest,
-        RaiseLevelRequest, ReassignPartitionsRequest, RegistryRequest, RegistryStoreRequest,
-        RelayRequest, RemoveMemberRequest, ReplicateRequest, RestoreRequest, SeekGroupRequest,
-        SeekHistoryRequest, UndoSeekRequest, VerifyMirrorRequest, WriteMarkersRequest,
-        WriteQueuesRequest,
+        RaiseLevelRequest, RaiseLogStartsRequest, ReassignPartitionsRequest, RegistryRequest,
+        RegistryStoreRequest, RelayRequest, RemoveMemberRequest, ReplicateRequest, RestoreRequest,
+        SeekGroupRequest, SeekHistoryRequest, UndoSeekRequest, VerifyMirrorRequest,
+        WriteMarkersRequest, WriteQueuesRequest,
     },
     quantity::{parse_bytes, parse_duration_ms},
 };
@@ -111,6 +111,15 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
     match AddedApi::from_number(api) {
         Some(AddedApi::ActFor) => added_request_or_response::<ActForRequest>(kind, header),
         Some(AddedApi::Relay) => added_request_or_response::<RelayRequest>(kind, header),
+        Some(AddedApi::DescribeLogs) => {
+            added_request_or_response::<DescribeLogsRequest>(kind, header)
+        }
+        Some(AddedApi::RaiseLogStarts) => {
+            added_request_or_response::<RaiseLogStartsRequest>(kind, header)
+        }
+        Some(AddedApi::PlanElections) => {
+            added_request_or_response::<PlanElectionsRequest>(kind, header)
+        }
         Some(AddedApi::ProbeAddress) => {
             added_request_or_response::<ProbeAddressRequest>(kind, header);
         }

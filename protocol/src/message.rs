@@ -221,6 +221,12 @@ apis! {
     WriteQueues = 119, "write_queues";
     /// Its state at a leader: [`crate::messages::MeasureQueuesRequest`].
     MeasureQueues = 120, "measure_queues";
+    /// The state of a broker's own replicas: [`crate::messages::DescribeLogsRequest`].
+    DescribeLogs = 121, "describe_logs";
+    /// Apply a deletion before an election: [`crate::messages::RaiseLogStartsRequest`].
+    RaiseLogStarts = 122, "raise_log_starts";
+    /// Compare the logs of replicas: [`crate::messages::PlanElectionsRequest`].
+    PlanElections = 123, "plan_elections";
     /// Raise the cluster's feature level: [`crate::messages::RaiseLevelRequest`].
     RaiseLevel = 124, "raise_level";
     /// Unrepaired damage on a broker: [`crate::messages::DescribeDamageRequest`].

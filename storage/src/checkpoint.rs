@@ -5,7 +5,7 @@
 //! lower bound: a log that is shorter, without a truncation recorded since, is corrupt.
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::Offset;
+use tidemark_protocol::{LeaderEpoch, Offset};
 
 use crate::{epochs::EpochStart, index::IndexEntry, segment::first_entry, summary::Summary};
 
@@ -29,6 +29,11 @@ pub struct Checkpoint {
     /// is small: all checkpoints share one file.
     #[serde(default)]
     pub summary: Option<Summary>,
+    /// Exclusive end of the records that the replica knows to be committed, and the leader epoch in
+    /// which it learned that. The caller sets it, from feature level 4 on.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub committed: Option<(Offset, LeaderEpoch)>,
     /// The log was closed after this checkpoint and nothing was written since, so recovery reads
     /// nothing. Set when the data directory has the marker of a clean shutdown; never stored.
     #[serde(skip)]

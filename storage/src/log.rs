@@ -362,6 +362,7 @@ impl<D: Disk> Log<D> {
             truncations: self.truncations.count(),
             epochs: self.epochs.entries().to_vec(),
             summary: None,
+            committed: None,
             clean: false,
         }
     }

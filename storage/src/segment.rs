@@ -403,7 +403,8 @@ impl<D: Disk> Segment<D> {
         if file.seal.position <= until.position || !file.is_consistent(self.base, self.salt) {
             return None;
         }
-        let older = &file.entries[..file.entries.partition_point(|it| it.position < until.position)];
+        let older =
+            &file.entries[..file.entries.partition_point(|it| it.position < until.position)];
         let mut at = older.last().copied().unwrap_or_else(|| first_entry(self.base, self.salt));
         let mut walk = Walk::new(self.file().ok()?, at.position, until.position, true);
         while walk.step(&mut at).ok()? {}

@@ -7,6 +7,7 @@ mod cluster;
 mod command_line;
 mod console;
 mod deploy;
+mod elections;
 mod embedded;
 mod foreign_client;
 mod gateway;

@@ -135,6 +135,7 @@ const BROKER_LAYERS: &[&str] = &[
     "partitions",
     "bucket",
     "node",
+    "elections",
     "background",
     "replicas",
     "coordinators",

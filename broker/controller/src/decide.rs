@@ -6,15 +6,16 @@ mod add_partitions;
 mod allocate_producer_ids;
 mod alter_partitions;
 pub(crate) mod alter_topic;
-mod broker_state;
+pub(crate) mod broker_state;
 mod change;
 mod change_access;
 mod create_topic;
 mod delete_topic;
+pub(crate) mod elect_compared;
 mod elect_leaders;
 mod placement;
 mod reassign;
-mod register_broker;
+pub(crate) mod register_broker;
 mod unregister_broker;
 pub(crate) mod upgrade;
 
@@ -54,7 +55,7 @@ impl Image {
 
     pub(crate) fn dispatch(&self, command: &Command) -> Result<record::Decision, Failure> {
         match command {
-            Command::RegisterBroker(command) => register_broker::decide(self, command),
+            Command::RegisterBroker(command) => register_broker::decide(self, command, true),
             Command::FenceBroker(run) => broker_state::fence(self, *run),
             Command::UnfenceBroker(run) => broker_state::unfence(self, *run),
             Command::MakeReadOnly(run) => broker_state::make_read_only(self, *run),
@@ -122,10 +123,10 @@ impl Image {
         Ok(broker)
     }
 
-    /// This image with another state of one broker, to decide what follows from it.
-    pub(crate) fn with_broker(&self, broker: Broker) -> Self {
+    /// This image with other states of some brokers, to decide what follows from it.
+    pub(crate) fn with_brokers(&self, brokers: impl IntoIterator<Item = Broker>) -> Self {
         let mut image = self.clone();
-        Arc::make_mut(&mut image.brokers).insert(broker.id, broker);
+        Arc::make_mut(&mut image.brokers).extend(brokers.into_iter().map(|it| (it.id, it)));
         image
     }
 

@@ -17,6 +17,8 @@ mod assignment;
 pub mod command;
 pub mod decide;
 mod definitions;
+#[doc(hidden)]
+pub mod election;
 pub mod feature_level;
 mod first_release;
 mod group_settings;

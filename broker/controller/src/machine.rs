@@ -7,11 +7,12 @@
 //! it may not know all committed entries before then. Time, messages and requests are passed as
 //! arguments. The only I/O is the quorum's disk access.
 //!
-//! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `levels`,
+//! Reading order: [`event`], `pending`, this file, `sessions`, `heartbeat`, `failures`, `levels`,
 //! `founding`, `maintenance`, `healing`, [`refusal`].
 
 mod audit;
 pub mod event;
+mod failures;
 mod founding;
 mod healing;
 mod heartbeat;
@@ -42,7 +43,7 @@ use crate::{
     feature_level::FeatureLevel,
     image::Image,
     quorum::{Action, Committed, EntryId, Quorum, QuorumEvent},
-    record::{LogEntry, Record},
+    record::{Decision, LogEntry, Record},
 };
 
 /// Most commands and heartbeats that wait for a commit; further ones are refused as overloaded.
@@ -225,8 +226,10 @@ impl<Q: Quorum> ControllerMachine<Q> {
         sender: FeatureLevel,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        let outcome =
-            self.check_command(now_ms, command, sender).and_then(|()| self.decide(command));
+        let outcome = self.check_command(now_ms, command, sender).and_then(|()| match command {
+            Command::RegisterBroker(run) => self.register(now_ms, run, sender),
+            _ => self.decide(command),
+        });
         if let (Command::RegisterBroker(run), Ok(Answer::BrokerRegistered { broker_epoch })) =
             (command, &outcome)
             && let Some(active) = &mut self.active
@@ -273,7 +276,11 @@ impl<Q: Quorum> ControllerMachine<Q> {
 
     /// Decides a command on all earlier decisions, and proposes the records to the quorum.
     fn decide(&mut self, command: &Command) -> Result<Answer, Failure> {
-        let (records, mut answer) = self.require_active()?.image.decide_records(command)?;
+        let decision = self.require_active()?.image.decide_records(command)?;
+        self.propose_decision(decision)
+    }
+
+    fn propose_decision(&mut self, (records, mut answer): Decision) -> Result<Answer, Failure> {
         if records.is_empty() {
             return Ok(answer);
         }

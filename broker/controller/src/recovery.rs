@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use tidemark_protocol::{NodeId, PartitionIndex};
+use tidemark_protocol::{NodeId, PartitionIndex, TopicPartition};
 
 use crate::{
     definitions::PRODUCER_IDS_END,
@@ -99,6 +99,12 @@ impl Image {
             for partition in &mut topic.partitions {
                 *partition = Arc::new(recovered(partition, survivor, lost));
             }
+        }
+        let epochs = image.partitions().map(|(topic, partition, state)| {
+            (TopicPartition { topic_id: topic.id, partition }, state.leader_epoch)
+        });
+        for (partition, epoch) in epochs.collect::<Vec<_>>() {
+            image.accept_loss(partition, epoch);
         }
         image
     }

@@ -19,7 +19,9 @@ use tidemark_replication::Assignment;
 pub(crate) use self::task::AssignmentsTask;
 use crate::{
     background::roles,
-    partitions::{registry::PartitionRegistry, shard::Assigned, view::PartitionView},
+    partitions::{
+        candidacy::AcceptedLoss, registry::PartitionRegistry, shard::Assigned, view::PartitionView,
+    },
 };
 
 /// How often to try again to open the logs that could not be opened.
@@ -59,13 +61,15 @@ pub(crate) struct Opening {
     pub(crate) assignment: Option<Assignment>,
     /// With the index of its metadata.
     pub(crate) tiering: (u64, Tiering),
+    pub(crate) accepted_loss: AcceptedLoss,
 }
 
 impl Opening {
     fn new(image: &Image, placed: LocalPartition) -> Self {
         let assignment = Some(roles::assignment(image, &placed.partition));
         let tiering = (image.metadata_index(), image.tiering(placed.id));
-        Self { placed, assignment, tiering }
+        let accepted_loss = roles::accepted_loss(image, placed.id);
+        Self { placed, assignment, tiering, accepted_loss }
     }
 }
 
@@ -99,7 +103,14 @@ impl Assignments {
             return None;
         }
         let before = std::mem::replace(&mut self.followed, image.clone());
-        let difference = plan::difference(&before, image, self.broker_id);
+        let mut difference = plan::difference(&before, image, self.broker_id);
+        if before.feature_level() != image.feature_level() {
+            // The level decides which protections apply, so every replica gets its assignment again.
+            let is_held =
+                |id| before.partition(id).is_some_and(|it| it.replicas.contains(&self.broker_id));
+            difference.assign = plan::difference(&Image::default(), image, self.broker_id).open;
+            difference.assign.retain(|placed| is_held(placed.id));
+        }
         let mut changes = Changes {
             deleted_topics: difference.deleted_topics,
             delete: difference.delete,
@@ -110,6 +121,7 @@ impl Assignments {
             match partitions.get(placed.id) {
                 Some(view) => {
                     view.remote.set_tiering(image.metadata_index(), image.tiering(placed.id));
+                    view.candidacy.set_accepted_loss(roles::accepted_loss(image, placed.id));
                     let assignment = roles::assignment(image, &placed.partition);
                     let assigned = Assigned { config: placed.topic.config, assignment };
                     changes.assign.push((view, Box::new(assigned)));

@@ -5,6 +5,7 @@
 //! covers all of it. It never waits for a socket. Truncations, deletions and whatever else syncs
 //! files run on the shard's own thread.
 
+mod candidacy;
 mod closing;
 mod effects;
 mod executor;
@@ -32,9 +33,9 @@ use std::{
 use foldhash::fast::FixedState;
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, LeaderEpoch, Offset, PartitionEpoch, TopicPartition,
-    messages::OpenTransaction,
+    messages::{OpenTransaction, ReplicaLog},
 };
-use tidemark_replication::{Assignment, Event, ReplicaId, Token};
+use tidemark_replication::{Assignment, Committed, Event, ReplicaId, Token};
 use tidemark_storage::{Checkpoint, EpochEnd};
 use tokio::sync::{mpsc, oneshot};
 
@@ -115,6 +116,18 @@ pub(crate) enum Command {
         before: Option<Offset>,
         reply: oneshot::Sender<Result<Offset, Failure>>,
     },
+    /// Describe logs for an election.
+    DescribeLogs {
+        partitions: Vec<TopicPartition>,
+        reply: oneshot::Sender<Vec<Option<ReplicaLog>>>,
+    },
+    /// Apply another replica's deletion, if the partition has no leader in this epoch.
+    RaiseLogStart {
+        partition: TopicPartition,
+        epoch: LeaderEpoch,
+        start: Offset,
+        reply: oneshot::Sender<()>,
+    },
     /// Drop the local records below the partition's floor, which the bucket has.
     Offload { partition: TopicPartition, reply: oneshot::Sender<Result<(), Failure>> },
     /// Roll every active segment that has this many bytes.
@@ -168,6 +181,8 @@ pub(crate) struct Adoption {
     pub(crate) replica: tidemark_replication::Config,
     /// The first assignment. `None`: there is none yet.
     pub(crate) assignment: Option<Assignment>,
+    /// From the log's checkpoint.
+    pub(crate) committed: Option<Committed>,
 }
 
 /// The settings of a shard.
@@ -382,6 +397,13 @@ impl Shard {
             Command::Trim { partition, before, reply } => {
                 drop(reply.send(self.trim(partition, before)));
             }
+            Command::DescribeLogs { partitions, reply } => {
+                drop(reply.send(self.describe_logs(&partitions)));
+            }
+            Command::RaiseLogStart { partition, epoch, start, reply } => {
+                self.raise_log_start(partition, epoch, start);
+                reply.send(()).ok();
+            }
             Command::Offload { partition, reply } => drop(reply.send(self.offload(partition))),
             Command::RollLarge { bytes } => self.roll_large(bytes),
             Command::Import(import) => self.import(import),
@@ -417,9 +439,12 @@ impl Shard {
     }
 
     fn adopt(&mut self, adoption: Adoption) {
-        let Adoption { log, producers, view, replica, assignment } = adoption;
+        let Adoption { log, producers, view, replica, assignment, committed } = adoption;
         let id = view.id;
-        let partition = Partition::new((log, producers), view, replica);
+        let mut partition = Partition::new((log, producers), view, replica);
+        if let Some(committed) = committed {
+            partition.replica.restore_committed(committed);
+        }
         let before = self.partitions.insert(id, partition);
         assert!(before.is_none(), "partition {id} has two logs");
         if let Some(assignment) = assignment

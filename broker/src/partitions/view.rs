@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use crate::{
     disk::Reader,
     metrics::TopicMetrics,
-    partitions::{problems::Problems, remote::Remote, shard::ShardHandle},
+    partitions::{candidacy::Candidacy, problems::Problems, remote::Remote, shard::ShardHandle},
 };
 
 /// Value of `PartitionView::leadership` while this broker does not lead the partition.
@@ -42,6 +42,7 @@ pub(crate) struct PartitionView {
     pub(crate) reader: Reader,
     pub(crate) remote: Remote,
     pub(crate) problems: Problems,
+    pub(crate) candidacy: Candidacy,
     /// The shard that owns the log.
     pub(crate) shard: ShardHandle,
     high_watermark: AtomicU64,
@@ -93,6 +94,7 @@ impl PartitionView {
             reader,
             remote: Remote::default(),
             problems: Problems::default(),
+            candidacy: Candidacy::default(),
             shard,
             high_watermark: AtomicU64::new(0),
             last_stable: AtomicU64::new(0),

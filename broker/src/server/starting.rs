@@ -22,7 +22,7 @@ use crate::{
     config::listeners::split_address,
     coordinators,
     disk::SegmentFiles,
-    lag, mirror,
+    elections, lag, mirror,
     node::{Node, RegistrationState},
     partitions::shard::Verification,
     process::health::Reason,
@@ -119,7 +119,11 @@ impl Server {
     fn start_broker_tasks(&self, start: Start, hosts: Hosts, address: SocketAddr) {
         let (broker, tasks) = (&self.broker, &self.broker.tasks);
         let (node, shutdown) = (|| Arc::clone(&broker.node), || tasks.shutdown().clone());
-        let registration = self.registration(address, start.previous_broker_epoch(broker));
+        let clean_epoch = start.previous_broker_epoch(broker);
+        for view in broker.partitions.all() {
+            view.candidacy.set_clean(clean_epoch.is_some());
+        }
+        let registration = self.registration(address, clean_epoch);
         let Start { assignments, files, standing, isr_changes, verifications, .. } = start;
         let member =
             RegistrationTask::new(node(), registration, standing, broker.wanted.subscribe());
@@ -163,6 +167,9 @@ impl Server {
         tasks.spawn("coordinator-watch", coordinators::watch::run(coordinators(), shutdown()));
         tasks.spawn("copying", copying::run(Arc::clone(&broker.sessions), node(), shutdown()));
         tasks.spawn("quorum-repair", quorum_repair::run(node(), shutdown()));
+        if broker.control.local().is_some() {
+            tasks.spawn("elections", elections::task::run(node(), shutdown()));
+        }
         tasks.spawn("compactor", compactor::run(node(), shutdown()));
         tasks.spawn("damage-watch", damage_watch::run(node(), shutdown()));
         tasks.spawn("scrubber", scrubber::run(node(), shutdown()));

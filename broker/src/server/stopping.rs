@@ -9,7 +9,7 @@ use tidemark_storage::DataDir;
 use tokio::time::timeout;
 
 use super::{Server, ServerError};
-use crate::{disk::Disk, partitions::shard};
+use crate::{disk::Disk, elections::replica::are_candidates_clean, partitions::shard};
 
 /// How long threads may take to end once they have nothing left to do.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,6 +72,7 @@ impl Server {
         let logs = broker.partitions.not_open();
         if logs == 0 {
             let (open, index) = (&closed.checkpoints, broker.image().metadata_index());
+            let broker_epoch = broker_epoch.filter(|_| are_candidates_clean(&broker));
             return data_dir.close(open, broker_epoch, index).map_err(ServerError::Close);
         }
         // These logs may not be in order, so the shutdown is not clean.

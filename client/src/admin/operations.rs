@@ -8,11 +8,12 @@ use tidemark_protocol::{
     messages::{
         BrokerChange, ChangeBrokerRequest, ChangeBrokerResponse, ChangeQuorumRequest,
         DescribeQuorumRequest, DescribeQuorumResponse, DescribeReplicasRequest,
-        ElectLeadersRequest, Election, FeatureLevels, PartitionMove, PartitionReplicas,
-        PlanMovesRequest, PlanMovesResponse, QuorumWithLevelsRequest, RaiseLevelRequest,
-        ReassignPartitionsRequest, VoterId,
+        ElectLeadersRequest, Election, ElectionPlan, FeatureLevels, PartitionMove,
+        PartitionReplicas, PlanElectionsRequest, PlanMovesRequest, PlanMovesResponse,
+        QuorumWithLevelsRequest, RaiseLevelRequest, ReassignPartitionsRequest, VoterId,
     },
 };
+use tokio::time::Instant;
 
 use super::Admin;
 use crate::{
@@ -123,7 +124,7 @@ impl Admin {
 
     /// Elects leaders now, and returns each partition's leader afterwards.
     ///
-    /// `to` is the new leader for [`Election::Transfer`]. Without `partitions`, the election covers
+    /// `to` is the new leader for [`Election::Transfer`], and optionally for [`Election::Unclean`]. Without `partitions`, the election covers
     /// every partition whose leader is not the one that the election would choose.
     pub async fn elect_leaders(
         &self,
@@ -138,6 +139,24 @@ impl Admin {
             Election::Unclean => self.change(&request).await?,
         };
         Ok(answer.partitions)
+    }
+
+    /// Compares the logs of each partition's replicas, and says which of them an election would
+    /// choose. Changes nothing. The outcomes are in the order of `partitions`.
+    ///
+    /// A broker of an earlier release responds with `UnsupportedApi`.
+    pub async fn plan_elections(
+        &self,
+        partitions: &[TopicPartition],
+    ) -> Result<Vec<Result<ElectionPlan, Failure>>, AdminError> {
+        let (deadline, mut plans) = (self.deadline(), Vec::with_capacity(partitions.len()));
+        for some in partitions.chunks(PlanElectionsRequest::PARTITIONS_MAX) {
+            let request = PlanElectionsRequest::new(some.to_vec());
+            let wait = || deadline.saturating_duration_since(Instant::now());
+            let ask = || self.cluster.ask_added(&request, wait());
+            plans.extend(self.cluster.retry(deadline, ask).await?.partitions);
+        }
+        Ok(plans)
     }
 
     /// Describes how far the replicas of partitions have replicated, as their leaders see it. The

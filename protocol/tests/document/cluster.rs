@@ -14,6 +14,7 @@ pub(crate) fn operations(all: &mut Vec<Sample>) {
     history(all);
     damage(all);
     addresses(all);
+    elections(all);
     bucket(all);
     mirrors(all);
     registry(all);
@@ -243,6 +244,23 @@ fn addresses(all: &mut Vec<Sample>) {
     added_api(all, &RelayRequest::new(2), RelayResponse::default());
     let probe = ProbeAddressRequest::new(2, "host-2:9092".to_owned());
     added_api(all, &probe, ProbeAddressResponse::new(Some("connection refused".to_owned())));
+}
+
+fn elections(all: &mut Vec<Sample>) {
+    let mut log = ReplicaLog::default();
+    (log.last_epoch, log.log_end_offset, log.corrupt) = (Some(3), 40, Some((12, 13)));
+    part(all, &log);
+    let mut described = DescribeLogsResponse::default();
+    described.partitions = vec![Ok(log)];
+    added_api(all, &DescribeLogsRequest::new(17, vec![PARTITION]), described);
+    let raise = RaiseLogStartsRequest::new(vec![(PARTITION, 4, 10)]);
+    added_api(all, &raise, RaiseLogStartsResponse::default());
+    let mut plan = ElectionPlan::new(Ok(1), Ok(1));
+    (plan.replicas, plan.candidates) = (vec![(1, Ok(log))], vec![1]);
+    part(all, &plan);
+    let mut planned = PlanElectionsResponse::default();
+    planned.partitions = vec![Ok(plan)];
+    added_api(all, &PlanElectionsRequest::new(vec![PARTITION]), planned);
 }
 
 fn history(all: &mut Vec<Sample>) {

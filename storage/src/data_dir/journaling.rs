@@ -129,6 +129,7 @@ impl Checkpoints {
             truncations,
             epochs: Vec::new(),
             summary: None,
+            committed: None,
             clean: false,
         };
         self.by_log.insert(log.partition, checkpoint);

@@ -26,6 +26,7 @@ fn checkpoint(flushed_offset: u64) -> Checkpoint {
         truncations: 0,
         epochs: Vec::new(),
         summary: None,
+        committed: None,
         clean: false,
     }
 }

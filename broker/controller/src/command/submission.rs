@@ -9,6 +9,7 @@ use tidemark_protocol::{
 
 use super::{Command, encode};
 use crate::{
+    election::ElectCompared,
     feature_level::{Feature, FeatureLevel},
     group_settings::{ChangeGroupSettings, SHARE_GROUPS},
     listeners::{LISTENERS, SetListeners},
@@ -31,6 +32,10 @@ pub enum Submission {
     ChangeMirror(ChangeMirror),
     /// See [`ControllerMachine::change_group_settings`](crate::ControllerMachine::change_group_settings).
     ChangeGroupSettings(ChangeGroupSettings),
+    /// See [`ControllerMachine::elect_compared`](crate::ControllerMachine::elect_compared). It needs no
+    /// feature level, but controllers of earlier releases cannot decode it.
+    #[doc(hidden)]
+    ElectCompared(ElectCompared),
 }
 
 /// A submission that needs level 3 or later, on the wire. Controllers of lower levels cannot decode it.
@@ -52,6 +57,7 @@ impl Submission {
             Self::ChangeTiering(_) => Some(TIERING),
             Self::ChangeMirror(_) => Some(MIRRORS),
             Self::ChangeGroupSettings(_) => Some(SHARE_GROUPS),
+            Self::ElectCompared(_) => None,
         }
     }
 

@@ -1,6 +1,5 @@
 //! Broker state transitions: fenced, unfenced, read-only, shutting down or draining. The resulting
-//! partition changes are in the same entry. Each decision covers one broker, so that the next
-//! decision sees its effect.
+//! partition changes are in the same entry.
 
 use tidemark_protocol::Failure;
 
@@ -17,7 +16,15 @@ pub(super) fn fence(image: &Image, run: BrokerRun) -> Result<Decision, Failure> 
     if broker.fenced {
         return Ok((Vec::new(), Answer::BrokerFenced));
     }
-    Ok((demote(image, Broker { fenced: true, ..broker.clone() }), Answer::BrokerFenced))
+    Ok((fence_all(image, vec![broker.clone()]), Answer::BrokerFenced))
+}
+
+/// Fences brokers at once. If that takes an ISR below its minimum, they all enter its ELR.
+pub(crate) fn fence_all(image: &Image, mut brokers: Vec<Broker>) -> Vec<Record> {
+    for broker in &mut brokers {
+        broker.fenced = true;
+    }
+    demote(image, brokers)
 }
 
 /// As for a fenced broker until it restarts, except that it keeps leading partitions that no other
@@ -28,7 +35,7 @@ pub(super) fn make_read_only(image: &Image, run: BrokerRun) -> Result<Decision, 
         return Ok((Vec::new(), Answer::BrokerMadeReadOnly));
     }
     let read_only = Broker { read_only: true, ..broker.clone() };
-    Ok((demote(image, read_only), Answer::BrokerMadeReadOnly))
+    Ok((demote(image, vec![read_only]), Answer::BrokerMadeReadOnly))
 }
 
 /// As for a fenced broker, until it restarts.
@@ -38,11 +45,11 @@ pub(super) fn begin_shutdown(image: &Image, run: BrokerRun) -> Result<Decision, 
         return Ok((Vec::new(), Answer::ControlledShutdownBegun));
     }
     let stopping = Broker { in_controlled_shutdown: true, ..broker.clone() };
-    Ok((demote(image, stopping), Answer::ControlledShutdownBegun))
+    Ok((demote(image, vec![stopping]), Answer::ControlledShutdownBegun))
 }
 
-/// Lets the broker lead partitions that have no leader that accepts records. It joins in-sync sets
-/// when their leaders say so.
+/// Lets the broker lead the partitions of which it has the only replica. It joins in-sync sets when
+/// their leaders say so.
 pub(super) fn unfence(image: &Image, run: BrokerRun) -> Result<Decision, Failure> {
     let broker = image.require_run(run.broker_id, run.broker_epoch)?;
     if !broker.fenced || broker.in_controlled_shutdown {
@@ -50,7 +57,7 @@ pub(super) fn unfence(image: &Image, run: BrokerRun) -> Result<Decision, Failure
     }
     let broker = Broker { fenced: false, ..broker.clone() };
     let mut records = vec![broker_changed(&broker)];
-    let (id, after) = (broker.id, image.with_broker(broker));
+    let (id, after) = (broker.id, image.with_brokers([broker]));
     let mut changes = Changes::default();
     for (topic, index, partition) in image.partitions() {
         if !image.has_writable_leader(partition) && partition.replicas.contains(&id) {
@@ -81,12 +88,13 @@ pub(super) fn set_draining(image: &Image, command: SetDraining) -> Result<Decisi
     Ok((records, Answer::DrainingSet))
 }
 
-fn demote(image: &Image, broker: Broker) -> Vec<Record> {
-    let mut records = vec![broker_changed(&broker)];
-    let (id, after) = (broker.id, image.with_broker(broker));
+fn demote(image: &Image, brokers: Vec<Broker>) -> Vec<Record> {
+    let mut records: Vec<_> = brokers.iter().map(broker_changed).collect();
+    let ids: Vec<_> = brokers.iter().map(|broker| broker.id).collect();
+    let after = image.with_brokers(brokers);
     let mut changes = Changes::default();
     for (topic, index, partition) in image.partitions() {
-        if partition.isr.contains(&id) {
+        if partition.isr.iter().any(|id| ids.contains(id)) {
             let change = Change::of(&after, &topic.config, partition);
             changes.add(topic.id, index, change.build());
         }

@@ -2,11 +2,14 @@
 //! describes the intended change, and [`Change::build`] derives the consequences: completed
 //! reassignments, eligible replicas, the election and the epochs. Broker states are read from the
 //! image.
+//!
+//! It elects members of the ISR by itself. Any other replica must be chosen by a
+//! [comparison of logs](crate::election), unless it is the only one.
 
 use tidemark_protocol::BrokerId;
 
 use crate::{
-    image::{Broker, Image, Partition},
+    image::{Image, Partition},
     settings::TopicConfig,
 };
 
@@ -29,8 +32,8 @@ pub(super) struct Change<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Restart {
     pub(super) broker_id: BrokerId,
-    /// It had flushed all its data.
-    pub(super) is_clean: bool,
+    /// It stays a candidate for elections.
+    pub(super) stays_eligible: bool,
     /// It has lost all its data.
     pub(super) is_wiped: bool,
 }
@@ -53,6 +56,8 @@ enum ElectionMode {
     Named(BrokerId),
     /// As `Any`, otherwise a replica that may lack records, see [`Change::unclean_choice`].
     Unclean,
+    /// The replica that a comparison of logs has chosen.
+    Compared { leader: BrokerId, is_unclean: bool },
 }
 
 /// The outcome of an election.
@@ -75,7 +80,7 @@ impl<'a> Change<'a> {
             removing: before.removing.clone(),
             isr: before.isr.clone(),
             restart: None,
-            election: if config.unclean_leader_election {
+            election: if config.unclean_leader_election && before.replicas.len() == 1 {
                 ElectionMode::Unclean
             } else {
                 ElectionMode::Any
@@ -107,6 +112,11 @@ impl<'a> Change<'a> {
 
     pub(super) fn elect_unclean(mut self) -> Self {
         self.election = ElectionMode::Unclean;
+        self
+    }
+
+    pub(super) fn elect_compared(mut self, leader: BrokerId, is_unclean: bool) -> Self {
+        self.election = ElectionMode::Compared { leader, is_unclean };
         self
     }
 
@@ -160,12 +170,13 @@ impl<'a> Change<'a> {
             adding: self.adding,
             removing: self.removing,
         };
-        if after == *before && !self.is_forced {
+        if after == *before && !self.is_forced && !is_unclean {
             return None;
         }
         // A removed replica may still fetch, and others may fetch from it: the new epoch ends that.
         let has_lost_replica = before.replicas.iter().any(|id| !after.replicas.contains(id));
-        if after.leader != before.leader || has_lost_replica {
+        // An accepted loss applies to what was committed in earlier epochs.
+        if after.leader != before.leader || has_lost_replica || is_unclean {
             after.leader_epoch = before.leader_epoch.checked_add(1).expect("elections are rare");
         }
         after.partition_epoch = before.partition_epoch.checked_add(1).expect("changes are rare");
@@ -198,29 +209,20 @@ impl<'a> Change<'a> {
         isr.len() >= usize::from(self.config.min_insync_replicas).min(self.replicas.len())
     }
 
-    /// Replicas that are complete although they are not in sync. They were in sync when the set
+    /// Replicas that had every committed record although they are not in sync. They were in sync when the set
     /// fell below its minimum, and nothing has been committed since.
     fn eligible_replicas(&self, isr: &[BrokerId]) -> Vec<BrokerId> {
         let before = self.before;
         let had = |id: &BrokerId| before.isr.contains(id) || before.elr.contains(id);
-        let unclean = self.restart.filter(|restart| !restart.is_clean);
-        let is_out = |id: BrokerId| unclean.is_some_and(|restart| restart.broker_id == id);
+        let removed = self.restart.filter(|restart| !restart.stays_eligible);
+        let is_out = |id: BrokerId| removed.is_some_and(|restart| restart.broker_id == id);
         let replicas = self.replicas.iter().copied();
         replicas.filter(|id| had(id) && !isr.contains(id) && !is_out(*id)).collect()
     }
 
     fn elect(&self, mut isr: Vec<BrokerId>, mut elr: Vec<BrokerId>) -> Elected {
-        let clean = self.clean_choice(&isr, &elr, |id| self.may_lead(id));
-        // A read-only broker can still serve fetches. It replaces a last leader that may come back
-        // only in an unclean election, because that one may have more records.
-        let last = self.last_known_leader().filter(|_| self.election != ElectionMode::Unclean);
-        let readable = self.clean_choice(&isr, &elr, |id| {
-            last.is_none_or(|last| last == id) && self.may_be_read(id)
-        });
-        let unclean = self.unclean_choice(readable.is_some());
-        let leader = clean.or(unclean).or(readable);
-        let is_unclean = clean.is_none() && unclean.is_some();
-        if is_unclean {
+        let (leader, is_unclean) = self.choose(&isr, &elr);
+        if is_unclean && leader != self.before.leader {
             // Records of other replicas beyond this leader's log are no longer part of the
             // partition.
             (isr, elr) = (Vec::new(), Vec::new());
@@ -232,30 +234,39 @@ impl<'a> Change<'a> {
         Elected { leader, isr, elr, is_unclean }
     }
 
-    /// A replica with every committed record; if none is known, the last leader.
-    fn clean_choice(
-        &self,
-        isr: &[BrokerId],
-        elr: &[BrokerId],
-        may: impl Fn(BrokerId) -> bool,
-    ) -> Option<BrokerId> {
-        let has_all = |id: &BrokerId| isr.contains(id) || (isr.is_empty() && elr.contains(id));
+    /// The leader, and whether it may lack committed records.
+    fn choose(&self, isr: &[BrokerId], elr: &[BrokerId]) -> (Option<BrokerId>, bool) {
         let preferred = match self.election {
+            ElectionMode::Compared { leader, is_unclean } => return (Some(leader), is_unclean),
             ElectionMode::Preferred => self.replicas.first().copied(),
             ElectionMode::Named(leader) => Some(leader),
             ElectionMode::Any | ElectionMode::Unclean => None,
         };
         let present = self.before.leader;
-        let others = self.replicas.iter().copied();
-        let last = self.last_known_leader().filter(|_| isr.is_empty() && elr.is_empty());
-        let in_order = preferred.into_iter().chain(present).chain(others).filter(has_all);
-        in_order.chain(last).find(|id| may(*id))
+        let mut in_order =
+            preferred.into_iter().chain(present).chain(self.replicas.iter().copied());
+        if let Some(leader) = in_order.find(|id| isr.contains(id)) {
+            return (Some(leader), false);
+        }
+        // A leader that has become read-only can still serve fetches. The log of the only replica
+        // can be compared with no other.
+        let is_candidate =
+            |id: &BrokerId| elr.contains(id) || self.last_known_leader() == Some(*id);
+        let only =
+            self.before.replicas.first().copied().filter(|_| self.before.replicas.len() == 1);
+        let remaining =
+            present.or(only).filter(|id| is_candidate(id) && self.image.is_readable(*id));
+        if remaining.is_some_and(|id| self.may_lead(id)) {
+            return (remaining, false);
+        }
+        let unclean = self.unclean_choice(elr, remaining.is_some());
+        (unclean.or(remaining), unclean.is_some())
     }
 
-    /// For unclean elections: the last leader if it is alive, then the other old replicas, then
-    /// those being added. The latter are excluded while there is a replica from which they can
-    /// copy.
-    fn unclean_choice(&self, can_be_copied: bool) -> Option<BrokerId> {
+    /// For an unclean election that compares no logs, as brokers of earlier releases request it: the
+    /// last leader if it is alive, then the ELR, the other old replicas, and those being added. The
+    /// latter are excluded while there is a replica from which they can copy.
+    fn unclean_choice(&self, elr: &[BrokerId], can_be_copied: bool) -> Option<BrokerId> {
         if self.election != ElectionMode::Unclean {
             return None;
         }
@@ -264,15 +275,11 @@ impl<'a> Change<'a> {
         let old = replicas().filter(|id| !is_new(id));
         let new = replicas().filter(|id| is_new(id) && !can_be_copied);
         let last = self.last_known_leader().into_iter();
-        last.chain(old).chain(new).find(|id| self.may_lead(*id))
+        last.chain(elr.iter().copied()).chain(old).chain(new).find(|id| self.may_lead(*id))
     }
 
     fn may_lead(&self, id: BrokerId) -> bool {
         self.image.is_eligible(id) && self.replicas.contains(&id)
-    }
-
-    fn may_be_read(&self, id: BrokerId) -> bool {
-        self.image.broker(id).is_some_and(Broker::is_readable)
     }
 
     /// The last leader, if it is still a replica and has its data.

@@ -67,14 +67,13 @@ fn reassign(
             Err(invalid(format!(
                 "this would remove every replica with all committed records, {:?}; keep one of \
                  them",
-                holders(partition)
+                partition.candidates()
             )))
         }
         Some(after) if !may_be_unclean && loses_last_leader(partition, &after.state) => {
             Err(invalid(format!(
                 "this would remove the last leader while no other replica can lead; wait until \
-                 one of \
-                 the eligible replicas, {:?}, is back",
+                 one of the eligible replicas, {:?}, is in the ISR",
                 after.state.elr
             )))
         }
@@ -107,23 +106,15 @@ fn check_count(partition: &Partition, target: &[BrokerId]) -> Result<(), Failure
 
 /// Whether the change removes every replica that has all committed records.
 fn loses_all(before: &Partition, after: &Partition) -> bool {
-    let holders = holders(before);
+    let holders = before.candidates();
     !holders.is_empty() && !holders.iter().any(|id| after.replicas.contains(id))
 }
 
 /// Whether the change removes the last leader of a partition that has no leader. The eligible
-/// replicas are not alive then, and lose their eligibility if they come back after an unclean stop.
+/// replicas may have lost records, which only a comparison of logs can show.
 fn loses_last_leader(before: &Partition, after: &Partition) -> bool {
     let last = before.leader.or(before.last_known_leader);
     after.leader.is_none() && last.is_some_and(|last| !after.replicas.contains(&last))
-}
-
-/// Replicas that have every committed record.
-fn holders(partition: &Partition) -> Vec<BrokerId> {
-    if partition.isr.is_empty() && partition.elr.is_empty() {
-        return partition.last_known_leader.into_iter().collect();
-    }
-    partition.isr.iter().chain(&partition.elr).copied().collect()
 }
 
 fn invalid(message: String) -> Failure {

@@ -13,12 +13,18 @@ use crate::{
     command::{Answer, RegisterBroker},
     image::{Broker, Image},
     record::{Decision, Record},
+    settings::TopicDurability,
 };
 
 /// Longest host name, as in DNS, and longest rack, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 
-pub(super) fn decide(image: &Image, command: &RegisterBroker) -> Result<Decision, Failure> {
+/// `describes_logs`: the broker's release takes part in comparisons of logs.
+pub(crate) fn decide(
+    image: &Image,
+    command: &RegisterBroker,
+    describes_logs: bool,
+) -> Result<Decision, Failure> {
     let is_name = |text: &str| (1..=NAME_BYTES_MAX).contains(&text.len());
     if !is_name(&command.host) || !command.rack.as_deref().is_none_or(is_name) {
         let message = format!(
@@ -41,7 +47,7 @@ pub(super) fn decide(image: &Image, command: &RegisterBroker) -> Result<Decision
         supports_access: command.supports_access,
     }];
     if let Some(known) = known {
-        records.extend(partition_changes(image, known, command).into_records());
+        records.extend(partition_changes(image, known, command, describes_logs).into_records());
     }
     if command.supports_access && known.is_some_and(|known| !known.supports_access) {
         records.extend(support_repeated(image));
@@ -51,17 +57,27 @@ pub(super) fn decide(image: &Image, command: &RegisterBroker) -> Result<Decision
 
 /// Changes the partitions of a broker that was registered before.
 ///
-/// The broker leaves every in-sync set. After an unclean stop it may have lost what it had not
-/// flushed, so it is no longer eligible either. With another directory it has no data at all.
-fn partition_changes(image: &Image, known: &Broker, command: &RegisterBroker) -> Changes {
+/// The broker leaves every in-sync set. After an unclean stop it stays eligible only for topics whose
+/// committed records it had fsynced, and only because its log will be compared with another. With an
+/// older copy of its directory it lacks records, and with another directory it has no data at all.
+fn partition_changes(
+    image: &Image,
+    known: &Broker,
+    command: &RegisterBroker,
+    describes_logs: bool,
+) -> Changes {
     let is_wiped = command.directory != known.directory;
     let is_clean = !is_wiped && command.previous_broker_epoch == Some(known.epoch);
-    let restart = Restart { broker_id: known.id, is_clean, is_wiped };
-    let after = image.with_broker(Broker { fenced: true, ..known.clone() });
+    let is_comparable = !is_wiped && command.previous_broker_epoch.is_none() && describes_logs;
+    let after = image.with_brokers([Broker { fenced: true, ..known.clone() }]);
     let mut changes = Changes::default();
     for (topic, index, partition) in image.partitions() {
         let is_known_for = |id: &_| partition.isr.contains(id) || partition.elr.contains(id);
         if is_known_for(&known.id) || partition.last_known_leader == Some(known.id) {
+            let is_fsynced = topic.config.durability == TopicDurability::Disk;
+            let stays_eligible =
+                is_clean || (is_comparable && is_fsynced && partition.replicas.len() > 1);
+            let restart = Restart { broker_id: known.id, stays_eligible, is_wiped };
             let change = Change::of(&after, &topic.config, partition).with_restart(restart);
             changes.add(topic.id, index, change.build());
         }

@@ -75,7 +75,7 @@ fn evacuate(image: &Image, dead: &[BrokerId]) -> Option<Command> {
     }
     let mut planned = image.clone();
     for broker in dead.iter().filter_map(|id| image.broker(*id)) {
-        planned = planned.with_broker(Broker { draining: true, ..broker.clone() });
+        planned = planned.with_brokers([Broker { draining: true, ..broker.clone() }]);
     }
     let leaves = |partition: &Partition| partition.removing.iter().any(|id| dead.contains(id));
     // Without a leader there is nothing to copy, and the dead broker may hold the only records.

@@ -8,7 +8,7 @@ use tidemark_protocol::{BrokerId, TopicPartition};
 
 use super::{Active, ControllerMachine, event::ControllerConfig};
 use crate::{
-    command::{BrokerRun, Command, ElectLeaders, Election, Reassign},
+    command::{Command, ElectLeaders, Election, Reassign},
     image::Partition,
     plan,
     quorum::Quorum,
@@ -56,28 +56,6 @@ impl<Q: Quorum> ControllerMachine<Q> {
         self.balance_leaders(now_ms);
         self.drain();
         self.heal(now_ms);
-    }
-
-    /// Decides for one broker at a time, so that each decision sees the effect of the previous one.
-    pub(super) fn fence_expired(&mut self, now_ms: u64) {
-        let Some(active) = &mut self.active else { return };
-        active.sessions.retain_registered(&active.image);
-        let is_broker = |me| active.image.broker(me).is_some();
-        if active.image.brokers().len() == 1 && self.leader.is_some_and(is_broker) {
-            // This node is the whole cluster. Its heartbeats are late because it is overloaded, and
-            // no other broker could lead in its place.
-            return;
-        }
-        let lost: Vec<_> = active
-            .image
-            .brokers()
-            .filter(|broker| !broker.fenced)
-            .map(|broker| BrokerRun { broker_id: broker.id, broker_epoch: broker.epoch })
-            .filter(|run| active.sessions.has_expired(run.broker_id, run.broker_epoch, now_ms))
-            .collect();
-        for run in lost {
-            self.decide_internal(&Command::FenceBroker(run));
-        }
     }
 
     fn balance_leaders(&mut self, now_ms: u64) {

@@ -30,6 +30,8 @@ pub(super) struct Session {
     connection: Option<ConnectionId>,
     /// The connection closed, and no heartbeat has come since.
     is_lost: bool,
+    /// Another run of the broker has asked to register.
+    is_replaced: bool,
     /// How far the broker has applied the metadata (exclusive).
     pub(super) metadata_index: u64,
     /// Index up to which all other brokers must have applied the metadata before this one may stop.
@@ -47,6 +49,7 @@ impl Session {
             end_ms,
             connection: None,
             is_lost: false,
+            is_replaced: false,
             metadata_index: 0,
             shutdown_index: None,
             is_full: false,
@@ -82,7 +85,7 @@ impl Sessions {
     ) -> &mut Session {
         let session = self.renew(id, epoch, now_ms);
         session.connection = Some(connection);
-        session.is_lost = false;
+        (session.is_lost, session.is_replaced) = (false, false);
         session.metadata_index = session.metadata_index.max(metadata_index);
         session
     }
@@ -122,6 +125,38 @@ impl Sessions {
     pub(super) fn has_expired(&self, id: BrokerId, epoch: BrokerEpoch, now_ms: u64) -> bool {
         let session = self.by_broker.get(&id).filter(|session| session.broker_epoch == epoch);
         session.is_none_or(|session| session.is_lost || now_ms >= session.end_ms)
+    }
+
+    /// Notes that the registered run of a broker has ended. It is fenced with the next broker that is.
+    pub(super) fn replace(&mut self, id: BrokerId) {
+        if let Some(session) = self.by_broker.get_mut(&id) {
+            session.is_replaced = true;
+        }
+    }
+
+    /// Whether the broker's run has ended, or its session has expired.
+    pub(super) fn has_failed(&self, broker: &Broker, now_ms: u64) -> bool {
+        self.has_expired(broker.id, broker.epoch, now_ms)
+            || self.get(broker.id).is_some_and(|session| session.is_replaced)
+    }
+
+    /// Whether a broker has to be fenced now. One that has timed out waits for those that stopped
+    /// sending heartbeats at about the same time.
+    pub(super) fn is_fencing_due(&self, image: &Image, now_ms: u64) -> bool {
+        let unfenced = || image.brokers().filter(|broker| !broker.fenced);
+        let timed_out_ms = |it: &Broker| {
+            self.get(it.id).filter(|session| !session.is_lost).map(|session| session.end_ms)
+        };
+        let expired = unfenced().filter(|it| self.has_expired(it.id, it.epoch, now_ms));
+        match expired.map(timed_out_ms).min() {
+            None => false,
+            Some(None) => true,
+            Some(Some(first_ms)) => {
+                // A live broker sends four heartbeats in a session, so its session ends much later.
+                let soon = now_ms + 1..=first_ms.saturating_add(self.timeout_ms / 3);
+                !unfenced().filter_map(timed_out_ms).any(|end_ms| soon.contains(&end_ms))
+            }
+        }
     }
 
     /// Extends all sessions, because this controller could not receive heartbeats for `stall_ms`.

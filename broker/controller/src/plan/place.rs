@@ -90,7 +90,7 @@ pub fn evacuate(
     let mut without = image.clone();
     for id in brokers {
         let broker = image.require_broker(*id)?;
-        without = without.with_broker(Broker { draining: true, ..broker.clone() });
+        without = without.with_brokers([Broker { draining: true, ..broker.clone() }]);
     }
     // Skips partitions that leave only other draining brokers.
     let here = existing(image, partitions)

@@ -16,7 +16,9 @@ use crate::{
     access::AccessChange,
     apply::ApplyError,
     command::{Answer, Command},
+    decide::elect_compared,
     definitions::METADATA_TOPIC_ID,
+    election::ElectCompared,
     feature_level::FeatureLevel,
     image::Image,
 };
@@ -161,6 +163,12 @@ impl Image {
     pub fn decide(&self, command: &Command) -> Result<Decision, Failure> {
         let (records, answer) = self.decide_records(command)?;
         Ok((records.into_iter().map(Record::into_released).collect(), answer))
+    }
+
+    /// Like [`Self::decide`], for the leaders that comparisons of logs have chosen.
+    #[doc(hidden)]
+    pub fn decide_compared(&self, command: &ElectCompared) -> Result<Vec<MetadataRecord>, Failure> {
+        Ok(elect_compared::decide(self, command)?.into_iter().map(Record::into_released).collect())
     }
 
     /// Applies the entry at `index`, which must equal [`Image::metadata_index`]. The entry may have

@@ -2,7 +2,7 @@
 
 use tidemark_controller::{
     Answer, BrokerRun, Command, ElectLeaders, Election, Image, MetadataRecord, SetDraining,
-    UnregisterBroker,
+    UnregisterBroker, election::Comparison,
 };
 use tidemark_protocol::ErrorCode;
 
@@ -95,8 +95,9 @@ fn only_replicas_with_every_committed_record_are_eligible() {
 }
 
 #[test]
-fn an_unclean_restart_ends_a_brokers_eligibility() {
-    let mut cluster = Cluster::with_topic(3, &[("min_insync_replicas", "2")]);
+fn an_unclean_restart_ends_a_brokers_eligibility_for_records_without_fsync() {
+    let mut cluster =
+        Cluster::with_topic(3, &[("min_insync_replicas", "2"), ("durability", "memory")]);
     cluster.in_sync(&[1, 2]);
     cluster.restart(1, Restart::Killed);
     assert_eq!(cluster.state(), "leader 2 isr [2] elr [] last -", "not fenced before");
@@ -179,7 +180,7 @@ fn the_last_leader_may_lead_again_after_an_unclean_restart() {
     }
     for id in [2, 3] {
         cluster.unfence(id);
-        assert_eq!(cluster.state(), "leader - isr [] elr [] last 1");
+        assert_eq!(cluster.state(), "leader - isr [] elr [1] last 1");
     }
     cluster.unfence(1);
     assert_eq!(cluster.state(), "leader 1 isr [1] elr [] last -");
@@ -278,8 +279,8 @@ fn an_unclean_election_can_choose_a_read_only_broker() {
     cluster.make_read_only(1);
     cluster.fence(2);
     assert_eq!(cluster.state(), "leader - isr [] elr [1, 2] last 2");
-    let election = Election::Unclean;
-    cluster.run(&Command::ElectLeaders(ElectLeaders { election, partitions: None }));
+    let comparison = Comparison::new(&cluster.image, cluster.id(), &cluster.reports()).unwrap();
+    cluster.elect(comparison.unclean().unwrap());
     assert_eq!(cluster.state(), "leader 1 isr [1] elr [2] last -");
     cluster.unfence(2);
     assert_eq!(cluster.state(), "leader 2 isr [2] elr [1] last -", "it has every record, too");
@@ -295,7 +296,7 @@ fn an_unclean_election_prefers_the_last_leader() {
     cluster.fence(3);
     cluster.restart(2, Restart::Killed);
     cluster.unfence(2);
-    assert_eq!(cluster.state(), "leader - isr [] elr [3] last 2");
+    assert_eq!(cluster.state(), "leader - isr [] elr [2, 3] last 2");
     cluster.run(&elect);
     assert_eq!(cluster.state(), "leader 2 isr [2] elr [] last -", "not 1, which lacks records");
 }

@@ -1,11 +1,15 @@
 //! An image with helpers for cluster events.
 
+use std::collections::BTreeMap;
+
 use tidemark_controller::{
     AlterPartition, AlterPartitions, AlterTopic, Answer, BrokerRun, Command, CreateTopic, Image,
     IncarnationId, IsrMember, Partition, PartitionState, RegisterBroker,
+    election::{Choice, Comparison, ElectCompared, LogReport},
 };
 use tidemark_protocol::{
-    BrokerId, DirectoryId, ErrorCode, Failure, TopicId, TopicPartition, messages::TopicSettings,
+    BrokerId, DirectoryId, ErrorCode, Failure, TopicId, TopicPartition,
+    messages::{ReplicaLog, TopicSettings},
 };
 
 /// The topic that most tests use.
@@ -14,6 +18,11 @@ pub(crate) const TOPIC: &str = "orders";
 pub(crate) struct Cluster {
     pub(crate) image: Image,
     runs: u8,
+    /// The logs of [`TOPIC`], as far as they are not empty and clean.
+    logs: BTreeMap<BrokerId, ReplicaLog>,
+    /// Whether each command is followed by the comparison of logs that it calls for.
+    pub(crate) elects: bool,
+    pub(crate) has_elected_uncleanly: bool,
 }
 
 /// How a broker restarts.
@@ -25,12 +34,20 @@ pub(crate) enum Restart {
     Killed,
     /// After it was killed, with an empty disk.
     Wiped,
+    /// With a copy of its directory from before its last run.
+    OlderCopy,
 }
 
 impl Cluster {
     /// `brokers` brokers, from 1 on, all alive.
     pub(crate) fn new(brokers: u32) -> Self {
-        let mut cluster = Self { image: Image::default(), runs: 0 };
+        let mut cluster = Self {
+            image: Image::default(),
+            runs: 0,
+            logs: BTreeMap::new(),
+            elects: true,
+            has_elected_uncleanly: false,
+        };
         for id in 1..=brokers {
             cluster.run(&register(id, 1));
             cluster.unfence(id);
@@ -54,7 +71,53 @@ impl Cluster {
         let (records, answer) = self.image.decide(command)?;
         let index = self.image.metadata_index();
         self.image.apply(index, &records).unwrap();
+        if self.image.topic(TOPIC).is_some() {
+            self.compare_logs();
+        }
         Ok(answer)
+    }
+
+    fn compare_logs(&mut self) {
+        let id = self.id();
+        if self.elects
+            && self.image.needs_comparison(id)
+            && let Ok(choice) =
+                Comparison::new(&self.image, id, &self.reports()).unwrap().automatic()
+        {
+            self.elect(choice);
+        }
+        for id in self.partition().isr.clone() {
+            self.set_log(id, |log| log.is_clean = true);
+        }
+    }
+
+    pub(crate) fn elect(&mut self, choice: Choice) {
+        let records = self.image.decide_compared(&ElectCompared::new(vec![choice])).unwrap();
+        self.image.apply(self.image.metadata_index(), &records).unwrap();
+        self.has_elected_uncleanly |= choice.is_unclean;
+    }
+
+    /// What the replicas of [`TOPIC`] say about their logs.
+    pub(crate) fn reports(&self) -> Vec<LogReport> {
+        let report = |id: &BrokerId| {
+            let mut log = self.log(*id);
+            log.broker_epoch = self.broker_run(*id).broker_epoch;
+            log.leader_epoch = self.partition().leader_epoch;
+            (*id, Ok(log))
+        };
+        self.partition().replicas.iter().map(report).collect()
+    }
+
+    fn log(&self, id: BrokerId) -> ReplicaLog {
+        let mut empty = ReplicaLog::default();
+        empty.is_clean = true;
+        self.logs.get(&id).copied().unwrap_or(empty)
+    }
+
+    pub(crate) fn set_log(&mut self, id: BrokerId, change: impl FnOnce(&mut ReplicaLog)) {
+        let mut log = self.log(id);
+        change(&mut log);
+        self.logs.insert(id, log);
     }
 
     #[track_caller]
@@ -93,9 +156,11 @@ impl Cluster {
         command.directory = known.directory;
         match restart {
             Restart::Clean => command.previous_broker_epoch = Some(known.epoch),
+            Restart::OlderCopy => command.previous_broker_epoch = Some(known.epoch - 1),
             Restart::Killed => {}
             Restart::Wiped => command.directory = DirectoryId([100 + self.runs; 16]),
         }
+        self.set_log(id, |log| log.is_clean &= command.previous_broker_epoch.is_some());
         self.run(&Command::RegisterBroker(command));
     }
 

@@ -5,6 +5,7 @@
 mod access;
 mod brokers;
 mod cluster;
+mod elections;
 mod in_sync;
 mod plan;
 mod reassignment;

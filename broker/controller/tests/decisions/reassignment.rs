@@ -169,6 +169,7 @@ fn the_last_leader_stays_while_no_other_replica_can_lead() {
         cluster.unfence(4);
     }
     cluster.unfence(1);
+    cluster.in_sync(&[4, 1]);
     reassign(&mut cluster, None).unwrap();
     assert_eq!(cluster.partition().leader, Some(1));
 }

@@ -79,7 +79,7 @@ fn a_broker_without_heartbeats_is_fenced() {
 }
 
 #[test]
-fn each_broker_is_fenced_by_its_own_decision() {
+fn brokers_that_time_out_together_are_fenced_by_one_decision() {
     let mut rig = Rig::with_brokers(3);
     rig.create("orders", 3, 3);
     let before = rig.machine.image().metadata_index();
@@ -87,7 +87,7 @@ fn each_broker_is_fenced_by_its_own_decision() {
     rig.heartbeat(1, WantedState::Active).unwrap();
     rig.pass(TIMEOUT_MS / 2 + 100, &[1]);
     assert!(rig.is_fenced(2) && rig.is_fenced(3));
-    assert_eq!(rig.machine.image().metadata_index(), before + 2);
+    assert_eq!(rig.machine.image().metadata_index(), before + 1);
     for id in rig.ids("orders") {
         assert_eq!((rig.partition(id).leader, &*rig.partition(id).isr), (Some(1), &[1][..]));
     }

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "in tests")]
 
+mod blackouts;
 mod brokers;
 mod commands;
 mod levels;

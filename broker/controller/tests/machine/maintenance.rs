@@ -1,10 +1,14 @@
 //! Periodic work of the active controller.
 
 use tidemark_controller::{
-    AlterTopic, Command, ControllerEffect, ControllerEvent, CreateTopic, ElectLeaders, Election,
+    Command, ControllerEffect, ControllerEvent, CreateTopic, ElectLeaders, Election,
     RegisterBroker, SetDraining, UncleanElection,
+    election::{Comparison, ElectCompared},
 };
-use tidemark_protocol::messages::{TopicSettings, WantedState};
+use tidemark_protocol::{
+    ErrorCode, Failure,
+    messages::{TopicSettings, WantedState},
+};
 
 use crate::rig::{BALANCE_MS, Rig, create, registration};
 
@@ -140,14 +144,10 @@ fn an_unclean_election_is_reported() {
     rig.heartbeat(2, WantedState::Active).unwrap();
     assert_eq!(rig.partition(id).leader, None, "only 1 has every record");
     assert_eq!(audits(&rig), []);
-    rig.run(Command::AlterTopic(AlterTopic {
-        name: "orders".to_owned(),
-        set: TopicSettings::from([("unclean_leader_election".to_owned(), "true".to_owned())]),
-        unset: Vec::new(),
-        validate_only: false,
-        given: None,
-    }))
-    .unwrap();
+    let reports = [(2, Err(Failure::new(ErrorCode::UnsupportedApi, "unknown API")))];
+    let choice = Comparison::new(rig.machine.image(), id, &reports).unwrap().unclean().unwrap();
+    rig.machine.elect_compared(rig.now_ms, &ElectCompared::new(vec![choice])).unwrap();
+    rig.flush();
     let leader_epoch = rig.partition(id).leader_epoch;
     let expected = UncleanElection {
         topic: "orders".into(),

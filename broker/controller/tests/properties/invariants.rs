@@ -38,10 +38,9 @@ fn check_partition(image: &Image, topic: &Topic, partition: &Partition) {
     assert!(adding.is_disjoint(&removing) && removing.len() < replicas.len(), "{partition:?}");
     assert_eq!(partition.leader.is_none(), isr.is_empty(), "{partition:?}");
     assert!(partition.leader.is_none_or(|id| isr.contains(&id)), "{partition:?}");
-    let nobody_could = elr.iter().all(|id| !image.is_eligible(*id));
     let is_only_read = |id| {
         let broker = image.broker(id).unwrap();
-        broker.read_only && !broker.fenced && isr.len() == 1 && nobody_could
+        broker.read_only && !broker.fenced && isr.len() == 1
     };
     assert!(isr.iter().all(|id| image.is_eligible(*id) || is_only_read(*id)), "{partition:?}");
     if isr.len() >= partition.min_insync_replicas(&topic.config) {
@@ -50,8 +49,11 @@ fn check_partition(image: &Image, topic: &Topic, partition: &Partition) {
     if let Some(last) = partition.last_known_leader {
         assert!(partition.leader.is_none() && replicas.contains(&last), "{partition:?}");
     }
-    let is_idle = isr.is_empty() && nobody_could;
-    assert!(partition.leader.is_some() || is_idle, "{partition:?}: a replica could lead");
+    let could_lead = replicas.len() == 1 && elr.iter().any(|id| image.is_eligible(*id));
+    assert!(
+        partition.leader.is_some() || !could_lead,
+        "{partition:?}: the only replica could lead"
+    );
     if partition.is_reassigning() {
         let stay = replicas.difference(&removing);
         assert!(!stay.into_iter().all(|id| isr.contains(id)), "{partition:?}: complete");

@@ -8,7 +8,9 @@ mod invariants;
 mod ops;
 
 use proptest::prelude::*;
-use tidemark_controller::{Answer, Command, Image, MetadataRecord, decode_entry, encode_entry};
+use tidemark_controller::{
+    Answer, Command, Image, MetadataRecord, decode_entry, election::ElectCompared, encode_entry,
+};
 use tidemark_protocol::messagepack;
 
 use crate::{ghost::Ghost, invariants::check, ops::Player};
@@ -36,6 +38,15 @@ proptest! {
             invariants::check_step(&before, &image);
             check(&image);
             ghost.follow(&before, &command, &answer, &image);
+            let compared = ElectCompared::new(ghost.compare_logs(&image));
+            let (before, records) = (image.clone(), image.decide_compared(&compared).unwrap());
+            if !records.is_empty() {
+                image.apply(image.metadata_index(), &records).unwrap();
+                log.push(encode_entry(&records));
+                invariants::check_step(&before, &image);
+                check(&image);
+                ghost.follow_elections(&compared.elections, &image);
+            }
         }
         prop_assert_eq!(image.metadata_index(), log.len() as u64);
         check_replay(&image, &log);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 use tidemark_controller::plan::LocalPartition;
 use tidemark_protocol::{BrokerId, ErrorCode, TopicPartition};
+use tidemark_replication::Committed;
 use tidemark_storage::{DataDir, OpenError, StorageError};
 use tokio::sync::oneshot;
 
@@ -131,19 +132,29 @@ impl Logs<'_> {
         opening: Opening,
         (log, producers): (Log, Producers),
     ) -> (Arc<PartitionView>, oneshot::Receiver<()>) {
-        let Opening { placed: LocalPartition { id, topic, .. }, assignment, tiering } = opening;
         if log.damaged_from().is_some() || log.reader().damage_cause().is_some() {
             self.metrics.disk().checksum_failed();
         }
+        let Opening {
+            placed: LocalPartition { id, topic, .. },
+            assignment,
+            tiering,
+            accepted_loss,
+        } = opening;
         let shard = owner(self.shards, id);
         let metrics = self.metrics.topic(&topic.name);
         let view =
             PartitionView::new(id, Arc::clone(&topic.name), metrics, log.reader(), shard.clone());
         view.remote.set_tiering(tiering.0, tiering.1);
+        view.candidacy.set_accepted_loss(accepted_loss);
         let view = Arc::new(view);
         let replica = roles::config(self.broker_id, &topic, self.replica_lag_ms);
         let view_of_shard = Arc::clone(&view);
-        let adoption = Adoption { log, producers, view: view_of_shard, replica, assignment };
+        let committed =
+            self.partitions.checkpoint_of(id).and_then(|checkpoint| checkpoint.committed);
+        let committed = committed.map(|(offset, epoch)| Committed::new(offset, epoch));
+        let adoption =
+            Adoption { log, producers, view: view_of_shard, replica, assignment, committed };
         let (reply, adopted) = oneshot::channel();
         self.tell(shard, Command::Adopt { adoption: Box::new(adoption), reply }).await;
         (view, adopted)

@@ -316,6 +316,7 @@ impl Runner {
             Submission::ChangeGroupSettings(change) => {
                 self.machine.change_group_settings(now_ms, change)
             }
+            Submission::ElectCompared(command) => self.machine.elect_compared(now_ms, command),
             other => {
                 let message = format!("the controller does not handle {other:?}");
                 Err(Failure::new(ErrorCode::InvalidRequest, message))

@@ -52,6 +52,8 @@ impl Command {
             | Self::LeaderConnected { .. }
             | Self::Release { .. }
             | Self::Trim { .. }
+            | Self::DescribeLogs { .. }
+            | Self::RaiseLogStart { .. }
             | Self::Offload { .. }
             | Self::RollLarge { .. }
             | Self::Import(_)

@@ -52,6 +52,8 @@ pub(super) struct Partition {
     pub(super) is_sync_scheduled: bool,
     /// Number of in-sync replicas in the last assignment; 0 before the first.
     pub(super) isr_size: usize,
+    /// The leader epoch of the last assignment.
+    pub(super) assigned_epoch: Option<LeaderEpoch>,
     /// Whether the last assignment has this replica in the ISR.
     pub(super) is_in_isr: bool,
     /// The epoch of the leader's last answer on the current stream, if that was no refusal and this
@@ -85,6 +87,7 @@ impl Partition {
             rate: WriteRate::default(),
             is_sync_scheduled: false,
             isr_size: 0,
+            assigned_epoch: None,
             is_in_isr: false,
             keeps_up_in: None,
             damaged_answers: 0,
@@ -144,6 +147,7 @@ impl Partition {
     pub(super) fn checkpoint(&self, is_last: bool) -> Checkpoint {
         let mut checkpoint = self.log.checkpoint();
         checkpoint.summary = self.producers.checkpoint_summary(&self.log, is_last);
+        checkpoint.committed = self.replica.committed().map(|it| (it.offset, it.epoch));
         checkpoint
     }
 
@@ -278,6 +282,7 @@ impl Partition {
         let deleted = self.raise_local_start(before, context)?;
         context.metrics.disk().deleted(Deletion::Trim, deleted);
         self.view.remote.delete_to(before);
+        self.publish_replicated_log_start();
         Ok(self.view.log_start_offset())
     }
 

@@ -156,6 +156,7 @@ impl Partition {
         }
         self.is_in_isr = assignment.isr.contains(&self.replica.config().broker_id);
         self.keeps_up_in = self.keeps_up_in.filter(|known| *known == epoch);
+        self.note_assignment(&assignment);
         // Before the step, which may truncate.
         self.publish_follower_epoch();
         if is_to_lead && self.replica.leader_epoch().is_none() {
@@ -200,10 +201,12 @@ impl Partition {
             self.refuse_unverified(ErrorCode::NotLeader, context);
         }
         self.publish_followers();
+        self.publish_refusal();
     }
 
     pub(super) fn publish_followers(&self) {
         self.view.set_followers(self.replica.followers_with_lag());
+        self.publish_replicated_log_start();
     }
 
     fn log_state(&self) -> LogState {
@@ -262,6 +265,7 @@ impl Partition {
         context.incoming = Some(batches);
         self.step(Event::Fetched(fetched), context);
         context.incoming = None;
+        self.publish_refusal();
         if is_of_epoch && !is_refusal {
             // The high watermark waits for the ISR, so a log that ends below it has left the ISR.
             self.keeps_up_in = (push.high_watermark <= self.log.log_end_offset()).then_some(epoch);
@@ -390,6 +394,9 @@ impl Partition {
                 "truncating: the leader's log differs"
             );
         }
+        if self.log.damaged_from().is_some_and(|damaged| offset <= damaged) {
+            self.view.candidacy.set_clean(false);
+        }
         let cut = if offset < self.exposed_end {
             // After an unclean election, or to repair corruption.
             self.log.truncate_committed(offset)
@@ -409,6 +416,7 @@ impl Partition {
                 "starting over: the leader does not have any more what this replica would need to go on"
             );
         }
+        self.view.candidacy.set_clean(false);
         let cut = self.log.restart_at(offset);
         self.cut("starting over", cut, context)
     }

@@ -133,7 +133,8 @@ impl Bench {
             replica_lag_ms: 10_000,
         };
         let view = Arc::clone(&self.view);
-        let adoption = Adoption { log, producers, view, replica, assignment: None };
+        let adoption =
+            Adoption { log, producers, view, replica, assignment: None, committed: None };
         let (reply, mut adopted) = oneshot::channel();
         self.tell(Command::Adopt { adoption: Box::new(adoption), reply });
         adopted.try_recv().expect("it is served");

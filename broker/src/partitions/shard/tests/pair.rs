@@ -150,7 +150,8 @@ impl Node {
             replica_lag_ms: 10_000,
         };
         let view = Arc::clone(&self.view);
-        let adoption = Adoption { log, producers, view, replica, assignment: None };
+        let adoption =
+            Adoption { log, producers, view, replica, assignment: None, committed: None };
         self.ask(|reply| Command::Adopt { adoption: Box::new(adoption), reply });
     }
 

@@ -1,6 +1,8 @@
 //! `tidemark partition transfer-leader` and `elect`: choose a leader from the ISR or, as a last
 //! resort, from outside it (unclean election).
 
+mod unclean;
+
 use std::collections::BTreeMap;
 
 use clap::Args;
@@ -8,11 +10,12 @@ use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::{BrokerId, Failure, PartitionIndex, TopicPartition, messages::Election};
 
+use self::unclean::ComparedReplica;
 use crate::{
     confirm::Consent,
     exit::{CliError, Exit},
-    format::output::{self, Page, Report, Rows, Tone},
-    placement::{self, Partition, Selection},
+    format::output::{Page, Report, Rows, Tone},
+    placement::{Partition, Selection},
     session::Session,
 };
 
@@ -39,14 +42,16 @@ pub(crate) struct TransferArgs {
 /// Run a preferred leader election, or an unclean election with --unclean
 ///
 /// The preferred leader is the first replica; it is elected if it is in the ISR. With --unclean, an
-/// offline partition gets a leader even if no in-sync replica is available: acknowledged records
-/// may be lost.
+/// offline partition gets the most complete live replica as its leader: acknowledged records may be
+/// lost. The replicas are shown first.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   tidemark partition elect
   tidemark partition elect orders
-  tidemark partition elect orders/3 --unclean")]
+  tidemark partition elect orders/3 --unclean --dry-run
+  tidemark partition elect orders/3 --unclean
+  tidemark partition elect orders/3 --unclean --to 2")]
 pub(crate) struct ElectArgs {
     /// Partitions, as TOPIC, TOPIC/2, TOPIC/0,3 or TOPIC/0-5
     #[arg(value_name = "PARTITION")]
@@ -56,6 +61,11 @@ pub(crate) struct ElectArgs {
     /// acknowledged records
     #[arg(long, requires = "partitions")]
     unclean: bool,
+
+    /// With --unclean, elect this broker; also for a partition whose follower refuses to truncate
+    /// committed records
+    #[arg(long, value_name = "BROKER", requires = "unclean")]
+    to: Option<BrokerId>,
 
     #[command(flatten)]
     consent: Consent,
@@ -72,9 +82,12 @@ struct Outcome {
     topic: String,
     partition: PartitionIndex,
     leader_before: Option<BrokerId>,
-    /// `null` if no replica could be elected, and in a dry run of an unclean election.
+    /// `null` if no replica could be elected.
     leader: Option<BrokerId>,
     error: Option<String>,
+    /// Only for an unclean election.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    replicas: Vec<ComparedReplica>,
 }
 
 impl Report for Elected {
@@ -84,6 +97,11 @@ impl Report for Elected {
         if self.partitions.is_empty() {
             page.line("no partition needs an election", Tone::Plain);
             return;
+        }
+        let is_unchanged = self.dry_run || self.partitions.iter().all(|it| it.error.is_some());
+        if let Some(replicas) = unclean::table(&self.partitions).filter(|_| is_unchanged) {
+            page.table(&replicas);
+            page.line("", Tone::Plain);
         }
         let after = if self.dry_run { ">WOULD BECOME" } else { ">LEADER NOW" };
         let mut rows = Rows::new(&["PARTITION", ">LEADER BEFORE", after, "ERROR"]);
@@ -140,29 +158,14 @@ pub(super) async fn elect(session: &Session, args: ElectArgs) -> Result<Exit, Cl
     let admin = session.admin().await?;
     let mut chosen = super::selected(&admin, &args.partitions).await?;
     if args.unclean {
-        let brokers = admin.metadata(None).await?.brokers;
-        chosen.retain(|it| it.is_leaderless() || it.is_read_only(&brokers));
-    } else {
-        chosen.retain(Partition::is_led_by_another);
+        return unclean::elect(session, &admin, chosen, &args).await;
     }
+    chosen.retain(Partition::is_led_by_another);
     if args.consent.dry_run {
-        let predicted =
-            |it: &Partition| Outcome::of(it, it.preferred().filter(|_| !args.unclean), None);
-        let partitions = chosen.iter().map(predicted).collect();
+        let partitions = chosen.iter().map(|it| Outcome::of(it, it.preferred(), None)).collect();
         return print(session, &Elected { dry_run: true, partitions });
     }
-    if args.unclean && !chosen.is_empty() {
-        let named: Vec<&Partition> = chosen.iter().collect();
-        output::note(format_args!(
-            "An unclean election may permanently lose acknowledged records of {}. To avoid data \
-             loss, restart a broker that has an eligible replica instead: `tidemark partition \
-             describe` lists them.",
-            placement::named(&named)
-        ));
-        args.consent.obtain("Elect anyway?")?;
-    }
-    let election = if args.unclean { Election::Unclean } else { Election::Preferred };
-    let outcomes = elected(&admin, election, &chosen, None).await?;
+    let outcomes = elected(&admin, Election::Preferred, &chosen, None).await?;
     print(session, &Elected { dry_run: false, partitions: outcomes })
 }
 
@@ -210,6 +213,7 @@ impl Outcome {
             leader_before: partition.metadata.leader,
             leader,
             error,
+            replicas: Vec::new(),
         }
     }
 }

@@ -1,0 +1,95 @@
+//! The active controller's response to brokers that fail: it fences them, admits their next run, and
+//! commits the elections that follow.
+//!
+//! Brokers that fail together must be fenced in one entry. If one were fenced first, the others could
+//! have committed records without it, and it would no longer be a candidate for elections.
+
+use tidemark_protocol::{ErrorCode, Failure};
+
+use super::{Active, ControllerMachine};
+use crate::{
+    command::{Answer, RegisterBroker},
+    decide::{broker_state, elect_compared, register_broker},
+    election::ElectCompared,
+    feature_level::FeatureLevel,
+    image::Broker,
+    quorum::Quorum,
+};
+
+impl<Q: Quorum> ControllerMachine<Q> {
+    /// Proposes the leaders that comparisons of logs have chosen. They lead once a committed
+    /// [`Image`](crate::Image) says so; if leadership of the quorum changes before that, ask again.
+    #[doc(hidden)]
+    pub fn elect_compared(&mut self, now_ms: u64, command: &ElectCompared) -> Result<(), Failure> {
+        self.extend_sessions_after_stall(now_ms);
+        let records = elect_compared::decide(&self.require_active()?.image, command)?;
+        if !records.is_empty() {
+            self.propose(records)?;
+        }
+        Ok(())
+    }
+
+    /// Fences the brokers whose session has ended.
+    pub(super) fn fence_expired(&mut self, now_ms: u64) {
+        let Some(active) = &mut self.active else { return };
+        active.sessions.retain_registered(&active.image);
+        let is_broker = |me| active.image.broker(me).is_some();
+        if active.image.brokers().len() == 1 && self.leader.is_some_and(is_broker) {
+            // This node is the whole cluster. Its heartbeats are late because it is overloaded, and
+            // no other broker could lead in its place.
+            return;
+        }
+        if active.sessions.is_fencing_due(&active.image, now_ms)
+            && let Err(error) = self.fence_failed(now_ms)
+        {
+            tracing::warn!(%error, "cannot fence brokers; retrying");
+        }
+    }
+
+    /// Registers a run of a broker that supports feature levels up to `level`.
+    pub(super) fn register(
+        &mut self,
+        now_ms: u64,
+        command: &RegisterBroker,
+        level: FeatureLevel,
+    ) -> Result<Answer, Failure> {
+        let active = self.active.as_mut().expect("the command was checked");
+        let is_replaced = |it: &&Broker| it.is_readable() && it.incarnation != command.incarnation;
+        if let Some(previous) = active.image.broker(command.broker_id).filter(is_replaced) {
+            active.sessions.replace(previous.id);
+            require_all_known(active, now_ms)?;
+            if failed(active, now_ms).len() > 1 {
+                self.fence_failed(now_ms)?;
+            }
+        }
+        let describes_logs = level >= FeatureLevel::V4;
+        let decision =
+            register_broker::decide(&self.require_active()?.image, command, describes_logs)?;
+        self.propose_decision(decision)
+    }
+
+    fn fence_failed(&mut self, now_ms: u64) -> Result<(), Failure> {
+        let active = self.require_active()?;
+        let records = broker_state::fence_all(&active.image, failed(active, now_ms));
+        self.propose(records).map(drop)
+    }
+}
+
+/// The brokers that are not fenced although their run has ended or their session has expired.
+fn failed(Active { image, sessions, .. }: &Active, now_ms: u64) -> Vec<Broker> {
+    let has_failed = |it: &&Broker| !it.fenced && sessions.has_failed(it, now_ms);
+    image.brokers().filter(has_failed).cloned().collect()
+}
+
+/// Refuses while a broker has neither reported to this controller nor failed. After a power failure
+/// of all nodes, that tells whether the brokers have failed together.
+fn require_all_known(Active { image, sessions, .. }: &Active, now_ms: u64) -> Result<(), Failure> {
+    let has_reported =
+        |it: &Broker| sessions.get(it.id).is_some_and(|it| it.supported_level.is_some());
+    let is_unknown =
+        |it: &&Broker| it.is_readable() && !has_reported(it) && !sessions.has_failed(it, now_ms);
+    let Some(unknown) = image.brokers().find(is_unknown) else { return Ok(()) };
+    let message =
+        format!("the controller does not know yet whether broker {} is alive; retry", unknown.id);
+    Err(Failure::new(ErrorCode::NotReady, message))
+}

@@ -1,0 +1,152 @@
+//! Elections that compare logs, and trims that outlast them, with real processes.
+
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use tidemark_protocol::NodeId;
+use tidemark_tests::{
+    cli::Cli,
+    cluster::{self, Cluster, ClusterConfig},
+};
+
+const TOPIC: &str = "orders";
+
+fn lines(numbers: std::ops::Range<u32>) -> String {
+    numbers.flat_map(|number| [format!("<{number:04}>"), "\n".to_owned()]).collect()
+}
+
+/// A topic with one partition that node 1 leads, and 40 records.
+fn begin(cluster: &mut Cluster) -> Result<()> {
+    let cli = cluster.cli();
+    cli.done(&["topic", "create", TOPIC, "--replication-factor", "3"]);
+    cluster.await_in_sync(TOPIC)?;
+    cli.done(&["partition", "transfer-leader", TOPIC, "--to", "1"]);
+    produce(cluster, 0..12);
+    produce(cluster, 12..40);
+    Ok(())
+}
+
+fn produce(cluster: &Cluster, numbers: std::ops::Range<u32>) {
+    cluster.cli().pipe(&["produce", TOPIC], lines(numbers).as_bytes()).exits(0);
+}
+
+fn records(cluster: &Cluster) -> String {
+    cluster.cli().done(&["consume", TOPIC, "--exit-at-end"]).text().to_owned()
+}
+
+/// Kills the nodes so that none of them sees another fail.
+fn crash(cluster: &mut Cluster, ids: &[NodeId]) -> Result<()> {
+    ids.iter().try_for_each(|id| cluster.pause(*id))?;
+    ids.iter().try_for_each(|id| cluster.kill(*id))
+}
+
+fn start(cluster: &mut Cluster, ids: &[NodeId]) -> Result<()> {
+    ids.iter().try_for_each(|id| cluster.spawn(*id))?;
+    ids.iter().try_for_each(|id| cluster.await_ready(*id))
+}
+
+/// Makes the log of a crashed node end before record 12, and removes all proof that it was longer.
+fn lose_records(cluster: &Cluster, id: NodeId) -> Result<()> {
+    let files = cluster.files(id)?;
+    let segment = files.join(format!("topics/{TOPIC}/0/{:020}.log", 0));
+    let mut bytes = fs::read(&segment)?;
+    let at = bytes.windows(6).position(|it| it == b"<0012>").context("no such record")?;
+    bytes[at] ^= 1;
+    fs::write(segment, bytes)?;
+    Ok(fs::remove_file(files.join("checkpoint"))?)
+}
+
+fn without_journal() -> ClusterConfig {
+    ClusterConfig::nodes(3).flag("journal-bytes", "0")
+}
+
+#[test]
+fn two_of_three_nodes_continue_after_a_blackout_although_one_has_lost_records() -> Result<()> {
+    cluster::with(without_journal(), |cluster| {
+        begin(cluster)?;
+        crash(cluster, &[1, 2, 3])?;
+        lose_records(cluster, 1)?;
+        start(cluster, &[1, 2])?;
+        produce(cluster, 40..50);
+        assert_eq!(records(cluster), lines(0..50));
+        Ok(())
+    })
+}
+
+#[test]
+fn an_unclean_election_shows_the_replicas_and_takes_the_most_complete() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(3), |cluster| {
+        begin(cluster)?;
+        cluster.kill(1)?;
+        produce(cluster, 40..50);
+        crash(cluster, &[2, 3])?;
+        start(cluster, &[1, 2])?;
+        let health = cluster.cli().run(&["cluster", "health"]);
+        let why =
+            "broker 2 may have lost records, and its log must be compared with that of broker 3";
+        ensure!(health.exits(6).text().contains(why), "{}", health.text());
+        let plan = cluster.cli().done(&[
+            "partition",
+            "elect",
+            TOPIC,
+            "--unclean",
+            "--dry-run",
+            "-o",
+            "json",
+        ]);
+        let plan = &plan.json()["partitions"][0];
+        let replicas = plan["replicas"].as_array().context("no replicas")?;
+        let mut ends: Vec<_> = replicas.iter().map(|it| it["log_end_offset"].as_u64()).collect();
+        ends.sort_unstable();
+        assert_eq!((plan["leader"].as_u64(), ends), (Some(2), vec![None, Some(40), Some(50)]));
+        cluster.cli().done(&["partition", "elect", TOPIC, "--unclean", "--yes"]);
+        cluster.await_metadata("two in sync", |metadata| {
+            cluster::view::partition(metadata, TOPIC, 0).is_some_and(|it| it.isr.len() == 2)
+        })?;
+        assert_eq!(records(cluster), lines(0..50));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_follower_keeps_committed_records_that_two_other_disks_have_lost() -> Result<()> {
+    cluster::with(without_journal(), |cluster| {
+        begin(cluster)?;
+        // Its checkpoint then says what is committed, and it has left the ISR.
+        cluster.terminate(3)?;
+        crash(cluster, &[1, 2])?;
+        for id in [1, 2] {
+            lose_records(cluster, id)?;
+        }
+        start(cluster, &[1, 2])?;
+        cluster.await_leader(TOPIC, 0, None)?;
+        start(cluster, &[3])?;
+        cluster.await_health(3, Some("damage"))?;
+        let health = cluster.cli().run(&["cluster", "health"]);
+        ensure!(health.exits(6).text().contains("lacks committed"), "{}", health.text());
+        cluster.cli().run(&["partition", "elect", TOPIC, "--unclean", "--yes"]).exits(1);
+        cluster.cli().done(&["partition", "elect", TOPIC, "--unclean", "--to", "3", "--yes"]);
+        cluster.await_in_sync(TOPIC)?;
+        assert_eq!(records(cluster), lines(0..40));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_trim_waits_for_a_stalled_follower_and_outlasts_a_failover() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(3).flag("broker-session-timeout", "1m"), |cluster| {
+        begin(cluster)?;
+        let trim = ["topic", "trim", TOPIC, "--before", "30", "--yes", "--timeout", "3s"];
+        let stalled = if cluster.await_controller(None)? == 2 { 3 } else { 2 };
+        cluster.pause(stalled)?;
+        let leader = Cli::new(cluster.broker(1)?);
+        let early = leader.run(&trim);
+        ensure!(!early.is_done(), "acknowledged without a follower: {}", early.text());
+        cluster.resume(stalled)?;
+        leader.done(&trim);
+        cluster.kill(1)?;
+        cluster.await_leader(TOPIC, 0, Some(1))?;
+        assert_eq!(records(cluster), lines(30..40));
+        Ok(())
+    })
+}
