@@ -151,7 +151,7 @@ fn the_replicas_of_new_topics_follow_at_once() -> Result<()> {
 /// has to register again, and nothing it said before that counts any more.
 #[test]
 fn a_broker_that_was_registered_over_follows_again() -> Result<()> {
-    cluster::with(ClusterConfig::nodes(3), |cluster| {
+    cluster::with(ClusterConfig::nodes(3).flag("initial-feature-level", "2"), |cluster| {
         let workload = begin(cluster, "ledger")?;
         let controller = cluster.await_controller(None)?;
         let node = cluster.ids().into_iter().find(|id| *id != controller).context("three nodes")?;

@@ -135,6 +135,7 @@ impl Cluster {
     }
 
     /// Registers a node that is silent as if by another run of it, as soon as the controller has given it up.
+    /// The request reports no feature level, so the cluster must be at level 2 or below.
     pub fn register_over(&self, id: NodeId) -> Result<()> {
         let command = Command::RegisterBroker(RegisterBroker {
             broker_id: id,

@@ -4,6 +4,7 @@
 //! block and committing a negative offset.
 
 mod levels;
+mod metadata;
 
 use std::{fmt::Display, fs, path::Path, process::Command};
 

@@ -159,7 +159,8 @@ async fn topics_are_made_with_what_kafka_takes_and_show_it_as_it_was_given() {
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_that_an_earlier_version_would_lose_wait_for_its_upgrade() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
-    let broker = TestBroker::start_on(disk.clone(), dir.path(), &[]).await;
+    let broker =
+        TestBroker::start_on(disk.clone(), dir.path(), &[("initial_feature_level", "1")]).await;
     let mut native = broker.connect().await;
     native.create_topic("orders", 1).await;
     register_old(&mut broker.connect().await).await;

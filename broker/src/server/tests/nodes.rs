@@ -67,7 +67,7 @@ pub(super) async fn register_old(client: &mut Client) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_is_no_node_cannot_ask_what_nodes_ask() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = TestBroker::start(dir.path()).await;
+    let broker = TestBroker::start_with(dir.path(), &[("initial_feature_level", "1")]).await;
     let mut client = broker.connect().await;
     let refused = measure(&mut client).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::NotAuthorized, "{refused}");
