@@ -43,9 +43,13 @@ impl Partition {
         log.log_end_offset = self.log.log_end_offset();
         log.last_epoch = self.log.epochs().latest();
         log.committed_offset = self.replica.committed().map_or(0, |committed| committed.offset);
-        let corrupt_end = self.view.reader.quarantined().iter().map(|range| range.end).max();
-        let corrupt_end = corrupt_end.unwrap_or(log.log_end_offset);
-        log.corrupt = self.log.damaged_from().map(|start| (start, corrupt_end));
+        let (quarantined, end) = (self.view.reader.quarantined(), log.log_end_offset);
+        let first = quarantined.iter().map(|range| range.start).min();
+        log.corrupt = if self.view.reader.is_incomplete() {
+            Some((first.unwrap_or(end), end))
+        } else {
+            first.zip(quarantined.iter().map(|range| range.end).max())
+        };
         log.is_clean = self.view.candidacy.is_clean();
         log.refuses_truncation = self.replica.refused_truncation().is_some();
         Some(log)
