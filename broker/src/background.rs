@@ -16,5 +16,6 @@ pub(crate) mod quorum_repair;
 mod reachability;
 pub(crate) mod readiness;
 pub(crate) mod registration;
+pub(crate) mod repair;
 pub(crate) mod roles;
 pub(crate) mod scrubber;

@@ -20,5 +20,7 @@ pub(crate) type Journal = storage::Journal<Disk>;
 pub(crate) type CommitJob = storage::CommitJob<Disk>;
 pub(crate) type CompactionJob = storage::CompactionJob<Disk>;
 pub(crate) type CompactionOutcome = storage::CompactionOutcome<Disk>;
+pub(crate) type RepairJob = storage::RepairJob<Disk>;
+pub(crate) type RepairOutcome = storage::RepairOutcome<Disk>;
 pub(crate) type SummaryJob = storage::SummaryJob<Disk>;
 pub(crate) type SegmentFiles = storage::SegmentFiles<Disk>;

@@ -22,6 +22,7 @@ mod produce;
 mod queues;
 mod registry;
 mod relay;
+mod repair;
 mod replicate;
 mod reply;
 mod starting;
@@ -271,6 +272,7 @@ impl NativeHandler {
             Some(AddedApi::RaiseLevel) => levels::raise(self, frame),
             Some(AddedApi::DescribeDamage) => damage::describe(self, frame),
             Some(AddedApi::DescribeBucket) => bucket::describe(self, frame),
+            Some(AddedApi::ReadReplica) => repair::begin(self, frame),
             Some(AddedApi::Registry) => registry::begin(self, frame),
             Some(AddedApi::RegistryStore) => registry::begin_store(self, frame),
             Some(AddedApi::DescribeLogs) => elections::describe_logs(self, frame),

@@ -70,7 +70,8 @@ impl Admin {
         let (brokers, damaged): (Vec<_>, Vec<_>) = brokers.into_iter().unzip();
         problems.extend(brokers.into_iter().flatten().chain(quorum));
         // Any other problem may keep followers silent, or their brokers from answering.
-        if problems.is_empty() {
+        // A broker that reports its damage also repairs it, or names the cure.
+        if problems.is_empty() && damaged.iter().all(Vec::is_empty) {
             problems.extend(damage::problem(call, &metadata).await);
         }
         problems.extend(damaged.concat());

@@ -231,6 +231,8 @@ apis! {
     RaiseLevel = 124, "raise_level";
     /// Unrepaired damage on a broker: [`crate::messages::DescribeDamageRequest`].
     DescribeDamage = 126, "describe_damage";
+    /// Read or verify a range of any replica: [`crate::messages::ReadReplicaRequest`].
+    ReadReplica = 128, "read_replica";
 }
 
 #[cfg(test)]

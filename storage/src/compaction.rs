@@ -39,7 +39,7 @@ pub(crate) use self::{
     gate::Gate,
     latest::LatestOffsets,
     markers::{LastBatches, Rewriter},
-    rewrite::{Rules, Tombstones, empty_from},
+    rewrite::{Rules, Tombstones, empty, empty_from},
 };
 use crate::{
     disk::{Disk, DiskError, DiskFile},
@@ -174,16 +174,7 @@ pub(crate) fn clean<D: Disk>(
     }
     // The file may need one header more than the batches: see `Output::finish`.
     let file = disk.create(&path, 0, bytes + BatchHeader::BYTES as u64)?;
-    let mut output = Output {
-        file,
-        buffer: Vec::new(),
-        written: 0,
-        at: first_entry(first.base, first.salt),
-        entries: Vec::new(),
-        indexed: 0,
-        index_interval_bytes,
-        joined: Joined::default(),
-    };
+    let mut output = Output::new(file, first_entry(first.base, first.salt), index_interval_bytes);
     for segment in segments {
         let mut batches = Batches::new(segment)?;
         while let Some(batch) = batches.next()? {
@@ -266,7 +257,7 @@ impl<D: Disk> Batches<D> {
 }
 
 /// A segment file that is being written.
-struct Output<F> {
+pub(crate) struct Output<F> {
     file: F,
     buffer: Vec<u8>,
     /// Bytes of batches in the file. The buffer follows them.
@@ -306,11 +297,30 @@ impl Joined {
 }
 
 impl<F: DiskFile> Output<F> {
+    /// `start` is the boundary before the first batch.
+    pub(crate) fn new(file: F, start: IndexEntry, index_interval_bytes: u64) -> Self {
+        Self {
+            file,
+            buffer: Vec::new(),
+            written: 0,
+            at: start,
+            entries: Vec::new(),
+            indexed: 0,
+            index_interval_bytes,
+            joined: Joined::default(),
+        }
+    }
+
+    /// Bytes of batches so far.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.at.position
+    }
+
     fn push(&mut self, batch: Bytes, rules: &Rules<'_>) -> Result<(), StorageError> {
         self.joined.push(batch, rules).iter().flatten().try_for_each(|batch| self.put(batch))
     }
 
-    fn put(&mut self, batch: &[u8]) -> Result<(), StorageError> {
+    pub(crate) fn put(&mut self, batch: &[u8]) -> Result<(), StorageError> {
         if self.at.position >= self.indexed + self.index_interval_bytes {
             self.entries.push(self.at);
             self.indexed = self.at.position;
@@ -335,7 +345,8 @@ impl<F: DiskFile> Output<F> {
         Ok(())
     }
 
-    fn finish(mut self, old_bytes: u64) -> Result<CleanedSegment<F>, StorageError> {
+    /// Makes the file durable, with another length than `old_bytes`.
+    pub(crate) fn finish(mut self, old_bytes: u64) -> Result<CleanedSegment<F>, StorageError> {
         if let Some(empty) = self.joined.empty.take() {
             self.put(&empty)?;
         }

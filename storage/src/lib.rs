@@ -51,6 +51,8 @@ pub use log::{
     FlushOutcome, JournalReceipt, Journaled, Log, LogReader, ReadOutcome, Recovery, Residency,
     RetentionStats, Scrubbed, SummaryJob, delete_log_dir,
 };
+#[doc(hidden)]
+pub use log::{CompactionState, RepairError, RepairJob, RepairOutcome, RepairStep};
 pub use meta::{is_unowned_log_dir, log_dir_owner};
 pub use segment_files::SegmentFiles;
 pub use summary::{SUMMARY_BYTES_MAX, Summary};

@@ -88,7 +88,7 @@ fn a_replica_rejoins_after_a_trim_inside_a_batch_that_it_lacks() -> Result<()> {
 }
 
 #[test]
-fn a_damaged_replica_is_told_of_and_copied_anew_from_the_others() -> Result<()> {
+fn a_damaged_replica_is_repaired_from_the_others() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         cluster.create_topic(NewTopic::new(TOPIC).partitions(1).replication_factor(3))?;
         let numbers: Vec<_> = (0..20_000).map(|number| number.to_string()).collect();
@@ -107,24 +107,9 @@ fn a_damaged_replica_is_told_of_and_copied_anew_from_the_others() -> Result<()> 
             cli.done(&["partition", "transfer-leader", &format!("{TOPIC}/0"), "--to", &to]);
         };
         lead(damaged);
-        cli.run(&["consume", TOPIC, "-e"]).exits(1).says(&["damaged on disk", "ledger/0"]);
-        let says = format!("{TOPIC}/0 on broker {damaged}: offsets");
-        for node in cluster.ids() {
-            // Any node answers.
-            let here = Cli::at(cluster.place(node)?.advertised.to_string());
-            let described = here.done(&["topic", "describe", TOPIC]);
-            ensure!(described.text().contains(&says), "{}", described.text());
-        }
-        let health = cli.run(&["cluster", "health", "--deep", "-o", "json"]);
-        ensure!(health.exits(6).json()["problems"].to_string().contains(&says), "not in health");
-
-        let others: Vec<_> = cluster.ids().into_iter().filter(|id| *id != damaged).collect();
-        lead(others[0]);
-        let to = format!("{},{}", others[0], others[1]);
-        let partition = format!("{TOPIC}/0");
-        cli.done(&["partition", "move", &partition, "--to", &to, "--yes"]);
-        cli.done(&["partition", "move", &partition, "--to", &format!("{to},{damaged}"), "--yes"]);
-        cluster.await_in_sync(TOPIC)?;
+        // The read finds the corruption. It fails unless the repair is faster than its retry.
+        cli.run(&["consume", TOPIC, "-e"]);
+        cli.done(&["cluster", "health", "--deep", "--wait", "30s"]);
         lead(damaged);
         ensure!(cli.done(&["consume", TOPIC, "-e"]).text() == sent, "other records than sent");
         Ok(())
@@ -142,15 +127,17 @@ fn health_names_a_partition_whose_replicas_are_all_damaged() -> Result<()> {
         for node in cluster.ids() {
             damage(&cluster.files(node)?.join(FIRST_SEGMENT))?;
         }
-        cluster.await_metadata("the leadership gone round twice", |metadata| {
-            view::partition(metadata, TOPIC, 0).is_some_and(|it| it.leader_epoch > 6)
-        })?;
-        let health = cli.run(&["cluster", "health", "-o", "json"]);
-        let problems = health.exits(6).json()["problems"].to_string();
-        ensure!(problems.contains("all in-sync replicas are corrupt"), "{problems}");
-        ensure!(problems.contains("ledger/0"), "{problems}");
+        let deadline = Instant::now() + PATIENCE;
+        let end = loop {
+            let health = cli.run(&["cluster", "health", "--deep", "-o", "json"]).json().to_string();
+            if let Some((_, rest)) = health.split_once("--before ") {
+                ensure!(health.contains("no replica has an intact copy"), "{health}");
+                break rest.chars().take_while(char::is_ascii_digit).collect::<String>();
+            }
+            ensure!(Instant::now() < deadline, "{health}");
+        };
 
-        cli.done(&["partition", "move", "ledger/0", "--to", "1", "--yes"]);
+        cli.done(&["topic", "trim", TOPIC, "--partition", "0", "--before", &end, "--yes"]);
         cli.pipe(&["produce", TOPIC, "--quiet"], b"new\n").exits(0);
         cli.done(&["cluster", "health", "--wait", "30s"]);
         Ok(())

@@ -4,8 +4,10 @@
 //! It truncates only to an offset in a response of the leader, never to its own high watermark. It
 //! accepts a response only if the leader epoch and the round are those of its last fetch.
 //!
-//! A log with damaged records is truncated before the first of them and fetched again, but only
-//! while the replica is not electable: the controller and the leader rely on the log of an
+//! The broker repairs damaged records in place. Until it has tried, a damaged follower reports
+//! nothing, so that the leader does not count records that it lacks. If a repair is impossible, the
+//! log is truncated before the damage and fetched again, but only if the leader has verified its
+//! own copy and the replica is not electable: the controller and the leader rely on the log of an
 //! electable replica, even if part of it is damaged.
 
 use tidemark_protocol::{BrokerId, LeaderEpoch, Offset, messages::Position};
@@ -38,6 +40,19 @@ pub(crate) struct Follower {
     /// The leader's last response asked for a truncation to this offset, which would remove
     /// committed records.
     pub(crate) refused_truncation: Option<Offset>,
+    /// What to do about damage that was not repaired. `None`: the broker is still trying.
+    fallback: Option<Fallback>,
+}
+
+/// What a follower does with damaged records that cannot be repaired in place.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Fallback {
+    /// It keeps them, and fetches.
+    Keep,
+    /// It may truncate its log: the leader has verified its own copy from this offset on.
+    Truncate { verified_from: Offset },
 }
 
 /// Whether the controller may elect this replica, according to the metadata that it has seen.
@@ -73,8 +88,8 @@ enum FollowerState {
     Appending { high_watermark: Offset, log_start_offset: Offset },
     /// The log is being truncated. `before` is its state until then.
     Truncating { before: LogState },
-    /// The log is damaged, but the replica is in sync. It sends nothing until the leader has
-    /// removed it from the in-sync set.
+    /// The log is damaged. The replica sends nothing until it is repaired, or until the leader has
+    /// removed it from the in-sync set so that it can truncate.
     Silent,
 }
 
@@ -87,11 +102,14 @@ impl Follower {
     ) -> Self {
         let state = FollowerState::Silent;
         let is_copy = is_empty(&core.log);
+        let trusts_leader = !core.is_repaired_by_caller;
+        let fallback = trusts_leader.then_some(Fallback::Truncate { verified_from: 0 });
         let mut follower = Self {
             leader,
             epoch,
             state,
             pause_ms: 0,
+            fallback,
             membership,
             has_reported: false,
             is_diverging: false,
@@ -116,17 +134,44 @@ impl Follower {
         }
     }
 
-    /// Truncates damaged records if that is safe, and fetches otherwise.
+    /// Whether the damage still decides what this follower does in this epoch.
+    pub(crate) fn awaits_repair(&self, core: &Core) -> bool {
+        core.log.damaged_from.is_some() && !self.has_reported
+    }
+
+    /// The broker has repaired a part of the log, or has found that it cannot.
+    pub(crate) fn repair_tried(
+        &mut self,
+        core: &mut Core,
+        fallback: Option<Fallback>,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.fallback = fallback;
+        if self.state == FollowerState::Silent {
+            self.fetch_or_truncate(core, effects);
+        }
+    }
+
+    /// Fetches, unless damaged records have to be repaired or truncated first.
     ///
-    /// It is safe while the replica is not electable and has reported nothing in this epoch: the
-    /// leader cannot have let it into the in-sync set for records that it is about to remove. An
-    /// eligible leader replica may be needed to make the in-sync set large enough again, so it
-    /// fetches and joins with its damage, which is removed after the next restart.
+    /// A truncation is safe while the replica is not electable and has reported nothing in this
+    /// epoch: the leader cannot have let it into the in-sync set for records that it is about to
+    /// remove. An eligible leader replica may be needed to make the in-sync set large enough again,
+    /// so it fetches and joins with its damage.
     fn fetch_or_truncate(&mut self, core: &mut Core, effects: &mut Vec<Effect>) {
-        match (core.log.damaged_from.filter(|_| !self.has_reported), self.membership) {
-            (Some(offset), Membership::Neither) => self.truncate(core, offset, effects),
-            (Some(_), Membership::Isr) => self.state = FollowerState::Silent,
-            (Some(_), Membership::Elr) | (None, _) => self.fetch(core, effects),
+        let Some(offset) = core.log.damaged_from.filter(|_| !self.has_reported) else {
+            return self.fetch(core, effects);
+        };
+        match (self.fallback, self.membership) {
+            (Some(Fallback::Keep), _) | (Some(_), Membership::Elr) => self.fetch(core, effects),
+            (Some(Fallback::Truncate { verified_from }), Membership::Neither)
+                if verified_from <= offset =>
+            {
+                // The leader may have dropped tombstones since this log copied the records before them.
+                self.is_copy = false;
+                self.truncate(core, offset, effects);
+            }
+            (Some(Fallback::Truncate { .. }) | None, _) => self.state = FollowerState::Silent,
         }
     }
 

@@ -28,6 +28,8 @@ pub use event::{
     FollowerStatus, IsrChange, LagOrigin, LogState, ProduceOutcome, Produced, Receipt,
     ReplicaBroker, ReplicaId, Settings, StorageDurability, Token,
 };
+#[doc(hidden)]
+pub use follower::Fallback;
 pub use parked::PARKED_PRODUCES_MAX;
 pub use replica::Replica;
 

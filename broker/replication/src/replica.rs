@@ -13,7 +13,7 @@ use crate::{
         Assignment, Config, Effect, Event, FetchId, FollowerStatus, LagOrigin, LogState,
         StorageDurability,
     },
-    follower::{Follower, Membership},
+    follower::{Fallback, Follower, Membership},
     leader::{Leader, reply_error},
     progress::Progress,
 };
@@ -154,6 +154,46 @@ impl Replica {
         {
             let committed = Committed::new(self.core.high_watermark, assigned.leader_epoch);
             self.core.committed.advance(committed);
+        }
+    }
+
+    /// A replica whose caller repairs damaged records and calls [`Self::repair_tried`]. Any other
+    /// takes its leader's copy for intact.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn repaired_by_caller(mut self) -> Self {
+        self.core.is_repaired_by_caller = true;
+        self
+    }
+
+    /// Whether this replica would refuse to truncate its log to `offset`; see
+    /// [`Self::protect_committed`].
+    #[doc(hidden)]
+    pub fn is_protected(&self, offset: Offset) -> bool {
+        self.core.committed.forbids(offset, self.core.log.log_end_offset)
+    }
+
+    /// Whether this is a follower that holds back its position because of damage. Only then can a
+    /// [`Fallback`] have an effect.
+    #[doc(hidden)]
+    pub fn awaits_repair(&self) -> bool {
+        matches!(&self.role, Role::Follower(follower) if follower.awaits_repair(&self.core))
+    }
+
+    /// Like [`Self::step`], after an attempt to repair the log. `fallback` is for damage that cannot
+    /// be repaired, and counts only in the leader epoch that it names.
+    #[doc(hidden)]
+    pub fn repair_tried(
+        &mut self,
+        now_ms: u64,
+        damaged_from: Option<Offset>,
+        fallback: Option<(LeaderEpoch, Fallback)>,
+        effects: &mut Vec<Effect>,
+    ) {
+        (self.core.now_ms, self.core.log.damaged_from) = (now_ms, damaged_from);
+        if let Role::Follower(follower) = &mut self.role {
+            let fallback = fallback.filter(|(epoch, _)| *epoch == follower.epoch);
+            follower.repair_tried(&mut self.core, fallback.map(|(_, it)| it), effects);
         }
     }
 

@@ -1,25 +1,22 @@
 //! Hands leadership to another ISR member while this broker's disk is full or its log is corrupt.
 //!
 //! A full disk accepts no records. Each heartbeat tells the controller whether space is available
-//! again, and the controller then returns the leadership. A broker with a corrupt log becomes a
-//! follower and replicates the corrupt range again. If this broker is the only ISR member, it
-//! remains the leader so that its records stay readable.
+//! again, and the controller then returns the leadership. A corrupt log is handed only to a replica
+//! that knows of no corruption in its own, so leadership does not rotate among corrupt replicas.
+//! Without one this broker remains the leader. [`super::repair`] repairs the log in either case.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tidemark_controller::{
-    Command, Image,
+    Command, Image, Partition,
     command::{ElectLeaders, Election},
 };
 use tidemark_protocol::{BrokerId, TopicPartition};
 use tokio::time::sleep;
 
+use super::repair::OtherReplicas;
 use crate::{
-    disk::watch::{DiskState, DiskWatch},
-    node::Node,
-    partitions::registry::PartitionRegistry,
-    process::long_scan::long_scan,
-    process::tasks::Shutdown,
+    disk::watch::DiskState, node::Node, process::long_scan::long_scan, process::tasks::Shutdown,
 };
 
 /// How often disk and logs are checked.
@@ -41,13 +38,15 @@ pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
 }
 
 async fn give_up_leadership(node: &Node) {
-    let Node { id, disk_watch, partitions, .. } = node;
-    if disk_watch.state() != DiskState::Full
-        && !long_scan(partitions.count(), || partitions.are_damaged())
-    {
+    let Node { disk_watch, partitions, .. } = node;
+    let is_full = disk_watch.state() == DiskState::Full;
+    if !is_full && !long_scan(partitions.count(), || partitions.are_damaged()) {
         return;
     }
-    for command in commands(&node.image(), *id, disk_watch, partitions) {
+    for (to, partitions) in successors(node, is_full).await {
+        let election = Election::Transfer { to };
+        let command =
+            Command::ElectLeaders(ElectLeaders { election, partitions: Some(partitions) });
         match node.control.command(command, COMMAND_TIMEOUT).await {
             Ok(_) => tracing::warn!(
                 "transferred leadership to other brokers: the disk is full, or a log is corrupt"
@@ -57,65 +56,62 @@ async fn give_up_leadership(node: &Node) {
     }
 }
 
-/// The commands for the controller; none if all is well.
-pub(crate) fn commands(
-    image: &Image,
-    me: BrokerId,
-    disk_watch: &DiskWatch,
-    partitions: &PartitionRegistry,
-) -> Vec<Command> {
-    let is_full = disk_watch.state() == DiskState::Full;
-    let is_given_up = |id: TopicPartition| {
-        let is_damaged = || partitions.get(id)?.reader.damaged_from();
-        is_full || is_damaged().is_some()
-    };
-    let heirs = heirs(image, me, is_given_up).into_iter();
-    let commands = heirs.map(|(to, partitions)| {
-        let election = Election::Transfer { to };
-        Command::ElectLeaders(ElectLeaders { election, partitions: Some(partitions) })
-    });
-    commands.collect()
+/// The brokers that should lead instead of this one, and the partitions for each.
+async fn successors(node: &Node, is_full: bool) -> BTreeMap<BrokerId, Vec<TopicPartition>> {
+    let image = node.image();
+    let (mut successors, mut count) = (BTreeMap::<_, Vec<_>>::new(), 0);
+    let mut replicas = OtherReplicas::new(node);
+    for (state, id) in led(&image, node.id) {
+        let damaged_from = node.partitions.get(id).and_then(|view| view.reader.damaged_from());
+        if !is_full && damaged_from.is_none() {
+            continue;
+        }
+        let eligible = state.isr.iter().copied().filter(|other| image.is_eligible(*other));
+        for other in ring_after(node.id, eligible) {
+            let is_suitable = match damaged_from.filter(|_| !is_full) {
+                Some(offset) => replicas.is_intact(other, id, offset).await,
+                None => true,
+            };
+            if is_suitable {
+                successors.entry(other).or_default().push(id);
+                count += 1;
+                break;
+            }
+        }
+        if count == PARTITIONS_MAX {
+            break;
+        }
+    }
+    successors
 }
 
-/// The brokers that can lead instead of `me`, and the partitions for each.
-fn heirs(
-    image: &Image,
-    me: BrokerId,
-    is_given_up: impl Fn(TopicPartition) -> bool,
-) -> BTreeMap<BrokerId, Vec<TopicPartition>> {
-    let mut heirs: BTreeMap<_, Vec<_>> = BTreeMap::new();
+/// The partitions that `me` leads.
+fn led(image: &Image, me: BrokerId) -> Vec<(&Arc<Partition>, TopicPartition)> {
     let all = image.topics().flat_map(|topic| {
         let topic_id = topic.id;
         let id = move |partition| TopicPartition { topic_id, partition };
         topic.partitions.iter().zip((0..).map(id))
     });
-    let led = all.filter(|(state, id)| state.leader == Some(me) && is_given_up(*id));
-    for (state, id) in led.take(PARTITIONS_MAX) {
-        let eligible = state.isr.iter().copied().filter(|heir| image.is_eligible(*heir));
-        if let Some(heir) = next_after(me, eligible) {
-            heirs.entry(heir).or_default().push(id);
-        }
-    }
-    heirs
+    all.filter(|(state, _)| state.leader == Some(me)).collect()
 }
 
-/// The broker with the next higher id, or else the lowest. The heir may be damaged, too, and then hands over in its turn: in
-/// a ring the leadership reaches a whole replica, whereas the first two of a list would pass it back and forth for ever.
-fn next_after(me: BrokerId, brokers: impl Iterator<Item = BrokerId>) -> Option<BrokerId> {
-    brokers.filter(|broker| *broker != me).min_by_key(|broker| (*broker < me, *broker))
+/// The other brokers, from the next higher id on and then from the lowest. The successor's disk may
+/// be full too: in a ring the leadership reaches every broker, whereas the first two of a list
+/// would pass it back and forth.
+fn ring_after(me: BrokerId, brokers: impl Iterator<Item = BrokerId>) -> Vec<BrokerId> {
+    let mut others: Vec<_> = brokers.filter(|broker| *broker != me).collect();
+    others.sort_unstable_by_key(|broker| (*broker < me, *broker));
+    others
 }
 
 #[cfg(test)]
 mod tests {
-    use std::iter::successors;
-
     use super::*;
 
     #[test]
-    fn leadership_that_is_handed_on_reaches_each_replica_in_sync() {
-        let isr = [4, 1, 7, 2];
-        let leaders = successors(Some(4), |leader| next_after(*leader, isr.into_iter()));
-        assert_eq!(leaders.take(5).collect::<Vec<_>>(), [4, 7, 1, 2, 4]);
-        assert_eq!(next_after(4, [4].into_iter()), None);
+    fn the_other_brokers_are_tried_in_a_ring() {
+        assert_eq!(ring_after(4, [4, 1, 7, 2].into_iter()), [7, 1, 2]);
+        assert_eq!(ring_after(7, [4, 1, 7, 2].into_iter()), [1, 2, 4]);
+        assert!(ring_after(4, [4].into_iter()).is_empty());
     }
 }

@@ -175,7 +175,7 @@ impl Peer {
         Ok(self.exchange(R::API.number(), (request, Bytes::new()), wait).await?.0)
     }
 
-    async fn exchange<T: DeserializeOwned>(
+    pub(super) async fn exchange<T: DeserializeOwned>(
         &self,
         api: u16,
         (request, payload): (&impl Serialize, Bytes),

@@ -170,6 +170,17 @@ impl Peers {
         self.connection_for(node, R::API.number()).await?.ask_added(request, wait).await
     }
 
+    /// Like [`Self::ask_added`], for a response with a payload.
+    pub(crate) async fn ask_added_for_payload<R: AddedRequest>(
+        &self,
+        node: NodeId,
+        request: &R,
+        wait: Duration,
+    ) -> Result<(R::Response, Bytes), Failure> {
+        let peer = self.connection_for(node, R::API.number()).await?;
+        peer.exchange(R::API.number(), (request, Bytes::new()), wait).await
+    }
+
     async fn connection_for(&self, node: NodeId, api: u16) -> Result<Peer, Failure> {
         self.keep(node);
         let known = self.questions().get(&(node, api)).cloned();

@@ -11,7 +11,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use tidemark_controller::Image;
 use tidemark_coordinator::Now;
-use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, PartitionIndex, TopicPartition};
+use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 
 use self::parked::Parked;
 use super::{
@@ -90,6 +90,8 @@ struct Slot<C: Coordinator> {
     instance: u64,
     /// Coordinators that failed in a row. Only the first failure is logged.
     failures: u32,
+    /// [`PartitionView::repair_version`] when the last load began.
+    repair_version: (u64, Offset),
     /// Requests that wait until the coordinator is ready, oldest first.
     parked: VecDeque<Parked<C>>,
 }
@@ -289,6 +291,7 @@ impl<C: Coordinator> Host<C> {
                 state: State::Away,
                 instance: 0,
                 failures: 0,
+                repair_version: (0, 0),
                 parked: VecDeque::new(),
             });
         }
@@ -324,8 +327,9 @@ impl<C: Coordinator> Host<C> {
                 return self.release(at);
             }
             State::Serving(_) => self.end(at, State::Away, &not_here::<C>(index(at))),
-            State::Loading { leader_epoch: known } | State::Broken { leader_epoch: known, .. }
-                if *known == leader_epoch =>
+            State::Loading { leader_epoch: known } if *known == leader_epoch => return,
+            State::Broken { leader_epoch: known, .. }
+                if *known == leader_epoch && slot.repair_version == view.repair_version() =>
             {
                 return;
             }
@@ -341,6 +345,7 @@ impl<C: Coordinator> Host<C> {
         let Some((view, _)) = &slot.partition else { return };
         let Some(why) = view.too_few_in_sync() else {
             slot.state = State::Loading { leader_epoch };
+            slot.repair_version = view.repair_version();
             let view = Arc::clone(view);
             return self.actions.push(Action::Load(Load { view, leader_epoch }));
         };

@@ -44,6 +44,7 @@ pub struct DiskMetrics {
     compaction_read_bytes: Counter,
     compaction_written_bytes: Counter,
     scrubbed_bytes: Counter,
+    segments_repaired: Counter,
     checksum_failures: Counter,
     replay_ms: AtomicU64,
     recovery_ms: AtomicU64,
@@ -71,6 +72,7 @@ impl DiskMetrics {
                 .map(|reason| counter(&table::RETENTION_DELETED, reason)),
             compaction_read_bytes: counter(&table::COMPACTION_BYTES, "read"),
             compaction_written_bytes: counter(&table::COMPACTION_BYTES, "written"),
+            segments_repaired: registry.counter(&table::SEGMENTS_REPAIRED, &[]),
             scrubbed_bytes: registry.counter(&table::SCRUBBED_BYTES, &[]),
             checksum_failures: registry.counter(&table::CHECKSUM_FAILURES, &[]),
             replay_ms: AtomicU64::new(0),
@@ -123,6 +125,11 @@ impl DiskMetrics {
     /// Counts damage found in stored data.
     pub fn checksum_failed(&self) {
         self.checksum_failures.increment(1);
+    }
+
+    /// Counts a segment that a repair has written.
+    pub(crate) fn segment_repaired(&self) {
+        self.segments_repaired.increment(1);
     }
 
     /// Records how long the replay of the journal took.

@@ -79,6 +79,8 @@ pub(crate) struct Producers {
     is_quiet: bool,
     /// A time in the past, and where the log ended then.
     mark: Option<(u64, Offset)>,
+    /// The end of the last corrupt range that was skipped when the state was built.
+    skipped_end: Option<Offset>,
 }
 
 impl Producers {
@@ -92,6 +94,7 @@ impl Producers {
             summary_bytes: 0,
             is_quiet: true,
             mark: None,
+            skipped_end: None,
         }
     }
 
@@ -111,9 +114,15 @@ impl Producers {
         self.read(log)
     }
 
+    /// Whether the state lacks batches that were corrupt when it was built. It is then not stored,
+    /// so that [`Self::reload`] reads them after their repair.
+    pub(crate) fn is_incomplete(&self, log: &Log) -> bool {
+        self.skipped_end.is_some_and(|end| end > log.log_start_offset())
+    }
+
     fn read(&mut self, log: &Log) -> Result<(), DiskError> {
         let mut offset = 0;
-        self.stored_end = 0;
+        (self.stored_end, self.skipped_end) = (0, None);
         // The batches that follow an older summary are gone, and may have ended its transactions.
         let summary = log.summary().filter(|it| it.end_offset >= log.log_start_offset());
         if let Some(Summary { end_offset, content }) = summary {
@@ -151,7 +160,10 @@ impl Producers {
                 Ok(_nothing_left) => break,
                 // Damaged batches belong to no producer. Their producers may continue with any
                 // sequence.
-                Err(ReadError::Corrupt { range }) => offset = range.end,
+                Err(ReadError::Corrupt { range }) => {
+                    self.skipped_end = Some(range.end);
+                    offset = range.end;
+                }
                 Err(ReadError::OutOfRange { range, .. }) if range.start > offset => {
                     offset = range.start;
                 }
@@ -360,6 +372,9 @@ impl Producers {
         committed: Offset,
         may_be_early: bool,
     ) -> Option<SummaryJob> {
+        if self.is_incomplete(log) {
+            return None;
+        }
         let was_quiet = std::mem::replace(&mut self.is_quiet, true);
         let end_offset = log.log_end_offset();
         let every = SUMMARY_EVERY_BYTES.max(SUMMARY_EVERY_LENGTHS * self.summary_bytes);
@@ -389,6 +404,9 @@ impl Producers {
     /// The summary for a checkpoint. An empty one always fits; a longer one is written only when
     /// the log is closed.
     pub(crate) fn checkpoint_summary(&self, log: &Log, is_last: bool) -> Option<Summary> {
+        if self.is_incomplete(log) {
+            return None;
+        }
         let (flushed, end) = (log.flushed_offset(), log.log_end_offset());
         if self.states.is_empty() && flushed > 0 {
             let content = ProducerStates::new().to_snapshot();

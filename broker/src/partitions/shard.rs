@@ -18,6 +18,7 @@ mod mirror;
 mod partition;
 mod port;
 mod produce;
+mod repair;
 mod replicate;
 #[cfg(feature = "simulation")]
 mod snapshot;
@@ -52,6 +53,7 @@ pub(crate) use self::{
     partition::{log_config, storage_durability},
     port::{Moved, ReplicaPort, Urgency},
     produce::{AppendRequest, Batches, ProduceOutcome},
+    repair::RepairCommand,
     replicate::{Assigned, FollowerPosition, LeaderAnswer},
     tiering::Import,
     verification::{Verification, Verified},
@@ -155,6 +157,8 @@ pub(crate) enum Command {
     BeginCompaction { partition: TopicPartition, reply: oneshot::Sender<Option<CompactionJob>> },
     /// Replace the compacted segments.
     InstallCompaction { partition: TopicPartition, done: CompactionOutcome },
+    /// Take part in the repair of a log. Dropped if the partition is not here.
+    Repair { partition: TopicPartition, command: Box<RepairCommand> },
     /// Return the checkpoints of a few partitions.
     Checkpoints { partitions: Vec<TopicPartition>, reply: oneshot::Sender<Noted> },
     /// Answer pending requests, flush and close every log, and end.
@@ -431,6 +435,7 @@ impl Shard {
             Command::InstallCompaction { partition, done } => {
                 self.install_compaction(partition, done);
             }
+            Command::Repair { partition, command } => self.repair(partition, *command),
             Command::Checkpoints { partitions, reply } => {
                 drop(reply.send(self.checkpoints(&partitions)));
             }

@@ -66,6 +66,8 @@ pub(crate) struct PartitionView {
     followers: Mutex<Vec<(FollowerStatus, LagOrigin)>>,
     /// The ISR size and `min_insync_replicas`. `None` if this broker is not the leader.
     in_sync: Mutex<Option<(usize, usize)>>,
+    /// The number of segments that were repaired.
+    repairs: AtomicU64,
     deleted: AtomicBool,
     waiters: Waiters,
 }
@@ -107,6 +109,7 @@ impl PartitionView {
             watermark_known: AtomicBool::new(false),
             followers: Mutex::default(),
             in_sync: Mutex::default(),
+            repairs: AtomicU64::new(0),
             deleted: AtomicBool::new(false),
             waiters: Waiters::default(),
         }
@@ -256,6 +259,17 @@ impl PartitionView {
     pub(crate) fn too_few_in_sync(&self) -> Option<String> {
         let (in_sync, min) = (*lock(&self.in_sync))?;
         (in_sync < min).then(|| in_sync_of(in_sync, min))
+    }
+
+    /// Changes whenever corrupt records may have been repaired or deleted.
+    pub(crate) fn repair_version(&self) -> (u64, Offset) {
+        (self.repairs.load(Ordering::Acquire), self.reader.log_start_offset())
+    }
+
+    /// Counts a repaired segment, and wakes waiting readers. Called only by the shard.
+    pub(crate) fn count_repair(&self) {
+        self.repairs.fetch_add(1, Ordering::Release);
+        self.waiters.wake();
     }
 
     /// Whether the local log is corrupt and leadership is about to move to another ISR member.

@@ -17,7 +17,7 @@ use crate::{
         maintenance::{self, Maintenance},
         quorum_repair, readiness,
         registration::RegistrationTask,
-        scrubber,
+        repair, scrubber,
     },
     config::listeners::split_address,
     coordinators,
@@ -134,6 +134,7 @@ impl Server {
         tasks.spawn("verifications", join::verify_all(Arc::clone(broker), verifications));
         tasks.spawn("isr", isr_changes.run(node(), shutdown()));
         tasks.spawn("relinquish", leader_handoff::run(node(), shutdown()));
+        tasks.spawn("repair", repair::run(node(), shutdown()));
         if let Some(committer) = self.flusher.committer().cloned() {
             let data_dir = Arc::clone(&self.data_dir);
             tasks.spawn("journal-relay", committer.clone().relay(shutdown()));

@@ -21,6 +21,7 @@ mod nodes;
 mod order;
 mod page_cache;
 mod quotas;
+mod repair;
 mod replicas;
 mod rights;
 mod seen;

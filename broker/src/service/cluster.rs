@@ -12,4 +12,5 @@ pub(crate) mod internode;
 pub(crate) mod plan_moves;
 pub(crate) mod quorum;
 pub(crate) mod raise_level;
+pub(crate) mod read_replica;
 pub(crate) mod reassign_partitions;

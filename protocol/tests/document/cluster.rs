@@ -118,6 +118,8 @@ fn moves(all: &mut Vec<Sample>) {
 
 /// Messages between nodes.
 pub(crate) fn nodes(all: &mut Vec<Sample>) {
+    let read = ReadReplicaRequest::new(PARTITION, 40..42, false);
+    added_api(all, &read, ReadReplicaResponse::default());
     controllers(all);
     replication(all);
 }

@@ -296,7 +296,7 @@ pub(crate) fn empty_from(header: &BatchHeader, offset: Offset) -> Option<Batch> 
 }
 
 /// A batch without records or producer.
-pub(super) fn empty(
+pub(crate) fn empty(
     base_offset: Offset,
     leader_epoch: LeaderEpoch,
     last_offset_delta: u32,

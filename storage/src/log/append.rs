@@ -196,7 +196,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    fn begin_segment(
+    pub(super) fn begin_segment(
         &mut self,
         bytes: u64,
         capacity_bytes: u64,
@@ -251,7 +251,12 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    fn note_dirty(&mut self, segment: &Arc<Segment<D>>, file: Arc<OpenFile<D>>, from: u64) {
+    pub(super) fn note_dirty(
+        &mut self,
+        segment: &Arc<Segment<D>>,
+        file: Arc<OpenFile<D>>,
+        from: u64,
+    ) {
         let known = self.dirty.last().is_some_and(|dirty| Arc::ptr_eq(&dirty.segment, segment));
         if !known {
             segment.set_pinned(true);

@@ -462,9 +462,9 @@ impl<D: Disk> Log<D> {
             wanted
         });
         if !segments.is_empty() {
-            let noted = self
-                .note_removals(done.tombstones.dropped_end)
-                .and_then(|()| Ok(self.record_replacements(&listed, &segments)?));
+            let noted = self.note_removals(done.tombstones.dropped_end).and_then(|()| {
+                Ok(self.record_replacements(&listed, segments.iter().map(|it| it.mark))?)
+            });
             if let Err(error) = noted {
                 // The new files will never be used, and may fill the disk.
                 for Replacement { old, .. } in &segments {
@@ -489,10 +489,10 @@ impl<D: Disk> Log<D> {
         Ok(CompactionStats { segments: old().count(), bytes: before.saturating_sub(after) })
     }
 
-    fn record_replacements(
+    pub(super) fn record_replacements(
         &mut self,
         listed: &[Arc<Segment<D>>],
-        segments: &[Replacement<D>],
+        marks: impl IntoIterator<Item = ReplacedSegment>,
     ) -> Result<(), DiskError> {
         if self.replaced.is_empty() && self.removals_end() == 0 {
             // A compacted log always has the file, so that its loss can be noticed.
@@ -505,7 +505,7 @@ impl<D: Disk> Log<D> {
             let current = listed.binary_search_by_key(&entry.base, |listed| listed.base);
             current.is_ok_and(|current| listed[current].sealed() == Some(entry.end))
         });
-        replaced.extend(segments.iter().map(|segment| segment.mark));
+        replaced.extend(marks);
         let path = self.shared.path(REPLACED_FILE);
         state_file::write(self.shared.disk(), &path, Kind::Compacted, &replaced)?;
         self.replaced = replaced;

@@ -108,9 +108,7 @@ pub(super) fn lift<D: Disk>(
     let path = dir.join(QUARANTINE_FILE);
     let stored = state_file::read_cache(disk, &path, Kind::Quarantine, QUARANTINE_BYTES_MAX);
     let Some(stored): Option<Vec<Range<Offset>>> = stored else { return Ok(()) };
-    let left = restored.fold(stored.clone(), |left, range| {
-        [clipped(&left, &(0..range.start)), clipped(&left, &(range.end..Offset::MAX))].concat()
-    });
+    let left = restored.fold(stored.clone(), |left, range| without(&left, &range));
     if left == stored { Ok(()) } else { state_file::write(disk, &path, Kind::Quarantine, &left) }
 }
 
@@ -137,6 +135,34 @@ pub(super) fn add_stored<D: Disk>(
 pub(super) fn save<D: Disk>(shared: &Shared<D>) -> Result<(), DiskError> {
     let _alone = shared.state_files();
     write(shared, &shared.quarantine.load())
+}
+
+/// Removes offsets that a repair has rewritten. After an error nothing is removed.
+pub(super) fn repaired<D: Disk>(
+    shared: &Shared<D>,
+    range: &Range<Offset>,
+) -> Result<(), DiskError> {
+    let _alone = shared.state_files();
+    let left = without(&shared.quarantine.load(), range);
+    let served = Arc::new(without(&shared.only_in_memory.load(), range));
+    let served_before = shared.only_in_memory.swap(served);
+    write(shared, &left).inspect_err(|_| shared.only_in_memory.store(served_before))?;
+    shared.quarantine.store(Arc::new(left));
+    Ok(())
+}
+
+/// All offsets of the log that are known to be damaged on disk, in order.
+pub(super) fn all<D: Disk>(shared: &Shared<D>) -> Vec<Range<Offset>> {
+    let mut ranges = Vec::clone(&shared.quarantine.load());
+    for range in shared.only_in_memory.load().iter() {
+        merge(&mut ranges, range.clone());
+    }
+    let log = shared.log_start.load(Ordering::Acquire)..shared.log_end.load(Ordering::Acquire);
+    clipped(&ranges, &log)
+}
+
+fn without(ranges: &[Range<Offset>], gone: &Range<Offset>) -> Vec<Range<Offset>> {
+    [clipped(ranges, &(0..gone.start)), clipped(ranges, &(gone.end..Offset::MAX))].concat()
 }
 
 fn clipped(ranges: &[Range<Offset>], kept: &Range<Offset>) -> Vec<Range<Offset>> {

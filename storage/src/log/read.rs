@@ -175,6 +175,18 @@ impl<D: Disk> LogReader<D> {
         self.shared.damaged_from()
     }
 
+    /// All ranges that are known to be corrupt on disk, including those that memory still has.
+    #[doc(hidden)]
+    pub fn ranges_to_repair(&self) -> Vec<Range<Offset>> {
+        quarantine::all(&self.shared)
+    }
+
+    /// Deletes the temporary files of a [`super::RepairJob`] that was not installed.
+    #[doc(hidden)]
+    pub fn discard_repair(&self) {
+        super::repair::discard(&self.shared);
+    }
+
     /// Reads whole batches, beginning with the one that contains `offset`, or that follows it after
     /// compaction. All of them end at or below `upper_bound`, and they have at most `max_bytes`,
     /// except that a single batch may be larger.

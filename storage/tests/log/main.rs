@@ -19,6 +19,7 @@ mod missing;
 mod model;
 mod random;
 mod removals;
+mod repair;
 mod retention;
 mod scrub;
 mod truncation;

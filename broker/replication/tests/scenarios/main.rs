@@ -13,7 +13,7 @@ use std::{env, fmt::Write as _, fs, path::Path};
 
 use tidemark_protocol::Offset;
 use tidemark_replication::{
-    Answer, Assignment, Committed, EpochEnd, Event, LogState, Produced, Replica,
+    Answer, Assignment, Committed, EpochEnd, Event, Fallback, LogState, Produced, Replica,
 };
 use tidemark_storage::EpochHistory;
 
@@ -74,6 +74,7 @@ struct Player {
 impl Player {
     fn new(line: &Line<'_>) -> Self {
         let replica = Replica::new(line.config());
+        let replica = if line.has("repair") { replica.repaired_by_caller() } else { replica };
         let (log, history) = (LogState::default(), EpochHistory::default());
         Self { replica, assignment: None, log, history }
     }
@@ -101,6 +102,7 @@ impl Player {
             }
             "refused_truncation" => return vec![offset(self.replica.refused_truncation())],
             "replicated_log_start" => return vec![offset(self.replica.replicated_log_start())],
+            "repaired" | "unrepaired" => return self.repair_tried(line),
             "followers" => return self.replica.followers().map(status).collect(),
             _ => {}
         }
@@ -113,6 +115,17 @@ impl Player {
                 self.log.last_epoch = self.history.latest();
             }
         }
+        effects.iter().map(describe).collect()
+    }
+
+    fn repair_tried(&mut self, line: &Line<'_>) -> Vec<String> {
+        self.log.damaged_from = line.has("damaged").then(|| line.number("damaged"));
+        let verified = line.has("verified").then(|| line.number("verified"));
+        let fallback =
+            verified.map_or(Fallback::Keep, |verified_from| Fallback::Truncate { verified_from });
+        let fallback = (line.verb == "unrepaired").then(|| (line.small("epoch"), fallback));
+        let mut effects = Vec::new();
+        self.replica.repair_tried(line.now_ms, self.log.damaged_from, fallback, &mut effects);
         effects.iter().map(describe).collect()
     }
 

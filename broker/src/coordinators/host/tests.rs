@@ -145,10 +145,14 @@ fn a_log_that_is_damaged_is_not_served_and_says_so() {
     let refused = bench.refusal();
     assert_eq!(refused.code, ErrorCode::CorruptData, "{refused}");
     assert!(refused.message.starts_with("__counters/0 cannot be read: "), "{refused}");
-    // It is not read again before another broker has led.
+    // It is not read again before it was repaired, or another broker has led.
     bench.pass(RELOAD_PAUSE_MAX);
     bench.turn();
     assert!(!bench.is_loading());
+    bench.view.count_repair();
+    bench.pass(RELOAD_PAUSE_MAX);
+    bench.turn();
+    assert!(bench.is_loading());
     bench.follow(4);
     bench.settle();
     assert_eq!(bench.refusal().code, ErrorCode::NotCoordinator);

@@ -60,6 +60,7 @@ impl Command {
             | Self::OpenTransactions { .. }
             | Self::ActiveProducers { .. }
             | Self::Maintain { .. }
+            | Self::Repair { .. }
             | Self::BeginCompaction { .. }
             | Self::InstallCompaction { .. }
             | Self::Checkpoints { .. }

@@ -72,7 +72,7 @@ impl Partition {
         view: Arc<PartitionView>,
         replica: tidemark_replication::Config,
     ) -> Self {
-        let replica = Replica::new(replica);
+        let replica = Replica::new(replica).repaired_by_caller();
         view.set_aborted(producers.aborted());
         Self {
             log,
@@ -102,6 +102,7 @@ impl Partition {
     /// Passes an event to the replica, and carries out its effects.
     pub(super) fn step(&mut self, event: Event, context: &mut ShardContext) {
         let has_appended = matches!(event, Event::Produced(_));
+        let has_deleted = matches!(event, Event::LogStartMoved { .. });
         let mut next = Some(event);
         while let Some(event) = next {
             let urgency = match event {
@@ -110,6 +111,9 @@ impl Partition {
             };
             self.replica.step(context.now_ms, event, &mut context.effects);
             next = effects::run(self, urgency, context);
+        }
+        if has_deleted && self.replica.awaits_repair() && self.first_to_repair().is_none() {
+            self.repair_tried(None, context);
         }
         // The lag of a follower that was caught up begins now, not at its last report.
         if has_appended && self.replica.followers().next().is_some() {

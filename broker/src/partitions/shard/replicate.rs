@@ -215,7 +215,7 @@ impl Partition {
             log_end_offset: self.log.log_end_offset(),
             flushed_offset: self.log.flushed_offset(),
             last_epoch: self.log.epochs().latest(),
-            damaged_from: self.log.damaged_from(),
+            damaged_from: self.first_to_repair(),
         }
     }
 
@@ -430,16 +430,9 @@ impl Partition {
         match cut {
             Ok(()) => {
                 self.exposed_end = self.exposed_end.min(self.log.log_end_offset());
-                if let Err(error) = self.producers.reload(&self.log) {
-                    let topic = &self.view.topic;
-                    context.disk_watch.fail(&format!("reading {topic} after {attempt}: {error}"));
+                if !self.reload_producers(attempt, context) {
                     return Event::StorageFailed;
                 }
-                self.view.set_aborted(self.producers.aborted());
-                // A transaction whose marker was cut off is open again.
-                let high_watermark = self.view.high_watermark().min(self.log.log_end_offset());
-                let last_stable = self.producers.last_stable_offset(high_watermark);
-                self.view.set_high_watermark(high_watermark, last_stable);
                 self.flush_wanted = self.flush_wanted.min(self.log.log_end_offset());
                 Event::Truncated { log: self.log_state() }
             }
@@ -451,6 +444,21 @@ impl Partition {
                 _ => Event::EffectRefused,
             }),
         }
+    }
+
+    /// Rebuilds the producers' state after the log has changed. `false`: the disk has failed.
+    pub(super) fn reload_producers(&mut self, attempt: &str, context: &ShardContext) -> bool {
+        if let Err(error) = self.producers.reload(&self.log) {
+            let topic = &self.view.topic;
+            context.disk_watch.fail(&format!("reading {topic} after {attempt}: {error}"));
+            return false;
+        }
+        self.view.set_aborted(self.producers.aborted());
+        // A transaction whose marker was cut off is open again.
+        let high_watermark = self.view.high_watermark().min(self.log.log_end_offset());
+        let last_stable = self.producers.last_stable_offset(high_watermark);
+        self.view.set_high_watermark(high_watermark, last_stable);
+        true
     }
 
     /// Deletes the records that the leader has deleted.

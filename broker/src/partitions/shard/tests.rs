@@ -305,7 +305,7 @@ fn a_log_that_failed_can_be_read_whenever_the_metadata_names_it() {
 }
 
 #[test]
-fn damage_is_cut_off_and_fetched_again_as_soon_as_nobody_counts_on_it() {
+fn damage_is_cut_off_only_once_the_leader_is_verified_and_nobody_counts_on_it() {
     let mut pair = Pair::new();
     pair.lead(1, 1, &[1, 2]);
     for _ in 0..3 {
@@ -327,6 +327,13 @@ fn damage_is_cut_off_and_fetched_again_as_soon_as_nobody_counts_on_it() {
     let known = pair[1].view.followers();
     assert_eq!((known[0].is_known, pair.ends(2).log_end_offset), (false, 9));
     pair.lead(1, 3, &[1]);
+    pair.pump();
+    assert_eq!(pair[2].view.reader.damaged_from(), Some(3), "the leader's copy may be corrupt too");
+    let fallback = Some((3, tidemark_replication::Fallback::Truncate { verified_from: 3 }));
+    let command =
+        Box::new(super::RepairCommand::Conclude(fallback, tokio::sync::oneshot::channel().0));
+    let partition = pair[2].view.id;
+    pair[2].tell(Command::Repair { partition, command });
     pair.pump();
     assert_eq!(pair.bytes(1), pair.bytes(2), "it has everything again");
     assert_eq!((pair.ends(2).flushed_offset, pair.ends(2).high_watermark), (9, 9));

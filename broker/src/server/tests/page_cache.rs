@@ -19,32 +19,29 @@ use super::{
     fetch_request,
     harness::{Client, PATIENCE, TestBroker, batch, values},
 };
-use crate::{
-    disk::{Fault, FaultyDisk},
-    process::tasks::{Shutdown, Tasks},
-};
+use crate::disk::FaultyDisk;
 
 const VALUE_BYTES: usize = 256 << 10;
 /// Three times what the buffers of a socket hold at most by default.
 const LONG_BATCHES: u64 = 48;
 
 /// Beside the test program, because the temporary directory may be in memory, where nothing is evicted.
-fn on_disk() -> TempDir {
+pub(super) fn on_disk() -> TempDir {
     tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
 }
 
-fn value(offset: u64) -> String {
+pub(super) fn value(offset: u64) -> String {
     offset.to_string() + &"x".repeat(VALUE_BYTES)
 }
 
-async fn produce(client: &mut Client, partition: TopicPartition, batches: u64) {
+pub(super) async fn produce(client: &mut Client, partition: TopicPartition, batches: u64) {
     for offset in 0..batches {
         client.produce(partition, batch(&[&value(offset)])).await.unwrap();
     }
 }
 
 /// Changes the record at `offset`, in the page cache and on disk.
-fn corrupt(dir: &Path, offset: u64) -> File {
+pub(super) fn corrupt(dir: &Path, offset: u64) -> File {
     let path = dir.join("topics/orders/0/00000000000000000000.log");
     let file = File::options().write(true).open(path).unwrap();
     file.write_all_at(b"ROTTEN", (2 * offset + 1) * VALUE_BYTES as u64 / 2).unwrap();
@@ -52,11 +49,11 @@ fn corrupt(dir: &Path, offset: u64) -> File {
     file
 }
 
-fn evict(file: &File) {
+pub(super) fn evict(file: &File) {
     rustix::fs::fadvise(file, 0, None, Advice::DontNeed).unwrap();
 }
 
-async fn until(what: &str, is_so: impl Fn() -> bool) {
+pub(super) async fn until(what: &str, is_so: impl Fn() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !is_so() {
         assert!(Instant::now() < deadline, "waiting in vain until {what}");
@@ -64,7 +61,11 @@ async fn until(what: &str, is_so: impl Fn() -> bool) {
     }
 }
 
-async fn fetch(client: &mut Client, partition: TopicPartition, offset: u64) -> Option<ErrorCode> {
+pub(super) async fn fetch(
+    client: &mut Client,
+    partition: TopicPartition,
+    offset: u64,
+) -> Option<ErrorCode> {
     let (response, _) = client.call(&fetch_request(partition, offset, 0), Bytes::new()).await;
     response.unwrap().partitions.remove(0).err().map(|failure| failure.code)
 }
@@ -88,14 +89,17 @@ async fn stalled(
 }
 
 /// A new topic's only partition, and the index of the node that leads it.
-async fn led(nodes: &[TestBroker], settings: &[(&str, &str)]) -> (TopicPartition, usize) {
+pub(super) async fn led(
+    nodes: &[TestBroker],
+    settings: &[(&str, &str)],
+) -> (TopicPartition, usize) {
     let mut client = nodes[0].connect().await;
     let partition = client.create_topic_with("orders", 1, settings).await;
     let (response, _) = client.call(&MetadataRequest::default(), Bytes::new()).await;
     (partition, response.unwrap().topics[0].partitions[0].leader.unwrap() as usize - 1)
 }
 
-async fn reassign(client: &mut Client, partition: TopicPartition, nodes: &[usize]) {
+pub(super) async fn reassign(client: &mut Client, partition: TopicPartition, nodes: &[usize]) {
     let replicas = Some(nodes.iter().map(|node| u32::try_from(node + 1).unwrap()).collect());
     let request = ReassignPartitionsRequest {
         moves: vec![PartitionMove { partition, replicas }],
@@ -167,31 +171,20 @@ async fn a_leader_verifies_what_its_follower_refuses() {
     }
 }
 
-/// A corrupt leader becomes a follower, truncates committed records, and copies them again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_truncation_does_not_change_stalled_responses() {
+async fn a_repair_does_not_change_stalled_responses() {
     let disks = [(); 3].map(|()| (on_disk(), FaultyDisk::default()));
     let nodes = TestBroker::start_cluster(&disks, 9_720, &[("replica_lag_timeout", "3s")]).await;
     let (partition, leader) = led(&nodes, &[]).await;
     let mut client = nodes[leader].connect().await;
     produce(&mut client, partition, LONG_BATCHES).await;
-    let (mut during, _) = stalled(&nodes[leader], partition, 2).await;
     let (mut after, _) = stalled(&nodes[leader], partition, 2).await;
     let is_whole = |payload| values(payload).into_iter().eq((2..LONG_BATCHES).map(value));
 
-    let (dir, disk) = &disks[leader];
     let reader = nodes[leader].inner().partitions.get(partition).unwrap().reader.clone();
-    disk.set(Fault::SyncsWait("orders/0/0000"));
-    corrupt(dir.path(), 1);
+    corrupt(disks[leader].0.path(), 1);
     reader.verify_again(1);
     assert_eq!(fetch(&mut client, partition, 1).await, Some(ErrorCode::CorruptData));
-    // The truncation stops at its sync, before the same records can be copied to their places again.
-    disk.holds_up(1).await;
-    let receiving = async move { during.receive::<FetchRequest>().await.1 };
-    let received = Tasks::new(Shutdown::new()).spawn("consumer", receiving).await;
-    disk.set(Fault::None);
-    assert!(is_whole(received.unwrap()), "the response has changed during the truncation");
-
     let is_repaired = || reader.damaged_from().is_none() && reader.flushed_offset() == LONG_BATCHES;
     until("the replica is repaired", is_repaired).await;
     assert!(is_whole(after.receive::<FetchRequest>().await.1));

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     bucket::{BucketHandle, is_copied},
     partitions::{
+        problems::ProblemKind,
         shard::Command,
         view::{PartitionView, Waiter},
     },
@@ -44,7 +45,12 @@ async fn delete_from_one(
 ) -> Result<Offset, Failure> {
     let DeleteRecordsPartition { partition, before_offset: before } = *wanted;
     let view = broker.find_partition(&broker.image(), Operation::Delete, partition)?;
-    refuse_internal(&view.topic, "trimmed")?;
+    // Giving up corrupt records that no replica can supply is the only way to load a coordinator.
+    let is_lost = view.problems.all().contains_key(&ProblemKind::NoIntactCopy)
+        && view.reader.quarantined().iter().any(|range| before == Some(range.end));
+    if !is_lost {
+        refuse_internal(&view.topic, "trimmed")?;
+    }
     let image = broker.image();
     if let Some(topic) = image.topic_by_id(partition.topic_id) {
         image.refuse_mirrored(topic, "trimmed")?;

@@ -166,10 +166,11 @@ impl Plan {
         self.clean = checkpoint.clean && lowest.is_none() && self.pending_truncation.is_none();
         // Segments may have been compacted since the checkpoint, even that of the recovery point if
         // it was rolled.
+        let sealed_before = point.map_or(0, |point| point.segment_base);
         let point = point.filter(|point| !compacted.has_merged(point.segment_base));
         let rolled = point.and_then(|point| compacted.segment(point.segment_base));
         let point = point.filter(|_| rolled.is_none());
-        let kept: Vec<_> = checkpoint
+        let mut kept: Vec<_> = checkpoint
             .sealed
             .into_iter()
             .filter(|sealed| !compacted.has_merged(sealed.base))
@@ -177,6 +178,15 @@ impl Plan {
             .chain(rolled)
             .filter(|sealed| sealed.end.offset <= limit)
             .collect();
+        // A repair may have filled a gap since the checkpoint.
+        for (&base, &end) in compacted.0.range(..sealed_before) {
+            let index = kept.partition_point(|sealed| sealed.base <= base);
+            let before = kept[..index].last().filter(|sealed| sealed.end.offset > base);
+            let is_in_gap = before.is_none_or(|sealed| bytes_of(sealed.base).is_none());
+            if is_in_gap && end.offset > self.log_start {
+                kept.insert(index, SealedSegment { base, end });
+            }
+        }
         let mut next = 0;
         for sealed in kept {
             if let Some(bytes) = bytes_of(sealed.base) {

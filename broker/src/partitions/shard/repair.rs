@@ -1,0 +1,138 @@
+//! The shard's part in the repair of a corrupt log: it begins and installs the jobs that
+//! `background::repair` runs, and tells the replica the outcome.
+
+use tidemark_protocol::{Failure, LeaderEpoch, Offset, TopicPartition};
+use tidemark_replication::{Event, Fallback};
+use tidemark_storage::CompactionState;
+use tokio::sync::oneshot;
+
+use super::{Command, Shard, ShardContext, Urgency, effects, partition::Partition};
+use crate::{
+    disk::{RepairJob, RepairOutcome},
+    partitions::view::PartitionView,
+};
+
+/// A step of a repair.
+#[derive(Debug)]
+pub(crate) enum RepairCommand {
+    Inspect(oneshot::Sender<RepairState>),
+    /// Say whether the log has records from this offset on that are known to be committed.
+    IsProtected(Offset, oneshot::Sender<bool>),
+    /// Return a job for the segment or gap with this offset. `None`: a flush has to complete first.
+    Begin(Offset, oneshot::Sender<Result<Option<RepairJob>, Failure>>),
+    /// Install a new segment. `false`: the log has changed since the job began.
+    Install(RepairOutcome, oneshot::Sender<Result<bool, Failure>>),
+    /// Raise the leader's log start to that of another replica.
+    AdoptLogStart(Offset, oneshot::Sender<Result<(), Failure>>),
+    /// Tell the replica that nothing is left to repair, or what to do about the rest.
+    Conclude(Option<(LeaderEpoch, Fallback)>, oneshot::Sender<()>),
+}
+
+/// What a repair needs to know of a replica.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RepairState {
+    pub(crate) compaction: CompactionState,
+    /// See [`tidemark_replication::Replica::awaits_repair`].
+    pub(crate) awaits_repair: bool,
+}
+
+impl RepairCommand {
+    /// Sends a command to the partition's shard, and waits for the reply.
+    pub(crate) async fn ask<T>(
+        view: &PartitionView,
+        command: impl FnOnce(oneshot::Sender<T>) -> Self,
+    ) -> Result<T, Failure> {
+        let partition = view.id;
+        view.shard.ask(|reply| Command::Repair { partition, command: command(reply).into() }).await
+    }
+}
+
+impl Shard {
+    pub(super) fn repair(&mut self, id: TopicPartition, command: RepairCommand) {
+        let Some(partition) = self.partitions.get_mut(&id) else { return };
+        let context = &mut self.context;
+        // The caller may have given up.
+        match command {
+            RepairCommand::Inspect(reply) => {
+                let compaction = partition.log.compaction_state();
+                let awaits_repair = partition.replica.awaits_repair();
+                reply.send(RepairState { compaction, awaits_repair }).ok();
+            }
+            RepairCommand::IsProtected(offset, reply) => {
+                reply.send(partition.replica.is_protected(offset)).ok();
+            }
+            RepairCommand::Begin(offset, reply) => {
+                drop(reply.send(partition.begin_repair(offset, context)));
+            }
+            RepairCommand::Install(done, reply) => {
+                drop(reply.send(partition.install_repair(&done, context)));
+            }
+            RepairCommand::AdoptLogStart(offset, reply) => {
+                let offset = offset.min(partition.replica.high_watermark());
+                drop(reply.send(partition.raise_local_start(offset, context).map(drop)));
+            }
+            RepairCommand::Conclude(fallback, reply) => {
+                partition.repair_tried(fallback, context);
+                reply.send(()).ok();
+            }
+        }
+    }
+}
+
+impl Partition {
+    /// The first offset that is corrupt or missing on disk.
+    pub(super) fn first_to_repair(&self) -> Option<Offset> {
+        self.view.reader.ranges_to_repair().first().map(|range| range.start)
+    }
+
+    fn begin_repair(
+        &mut self,
+        offset: Offset,
+        context: &mut ShardContext,
+    ) -> Result<Option<RepairJob>, Failure> {
+        let job = self.log.repair_job(offset, context.wall_ms);
+        let job = job.map_err(|error| self.storage_failure("the repair", &error, context))?;
+        if job.is_none() {
+            self.begin_sync(true, context);
+        }
+        Ok(job)
+    }
+
+    fn install_repair(
+        &mut self,
+        done: &RepairOutcome,
+        context: &mut ShardContext,
+    ) -> Result<bool, Failure> {
+        // An upload that reads the log meanwhile must notice, as it does for a compaction.
+        self.view.remote.count_compaction();
+        let installed = self.log.install_repair(done);
+        self.view.remote.count_compaction();
+        if !installed.map_err(|error| self.storage_failure("the repair", &error, context))? {
+            return Ok(false);
+        }
+        context.metrics.disk().segment_repaired();
+        self.repair_tried(None, context);
+        self.view.count_repair();
+        Ok(true)
+    }
+
+    /// Tells the replica what is still damaged. If nothing is, rebuilds a producer state that lacks
+    /// the repaired batches.
+    pub(super) fn repair_tried(
+        &mut self,
+        fallback: Option<(LeaderEpoch, Fallback)>,
+        context: &mut ShardContext,
+    ) {
+        if self.first_to_repair().is_none()
+            && self.producers.is_incomplete(&self.log)
+            && !self.reload_producers("a repair", context)
+        {
+            return self.step(Event::StorageFailed, context);
+        }
+        let damaged_from = self.first_to_repair();
+        self.replica.repair_tried(context.now_ms, damaged_from, fallback, &mut context.effects);
+        if let Some(outcome) = effects::run(self, Urgency::Now, context) {
+            self.step(outcome, context);
+        }
+    }
+}

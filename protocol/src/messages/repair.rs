@@ -1,0 +1,52 @@
+//! Repair: the request with which a corrupt replica reads records of another one.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    LeaderEpoch, Offset, TopicPartition,
+    message::{AddedApi, AddedRequest},
+};
+
+/// Reads or verifies the first batches of a range of a replica in any role, committed or not. The
+/// replica limits how much one request covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReadReplicaRequest {
+    pub partition: TopicPartition,
+    pub offset: Offset,
+    pub end_offset: Offset,
+    /// Verify the batches as the disk has them, and send none.
+    pub verify_only: bool,
+}
+
+impl ReadReplicaRequest {
+    pub fn new(partition: TopicPartition, offsets: Range<Offset>, verify_only: bool) -> Self {
+        Self { partition, offset: offsets.start, end_offset: offsets.end, verify_only }
+    }
+}
+
+/// Payload: whole batches, from the one that has the requested offset.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReadReplicaResponse {
+    /// The end of what was read or verified. The requested offset if that is corrupt or not in the
+    /// log.
+    pub next_offset: Offset,
+    pub log_start_offset: Offset,
+    pub log_end_offset: Offset,
+    /// The first offset of the whole log that is known to be corrupt.
+    pub damaged_from: Option<Offset>,
+    /// The epoch in which this replica leads, if it does.
+    pub leader_epoch: Option<LeaderEpoch>,
+    /// Compaction has removed every record that one below this offset supersedes.
+    pub cleaned_end: Offset,
+    /// Tombstones and transaction markers below this offset may be missing.
+    pub removals_end: Offset,
+}
+
+impl AddedRequest for ReadReplicaRequest {
+    const API: AddedApi = AddedApi::ReadReplica;
+    type Response = ReadReplicaResponse;
+}
