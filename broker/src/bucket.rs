@@ -1,6 +1,7 @@
 //! A node's bucket, and the status of its backup. `background/backup.rs` does the copying.
 
 mod metered;
+pub(crate) mod original;
 pub(crate) mod status;
 
 use std::{
@@ -92,14 +93,14 @@ impl BucketHandle {
 
 /// The configured bucket. If it cannot be opened, every request fails with the reason: a node serves
 /// its local data whatever is wrong with the store.
-pub(crate) fn open(config: &Config) -> Option<Bucket> {
+pub(crate) fn open(config: &Config, cluster_id: &str) -> Option<Bucket> {
     let url = config.added.bucket_url.as_ref()?;
     if let Some(directory) = url.directory() {
         // Not its parents, so that an unmounted disk is an error. Opening reports a failure.
         drop(fs::create_dir(directory));
     }
     Some(match CloudStore::open(url) {
-        Ok(store) => Bucket::new(Arc::new(store)),
+        Ok(store) => Bucket::new(original::protect(Arc::new(store), cluster_id)),
         Err(error) => Bucket::new(Arc::new(Unusable(error))),
     })
 }

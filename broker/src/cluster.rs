@@ -4,6 +4,7 @@
 pub(crate) mod addresses;
 pub(crate) mod controller;
 pub(crate) mod controller_client;
+pub(crate) mod copies;
 pub(crate) mod dial;
 pub(crate) mod metadata_exchange;
 pub(crate) mod metadata_feed;

@@ -244,6 +244,11 @@ impl Deref for Config {
 }
 
 impl Config {
+    /// Whether `controllers` lists a node other than this one.
+    pub(crate) fn has_other_controllers(&self) -> bool {
+        self.controllers.keys().any(|node| *node != self.node_id)
+    }
+
     /// A configuration with these settings, as if given by flags, and defaults for the rest.
     pub fn with(settings: &[(&str, &str)]) -> Result<Self, ConfigError> {
         let mut written = Written::default();

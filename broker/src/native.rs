@@ -48,6 +48,7 @@ use self::{reply::Replier, subscribe::Subscriptions};
 use crate::{
     access::{Allowance, Caller, Identity, Place},
     broker::Broker,
+    cluster::copies::Process,
     connection::{Begun, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply},
     coordinators::markers::write_markers,
     login::Session,
@@ -113,6 +114,8 @@ pub(crate) struct NativeHandler {
     connection: u64,
     /// Whether the client has introduced itself as a node of this cluster.
     is_introduced: bool,
+    /// Which process of that node it is.
+    process: Option<Arc<Process>>,
     /// Whether it did so before nodes needed certificates.
     was_believed: bool,
     /// The highest feature level that the client supports, if it is a node.
@@ -149,6 +152,7 @@ impl NativeHandler {
             stream: None,
             relay: None,
             is_introduced: false,
+            process: None,
             was_believed: false,
             peer_level: FeatureLevel::V1,
             has_heartbeats: false,
@@ -268,6 +272,7 @@ impl NativeHandler {
             Some(AddedApi::ActFor) => act_for::begin(self, frame),
             Some(AddedApi::Relay) => Box::pin(relay::begin(self, frame)).await,
             Some(AddedApi::ProbeAddress) => cluster::probe_address(self, frame),
+            Some(AddedApi::DescribeNode) => cluster::describe_node(self, frame),
             Some(AddedApi::DescribeHistory) => history::begin(self, frame),
             Some(AddedApi::RaiseLevel) => levels::raise(self, frame),
             Some(AddedApi::DescribeDamage) => damage::describe(self, frame),

@@ -131,7 +131,16 @@ impl Node {
     /// Refuses, with an error that clients retry, while the node would say that topics or users do not exist only because it has
     /// no metadata. A controller has its stored metadata from the start; a broker stores none.
     pub(crate) fn require_metadata(&self) -> Result<(), Failure> {
-        if self.images.borrow().metadata_index() > 0 { Ok(()) } else { self.require_current() }
+        let has_metadata = self.images.borrow().metadata_index() > 0;
+        if has_metadata && !self.may_be_copy() { Ok(()) } else { self.require_current() }
+    }
+
+    /// Whether this node may run on a copy of a data directory, whose metadata names the brokers of
+    /// the original cluster.
+    pub(crate) fn may_be_copy(&self) -> bool {
+        let is_current = *self.is_current.borrow();
+        let copies = self.control.peers().addresses().copies();
+        !is_current && copies.is_some_and(|copies| copies.may_be_copy(&self.image()))
     }
 
     /// Like [`Node::require_current`], after waiting for at most `timeout_ms`.

@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::Context;
-use tidemark_storage::OpenError;
+use tidemark_storage::{DiskError, OpenError, disk::Operation};
 use tokio::{
     runtime,
     signal::unix::{SignalKind, signal},
@@ -42,6 +42,11 @@ const EXIT_FAILED: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 /// How long the last flush may take, beyond the parts of a stop that `shutdown_timeout` bounds.
 const LAST_FLUSH_TIMEOUT: Duration = Duration::from_mins(1);
+
+const LOST_METADATA_ADVICE: &str = "if the cluster has other controllers, list them in \
+    `controllers`, and this node copies the metadata from them; otherwise restore the data directory \
+    from a backup, or save each topic with `tidemark topic export --data-dir` and import it into a \
+    new cluster";
 
 /// Runs `tidemarkd` with the process's arguments and environment.
 pub fn main() -> ExitCode {
@@ -237,14 +242,24 @@ fn explain(error: &anyhow::Error) -> String {
             text = format!("{text}: {cause}");
         }
     }
-    if let Some(ServerError::DataDir(error)) = error.downcast_ref::<ServerError>() {
-        text = format!("{text}\n{}", data_dir_advice(error));
-    }
-    text
+    let advice = match error.downcast_ref() {
+        Some(ServerError::DataDir(error)) => data_dir_advice(error),
+        Some(ServerError::Metadata(error)) if error.is_corruption() => LOST_METADATA_ADVICE,
+        Some(ServerError::MetadataGone { .. }) => LOST_METADATA_ADVICE,
+        _ => return text,
+    };
+    format!("{text}\n{advice}")
 }
 
 fn data_dir_advice(error: &OpenError) -> &'static str {
     match error {
+        OpenError::Damaged { path, .. }
+        | OpenError::Disk(
+            DiskError::Io { path, operation: Operation::Read, .. }
+            | DiskError::TooLarge { path, .. },
+        ) if path.ends_with("format") => {
+            "check the disk, then run `tidemarkd --restore-identity` with this node's settings"
+        }
         OpenError::Locked { .. } => {
             "stop that process, or choose another directory with --data-dir DIR"
         }

@@ -15,7 +15,9 @@ pub(crate) mod greeting;
 pub mod http;
 mod identity;
 pub(crate) mod listener;
+pub(crate) mod new_cluster;
 pub(crate) mod recovery;
+pub(crate) mod restore_identity;
 mod scrape;
 pub(crate) mod starting;
 mod stopping;
@@ -73,8 +75,7 @@ pub enum ServerError {
     #[error("{0}")]
     Disk(#[from] DiskError),
     #[error(
-        "the metadata of this controller is missing from {}; put it back from where it went, or start with an empty \
-         data directory",
+        "the metadata of this controller is missing from {}; if it was moved, put it back",
         dir.display()
     )]
     MetadataGone { dir: PathBuf },
@@ -137,7 +138,7 @@ async fn run_on(
         clock: Clock::start(),
         incarnation: IncarnationId(uuid::Uuid::new_v4().into_bytes()),
         cold_reads: ColdReads::new(config.cold_read_threads),
-        bucket: crate::bucket::open(&config),
+        bucket: crate::bucket::open(&config, &data_dir.identity().cluster_id),
         open_segments_max: raise_open_files_limit(),
         replay_threads: REPLAY_THREADS,
         shards: config.shard_threads as usize * shard::SHARDS_PER_THREAD,

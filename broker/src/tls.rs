@@ -115,8 +115,7 @@ impl Tls {
             let keys = Mutex::new(Arc::new(Keys::make(&dir, files, node, &clock)?));
             let issuers = load_issuers(&dir, IssuerConfig::read_all(&dir)?, &Issuers::default())?;
             let issuers = watch::Sender::new(issuers);
-            let enforcement = Enforcement::read(&data_dir)
-                .map_err(|source| DirectoryError::Io { path: data_dir, source })?;
+            let enforcement = Enforcement::read(&data_dir);
             Ok(Some(Arc::new(Self { dir, node, hosts, clock, keys, issuers, enforcement })))
         };
         spawn_blocking(open).await.expect("reading a few files does not panic")

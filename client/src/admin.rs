@@ -4,6 +4,7 @@
 
 mod access;
 mod bucket;
+mod copies;
 mod damage;
 mod groups;
 mod history;

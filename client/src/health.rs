@@ -5,6 +5,7 @@ mod damage;
 mod elections;
 pub(crate) mod levels;
 mod mirror;
+mod nodes;
 mod quorum;
 
 use futures_util::future::join_all;
@@ -60,13 +61,15 @@ impl Admin {
         };
         problems.extend(cluster_problems(&metadata));
         problems.extend(elections::reasons(call, &metadata).await);
+        problems.extend(nodes::lost_only_replicas(&metadata));
         let serving = metadata.brokers.iter().filter(|broker| !broker.fenced);
         let brokers = join_all(serving.map(|broker| broker_state(call, broker.id)));
         let (quorum, backup) =
             (quorum::problems(call, &metadata), call.backup_of(&metadata, false));
+        let copies = call.copies_of(&metadata);
         let inactive = levels::notes(call, &metadata);
-        let (brokers, quorum, backup, mirrors, inactive) =
-            tokio::join!(brokers, quorum, backup, call.mirrors_of(&metadata), inactive);
+        let (brokers, quorum, backup, mirrors, inactive, copies) =
+            tokio::join!(brokers, quorum, backup, call.mirrors_of(&metadata), inactive, copies);
         let (brokers, damaged): (Vec<_>, Vec<_>) = brokers.into_iter().unzip();
         problems.extend(brokers.into_iter().flatten().chain(quorum));
         // Any other problem may keep followers silent, or their brokers from answering.
@@ -83,7 +86,12 @@ impl Admin {
         let more_notes = backup_note.into_iter().chain(mirrors.iter().map(mirror::note));
         Ok(Health {
             problems,
-            notes: notes(&metadata).into_iter().chain(more_notes).chain(inactive).collect(),
+            notes: notes(&metadata)
+                .into_iter()
+                .chain(more_notes)
+                .chain(inactive)
+                .chain(copies)
+                .collect(),
             brokers: metadata.brokers.len(),
             topics: metadata.topics.len(),
             partitions: metadata.topics.iter().map(|topic| topic.partitions.len()).sum(),

@@ -19,12 +19,13 @@ use tidemark_protocol::{
         DeleteOffsetsRequest, DeleteRecordsRequest, DeleteTopicRequest, DescribeAccessRequest,
         DescribeBrokerRequest, DescribeBucketRequest, DescribeDamageRequest, DescribeGroupRequest,
         DescribeHistoryRequest, DescribeLagRequest, DescribeLogsRequest, DescribeMirrorsRequest,
-        DescribeQueueRequest, DescribeReplicasRequest, DescribeTransactionRequest,
-        ElectLeadersRequest, EndTransactionRequest, FetchOffsetsRequest, FindCoordinatorRequest,
-        GroupHeartbeatRequest, HeartbeatRequest, InitProducerIdRequest, Introduction,
-        JoinTransactionRequest, ListGroupsRequest, ListOffsetsRequest, ListOpenTransactionsRequest,
-        ListQueueRecordsRequest, ListTransactionsRequest, MeasureLagRequest, MeasureQueuesRequest,
-        MirrorOffsetsRequest, MirrorProgressRequest, OpenQueueRequest, PagedDescribeTopicRequest,
+        DescribeNodeRequest, DescribeQueueRequest, DescribeReplicasRequest,
+        DescribeTransactionRequest, ElectLeadersRequest, EndTransactionRequest,
+        FetchOffsetsRequest, FindCoordinatorRequest, GroupHeartbeatRequest, HeartbeatRequest,
+        InitProducerIdRequest, Introduction, JoinTransactionRequest, ListGroupsRequest,
+        ListOffsetsRequest, ListOpenTransactionsRequest, ListQueueRecordsRequest,
+        ListTransactionsRequest, MeasureLagRequest, MeasureQueuesRequest, MirrorOffsetsRequest,
+        MirrorProgressRequest, OpenQueueRequest, PagedDescribeTopicRequest,
         PagedFetchMetadataRequest, PagedLogDirsRequest, PagedMetadataRequest, PlanMovesRequest,
         ProbeAddressRequest, ProduceRequest, PushHeader, QueueAcknowledgeRequest,
         QueueFetchRequest, QueueHeartbeatRequest, QueueSettingsRequest, QuorumHelloRequest,
@@ -122,6 +123,9 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
         }
         Some(AddedApi::ProbeAddress) => {
             added_request_or_response::<ProbeAddressRequest>(kind, header);
+        }
+        Some(AddedApi::DescribeNode) => {
+            added_request_or_response::<DescribeNodeRequest>(kind, header);
         }
         Some(AddedApi::DescribeHistory) => {
             added_request_or_response::<DescribeHistoryRequest>(kind, header);

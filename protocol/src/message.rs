@@ -233,6 +233,8 @@ apis! {
     DescribeDamage = 126, "describe_damage";
     /// Read or verify a range of any replica: [`crate::messages::ReadReplicaRequest`].
     ReadReplica = 128, "read_replica";
+    /// Tell a node from copies of it: [`crate::messages::DescribeNodeRequest`].
+    DescribeNode = 130, "describe_node";
 }
 
 #[cfg(test)]

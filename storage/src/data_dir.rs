@@ -4,6 +4,7 @@
 //! LOCK          locked by the process that uses the directory
 //! LOCK.holder   describes that process
 //! format        format version, cluster, node, and the id of the directory
+//! format.copy   a copy, from which `format` is restored
 //! checkpoint    one entry for each log
 //! clean         marks a clean shutdown; deleted at the next start, before anything is loaded
 //! controller    the node has been a controller with this directory, so `metadata/` must exist
@@ -16,6 +17,7 @@
 //! A directory that is locked, has a newer format, or belongs to another node is rejected and left
 //! unchanged. This module opens no logs.
 
+mod identity;
 mod journaling;
 mod stopped;
 
@@ -200,7 +202,9 @@ impl<D: Disk> LockedDataDir<D> {
         if let Err(error) = disk.write_file(&root.join(HOLDER_FILE), holder.as_bytes()) {
             tracing::warn!(%error, "cannot write the holder of the lock");
         }
-        Ok(Self { disk, root: root.to_owned(), lock })
+        let locked = Self { disk, root: root.to_owned(), lock };
+        locked.restore_format()?;
+        Ok(locked)
     }
 
     /// Where the controller's log is.
@@ -249,7 +253,7 @@ impl<D: Disk> LockedDataDir<D> {
     /// it was lost.
     pub fn mark_controller(&self, identity: &DataDirIdentity) -> Result<(), DiskError> {
         let path = self.root.join(CONTROLLER_FILE);
-        if self.disk.exists(&path)? {
+        if self.marked_directory_id() == Some(identity.directory_id) {
             return Ok(());
         }
         state_file::write(&self.disk, &path, Kind::Controller, &identity.directory_id)

@@ -19,6 +19,7 @@ mod kafka;
 mod lost_quorum;
 mod many_topics;
 mod mirror;
+mod nodes;
 mod object_stores;
 mod overload;
 mod prometheus;

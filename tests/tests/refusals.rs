@@ -72,7 +72,8 @@ fn a_directory_of_another_node_or_of_something_else_is_refused_and_left_alone() 
     let format = dir.path().join("format");
     let intact = fs::read(&format)?;
     fs::write(&format, b"some notes of mine")?;
-    assert_refused(&config.start_refused()?, 1, &["format"]);
+    fs::remove_file(dir.path().join("format.copy"))?;
+    assert_refused(&config.start_refused()?, 1, &["format", "`tidemarkd --restore-identity`"]);
     fs::write(&format, &intact)?;
 
     // Nothing was lost by being refused.

@@ -7,6 +7,7 @@
 
 mod action;
 mod config;
+mod corruption;
 mod entry;
 mod generation;
 mod membership;

@@ -3,6 +3,8 @@
 //! The lost quorum may have committed entries that the survivor never received. Every counter
 //! therefore jumps past any value that those entries can have used.
 
+mod separate;
+
 use std::sync::Arc;
 
 use tidemark_protocol::{NodeId, PartitionIndex, TopicPartition};

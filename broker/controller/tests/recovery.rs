@@ -3,6 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "in tests")]
 
+#[path = "recovery/corruption.rs"]
+mod corruption;
+
 use std::path::{Path, PathBuf};
 
 use tidemark_controller::{

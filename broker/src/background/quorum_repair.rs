@@ -1,8 +1,8 @@
 //! Brings the quorum to its configured members, and replaces a voter whose disk was lost.
 //!
 //! Only the active controller acts, and only through Raft's membership changes, which need a
-//! majority. A node is added only if its directory has never been in the quorum, so a controller
-//! that an operator has removed stays out. See `docs/design/voters.md`.
+//! majority. A node that is no member is added only if it has never been in the quorum, so a
+//! controller that an operator has removed stays out. See `docs/design/voters.md`.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -39,7 +39,9 @@ async fn repair(node: &Node, local: &ControllerHandle) {
         let mut absent: BTreeSet<_> = node.config.controllers.keys().copied().collect();
         absent.extend(members().map(|it| it.id.node).chain(replaced.iter().copied()));
         absent.retain(|id| status.is_leader && !is_alive(id));
-        let newcomers = join_all(absent.into_iter().map(|id| newcomer(node, id))).await;
+        let has_seat = |id| replaced.contains(&id) || members().any(|it| it.id.node == id);
+        let newcomers = absent.into_iter().map(|id| newcomer(node, id, has_seat(id)));
+        let newcomers = join_all(newcomers).await;
         // The questions took time.
         let Ok(status) = local.status().await else { continue };
         let Some(change) = newcomers.into_iter().flatten().find_map(|it| step(&status, it)) else {
@@ -48,7 +50,10 @@ async fn repair(node: &Node, local: &ControllerHandle) {
         match change {
             VoterChange::Remove(old) => {
                 replaced.insert(old.node);
-                tracing::warn!(node = old.node, "a controller has a new disk; replacing its vote");
+                tracing::warn!(
+                    node = old.node,
+                    "a controller has another disk or has lost its metadata; replacing its vote"
+                );
             }
             VoterChange::Add(new) => {
                 tracing::info!(node = new.node, "adding a controller to the quorum");
@@ -59,8 +64,10 @@ async fn repair(node: &Node, local: &ControllerHandle) {
     }
 }
 
-/// The identity of a node with the controller role whose directory has never been in the quorum.
-async fn newcomer(node: &Node, id: NodeId) -> Option<VoterId> {
+/// The voter id of a node with the controller role that may be added. A node that `has_seat` is or
+/// was just a member, and may return with any directory: for example with its own volume, after it
+/// has run on the empty mount point.
+async fn newcomer(node: &Node, id: NodeId, has_seat: bool) -> Option<VoterId> {
     let (peer, _pushes) = node.connect_to(id).await.ok()?;
     let request = QuorumHelloRequest {
         node: node.id,
@@ -70,7 +77,7 @@ async fn newcomer(node: &Node, id: NodeId) -> Option<VoterId> {
     };
     let (hello, _payload) = peer.ask(&request, HELLO_TIMEOUT).await.ok()?;
     let is_ours = hello.node == id && hello.cluster_id == node.cluster_id;
-    (is_ours && hello.voters?.is_empty())
+    (is_ours && (hello.voters?.is_empty() || has_seat))
         .then_some(VoterId { node: id, directory: hello.directory })
 }
 

@@ -99,7 +99,7 @@ pub(crate) async fn check_caught_up(node: &Node, has_caught_up: bool) -> bool {
     if behind > 0 {
         node.health.raise(Reason::CatchingUp, format!("replicas not yet in the ISR: {behind}"));
     } else if lacks_vote {
-        let message = "this node is in `controllers`, but is not a voter of the quorum";
+        let message = "this node is in `controllers`, but does not vote in a working quorum";
         node.health.raise(Reason::CatchingUp, message);
     } else {
         node.health.clear(Reason::CatchingUp);
@@ -107,10 +107,12 @@ pub(crate) async fn check_caught_up(node: &Node, has_caught_up: bool) -> bool {
     behind == 0
 }
 
+/// A voter that was replaced while it was away still lists itself, but no leader contacts it.
 async fn lacks_vote(node: &Node) -> bool {
     let local = node.control.local().filter(|_| node.config.controllers.contains_key(&node.id));
     let Some(local) = local else { return false };
-    local.status().await.is_ok_and(|status| status.voters.iter().all(|it| it.id != status.me))
+    let Ok(status) = local.status().await else { return false };
+    status.leader.is_none() || status.voters.iter().all(|it| it.id != status.me)
 }
 
 /// Replicas of `me` that are out of sync although they have a leader to copy from. A replica that

@@ -4,6 +4,8 @@
 //! where it was last seen, so a failed attempt tries the next of these. Every connection verifies the
 //! peer's node id and cluster id. See `docs/design/finding-nodes.md`.
 
+mod checks;
+
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     io,
@@ -26,7 +28,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{dial::Protection, peer::Peer},
+    cluster::{copies::Copies, dial::Protection, peer::Peer},
     config::listeners::{REPLICATION_LISTENER, join_address, split_address},
     process::tasks::Tasks,
     tls::Tls,
@@ -50,6 +52,8 @@ pub(crate) struct Addresses {
     tls: Option<Arc<Tls>>,
     /// Who this node is, for those that it connects to.
     introduction: Option<Introduction>,
+    /// `None` in the simulator and in offline commands.
+    copies: Option<Arc<Copies>>,
 }
 
 /// What connections have shown about a node.
@@ -69,7 +73,14 @@ impl Addresses {
         configured: BTreeMap<NodeId, String>,
         images: watch::Receiver<Arc<Image>>,
     ) -> Self {
-        Self { configured, images, hints: Arc::default(), tls: None, introduction: None }
+        Self {
+            configured,
+            images,
+            hints: Arc::default(),
+            tls: None,
+            introduction: None,
+            copies: None,
+        }
     }
 
     /// Protects connections with the certificates of this node, if it has any.
@@ -161,7 +172,10 @@ impl Addresses {
         let address = self.of(node);
         let address =
             address.ok_or_else(|| unreachable("its address is not in the metadata".to_owned()))?;
-        let outcome = self.connect_verified(tasks, node, &address).await;
+        let outcome = match Box::pin(self.check_controllers(tasks, node, &address)).await {
+            Ok(()) => self.connect_verified(tasks, node, &address).await,
+            Err(error) => Err(error),
+        };
         self.attempted(node, &address, outcome.is_ok());
         outcome.map_err(|error| unreachable(format!("{address}: {error}")))
     }

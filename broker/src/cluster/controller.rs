@@ -5,6 +5,7 @@
 
 mod keepalive;
 mod runner;
+pub(crate) mod voter;
 
 use std::{
     fmt,
@@ -110,6 +111,7 @@ pub(crate) struct ControllerHandle {
     inbox: SyncSender<Box<Message>>,
     images: watch::Receiver<Arc<Image>>,
     leader: watch::Receiver<Option<NodeId>>,
+    voter: watch::Receiver<VoterId>,
     /// The highest feature level that this node supports.
     pub(crate) level: FeatureLevel,
     /// Started when the controller learns that a forced recovery has replaced its quorum.
@@ -133,6 +135,11 @@ impl ControllerHandle {
     /// The active controller, as far as this node knows.
     pub(crate) fn leader(&self) -> watch::Receiver<Option<NodeId>> {
         self.leader.clone()
+    }
+
+    /// This node's id in the quorum. It changes when the node loses its metadata.
+    pub(crate) fn voter(&self) -> VoterId {
+        *self.voter.borrow()
     }
 
     /// Executes a command, if this is the active controller.
@@ -259,6 +266,8 @@ pub(crate) mod testing {
         let (inbox, taken) = sync_channel(1);
         let images = watch::channel(Arc::default()).1;
         let (level, superseded) = (FeatureLevel::LATEST, Shutdown::new());
-        (ControllerHandle { inbox, images, leader, level, superseded }, Inbox(taken))
+        let directory = tidemark_protocol::DirectoryId([1; 16]);
+        let voter = watch::channel(VoterId { node: 1, directory }).1;
+        (ControllerHandle { inbox, images, leader, voter, level, superseded }, Inbox(taken))
     }
 }

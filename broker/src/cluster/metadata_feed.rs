@@ -141,7 +141,8 @@ impl MetadataFeed {
         let Some(local) = &self.local else { return false };
         let Ok(status) = local.status().await else { return false };
         self.voters = status.voters.iter().map(|voter| voter.id.node).collect();
-        let votes = !status.has_failed && status.voters.iter().any(|voter| voter.id == self.me);
+        let votes = !status.has_failed && status.voters.iter().any(|voter| voter.id == status.me);
+        self.me = status.me;
         if !votes || status.leader.is_some() {
             (self.leaderless, self.is_removed) = (0, false);
             return votes;
@@ -151,7 +152,8 @@ impl MetadataFeed {
             self.is_removed = self.leaderless >= LEADERLESS_LOOKS && self.was_removed().await;
             if self.is_removed {
                 tracing::warn!(
-                    "this node was removed from the controller quorum; it continues as a non-voter"
+                    "this data directory is no longer a voter of the quorum; the node continues \
+                     without a vote"
                 );
             }
         }
@@ -171,15 +173,16 @@ impl MetadataFeed {
         !answers.is_empty() && answers.iter().all(|voters| !voters.contains(&self.me))
     }
 
-    /// The voters as a controller of this cluster knows them.
+    /// The voters as a controller of this cluster knows them. One without metadata knows none.
     async fn ask_voters(
         &self,
         controller: NodeId,
         request: &QuorumHelloRequest,
     ) -> Option<Vec<VoterId>> {
         let (peer, _pushes) = self.addresses.connect(&self.tasks, controller).await.ok()?;
-        let (answer, _payload) = peer.ask(request, HELLO_TIMEOUT).await.ok()?;
-        answer.voters.filter(|_| answer.cluster_id == self.cluster_id)
+        let answer = peer.ask(request, HELLO_TIMEOUT).await;
+        let (answer, _payload) = answer.inspect_err(|it| self.addresses.note_refusal(it)).ok()?;
+        answer.voters.filter(|voters| !voters.is_empty() && answer.cluster_id == self.cluster_id)
     }
 
     /// Follows one controller for as long as it answers. `Ok`: it answered at least once.
@@ -203,7 +206,10 @@ impl MetadataFeed {
                     tracing::debug!(%failure, "metadata is followed elsewhere");
                     return Ok(());
                 }
-                Err(failure) => return Err(failure.message),
+                Err(failure) => {
+                    self.addresses.note_refusal(&failure);
+                    return Err(failure.message);
+                }
             }
             answered = true;
         }

@@ -10,6 +10,7 @@
 use std::{
     collections::HashMap,
     fmt,
+    net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -18,12 +19,12 @@ use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     message::{AddedRequest, Request},
-    messages::MetadataRequest,
+    messages::{Introduction, MetadataRequest},
 };
 use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
-    cluster::{addresses::Addresses, peer::Peer, presence::Presence},
+    cluster::{addresses::Addresses, copies::Process, peer::Peer, presence::Presence},
     process::tasks::Tasks,
 };
 
@@ -77,6 +78,32 @@ impl Peers {
 
     pub(crate) fn addresses(&self) -> &Addresses {
         &self.shared.addresses
+    }
+
+    /// Notes that a node has connected from `ip`. Returns its process, unless it does not name one.
+    pub(crate) fn introduced(
+        &self,
+        introduction: &Introduction,
+        ip: IpAddr,
+    ) -> Option<Arc<Process>> {
+        let (node, addresses) = (introduction.node, self.addresses());
+        let named = introduction.process.zip(introduction.directory);
+        let (process, has_rival) = named.and_then(|it| addresses.introduced(node, it)).unzip();
+        if !process.as_ref().is_some_and(|it| it.is_copy()) {
+            addresses.connected_from(node, ip);
+        }
+        if has_rival == Some(true) {
+            let peers = self.clone();
+            self.shared.tasks.spawn("find-original", async move {
+                let Shared { tasks, addresses, .. } = &*peers.shared;
+                if addresses.find_original(tasks, node).await == Some(true)
+                    && let Some(peer) = peers.known(node)
+                {
+                    peer.close();
+                }
+            });
+        }
+        process
     }
 
     /// Sends a message that has no answer, or drops it.

@@ -30,10 +30,12 @@ pub struct Invocation {
 }
 
 /// A command for the data directory of a stopped node.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Repair {
     RecoverQuorum { is_confirmed: bool },
     Rejoin,
+    RestoreIdentity { cluster_id: Option<String> },
+    NewCluster { name: String },
 }
 
 /// Why the broker does not run.
@@ -85,6 +87,10 @@ impl Invocation {
         let recovery = Repair::RecoverQuorum { is_confirmed: matches.get_flag("yes") };
         let repair = matches.get_flag("recover-quorum").then_some(recovery);
         let repair = repair.or(matches.get_flag("rejoin").then_some(Repair::Rejoin));
+        let text = |name| matches.get_one::<String>(name).cloned();
+        let restore = Repair::RestoreIdentity { cluster_id: text("restore-identity") };
+        let repair = repair.or(matches.contains_id("restore-identity").then_some(restore));
+        let repair = repair.or(text("new-cluster").map(|name| Repair::NewCluster { name }));
         let invocation = Self {
             check_config: matches.get_flag("check-config"),
             stop_with_stdin: matches.get_flag("stop-with-stdin"),
@@ -133,9 +139,13 @@ pub fn command() -> Command {
         .next_line_help(true)
 }
 
-fn repair_flags() -> [Arg; 3] {
+fn repair_flags() -> [Arg; 5] {
     let switch = |name: &'static str| {
         Arg::new(name).long(name).action(ArgAction::SetTrue).help_heading("Disaster recovery")
+    };
+    let option = |name: &'static str| {
+        let others = ["recover-quorum", "rejoin", "check-config"];
+        Arg::new(name).long(name).conflicts_with_all(others).help_heading("Disaster recovery")
     };
     [
         switch("recover-quorum").conflicts_with_all(["rejoin", "check-config"]).help(
@@ -144,8 +154,16 @@ fn repair_flags() -> [Arg; 3] {
         ),
         switch("yes").requires("recover-quorum").help("Do not ask for confirmation"),
         switch("rejoin").conflicts_with("check-config").help(
-            "Discard the metadata of this stopped controller, which a recovered quorum has \
-             fenced, so that it can start again, and exit",
+            "Discard the metadata of this stopped controller, and exit. It then starts again after a \
+             recovered quorum has fenced it, or with an older release after its vote was replaced",
+        ),
+        option("restore-identity").value_name("CLUSTER_ID").num_args(0..=1).help(
+            "Rewrite the unreadable file `format` of this stopped node, and exit. Without \
+             CLUSTER_ID, it asks the other controllers for it",
+        ),
+        option("new-cluster").value_name("NAME").conflicts_with("restore-identity").help(
+            "Make this copy of a data directory part of a separate cluster, and exit. Run it on \
+             every copy, with the same NAME and the new `controllers`",
         ),
     ]
 }

@@ -7,7 +7,8 @@ use tidemark_protocol::{
     frame::Frame,
     message::Api,
     messages::{
-        HeartbeatRequest, PagedFetchMetadataRequest, ProbeAddressRequest, QuorumMessageRequest,
+        DescribeNodeRequest, HeartbeatRequest, PagedFetchMetadataRequest, ProbeAddressRequest,
+        QuorumMessageRequest,
     },
 };
 
@@ -18,7 +19,7 @@ use super::{
 use crate::{
     cluster::snapshot_chunks,
     connection::{Begun, Pending, ProtocolHandler as _},
-    service::cluster::internode,
+    service::cluster::{describe_node, internode},
 };
 
 /// A quorum message gets no reply. One that cannot be decoded is dropped, because its sender
@@ -79,6 +80,13 @@ pub(super) fn probe_address(handler: &NativeHandler, frame: &Frame) -> Begun {
         encode_added::<ProbeAddressRequest>(&broker, correlation, &outcome)
     };
     Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+}
+
+pub(super) fn describe_node(handler: &NativeHandler, frame: &Frame) -> Begun {
+    let (broker, request) = (&handler.broker, frame.message().map_err(|it| invalid_header(&it)));
+    let outcome = request.and_then(|request| describe_node::describe_node(broker, &request));
+    let reply = encode_added::<DescribeNodeRequest>(broker, frame.correlation, &outcome);
+    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
 }
 
 pub(super) fn fetch_metadata(

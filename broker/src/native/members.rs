@@ -36,7 +36,7 @@ pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Begun {
                 (true, !handler.broker.demands_certificates());
             let Caller { identity, peer_ip, .. } = handler.broker.caller();
             if handler.was_believed || *identity == Identity::Node(request.node) {
-                handler.broker.control.peers().addresses().connected_from(request.node, *peer_ip);
+                handler.process = handler.broker.control.peers().introduced(&request, *peer_ip);
             }
         }
         Ok(request) => {
@@ -59,14 +59,21 @@ pub(super) fn refuse_others(
     frame: &Frame,
     received_at: Instant,
 ) -> Option<Begun> {
-    let refuse = |message: String| {
+    let refuse_as = |code, message: String| {
         if matches!(api, Api::QuorumMessage | Api::ReplicaPositions) {
             // They have no answer.
             return Some(Begun::Silent);
         }
         let replier = Replier::new(&handler.broker, api, frame.correlation, received_at);
-        Some(replier.refuse(&Failure::new(ErrorCode::NotAuthorized, message)))
+        Some(replier.refuse(&Failure::new(code, message)))
     };
+    let refuse = |message| refuse_as(ErrorCode::NotAuthorized, message);
+    if let Some(copy) = handler.process.as_ref().filter(|process| process.is_copy())
+        && let Some(copies) = handler.broker.control.peers().addresses().copies()
+    {
+        let reason = copies.refuse(copy.node, handler.broker.caller().peer_ip);
+        return refuse_as(ErrorCode::DuplicateBroker, reason);
+    }
     if let Identity::Node(certified) = handler.broker.caller().identity {
         let named = sender(api, frame).filter(|named| *named != certified)?;
         let client = handler.broker.caller().peer_ip;

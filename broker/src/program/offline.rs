@@ -8,20 +8,31 @@ use tokio::runtime;
 use super::say;
 use crate::{
     config::{Config, Repair},
-    server::recovery::StoppedController,
+    server::{new_cluster, recovery::StoppedController, restore_identity},
 };
 
 const CONFIRMATION: &str = "recover";
 
 pub(super) fn run(config: &Config, repair: Repair) -> anyhow::Result<()> {
-    let controller = StoppedController::lock(config)?;
-    let Repair::RecoverQuorum { is_confirmed } = repair else {
-        say(&controller.rejoin()?);
-        return Ok(());
-    };
     let runtime = runtime::Builder::new_current_thread().enable_all().build();
-    let (plan, report) =
-        runtime.context("cannot start a runtime")?.block_on(controller.plan(config))?;
+    let runtime = runtime.context("cannot start a runtime")?;
+    let outcome = match repair {
+        Repair::RecoverQuorum { is_confirmed } => {
+            return runtime.block_on(recover_quorum(config, is_confirmed));
+        }
+        Repair::Rejoin => StoppedController::lock(config)?.rejoin(),
+        Repair::RestoreIdentity { cluster_id } => {
+            runtime.block_on(restore_identity::run(config, cluster_id))
+        }
+        Repair::NewCluster { name } => runtime.block_on(new_cluster::run(config, &name)),
+    };
+    say(&outcome?);
+    Ok(())
+}
+
+async fn recover_quorum(config: &Config, is_confirmed: bool) -> anyhow::Result<()> {
+    let controller = StoppedController::lock(config)?;
+    let (plan, report) = controller.plan(config).await?;
     say(&report);
     if !is_confirmed {
         confirm()?;

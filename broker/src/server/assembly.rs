@@ -177,7 +177,7 @@ fn recover(
     health.raise(Reason::Starting, "replaying the journal");
     let began = clock.now();
     // The journal of a single broker may be the only copy, so an operator decides about its loss.
-    let is_alone = config.controllers.keys().all(|id| *id == config.node_id);
+    let is_alone = !config.has_other_controllers();
     let recover = if is_alone { DataDir::recover } else { DataDir::recover_salvaging };
     let checkpoints = recover(data_dir, environment.replay_threads)?;
     let (replayed, took) = (checkpoints.replayed(), clock.since(began));

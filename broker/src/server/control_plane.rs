@@ -14,6 +14,7 @@ use crate::{
         addresses::Addresses,
         controller::{ControllerHandle, Runner, RunnerConfig},
         controller_client::ControllerClient,
+        copies::Copies,
         metadata_feed::MetadataFeed,
         peers::Peers,
     },
@@ -34,7 +35,7 @@ impl ControlPlane {
     pub(super) fn open(
         data_dir: &DataDir<Disk>,
         config: &Config,
-        Environment { clock, metrics, tasks, tls, .. }: &Environment,
+        Environment { clock, metrics, tasks, tls, incarnation, health, .. }: &Environment,
         disk_watch: &DiskWatch,
     ) -> Result<Self, QuorumError> {
         let identity = data_dir.identity();
@@ -43,8 +44,12 @@ impl ControlPlane {
         let (leader_in, leader) = watch::channel(None);
         let addresses = Addresses::new(config.controllers.clone(), images.clone());
         let level = supported_level(tasks.sandbox.as_deref());
-        let addresses =
+        let mut addresses =
             addresses.protected(tls.clone()).introducing(me.node, &identity.cluster_id, level);
+        if tasks.sandbox.is_none() {
+            let copies = Copies::new(config, *incarnation, health.clone());
+            addresses = addresses.refusing_copies(copies, me.directory);
+        }
         let (peers, losses) = Peers::new(tasks.clone(), addresses.clone());
         let (following, shutdown) = (peers.clone().follow_fenced(), tasks.shutdown().clone());
         tasks.spawn("fenced", async move {
@@ -53,6 +58,7 @@ impl ControlPlane {
         let (controller, local) = if config.roles.is_controller() {
             let runner = RunnerConfig {
                 me,
+                has_peers: config.has_other_controllers(),
                 cluster_id: identity.cluster_id.clone(),
                 broker_session_timeout: config.broker_session_timeout,
                 election_timeout: config.election_timeout,

@@ -9,10 +9,14 @@ use tokio::net::TcpListener;
 
 use super::ServerError;
 use crate::{
+    cluster::controller::voter,
     config::Config,
     disk::{Disk, probe},
     process::{health::Health, tasks::Shutdown},
-    server::bootstrap::{self, Membership, Newcomer},
+    server::{
+        bootstrap::{self, Membership, Newcomer},
+        new_cluster,
+    },
     tls::Tls,
 };
 
@@ -28,6 +32,7 @@ pub(super) async fn lock(disk: Disk, config: &Config) -> Result<Claimed, ServerE
     let lock = move || {
         let holder = format!("process {}", process::id());
         let dir = LockedDataDir::lock(disk, &root, &holder)?;
+        new_cluster::refuse_unfinished(&dir)?;
         let identity = dir.claim(DataDirIdentity {
             cluster_id: String::new(),
             node_id,
@@ -70,6 +75,7 @@ pub(super) async fn join(
     };
     let is_configured =
         config.controllers.is_empty() || config.controllers.contains_key(&identity.node_id);
+    let has_peers = config.has_other_controllers();
     // An operator who secures a cluster from its first moment wants its rules to count from then on.
     let enforced = AccessChange::Enforce(true);
     let enforced = MetadataRecord::AccessChanged { changes: vec![enforced] };
@@ -77,8 +83,8 @@ pub(super) async fn join(
     let open = move || {
         let (disk, metadata_dir) = (dir.disk().clone(), dir.metadata_dir());
         let Some(Membership { cluster_id, voters }) = membership else {
-            check_metadata(&dir, is_controller && is_configured)?;
             if is_controller {
+                check_metadata(&dir, me, is_configured, has_peers)?;
                 prepare_controller(&dir, me, &identity)?;
             }
             return Ok::<_, ServerError>(dir.open(identity)?);
@@ -95,16 +101,34 @@ pub(super) async fn join(
         tracing::info!(cluster_id, "this node joined a cluster");
         Ok(dir.open(DataDirIdentity { cluster_id, ..identity })?)
     };
+    let open = move || {
+        open().inspect(|dir| {
+            if let Err(error) = dir.copy_identity() {
+                tracing::warn!(%error, "cannot copy the identity file; the next start tries again");
+            }
+        })
+    };
     let opened = tokio::task::spawn_blocking(open).await.map_err(io::Error::other)??;
     Ok(Some(Arc::new(opened)))
 }
 
 /// A controller that lost its metadata does not know whom it voted for, so it must not continue
-/// under its old identity.
-fn check_metadata(dir: &LockedDataDir<Disk>, is_configured: bool) -> Result<(), ServerError> {
+/// as the same voter. Without other controllers it has nowhere to copy the metadata from.
+fn check_metadata(
+    dir: &LockedDataDir<Disk>,
+    me: VoterId,
+    is_configured: bool,
+    has_peers: bool,
+) -> Result<(), ServerError> {
     let metadata_dir = dir.metadata_dir();
-    let was_controller = is_configured || dir.was_controller()?;
-    if was_controller && RaftQuorum::is_empty(dir.disk(), &metadata_dir)? {
+    // A marker that cannot be looked up exists.
+    if !is_configured && !dir.was_controller().unwrap_or(true) {
+        return Ok(());
+    }
+    if has_peers {
+        let random = uuid::Uuid::new_v4().as_u64_pair().1;
+        voter::replace_if_missing(dir.disk(), &metadata_dir, me, random)?;
+    } else if RaftQuorum::is_empty(dir.disk(), &metadata_dir)? {
         return Err(ServerError::MetadataGone { dir: metadata_dir });
     }
     Ok(())
@@ -118,7 +142,8 @@ fn prepare_controller(
     identity: &DataDirIdentity,
 ) -> Result<(), ServerError> {
     let (disk, metadata_dir) = (dir.disk().clone(), dir.metadata_dir());
-    if RaftQuorum::is_empty(&disk, &metadata_dir)? {
+    // Opening the quorum handles a directory that cannot be listed.
+    if RaftQuorum::is_empty(&disk, &metadata_dir).unwrap_or(false) {
         RaftQuorum::bootstrap(disk, &metadata_dir, me, &[])?;
     }
     if let Err(error) = dir.mark_controller(identity) {
@@ -151,16 +176,16 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (dir, identity) = locked(root.path());
         // A broker that becomes a controller later has no metadata, and has lost none.
-        check_metadata(&dir, false).unwrap();
+        check_metadata(&dir, ME, false, false).unwrap();
         prepare_controller(&dir, ME, &identity).unwrap();
-        check_metadata(&dir, false).unwrap();
+        check_metadata(&dir, ME, false, false).unwrap();
         let metadata_dir = dir.metadata_dir();
         fs::remove_dir_all(&metadata_dir).unwrap();
-        let refused = check_metadata(&dir, false).unwrap_err();
+        let refused = check_metadata(&dir, ME, false, false).unwrap_err();
         assert!(matches!(refused, ServerError::MetadataGone { .. }), "{refused}");
         // What is kept for a full disk says nothing of votes.
         fs::create_dir(&metadata_dir).unwrap();
         fs::write(metadata_dir.join("reserve"), "").unwrap();
-        check_metadata(&dir, false).unwrap_err();
+        check_metadata(&dir, ME, false, false).unwrap_err();
     }
 }

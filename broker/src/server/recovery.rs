@@ -13,6 +13,7 @@ use tidemark_protocol::{
 use tidemark_storage::{DataDirIdentity, LockedDataDir};
 use tokio::sync::watch;
 
+use super::{ServerError, new_cluster};
 use crate::{
     cluster::addresses::Addresses,
     config::Config,
@@ -35,20 +36,47 @@ pub(crate) struct StoppedController {
     cluster_id: String,
 }
 
+/// Locks the existing data directory of a stopped node.
+pub(super) fn lock_stopped(config: &Config) -> anyhow::Result<LockedDataDir<Disk>> {
+    let root = &config.data_dir;
+    if !["format", "topics"].iter().any(|name| root.join(name).exists()) {
+        bail!("{} is not a data directory; pass this node's settings", root.display());
+    }
+    LockedDataDir::lock(Disk::default(), root, &format!("process {}", process::id()))
+        .context("cannot lock the data directory; stop the node first")
+}
+
+/// The identity of a directory from [`lock_stopped`], which must be that of the configured node.
+pub(super) fn identity_of(
+    dir: &LockedDataDir<Disk>,
+    config: &Config,
+) -> anyhow::Result<DataDirIdentity> {
+    let unused = DataDirIdentity {
+        cluster_id: String::new(),
+        node_id: config.node_id,
+        directory_id: [0; 16],
+    };
+    Ok(dir.claim(unused).map_err(ServerError::DataDir)?)
+}
+
+/// The responses of the other nodes in `controllers` that are running and belong to a cluster.
+pub(super) async fn running_controllers(config: &Config) -> anyhow::Result<Vec<MetadataResponse>> {
+    let (tasks, (_images, images)) = (Tasks::new(Shutdown::new()), watch::channel(Arc::default()));
+    let tls = Tls::open(config, &Clock::start()).await?;
+    let addresses = Addresses::new(config.controllers.clone(), images).protected(tls);
+    let ask = async |node| {
+        let (peer, _pushes) = addresses.connect(&tasks, node).await.ok()?;
+        Some(peer.ask(&MetadataRequest::NO_TOPICS, ANSWER_TIMEOUT).await.ok()?.0)
+    };
+    let others = addresses.controllers().filter(|node| *node != config.node_id);
+    Ok(join_all(others.map(ask)).await.into_iter().flatten().collect())
+}
+
 impl StoppedController {
     pub(crate) fn lock(config: &Config) -> anyhow::Result<Self> {
-        let (root, disk) = (&config.data_dir, Disk::default());
-        if !root.join("format").exists() {
-            bail!("{} is not a data directory; pass this node's settings", root.display());
-        }
-        let dir = LockedDataDir::lock(disk, root, &format!("process {}", process::id()))
-            .context("cannot lock the data directory; stop the node first")?;
-        let unused = DataDirIdentity {
-            cluster_id: String::new(),
-            node_id: config.node_id,
-            directory_id: [0; 16],
-        };
-        let DataDirIdentity { cluster_id, node_id, directory_id } = dir.claim(unused)?;
+        let dir = lock_stopped(config)?;
+        new_cluster::refuse_unfinished(&dir)?;
+        let DataDirIdentity { cluster_id, node_id, directory_id } = identity_of(&dir, config)?;
         if !dir.was_controller()? && RaftQuorum::is_empty(dir.disk(), &dir.metadata_dir())? {
             bail!("node {node_id} is not a controller, so it stores no metadata");
         }
@@ -60,7 +88,8 @@ impl StoppedController {
     pub(crate) async fn plan(&self, config: &Config) -> anyhow::Result<(RecoveryPlan, String)> {
         let (disk, dir) = (self.dir.disk().clone(), self.dir.metadata_dir());
         let plan = RaftQuorum::plan_recovery(disk, &dir, self.me)?;
-        let others = self.running_controllers(config).await?;
+        let mut others = running_controllers(config).await?;
+        others.retain(|other| other.cluster_id == self.cluster_id);
         if let Some(other) = others.iter().find(|other| other.controller_id.is_some()) {
             bail!(
                 "node {} is running and knows an active controller, so the quorum is not lost; \
@@ -70,20 +99,6 @@ impl StoppedController {
         }
         let report = report(self.me.node, &plan, &others);
         Ok((plan, report))
-    }
-
-    async fn running_controllers(&self, config: &Config) -> anyhow::Result<Vec<MetadataResponse>> {
-        let (tasks, (_images, images)) =
-            (Tasks::new(Shutdown::new()), watch::channel(Arc::default()));
-        let tls = Tls::open(config, &Clock::start()).await?;
-        let addresses = Addresses::new(config.controllers.clone(), images).protected(tls);
-        let ask = async |node| {
-            let (peer, _pushes) = addresses.connect(&tasks, node).await.ok()?;
-            let (answer, _) = peer.ask(&MetadataRequest::NO_TOPICS, ANSWER_TIMEOUT).await.ok()?;
-            (answer.cluster_id == self.cluster_id).then_some(answer)
-        };
-        let others = addresses.controllers().filter(|node| *node != self.me.node);
-        Ok(join_all(others.map(ask)).await.into_iter().flatten().collect())
     }
 
     pub(crate) fn recover(&self, plan: &RecoveryPlan) -> anyhow::Result<String> {

@@ -104,8 +104,11 @@ impl Server {
         let broker = &self.broker;
         let (clean, began) = (start.checkpoints.is_clean(), broker.clock.now());
         let wanted = start.opens_from();
-        if wanted > 1 && broker.image().metadata_index() < wanted {
-            let progress = format!("waiting for the metadata, up to entry {}", wanted - 1);
+        if broker.image().metadata_index() < wanted {
+            let progress = format!(
+                "waiting for the metadata, up to entry {}; that needs a majority of the controllers",
+                wanted - 1
+            );
             broker.health.raise(Reason::Starting, progress);
         }
         let Ok(image) = broker.image_from(wanted).await else { return };

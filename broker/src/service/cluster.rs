@@ -6,6 +6,7 @@ pub(crate) mod describe_broker;
 pub(crate) mod describe_damage;
 pub(crate) mod describe_history;
 pub(crate) mod describe_log_dirs;
+pub(crate) mod describe_node;
 pub(crate) mod describe_replicas;
 pub(crate) mod elect_leaders;
 pub(crate) mod internode;

@@ -6,7 +6,6 @@
 
 use std::{
     fs::{self, File},
-    io,
     path::PathBuf,
     sync::{
         Arc,
@@ -31,10 +30,11 @@ pub(super) struct Enforcement {
 }
 
 impl Enforcement {
-    pub(super) fn read(data_dir: &std::path::Path) -> io::Result<Self> {
+    pub(super) fn read(data_dir: &std::path::Path) -> Self {
         let marker = data_dir.join(MARKER_FILE);
-        let is_in_force = AtomicBool::new(marker.try_exists()?);
-        Ok(Self { marker, is_in_force, may_end: AtomicBool::new(false) })
+        // If the disk cannot tell, assuming TLS is the safe choice.
+        let is_in_force = AtomicBool::new(marker.try_exists().unwrap_or(true));
+        Self { marker, is_in_force, may_end: AtomicBool::new(false) }
     }
 
     pub(super) fn is_in_force(&self) -> bool {

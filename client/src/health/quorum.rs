@@ -19,7 +19,10 @@ pub(super) async fn problems(admin: &Admin, metadata: &MetadataResponse) -> Vec<
     let step = admin.begin_step(QUORUM_TIMEOUT);
     let (quorum, configured) = tokio::join!(step.describe_quorum(), configured(&step));
     match quorum {
-        Ok(quorum) => judge(&quorum, &configured),
+        Ok(quorum) => {
+            let is_running = |node| metadata.brokers.iter().any(|it| it.id == node && !it.fenced);
+            judge(&quorum, &configured, is_running)
+        }
         // A broker from before there were quorums: it is the only controller, and answers.
         Err(error) if error.code() == Some(ErrorCode::UnsupportedApi) => Vec::new(),
         // The missing controller is reported already.
@@ -39,7 +42,11 @@ async fn configured(admin: &Admin) -> Vec<(NodeId, String)> {
     setting.iter().flat_map(|it| it.value.split(',')).filter_map(parse).collect()
 }
 
-fn judge(quorum: &DescribeQuorumResponse, configured: &[(NodeId, String)]) -> Vec<String> {
+fn judge(
+    quorum: &DescribeQuorumResponse,
+    configured: &[(NodeId, String)],
+    is_running: impl Fn(NodeId) -> bool,
+) -> Vec<String> {
     let voters = || quorum.members.iter().filter(|it| it.is_voter);
     let (all, alive) = (voters().count(), voters().filter(|it| it.is_alive).count());
     let mut problems = Vec::new();
@@ -51,10 +58,13 @@ fn judge(quorum: &DescribeQuorumResponse, configured: &[(NodeId, String)]) -> Ve
     }
     for member in voters().filter(|it| !it.is_alive) {
         let (node, address) = (member.id.node, &member.address);
-        problems.push(format!(
-            "controller {node} ({address}) is not responding; start it, with an empty data \
-             directory if its disk is lost"
-        ));
+        let what = if is_running(node) {
+            "does not vote, although its broker is running; if it has another disk or has lost its \
+             metadata, its vote is being replaced, and otherwise its log has the cause"
+        } else {
+            "is not responding; start it, with an empty data directory if its disk is lost"
+        };
+        problems.push(format!("controller {node} ({address}) {what}"));
     }
     // With as many voters as configured, an operator has exchanged one, and the setting lags.
     if all < configured.len() {
@@ -96,7 +106,8 @@ mod tests {
             log_end_index: 1,
             members: (1..).zip(alive).map(member).collect(),
         };
-        judge(&quorum, &(1..=configured).map(|id| (id, format!("h{id}:1"))).collect::<Vec<_>>())
+        let configured: Vec<_> = (1..=configured).map(|id| (id, format!("h{id}:1"))).collect();
+        judge(&quorum, &configured, |node| node == 1)
     }
 
     #[test]
@@ -104,6 +115,8 @@ mod tests {
         assert_eq!(judged(&[true, true, true], 3), [""; 0]);
         let one = judged(&[true, true, false], 3);
         assert!(one.len() == 1 && one[0].starts_with("controller 3 (h3:1) is not responding"));
+        let running = judged(&[false, true, true], 3);
+        assert!(running[0].starts_with("controller 1 (h1:1) does not vote"), "{running:?}");
         let two = judged(&[true, false, false], 3);
         assert!(two[0].starts_with("no majority of controllers: 1 of 3 alive"), "{two:?}");
         assert!(two[0].contains("`tidemarkd --recover-quorum`") && two.len() == 3, "{two:?}");

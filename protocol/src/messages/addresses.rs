@@ -62,3 +62,30 @@ impl AddedRequest for ProbeAddressRequest {
     const API: AddedApi = AddedApi::ProbeAddress;
     type Response = ProbeAddressResponse;
 }
+
+/// Asks a node which process it is, and which copies of nodes it has refused.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DescribeNodeRequest {
+    /// The sender, if it is a node that wants its `controllers` compared with the receiver's.
+    pub node: Option<NodeId>,
+    pub cluster_id: String,
+    /// As `id@host:port`.
+    pub controllers: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DescribeNodeResponse {
+    /// As in [`super::Introduction::process`].
+    pub process: u64,
+    /// The sender has the receiver's cluster id, but none of its controllers.
+    pub is_copy: bool,
+    /// One sentence for each copy of a node that was refused recently.
+    pub copies: Vec<String>,
+}
+
+impl AddedRequest for DescribeNodeRequest {
+    const API: AddedApi = AddedApi::DescribeNode;
+    type Response = DescribeNodeResponse;
+}

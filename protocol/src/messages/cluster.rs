@@ -54,11 +54,23 @@ pub struct Introduction {
     /// The highest level that the node supports. Nodes of level 2 leave it out.
     #[serde(default)]
     pub feature_level: Option<u8>,
+    /// Chosen at random when the node starts. Two processes with the same `directory` are a node and
+    /// a copy of it.
+    #[serde(default)]
+    pub process: Option<u64>,
+    #[serde(default)]
+    pub directory: Option<DirectoryId>,
 }
 
 impl Introduction {
     pub fn new(node: NodeId, cluster_id: String, feature_level: u8) -> Self {
-        Self { node, cluster_id, feature_level: Some(feature_level) }
+        Self {
+            node,
+            cluster_id,
+            feature_level: Some(feature_level),
+            process: None,
+            directory: None,
+        }
     }
 }
 

@@ -246,6 +246,7 @@ fn addresses(all: &mut Vec<Sample>) {
     added_api(all, &RelayRequest::new(2), RelayResponse::default());
     let probe = ProbeAddressRequest::new(2, "host-2:9092".to_owned());
     added_api(all, &probe, ProbeAddressResponse::new(Some("connection refused".to_owned())));
+    added_api(all, &DescribeNodeRequest::default(), DescribeNodeResponse::default());
 }
 
 fn elections(all: &mut Vec<Sample>) {

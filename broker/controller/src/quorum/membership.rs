@@ -108,6 +108,20 @@ pub(super) fn raft_id(voter: &VoterId) -> u64 {
     mix(node ^ mix(word(high) ^ mix(word(low)))).max(1)
 }
 
+/// The leading bytes that all voter ids of one data directory have in common with its id.
+const DIRECTORY_PREFIX_BYTES: usize = 8;
+
+/// A new voter id for the same data directory.
+pub(super) fn successor(mut voter: VoterId, random: u64) -> VoterId {
+    voter.directory.0[DIRECTORY_PREFIX_BYTES..].copy_from_slice(&random.to_be_bytes());
+    voter
+}
+
+/// Whether the voters are equal, or one is a [`successor`] of the other.
+pub(super) fn is_same_directory(one: VoterId, other: VoterId) -> bool {
+    successor(one, 0) == successor(other, 0)
+}
+
 /// The configuration after one entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Membership {

@@ -15,6 +15,7 @@ mod library_log;
 mod open;
 mod receive;
 mod recover;
+mod replace;
 #[cfg(test)]
 mod tests;
 mod voters;
@@ -111,6 +112,8 @@ enum DiskState {
     /// Failed, but not reported yet.
     Failing(QuorumError),
     Failed(String),
+    /// The disk works, but has lost state that this voter had acknowledged.
+    Outdated,
 }
 
 impl<D: Disk> RaftQuorum<D> {
@@ -187,6 +190,7 @@ impl<D: Disk> RaftQuorum<D> {
     fn check_can_propose(&self) -> Result<(), ProposeError> {
         match &self.disk_state {
             DiskState::Working => {}
+            DiskState::Outdated => return Err(ProposeError::NotLeader),
             DiskState::Failing(error) => return Err(ProposeError::Failed(error.to_string())),
             DiskState::Failed(text) => return Err(ProposeError::Failed(text.clone())),
         }

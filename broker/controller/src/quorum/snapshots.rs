@@ -16,6 +16,7 @@ use tidemark_protocol::{
 use tidemark_storage::{Disk, DiskError};
 
 use super::{
+    Boxed,
     membership::{CONTROLLERS_MAX, Membership},
     store::SnapshotPosition,
 };
@@ -180,7 +181,13 @@ impl<D: Disk> Snapshots<D> {
 
     /// The snapshot of an index; `None`, and an error in the log, if it is unusable.
     pub(super) fn read(&self, index: u64) -> Result<Option<Snapshot>, DiskError> {
-        self.read_file(&self.path(index, SUFFIX), index)
+        match self.read_file(&self.path(index, SUFFIX), index) {
+            Err(error) if error.is_unreadable() => {
+                tracing::error!(%error, "ignored a metadata snapshot that cannot be read");
+                Ok(None)
+            }
+            other => other,
+        }
     }
 
     fn read_file(&self, path: &Path, index: u64) -> Result<Option<Snapshot>, DiskError> {
@@ -198,10 +205,24 @@ impl<D: Disk> Snapshots<D> {
         Ok(None)
     }
 
+    /// Fails if one of these snapshots is intact, but this build cannot decode it.
+    pub(super) fn refuse_newer_format(&self, indexes: &[u64]) -> Result<(), Boxed> {
+        for index in indexes {
+            let bytes = self.disk.read_file(&self.path(*index, SUFFIX), SNAPSHOT_BYTES_MAX)?;
+            match Snapshot::parse(bytes.unwrap_or_default().into()) {
+                Ok(_) | Err(SnapshotFileError::Damaged(_)) => {}
+                Err(error) => return Err(format!("the snapshot at {index}: {error}").into()),
+            }
+        }
+        Ok(())
+    }
+
     /// Term of the last entry in a snapshot, if its head can be read.
     pub(super) fn term_of(&self, index: u64) -> Result<Option<u64>, DiskError> {
-        let path = self.path(index, SUFFIX);
-        let bytes = self.disk.read_file(&path, SNAPSHOT_BYTES_MAX)?.unwrap_or_default();
+        let bytes = match self.disk.read_file(&self.path(index, SUFFIX), SNAPSHOT_BYTES_MAX) {
+            Err(error) if error.is_unreadable() => return Ok(None),
+            other => other?.unwrap_or_default(),
+        };
         let head = split(&bytes).ok().map(|(head, _)| &bytes[head]);
         let head = head.and_then(|head| messagepack::decode::<Head>(head, CONTROLLERS_MAX).ok());
         Ok(head.map(|head| head.term))

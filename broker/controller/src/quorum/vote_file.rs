@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use tidemark_protocol::{DirectoryId, messages::VoterId};
 use tidemark_storage::{Disk, DiskError, DiskFile};
 
+use super::membership::is_same_directory;
+
 const FILE: &str = "vote";
 const PAGE_BYTES: usize = 4096;
 const PAGES: usize = 5;
@@ -21,6 +23,8 @@ const COMMIT_AT: usize = 4 * PAGE_BYTES;
 const MAGIC: [u8; 4] = *b"TDMV";
 const VERSION: u16 = 1;
 const RECORD_BYTES: usize = 62;
+/// A shorter file lacks a copy of the vote, which may have been the newest.
+const VOTES_END: usize = 3 * PAGE_BYTES + RECORD_BYTES;
 
 /// State that must be durable before a message depends on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,22 +103,36 @@ impl<D: Disk> VoteFile<D> {
     /// Opens the file and makes its content durable.
     pub(super) fn open(disk: &D, dir: &Path, me: VoterId) -> Result<Self, VoteFileError> {
         let path = dir.join(FILE);
-        let bytes = disk.read_file(&path, PAGES * PAGE_BYTES)?.unwrap_or_default();
+        let mut bytes = disk.read_file(&path, PAGES * PAGE_BYTES)?.unwrap_or_default();
         let copies = read(&bytes, &path)?;
         let commit = copies.iter().map(|(_, copy)| copy.commit).max().unwrap_or(0);
         let votes = copies.iter().filter(|(page, _)| page * PAGE_BYTES < COMMIT_AT);
         let newest = votes.max_by_key(|(_, copy)| copy.sequence);
         let Some((page, newest)) = newest else { return Err(VoteFileError::Damaged { path }) };
-        if newest.me != me {
+        if !is_same_directory(newest.me, me) {
             return Err(VoteFileError::Foreign { path, found: newest.me, expected: me });
+        }
+        // The fifth page repeats only votes that are durable.
+        let is_outdated = copies.iter().any(|(_, copy)| copy.sequence > newest.sequence);
+        if is_outdated || bytes.len() < VOTES_END {
+            return Err(VoteFileError::Damaged { path });
+        }
+        if bytes.len() < PAGES * PAGE_BYTES {
+            tracing::warn!(path = %path.display(), "extending a short file that has all its votes");
+            bytes.resize(PAGES * PAGE_BYTES, 0);
+            disk.write_file(&path, &bytes)?;
         }
         let file = disk.open(&path, 0)?;
         // The last process may have been killed before it synced its last vote. Or its sync failed, and the pages count
         // as clean: then a sync alone would not write them.
         file.write_at(0, &bytes)?;
         file.sync(0..file.len())?;
-        let Copy { sequence, vote, .. } = *newest;
+        let Copy { sequence, vote, me, .. } = *newest;
         Ok(Self { file, me, sequence, vote, commit, pair: page / 2 })
+    }
+
+    pub(super) fn owner(&self) -> VoterId {
+        self.me
     }
 
     pub(super) fn vote(&self) -> Vote {

@@ -23,9 +23,13 @@ use tidemark_storage::{
     ReadOutcome, Recovery, Residency, SegmentFiles, StorageError, delete_log_dir,
 };
 
-pub(super) use self::reserve::{RESERVE_FILE, Reserve, may_use_reserve};
+pub(super) use self::{
+    damage::Damage,
+    reserve::{RESERVE_FILE, Reserve, may_use_reserve},
+};
 use super::{
     Boxed,
+    corruption::corrupt,
     entry::{self, metadata_index},
 };
 pub use crate::definitions::METADATA_TOPIC_ID;
@@ -203,16 +207,16 @@ impl<D: Disk> Wal<D> {
             };
             let before = from;
             for batch in batches(bytes) {
-                let batch = batch?;
+                let batch =
+                    batch.map_err(|error| corrupt(format!("entry {from} is corrupt: {error}")))?;
                 if batch.header.base_offset != from {
                     return Err(missing_entry(from));
                 }
                 let (stamp, payload) = unpack(&batch)?;
                 if stamp.term != batch.header.leader_epoch {
-                    return Err(format!(
+                    return Err(corrupt(format!(
                         "entry {from} is corrupt: its two copies of the term differ"
-                    )
-                    .into());
+                    )));
                 }
                 found.commit = found.commit.max(stamp.commit);
                 let term = u64::from(stamp.term);
@@ -264,6 +268,9 @@ fn open_log<D: Disk>(disk: &D, dir: &Path, segment_bytes: u64) -> Result<Log<D>,
     damage::check(disk, dir)?;
     let (mut log, recovery) = Log::open(&files, dir, identity, config, None)?;
     check_recovery(&recovery)?;
+    if let Some(offset) = log.reader().damaged_from() {
+        return Err(corrupt(format!("the entries from {offset} on are corrupt or missing")));
+    }
     // The last process may have been killed before it flushed its last entries, which count from
     // now on.
     flush(&mut log)?;
@@ -271,12 +278,9 @@ fn open_log<D: Disk>(disk: &D, dir: &Path, segment_bytes: u64) -> Result<Log<D>,
 }
 
 /// Recovery may only have truncated a torn write: `damage::check` has refused anything else.
-fn check_recovery(recovery: &Recovery) -> Result<(), String> {
+fn check_recovery(recovery: &Recovery) -> Result<(), Boxed> {
     if let Some(range) = recovery.corrupt.first() {
-        return Err(format!(
-            "entries {} to {} are corrupt; restore the data directory, or replace this controller",
-            range.start, range.end
-        ));
+        return Err(corrupt(format!("entries {} to {} are corrupt", range.start, range.end)));
     }
     if recovery.torn_bytes > 0 {
         tracing::info!(
@@ -362,7 +366,7 @@ impl Stamp {
 }
 
 fn missing_entry(index: u64) -> Boxed {
-    format!("entry {index} is missing from the log").into()
+    corrupt(format!("entry {index} is missing from the log"))
 }
 
 /// Whether the cause is a full disk.

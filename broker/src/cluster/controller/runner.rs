@@ -4,7 +4,7 @@
 use std::{
     collections::HashMap,
     fmt,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         mpsc::{Receiver, RecvTimeoutError, sync_channel},
@@ -26,7 +26,7 @@ use tokio::{
     time::sleep,
 };
 
-use super::{Committed, ControllerHandle, INBOX_MAX, Message, publish};
+use super::{Committed, ControllerHandle, INBOX_MAX, Message, publish, voter};
 use crate::cluster::controller::keepalive::Keepalive;
 use crate::{
     cluster::{metadata_exchange::MetadataNews, peers::Peers},
@@ -53,11 +53,15 @@ const PARTITIONS_PER_EXTENSION: u32 = 25_000;
 const MESSAGES_PER_FLUSH_MAX: usize = 1_024;
 /// Most bytes of entries in one answer to a node that follows the metadata.
 const FOLLOWED_BYTES_MAX: usize = 4 << 20;
+/// Pause after a failed attempt to continue as a new voter, for example on a full disk.
+const REPLACE_PAUSE: Duration = Duration::from_secs(5);
 
 /// The settings of the controller.
 #[derive(Clone, Debug)]
 pub(crate) struct RunnerConfig {
     pub(crate) me: VoterId,
+    /// Whether `controllers` lists another node, from which lost metadata can be copied.
+    pub(crate) has_peers: bool,
     pub(crate) cluster_id: String,
     pub(crate) broker_session_timeout: Duration,
     pub(crate) election_timeout: Duration,
@@ -90,6 +94,23 @@ impl RunnerConfig {
         quorum
     }
 
+    fn machine(
+        &self,
+        quorum: RaftQuorum<Disk>,
+        image: Image,
+    ) -> ControllerMachine<RaftQuorum<Disk>> {
+        let config = ControllerConfig {
+            broker_session_timeout_ms: millis(self.broker_session_timeout),
+            leader_balance_interval_ms: millis(self.leader_balance_interval),
+        };
+        ControllerMachine::new(quorum, image, config)
+            .with_supported_level(supported_level(self.sandbox.as_deref()))
+            .with_initial_level(self.initial_level)
+            .with_dead_broker_timeout_ms(
+                Some(millis(self.dead_broker_timeout)).filter(|ms| *ms > 0),
+            )
+    }
+
     fn followed_bytes_max(&self) -> usize {
         self.sandbox.as_ref().map_or(FOLLOWED_BYTES_MAX, |it| it.limits().metadata_bytes_max)
     }
@@ -99,6 +120,11 @@ impl RunnerConfig {
 pub(crate) struct Runner {
     config: RunnerConfig,
     machine: ControllerMachine<RaftQuorum<Disk>>,
+    disk: Disk,
+    dir: PathBuf,
+    voter: watch::Sender<VoterId>,
+    /// The earliest time for another attempt to continue as a new voter.
+    replace_at: Instant,
     inbox: Receiver<Box<Message>>,
     clock: Clock,
     metrics: Metrics,
@@ -136,24 +162,18 @@ impl Runner {
         (clock, metrics, disk_watch): (Clock, Metrics, DiskWatch),
         (images, leader, peers): Outlets,
     ) -> Result<(Self, ControllerHandle), QuorumError> {
-        let (quorum, image) = RaftQuorum::open(disk, dir, config.me, config.quorum())?;
-        let machine = ControllerConfig {
-            broker_session_timeout_ms: millis(config.broker_session_timeout),
-            leader_balance_interval_ms: millis(config.leader_balance_interval),
-        };
+        let (quorum, image) =
+            voter::open(&disk, dir, config.me, &config.quorum(), config.has_peers)?;
+        let voter = watch::Sender::new(quorum.status().me);
         images.send_replace(Arc::new(image.clone()));
         let level = supported_level(config.sandbox.as_deref());
-        let machine = ControllerMachine::new(quorum, image, machine)
-            .with_supported_level(level)
-            .with_initial_level(config.initial_level)
-            .with_dead_broker_timeout_ms(
-                Some(millis(config.dead_broker_timeout)).filter(|ms| *ms > 0),
-            );
+        let machine = config.machine(quorum, image);
         let (sender, inbox) = sync_channel(INBOX_MAX);
         let handle = ControllerHandle {
             inbox: sender,
             images: images.subscribe(),
             leader: leader.subscribe(),
+            voter: voter.subscribe(),
             level,
             superseded: Shutdown::new(),
         };
@@ -161,6 +181,10 @@ impl Runner {
             next_tick: clock.now() + config.tick(),
             config,
             machine,
+            disk,
+            dir: dir.to_owned(),
+            voter,
+            replace_at: clock.now(),
             inbox,
             clock,
             metrics,
@@ -241,7 +265,30 @@ impl Runner {
             self.step(ControllerEvent::Quorum(QuorumEvent::Flush));
         }
         self.pulse.end();
+        if self.machine.quorum().has_lost_entries() && self.clock.now() >= self.replace_at {
+            self.replace_at = self.clock.now() + REPLACE_PAUSE;
+            if let Err(error) = self.replace_voter() {
+                tracing::error!(%error, "this controller has lost metadata and cannot vote; retrying");
+            }
+        }
         self.show_quorum();
+    }
+
+    /// Continues as a new voter without metadata.
+    fn replace_voter(&mut self) -> Result<(), QuorumError> {
+        self.pulse.forget();
+        let (me, config) = (*self.voter.borrow(), self.config.quorum());
+        let cause =
+            "it lacks entries that it had acknowledged, as on an older copy of its directory";
+        // The simulator's seed is the same for all attempts of a process.
+        let random = config.seed ^ self.clock.monotonic_ms().rotate_left(32);
+        voter::replace(&self.disk, &self.dir, me, random, &cause)?;
+        let (quorum, image) = RaftQuorum::open(self.disk.clone(), &self.dir, me, config)?;
+        self.voter.send_replace(quorum.status().me);
+        self.machine = self.config.machine(quorum, image);
+        self.commands.clear();
+        self.heartbeats.clear();
+        Ok(())
     }
 
     #[cfg(feature = "simulation")]
@@ -352,7 +399,7 @@ impl Runner {
                 if is_sign_of_life {
                     self.pulse.note(to, message.clone());
                 }
-                post(&self.peers, &self.config, to, message);
+                post(&self.peers, &self.config, (*self.voter.borrow(), to), message);
             }
             ControllerEffect::Answer { token, outcome } => {
                 if let Some((came, reply)) = self.commands.remove(&token) {
@@ -461,7 +508,7 @@ impl Runner {
         let (pulse, peers, config, clock) =
             (self.pulse.clone(), self.peers.clone(), self.config.clone(), self.clock.clone());
         let interval = config.election_timeout / HEARTBEATS_PER_ELECTION;
-        let images = self.images.subscribe();
+        let (images, voter) = (self.images.subscribe(), self.voter.subscribe());
         async move {
             let beating = async {
                 loop {
@@ -469,7 +516,7 @@ impl Runner {
                     let extensions = images.borrow().partition_count() / PARTITIONS_PER_EXTENSION;
                     let until = config.election_timeout * SPOKEN_FOR_ELECTIONS * (1 + extensions);
                     for (to, message) in pulse.due(clock.now(), interval, until) {
-                        post(&peers, &config, to, message);
+                        post(&peers, &config, (*voter.borrow(), to), message);
                     }
                 }
             };
@@ -478,9 +525,8 @@ impl Runner {
     }
 }
 
-fn post(peers: &Peers, config: &RunnerConfig, to: VoterId, message: Bytes) {
-    let request =
-        QuorumMessageRequest { cluster_id: config.cluster_id.clone(), from: config.me, to };
+fn post(peers: &Peers, config: &RunnerConfig, (from, to): (VoterId, VoterId), message: Bytes) {
+    let request = QuorumMessageRequest { cluster_id: config.cluster_id.clone(), from, to };
     peers.post(to.node, &request, message);
 }
 

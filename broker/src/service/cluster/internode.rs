@@ -40,7 +40,8 @@ pub(crate) fn quorum_message(
 }
 
 fn voter(broker: &Broker) -> VoterId {
-    VoterId { node: broker.id, directory: broker.directory }
+    let of_broker = VoterId { node: broker.id, directory: broker.directory };
+    broker.control.local().map_or(of_broker, ControllerHandle::voter)
 }
 
 /// Tells a node that starts for the first time who this node is.
@@ -58,7 +59,7 @@ pub(crate) async fn quorum_hello(
     };
     Ok(QuorumHelloResponse {
         node: broker.id,
-        directory: broker.directory,
+        directory: voter(&broker).directory,
         cluster_id: broker.cluster_id.clone(),
         controllers: broker.config.controllers.keys().copied().collect(),
         voters,

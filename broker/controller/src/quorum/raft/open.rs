@@ -21,6 +21,7 @@ use crate::{
     quorum::{
         Boxed, QuorumError,
         config::QuorumConfig,
+        corruption::corrupt,
         generation::Superseded,
         membership::{CONTROLLERS_MAX, Membership, MembershipChange, raft_id},
         snapshots::{Snapshot, Snapshots},
@@ -91,7 +92,8 @@ impl<D: Disk> RaftQuorum<D> {
 
     /// Opens the directory, whose parent must exist, and recovers the image of all entries known to
     /// be committed. Without a cluster in it, the node waits to be added to one and does not stand
-    /// for election. Fails if durable data is missing or damaged.
+    /// for election. Fails if durable data is missing or damaged. The directory may also belong to a
+    /// voter that has replaced `me`; the status then names that one.
     #[expect(clippy::needless_pass_by_value, reason = "the quorum keeps the handle to the disk")]
     pub fn open(
         disk: D,
@@ -197,6 +199,7 @@ fn open<D: Disk>(
     wal.bytes_since_snapshot = recovered.bytes_since_snapshot;
     reserve.enlarge();
     let Recovered { store, membership, image, latest, .. } = recovered;
+    let me = votes.owner();
     let my_id = raft_id(&me);
     let applied = store.hard_state.commit;
     tracing::debug!(committed = applied, last = store.last(), "recovered the metadata");
@@ -241,10 +244,9 @@ fn open_votes<D: Disk>(
 ) -> Result<VoteFile<D>, Boxed> {
     if !VoteFile::exists(disk, dir)? {
         if wal.last() > 1 || !snapshots.list()?.is_empty() {
-            return Err(
-                "the metadata exists, but the file `vote` with this node's last vote is missing"
-                    .into(),
-            );
+            return Err(corrupt(
+                "the metadata exists, but the file `vote` with this node's last vote is missing",
+            ));
         }
         if wal.last() == 1 {
             wal.restart(0).map_err(to_boxed)?;
@@ -271,21 +273,21 @@ fn recover<D: Disk>(
     let (start, last) = (wal.start(), wal.last());
     let listed = snapshots.list()?;
     if let Some(newest) = listed.first().filter(|newest| **newest > last) {
-        return Err(format!("the log ends at {last}, before the snapshot of {newest}").into());
+        return Err(corrupt(format!("the log ends at {last}, before the snapshot of {newest}")));
     }
     if votes.commit() > last {
         let committed = votes.commit();
-        return Err(
-            format!("the log ends at {last}; entries up to {committed} were committed").into()
-        );
+        return Err(corrupt(format!(
+            "the log ends at {last}; entries up to {committed} were committed"
+        )));
     }
     let snapshot = newest_readable(snapshots, &listed)?;
     let end = snapshot.as_ref().map_or(0, |snapshot| snapshot.end);
     if end < start {
-        return Err(format!(
+        snapshots.refuse_newer_format(&listed)?;
+        return Err(corrupt(format!(
             "the log begins at {start}, and the newest snapshot that can be read is of {end}"
-        )
-        .into());
+        )));
     }
     let Contents { entries, commit } = wal.read()?;
     check_terms(&entries, snapshot.as_ref())?;
@@ -329,16 +331,15 @@ fn newest_readable<D: Disk>(
 /// Checks that terms never decrease along the log, and that the snapshot belongs to it.
 fn check_terms(entries: &[Entry], snapshot: Option<&Snapshot>) -> Result<(), Boxed> {
     if let Some(pair) = entries.windows(2).find(|pair| pair[0].term > pair[1].term) {
-        return Err(format!(
+        return Err(corrupt(format!(
             "entry {} is corrupt: its term is lower than that of the previous entry",
             entry::metadata_index(pair[1].index)
-        )
-        .into());
+        )));
     }
     let Some(snapshot) = snapshot else { return Ok(()) };
     match entries.iter().find(|entry| entry.index == snapshot.end) {
         Some(entry) if entry.term != snapshot.term => {
-            Err(format!("the snapshot at {} belongs to another log", snapshot.end).into())
+            Err(corrupt(format!("the snapshot at {} belongs to another log", snapshot.end)))
         }
         _ => Ok(()),
     }
@@ -372,7 +373,7 @@ fn replay(
     });
     for index in image.metadata_index() + 1..=commit {
         let entry = store.get(index).ok_or_else(|| {
-            format!("entry {} is missing from the log", entry::metadata_index(index))
+            corrupt(format!("entry {} is missing from the log", entry::metadata_index(index)))
         })?;
         let records = match entry::content(entry)? {
             Content::Records(records) => records,

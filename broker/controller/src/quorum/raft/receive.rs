@@ -10,7 +10,7 @@ use raft::{
 use tidemark_protocol::messages::VoterId;
 use tidemark_storage::Disk;
 
-use super::RaftQuorum;
+use super::{DiskState, RaftQuorum};
 use crate::quorum::{
     Action,
     generation::{Superseded, generation},
@@ -25,9 +25,7 @@ const OUTSIDERS_MAX: usize = 64;
 /// Far more than a log will ever reach, and far from overflowing.
 const INDEX_MAX: u64 = u64::MAX / 4;
 /// Reason on a follower that has lost entries it had acknowledged.
-const LOST_ENTRIES: &str = "this controller has lost entries that it had acknowledged; remove it \
-                            from the controllers, start it on an empty data directory, and add it \
-                            again";
+const LOST_ENTRIES: &str = "this controller has lost entries that it had acknowledged";
 /// Terms must fit into the log's leader epochs, with room for further elections.
 const TERM_MAX: u64 = (u32::MAX - 1_000_000) as u64;
 
@@ -57,6 +55,7 @@ impl<D: Disk> RaftQuorum<D> {
             Inbound::Raft(mut message) => match self.check_message(&mut message) {
                 // Fails only for responses from controllers that have been removed.
                 Ok(()) => drop(self.node.step(message)),
+                Err(LOST_ENTRIES) => self.disk_state = DiskState::Outdated,
                 Err(reason) => self.log_refusal(from, reason),
             },
             Inbound::Part { term, part } => self.receive_part(id, term, &part, actions),
@@ -135,7 +134,9 @@ impl<D: Disk> RaftQuorum<D> {
             }
             MessageType::MsgHeartbeat => {
                 self.check_leader(message)?;
-                if message.commit > raft.raft_log.last_index() {
+                // A heartbeat commits only what this voter has acknowledged in the leader's term.
+                let has_lost_term = message.commit > 0 && message.term > raft.term;
+                if has_lost_term || message.commit > raft.raft_log.last_index() {
                     return Err(LOST_ENTRIES);
                 }
                 Ok(())

@@ -2,6 +2,7 @@
 //! other controllers return to it. See `docs/design/forced-recovery.md`.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -11,10 +12,11 @@ use tidemark_storage::Disk;
 
 use super::{RaftQuorum, entry};
 use crate::{
+    image::Image,
     quorum::{
         Boxed, QuorumConfig, QuorumError,
         generation::{Superseded, next_generation},
-        membership::Membership,
+        membership::{Membership, raft_id},
         snapshots::{Snapshot, Snapshots},
     },
     recovery::Survival,
@@ -38,7 +40,35 @@ pub struct RecoveryPlan {
 impl<D: Disk> RaftQuorum<D> {
     /// Plans a forced recovery. It changes no more in `dir` than a start does.
     pub fn plan_recovery(disk: D, dir: &Path, me: VoterId) -> Result<RecoveryPlan, QuorumError> {
-        let (quorum, mut image) = Self::open(disk, dir, me, QuorumConfig::default())?;
+        let opened = Self::open(disk, dir, me, QuorumConfig::default())?;
+        let voter = opened.0.me;
+        Self::plan(opened, voter, |image, lost| Ok(image.recovered(me.node, lost)))
+    }
+
+    /// Plans a separate cluster from a copy of a controller's metadata. `controllers` has the host and
+    /// port of each of its controllers. The plan is for an empty directory that belongs to `me`.
+    #[doc(hidden)]
+    pub fn plan_new_cluster(
+        disk: D,
+        dir: &Path,
+        me: VoterId,
+        controllers: &BTreeMap<NodeId, (String, u16)>,
+    ) -> Result<RecoveryPlan, QuorumError> {
+        let opened = Self::open(disk, dir, me, QuorumConfig::default())?;
+        let mut plan =
+            Self::plan(opened, me, |image, others| image.separated(me.node, others, controllers))?;
+        plan.lost.retain(|node| !controllers.contains_key(node));
+        plan.partitions = plan.snapshot.image.survivals(me.node, &plan.lost);
+        Ok(plan)
+    }
+
+    /// `next` gets the image with all stored entries, and the other members of the quorum.
+    fn plan(
+        (quorum, mut image): (Self, Image),
+        me: VoterId,
+        next: impl Fn(&Image, &[NodeId]) -> Result<Image, Boxed>,
+    ) -> Result<RecoveryPlan, QuorumError> {
+        let dir = &quorum.disk.dir;
         let mut plan = || -> Result<RecoveryPlan, Boxed> {
             let store = quorum.node.store();
             if store.last() == 0 {
@@ -63,7 +93,7 @@ impl<D: Disk> RaftQuorum<D> {
                 last_term: store.term_at(store.last()).expect("the last entry has a term"),
                 log_end_index: store.last(),
                 partitions: image.survivals(me.node, &lost),
-                snapshot: Snapshot::of(&image.recovered(me.node, &lost), term, &alone),
+                snapshot: Snapshot::of(&next(&image, &lost)?, term, &alone),
                 lost,
             })
         };
@@ -79,7 +109,8 @@ impl<D: Disk> RaftQuorum<D> {
     }
 
     /// Lets a [`Superseded`] controller start again without a vote. Its metadata is moved aside, to
-    /// the returned directory. Any other controller is refused, because it would forget its votes.
+    /// the returned directory. A successor of `me` may rejoin too, so that earlier releases can open
+    /// the directory. Any other controller is refused, because it would forget its votes.
     pub fn rejoin(disk: &D, dir: &Path, me: VoterId) -> Result<PathBuf, QuorumError> {
         let aside = |number: u32| dir.with_file_name(format!("metadata-superseded-{number}"));
         let rejoin = || -> Result<PathBuf, Boxed> {
@@ -94,6 +125,7 @@ impl<D: Disk> RaftQuorum<D> {
             match Self::open(disk.clone(), dir, me, QuorumConfig::default()) {
                 Err(error) if error.source.is::<Superseded>() => {}
                 Err(error) => return Err(error.into()),
+                Ok((quorum, _)) if quorum.has_replaced(me) => {}
                 Ok(_) => {
                     return Err(
                         "no recovered quorum has rejected this node; start it as usual".into()
@@ -108,6 +140,13 @@ impl<D: Disk> RaftQuorum<D> {
         let moved = rejoin().map_err(|source| QuorumError::new(attempt, source))?;
         Self::bootstrap(disk.clone(), dir, me, &[])?;
         Ok(moved)
+    }
+
+    /// Whether this controller votes, and the quorum has removed `predecessor`.
+    fn has_replaced(&self, predecessor: VoterId) -> bool {
+        self.membership.is_voter(self.my_id)
+            && !self.is_only_voter()
+            && self.membership.get(raft_id(&predecessor)).is_none()
     }
 
     /// Whether this controller has failed because it is [`Superseded`].

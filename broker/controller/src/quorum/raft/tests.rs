@@ -8,7 +8,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use tidemark_protocol::{DirectoryId, TopicId, messages::VoterId};
 use tidemark_storage::testing::SimDisk;
 
-use super::RaftQuorum;
+use super::{DiskState, RaftQuorum};
 use crate::{
     definitions::CLUSTER_PARTITIONS_MAX,
     image::{Image, Partition},
@@ -222,6 +222,10 @@ fn invalid_messages_do_not_cause_a_panic() {
             for message in nonsense(&mut random, &node) {
                 let from = u32::try_from(2 + random.below(3)).unwrap();
                 node.receive(from, message);
+                if node.quorum.has_lost_entries() {
+                    // It would ignore all further messages.
+                    node.quorum.disk_state = DiskState::Working;
+                }
             }
             match random.below(10) {
                 0 => node.step(QuorumEvent::Tick),
@@ -229,6 +233,26 @@ fn invalid_messages_do_not_cause_a_panic() {
                 _ => {}
             }
         }
+    }
+}
+
+#[test]
+fn a_voter_that_has_lost_acknowledged_state_does_not_vote() {
+    // The log ends at 6, in term 2. A leader commits only what the voter has acknowledged to it.
+    for (term, commit, is_lost) in [(2, 6, false), (3, 0, false), (2, 7, true), (3, 6, true)] {
+        let mut node = Node::new();
+        node.follow(5);
+        node.hear(2, |message| {
+            message.set_msg_type(MessageType::MsgHeartbeat);
+            (message.term, message.commit) = (term, commit);
+        });
+        assert_eq!(node.quorum.has_lost_entries(), is_lost, "term {term}, commit {commit}");
+        node.step(QuorumEvent::PeerLost { node: 2 });
+        node.hear(3, |message| {
+            message.set_msg_type(MessageType::MsgRequestVote);
+            (message.term, message.index, message.log_term) = (4, 6, 2);
+        });
+        assert_eq!(node.quorum.node.raft.vote == raft_id(&voter(3)), !is_lost);
     }
 }
 

@@ -23,7 +23,7 @@ const MAGIC: u8 = 2;
 
 /// An entry proves that the log is damaged before it.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Damage {
+pub(in crate::quorum) enum Damage {
     #[error(
         "entry {expected} is corrupt, at byte {position} of {}: the later entry {found} is intact",
         path.display()
