@@ -34,6 +34,7 @@ use std::{
 use tidemark_controller::Image;
 use tidemark_coordinator::{
     Decision, GroupCoordinator, Now, RegistryCoordinator, Token, TransactionCoordinator,
+    memory::MemoryUse,
     record::{LoadError, Record},
 };
 use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex};
@@ -41,7 +42,7 @@ use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::{held_heartbeats::HeldHeartbeats, task::HostTask};
 use self::{host::Tally, producer_ids::ProducerIdBlocks};
-use crate::node::Node;
+use crate::{memory::state::Share, node::Node};
 
 /// Requests that may wait in front of all coordinators of a kind.
 const ASKS_QUEUED_MAX: usize = 1024;
@@ -88,6 +89,13 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
         false
     }
 
+    fn take_memory_use(&mut self) -> MemoryUse {
+        MemoryUse::default()
+    }
+
+    /// Tells the machine how many bytes its state may have, given that of the others.
+    fn limit_memory(&mut self, _bytes: usize) {}
+
     fn handle(&mut self, now: Now, token: Token, request: Self::Request) -> DecisionOf<Self>;
 
     fn on_timer(&mut self, now: Now) -> DecisionOf<Self>;
@@ -99,6 +107,11 @@ pub(crate) trait Coordinator: fmt::Debug + Send + Sized + 'static {
 pub(crate) trait CarryOut: Coordinator {
     /// The broker's settings, as the machine takes them.
     fn config(node: &Node) -> Self::Config;
+
+    /// The memory that all these coordinators on the broker share.
+    fn memory(_node: &Node) -> Option<&Share> {
+        None
+    }
 
     /// Carries out what was decided and is committed by now. Must not wait: what takes time is a
     /// task of its own.

@@ -4,6 +4,7 @@
 //! one kind of load cannot starve the others. `docs/design/memory-budget.md` has the rules.
 
 mod pool;
+pub(crate) mod state;
 mod threads;
 
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use tidemark_protocol::{ErrorCode, Failure, limits::BATCH_DECOMPRESSED_BYTES_MAX
 use tokio::sync::oneshot;
 
 pub(crate) use self::pool::{Claim, Lease, Pool};
-use self::{pool::Queue, threads::Threads};
+use self::{pool::Queue, state::StateMemory, threads::Threads};
 use crate::{
     config::Config,
     metrics::{Scrape, table},
@@ -65,6 +66,8 @@ pub(crate) struct Memory {
     pub(crate) bucket_index: Pool,
     /// Objects that are being uploaded or restored.
     pub(crate) bucket_writes: Pool,
+    /// It has a budget of its own.
+    pub(crate) state: StateMemory,
     inline_decompression_bytes: usize,
     /// The lease for one larger batch.
     large_decompression_bytes: usize,
@@ -121,6 +124,7 @@ impl Memory {
             bucket_reads: bucket_share(55),
             bucket_index: bucket_share(5),
             bucket_writes: bucket_share(40),
+            state: StateMemory::of(config),
             inline_decompression_bytes: inline_bytes
                 .clamp(INLINE_DECOMPRESSION_BYTES_MIN, INLINE_DECOMPRESSION_BYTES_MAX),
         })
@@ -184,6 +188,7 @@ impl Memory {
     }
 
     pub(crate) fn scrape(&self, scrape: &Scrape) {
+        self.state.scrape(scrape);
         for (purpose, pool) in [
             ("read_buffers", &self.read_buffers),
             ("uploads", &self.uploads),

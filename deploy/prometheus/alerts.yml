@@ -398,6 +398,17 @@ groups:
           summary: "Requests are waiting for {{ $labels.purpose }} memory on {{ $labels.instance }}"
           description: The memory budget is exhausted and the broker is applying backpressure. Raise the memory limit or memory_bytes, or find the slow clients in the broker's log.
 
+      - alert: TidemarkStateMemoryLow
+        # Indexes are a cache, and may stay at their limit.
+        expr: >-
+          tidemark_state_used_bytes{kind=~"producers|groups"} / tidemark_state_limit_bytes > 0.9
+          or increase(tidemark_state_refusals_total[10m]) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} refuses new {{ $labels.kind }}, or soon will"
+          description: Raise state_memory_bytes, reuse producers and transactional IDs, or delete unused groups.
+
       - alert: TidemarkManyMappings
         expr: tidemark_mmap_regions > 50000
         for: 5m

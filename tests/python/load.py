@@ -74,13 +74,15 @@ def environment() -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def broker(programs: Path, flags: list[str], cgroup: Path | None = None, tls: bool = False) -> Iterator[Broker]:
+def broker(
+    programs: Path, flags: list[str], cgroup: Path | None = None, tls: bool = False, data_dir: Path | None = None
+) -> Iterator[Broker]:
     """A single node. With `tls`, clients may use TLS and need no login."""
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     with tempfile.TemporaryDirectory() as directory:
         security_dir = Path(directory, "security") if tls else None
-        line = [str(programs / "tidemarkd"), "--data-dir", f"{directory}/data", "--log-level", "error", *flags]
+        line = [str(programs / "tidemarkd"), "--data-dir", str(data_dir or f"{directory}/data"), "--log-level", "error", *flags]
         line += ["--listen", f"{HOST}:0", "--http-listen", f"{HOST}:0"]
         line += ["--security-dir", str(security_dir)] if security_dir else []
         if cgroup:

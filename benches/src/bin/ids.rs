@@ -57,7 +57,15 @@ fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let dir = tempfile::tempdir_in(&arguments.dir)?;
     let programs = std::env::current_exe()?.parent().context("a program has a folder")?.to_owned();
-    let broker = Server::tidemarkd(&programs.join("tidemarkd"), &dir.path().join("broker"))?;
+    // At 100,000 ids, new ones wait until others have been idle for a minute.
+    let flags = [
+        "listen=127.0.0.1:0",
+        "http-listen=127.0.0.1:0",
+        "state-memory-bytes=16GiB",
+        "producer-idle-timeout=1m",
+    ];
+    let flags = flags.map(|flag| format!("--{flag}"));
+    let broker = Server::node(&programs.join("tidemarkd"), &dir.path().join("broker"), &flags)?;
     let kind = if arguments.groups { CoordinatorKind::Group } else { CoordinatorKind::Transaction };
     find_coordinator(&broker, kind)?;
     let partition = Connection::open(broker.address)?.create_topic("read", 1, false)?[0];

@@ -19,6 +19,7 @@ mod consumer;
 mod context;
 mod describe;
 mod embedded;
+mod footprint;
 mod offsets;
 pub mod record;
 pub mod request;
@@ -50,6 +51,7 @@ use crate::{
     ProducerEpoch, ProducerId,
     decision::{Decision, Now, Token},
     limits::{GROUP_NAME_BYTES_MAX, GROUPS_MAX, ID_BYTES_MAX, NAME_BYTES_MAX},
+    memory::MemoryUse,
     record::{LoadError, Record},
     topics::Topics,
 };
@@ -145,7 +147,7 @@ impl GroupLoader {
         }
         self.state.check()?;
         let context = Context::new(config, self.state, log_end_offset);
-        let mut coordinator = GroupCoordinator { context, guards: Guards::default() };
+        let mut coordinator = GroupCoordinator { context, guards: Guards::default(), refusals: 0 };
         coordinator.consumer().restore(now);
         coordinator.classic().restore(now);
         coordinator.shares(now).restore();
@@ -160,6 +162,8 @@ impl GroupLoader {
 pub struct GroupCoordinator {
     context: Context,
     guards: Guards,
+    /// See [`MemoryUse::refusals`].
+    refusals: u64,
 }
 
 /// The response to a request, or `None` if a later decision answers it.
@@ -173,6 +177,18 @@ impl GroupCoordinator {
 
     pub fn config(&self) -> &GroupConfig {
         &self.context.config
+    }
+
+    /// Refuses new groups and offsets while the state has this many bytes. There is no limit by default.
+    #[doc(hidden)]
+    pub fn limit_memory(&mut self, bytes: usize) {
+        self.context.limit_bytes = bytes;
+    }
+
+    #[doc(hidden)]
+    pub fn take_memory_use(&mut self) -> MemoryUse {
+        let refusals = std::mem::take(&mut self.refusals);
+        MemoryUse { bytes: self.context.state.bytes(), refusals, evictions: 0 }
     }
 
     /// All groups in the order of their names, including uncommitted changes.
@@ -231,6 +247,7 @@ impl GroupCoordinator {
     fn answer(&mut self, now: Now, token: Token, outcome: Outcome) -> GroupDecision {
         let (written, refused) = (self.context.out.records.len(), outcome.is_err());
         assert!(!refused || written == 0, "refused after {written} records: {outcome:?}");
+        self.refusals += u64::from(is_refused_as_full(&outcome));
         if let Some(outcome) = outcome.transpose() {
             self.context.reply(token, outcome);
         }
@@ -453,6 +470,16 @@ impl GroupCoordinator {
 
     fn inspector(&self) -> Inspector<'_> {
         Inspector::new(&self.context)
+    }
+}
+
+fn is_refused_as_full(outcome: &Outcome) -> bool {
+    match outcome {
+        Ok(Some(
+            GroupResponse::CommitOffsets(all) | GroupResponse::CommitTransactionalOffsets(all),
+        )) => all.contains(&Err(ErrorCode::GroupFull)),
+        Ok(_) => false,
+        Err(failure) => failure.code == ErrorCode::GroupFull,
     }
 }
 

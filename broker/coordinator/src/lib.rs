@@ -27,6 +27,8 @@ pub mod decision;
 mod first_release;
 pub mod groups;
 pub mod limits;
+#[doc(hidden)]
+pub mod memory;
 pub mod pattern;
 pub mod producer_ids;
 pub mod producer_state;

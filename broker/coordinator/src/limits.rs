@@ -38,7 +38,7 @@ pub const CLASSIC_PROTOCOLS_MAX: usize = 100;
 pub const TRANSACTIONS_MAX: usize = 100_000;
 /// Most partitions in one transaction.
 pub const TRANSACTION_PARTITIONS_MAX: usize = 10_000;
-/// Most producers whose state one partition keeps, and most keyed writes besides.
+/// Most producers whose state one partition keeps by default, and most keyed writes besides.
 pub const PARTITION_PRODUCERS_MAX: usize = 100_000;
 /// Timers and sweeps stop after this many bytes of records and continue in the next decision. A
 /// decision has to fit one batch, and a single request may add records on top.

@@ -207,6 +207,32 @@ impl ProducerStates {
         }
     }
 
+    /// Changes the limit of [`Self::with_producers_max`].
+    #[doc(hidden)]
+    pub fn set_producers_max(&mut self, producers_max: usize) {
+        self.producers_max = producers_max;
+    }
+
+    /// How many of the producers are keyed writes.
+    #[doc(hidden)]
+    pub fn keyed_count(&self) -> usize {
+        self.log.keyed.len()
+    }
+
+    /// Removes up to `count_max` producers without an open transaction, in the order of their last
+    /// offsets, and stops at the first that is not idle. Returns their number.
+    #[doc(hidden)]
+    pub fn evict_oldest(&mut self, count_max: usize, is_idle: impl Fn(&Producer) -> bool) -> usize {
+        for evicted in 0..count_max {
+            let oldest = self.log.idle.first().into_iter().chain(self.log.keyed.first()).min();
+            let Some(&(_, id)) = oldest.filter(|(_, id)| is_idle(&self.log.producers[id])) else {
+                return evicted;
+            };
+            self.log.remove(id);
+        }
+        count_max
+    }
+
     fn remove_surplus(&mut self) {
         while self.log.keyed.len() > self.producers_max
             && let Some((_, producer_id)) = self.log.keyed.first().copied()
@@ -224,6 +250,11 @@ impl LogState {
     fn apply_data(&mut self, header: &BatchHeader) {
         let mut producer = self.take_updated(header.producer_id, header);
         if header.base_sequence >= 0 {
+            if producer.batches.len() == BATCHES_KEPT {
+                producer.batches.pop_front();
+            } else if !producer.batches.is_empty() {
+                producer.batches.reserve_exact(BATCHES_KEPT - producer.batches.len());
+            }
             producer.batches.push_back(AppendedBatch {
                 first_sequence: header.base_sequence,
                 last_sequence: last_sequence(header),
@@ -231,9 +262,6 @@ impl LogState {
                 last_offset: header.last_offset(),
                 timestamp_ms: header.max_timestamp,
             });
-        }
-        if producer.batches.len() > BATCHES_KEPT {
-            producer.batches.pop_front();
         }
         if header.is_transactional() && producer.transaction_start.is_none() {
             producer.transaction_start = Some(header.base_offset);

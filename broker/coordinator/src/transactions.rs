@@ -38,6 +38,7 @@ use crate::{
     deadlines::Deadlines,
     decision::{Decision, Now, Reply, Token},
     limits::{DECISION_BYTES_MAX, ID_BYTES_MAX, TRANSACTION_PARTITIONS_MAX, TRANSACTIONS_MAX},
+    memory::{MemoryUse, TRANSACTIONAL_ID_BYTES},
     producer_ids::ProducerIds,
     record::{LoadError, Record},
 };
@@ -160,6 +161,8 @@ impl TransactionLoader {
             producer_ids: ProducerIds::default(),
             has_requested_ids: false,
             is_fenced: false,
+            keeps_new_ids: false,
+            memory_use: MemoryUse::default(),
             out: Output::new(log_end_offset),
         };
         coordinator.restore_timers(now);
@@ -212,6 +215,9 @@ pub struct TransactionCoordinator {
     has_requested_ids: bool,
     /// A partition has had a marker from a later coordinator: this one was replaced.
     is_fenced: bool,
+    /// See [`Self::keep_new_ids`].
+    keeps_new_ids: bool,
+    memory_use: MemoryUse,
     out: Output,
 }
 
@@ -240,6 +246,18 @@ impl TransactionCoordinator {
 
     pub fn config(&self) -> &TransactionConfig {
         &self.config
+    }
+
+    /// Applies [`TransactionConfig::ended_kept_ms`] also to ids that have had no transaction yet.
+    #[doc(hidden)]
+    pub fn keep_new_ids(&mut self) {
+        self.keeps_new_ids = true;
+    }
+
+    #[doc(hidden)]
+    pub fn take_memory_use(&mut self) -> MemoryUse {
+        let bytes = self.transactions.len() * TRANSACTIONAL_ID_BYTES;
+        MemoryUse { bytes, ..std::mem::take(&mut self.memory_use) }
     }
 
     /// Adds a block of ids that the controller reserved for this broker.

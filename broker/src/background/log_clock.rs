@@ -1,23 +1,28 @@
 //! Supplies the time to the logs, so that cached batches are verified again once their last
 //! verification has expired. Storage does not read a clock itself.
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::{disk::SegmentFiles, process::tasks::Shutdown};
+use crate::{disk::SegmentFiles, memory::state::Share, process::tasks::Shutdown};
 
 /// Each step costs an open file one more remembered range for its writer, and for each reader.
 const STEP: Duration = Duration::from_secs(5);
 
-/// Runs until shutdown.
-pub(crate) async fn run(files: SegmentFiles, shutdown: Shutdown) {
+/// Runs until shutdown. It also updates the metrics of the logs' `indexes`.
+pub(crate) async fn run(files: SegmentFiles, indexes: Arc<Share>, shutdown: Shutdown) {
     let started = Instant::now();
     let mut ticks = interval(STEP);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     while shutdown.or_stop(ticks.tick()).await.is_some() {
         // Whole seconds, so that the timer's jitter does not delay an expiry by a step.
         files.set_time(started.elapsed().as_secs() * 1000);
+        indexes.used_bytes.store(files.index_memory_bytes(), Relaxed);
+        indexes.evictions.store(files.index_evictions(), Relaxed);
     }
 }
 
@@ -44,7 +49,7 @@ mod tests {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(0, None, Some(b"value"), &[]);
         let batch = Batch::parse(&mut builder.build().unwrap()).unwrap();
-        Tasks::new(Shutdown::new()).spawn("log clock", run(files, Shutdown::new()));
+        Tasks::new(Shutdown::new()).spawn("log clock", run(files, Arc::default(), Shutdown::new()));
 
         sleep(Duration::from_secs(61)).await;
         log.append(&[batch], 0, 1).unwrap();

@@ -7,9 +7,9 @@
 
 use super::listeners::NamedAddresses;
 use super::value::{
-    Address, Bytes, ConsoleAccess, Controllers, Count, DirPath, Hosts, Kind, Level, LogFormat,
-    LogLevel, Memory, OptionalAddress, OptionalBucket, OptionalDirPath, OptionalText, Origins,
-    Roles, Switch, Threads, Time,
+    Address, Bytes, ConsoleAccess, Controllers, Count, DerivedBytes, DirPath, Hosts, Kind, Level,
+    LogFormat, LogLevel, Memory, OptionalAddress, OptionalBucket, OptionalDirPath, OptionalText,
+    Origins, Roles, Switch, Threads, Time,
 };
 
 /// One setting, as text.
@@ -175,8 +175,7 @@ settings! {
         /// Maximum number of members in a consumer group. Additional members are rejected.
         group_members_max: Count = "5000", "1" ..= "100000";
         /// How long an empty group's offsets are retained after its last member leaves or its last
-        /// commit, whichever is later. `0` retains them as long as their topic exists, or for a
-        /// week once a coordinator has 90,000 groups.
+        /// commit, whichever is later. `0` retains them as long as their topic exists.
         group_offset_retention: Time = "0";
         /// How long the first rebalance of a classic-protocol group (the default for Kafka clients)
         /// waits for more members to join. This saves rebalances when many consumers start
@@ -244,8 +243,16 @@ settings! {
         /// Memory budget for requests, responses, decompression, format conversion and caches. At
         /// the limit the broker applies backpressure: it stops reading large requests until memory
         /// is free. `auto`: a quarter of the cgroup's memory limit, or of the machine's memory; the
-        /// rest is for the page cache, socket buffers and the state of partitions and groups.
+        /// rest is for the page cache, socket buffers and `state_memory_bytes`.
         memory_bytes: Memory = "auto", "32MiB" ..= "1024TiB";
+        /// Memory limit for producer state, groups and their offsets, transactional IDs and segment
+        /// indexes, in addition to `memory_bytes`. At the limit the broker refuses new producers,
+        /// groups and offsets. Use the same value on all brokers. `auto`: as much as `memory_bytes`.
+        state_memory_bytes: DerivedBytes = "auto";
+        /// When memory is short, the state of a producer that has written nothing for this long can
+        /// be evicted. A later retry is then appended again, so keep it above the producers'
+        /// `delivery.timeout.ms`.
+        producer_idle_timeout: Time = "10m", "1s" ..= "1d";
         /// Minimum session timeout that a Kafka consumer can request with `session.timeout.ms`.
         /// Kafka calls it `group.min.session.timeout.ms`.
         group_session_timeout_min: Time = "6s", "1ms" ..= "30m";

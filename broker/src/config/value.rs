@@ -55,6 +55,28 @@ impl Kind for Bytes {
     }
 }
 
+/// A number of bytes, or `auto` for one that follows from other settings.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct DerivedBytes;
+
+impl Kind for DerivedBytes {
+    type Value = Option<u64>;
+    const PLACEHOLDER: &'static str = "SIZE";
+
+    fn parse(text: &str) -> Result<Option<u64>, String> {
+        if text == "auto" {
+            return Ok(None);
+        }
+        let bytes = parse_bytes(text).filter(|bytes| *bytes >= 1 << 20);
+        bytes.map(Some).ok_or_else(|| format!("must be `auto` or at least 1MiB, not `{text}`"))
+    }
+
+    fn render(value: &Option<u64>) -> String {
+        value.as_ref().map_or_else(|| "auto".to_owned(), Bytes::render)
+    }
+}
+
 /// An amount of memory, or `auto` for a share of what the process may use. The value is resolved when it is read.
 #[derive(Debug)]
 #[non_exhaustive]

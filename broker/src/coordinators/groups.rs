@@ -8,6 +8,7 @@ use tidemark_controller::Image;
 use tidemark_coordinator::{
     GroupConfig, GroupCoordinator, GroupLoader, LoadError, Now, Record, Token, Topic, Topics,
     groups::{CONSUMER, GroupEffect, GroupRequest, GroupResponse, MirrorOffsets, ShareGroups},
+    memory::MemoryUse,
 };
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, PartitionIndex, TopicPartition, kafka::decode_assignment,
@@ -15,7 +16,7 @@ use tidemark_protocol::{
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, ms, topics};
-use crate::{access::readers, node::Node};
+use crate::{access::readers, memory::state::Share, node::Node};
 
 /// Longest wait until a decision about share groups is committed.
 const SHARE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -131,6 +132,14 @@ impl Coordinator for GroupCoordinator {
         matches!(call, GroupCall::Request(request) if self.reserve_proof(request, age_ms))
     }
 
+    fn take_memory_use(&mut self) -> MemoryUse {
+        self.take_memory_use()
+    }
+
+    fn limit_memory(&mut self, bytes: usize) {
+        self.limit_memory(bytes);
+    }
+
     fn handle(&mut self, now: Now, token: Token, call: GroupCall) -> DecisionOf<Self> {
         match call {
             GroupCall::Request(request) => self.handle(now, token, request),
@@ -168,6 +177,10 @@ impl CarryOut for GroupCoordinator {
             offset_retention_ms: (retention_ms > 0).then_some(retention_ms),
             ..defaults
         }
+    }
+
+    fn memory(node: &Node) -> Option<&Share> {
+        Some(&node.memory.state.groups)
     }
 
     fn carry_out(coordinators: &Arc<Coordinators>, partition: PartitionIndex, effect: GroupEffect) {

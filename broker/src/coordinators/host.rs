@@ -267,6 +267,14 @@ impl<C: Coordinator> Host<C> {
         }
     }
 
+    /// The machines that serve.
+    pub(crate) fn machines(&mut self) -> impl Iterator<Item = &mut C> {
+        self.slots.iter_mut().filter_map(|slot| match &mut slot.state {
+            State::Serving(active) => Some(&mut active.machine),
+            _ => None,
+        })
+    }
+
     pub(crate) fn tally(&self) -> Tally {
         let mut tally = Tally::default();
         for slot in &self.slots {

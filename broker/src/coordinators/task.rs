@@ -4,7 +4,10 @@
 //! actions: logs load concurrently, and appends go to the shards. It never waits for a commit or a
 //! disk, only for room in a shard's mailbox.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tidemark_controller::Image;
@@ -129,9 +132,28 @@ impl<C: CarryOut> HostTask<C> {
     fn asked(&mut self, now: Now, ask: Ask<C>) {
         match ask {
             Ask::Request { partition, request, reply } => {
+                self.share_memory();
                 self.host.request(now, partition, request, reply);
             }
             Ask::Visit { partition, visit } => visit(self.host.machine(partition)),
+        }
+    }
+
+    /// Publishes the memory of all machines, and lets each use what the others leave.
+    fn share_memory(&mut self) {
+        let Some(share) = C::memory(&self.node) else { return };
+        let mut total_bytes = 0;
+        for used in self.host.machines().map(C::take_memory_use) {
+            total_bytes += used.bytes;
+            if used.refusals + used.evictions > 0 {
+                share.refusals.fetch_add(used.refusals, Relaxed);
+                share.evictions.fetch_add(used.evictions, Relaxed);
+            }
+        }
+        share.used_bytes.store(total_bytes, Relaxed);
+        for machine in self.host.machines() {
+            let others_bytes = total_bytes - machine.take_memory_use().bytes;
+            machine.limit_memory(share.limit_bytes.saturating_sub(others_bytes));
         }
     }
 
@@ -143,6 +165,7 @@ impl<C: CarryOut> HostTask<C> {
     }
 
     async fn turn(&mut self) {
+        self.share_memory();
         let image = self.node.image();
         let around = Surroundings { image: &image, partitions: &self.node.partitions };
         self.host.turn(now(&self.node), around);

@@ -22,7 +22,7 @@ pub(crate) const TRANSACTIONS: &str = "__transactions";
 
 /// Partitions of an internal topic. Never changed for one that exists: it decides who belongs
 /// where.
-const PARTITIONS: u32 = 16;
+pub(super) const PARTITIONS: u32 = 16;
 /// Replicas, if there are as many brokers.
 const REPLICAS: usize = 3;
 /// How long after its start a broker waits with an internal topic for others that have yet to

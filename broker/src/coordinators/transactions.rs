@@ -6,6 +6,8 @@ use futures_util::future::join_all;
 use tidemark_controller::Image;
 use tidemark_coordinator::{
     LoadError, Now, Record, Token, TransactionConfig, TransactionCoordinator, TransactionLoader,
+    limits::TRANSACTIONS_MAX,
+    memory::{MemoryUse, TRANSACTIONAL_ID_BYTES},
     transactions::{
         AbortCause, MarkerResult, Markers, MarkersWritten, TransactionEffect, TransactionRequest,
         TransactionResponse,
@@ -20,6 +22,7 @@ use tokio::time::sleep;
 use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, ms, topics};
 use crate::{
     coordinators::{markers::write_markers, producer_ids},
+    memory::state::Share,
     metrics::TransactionEnd,
     node::Node,
 };
@@ -57,7 +60,18 @@ impl Coordinator for TransactionCoordinator {
     ) -> Result<(Self, DecisionOf<Self>), LoadError> {
         // Epochs count elections: there are not so many.
         let coordinator_epoch = i32::try_from(start.leader_epoch).unwrap_or(i32::MAX);
-        loader.finish(start.first_offset, coordinator_epoch, start.config.clone(), start.now)
+        let (mut machine, first) = loader.finish(
+            start.first_offset,
+            coordinator_epoch,
+            start.config.clone(),
+            start.now,
+        )?;
+        machine.keep_new_ids();
+        Ok((machine, first))
+    }
+
+    fn take_memory_use(&mut self) -> MemoryUse {
+        self.take_memory_use()
     }
 
     fn handle(&mut self, now: Now, token: Token, request: TransactionRequest) -> DecisionOf<Self> {
@@ -80,10 +94,19 @@ impl CarryOut for TransactionCoordinator {
             return sandbox.limits().transactions.clone();
         }
         let timeout_ms_max = ms(node.config.transaction_timeout_max);
+        // One broker may come to lead all coordinators.
+        let bytes = node.memory.state.transactions.limit_bytes / topics::PARTITIONS as usize;
         TransactionConfig {
+            ids_max: (bytes / TRANSACTIONAL_ID_BYTES).min(TRANSACTIONS_MAX),
+            ended_kept_ms: ms(node.config.added.producer_idle_timeout)
+                .max(TransactionConfig::default().ended_kept_ms),
             timeout_ms_max: u32::try_from(timeout_ms_max).unwrap_or(u32::MAX),
             ..TransactionConfig::default()
         }
+    }
+
+    fn memory(node: &Node) -> Option<&Share> {
+        Some(&node.memory.state.transactions)
     }
 
     fn carry_out(

@@ -29,6 +29,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Positions measured per round, one for each partition that a group reads. Those beyond have no
 /// lag in the metrics.
 const POSITIONS_MAX: usize = 50_000;
+/// The memory that a round needs for one position. With little memory, it measures fewer.
+const POSITION_BYTES: usize = 1_536;
 /// Pairs of group and topic with a time series of their own.
 const SERIES_MAX: usize = 1_000;
 /// Shortest interval between two measurements that gives a rate.
@@ -244,10 +246,11 @@ type Position = (String, TopicPartition, Option<Offset>, u64);
 /// came and went leave them their room.
 async fn positions(coordinators: &Coordinators) -> Vec<Position> {
     let Coordinators { node, groups, .. } = coordinators;
+    let positions_max = POSITIONS_MAX.min(node.memory.state.lag_bytes / POSITION_BYTES);
     let (mut found, mut left) = (Vec::new(), Vec::new());
     for index in led(node, GROUPS) {
         for (has_members, found) in [(true, &mut found), (false, &mut left)] {
-            let (room, image) = (POSITIONS_MAX - found.len(), node.image());
+            let (room, image) = (positions_max - found.len(), node.image());
             let visited = groups.visit(index, move |machine| {
                 positions_in(machine.state(), &image, has_members).take(room).collect::<Vec<_>>()
             });
@@ -255,7 +258,7 @@ async fn positions(coordinators: &Coordinators) -> Vec<Position> {
             found.extend(visited.await.unwrap_or_default());
         }
     }
-    left.truncate(POSITIONS_MAX - found.len());
+    left.truncate(positions_max - found.len());
     found.extend(left);
     found
 }

@@ -188,6 +188,14 @@ metrics! {
         "Requests waiting for memory (backpressure).";
     MEMORY_EVICTIONS = Kind::Counter, "tidemark_memory_evictions_total" []
         "Connections closed because they held memory without progress while others waited for it, or waited for it too long.";
+    STATE_USED = Kind::Gauge, "tidemark_state_used_bytes" ["kind"]
+        "Estimated bytes of state_memory_bytes that are in use, by kind: producers, groups, transactions, indexes.";
+    STATE_LIMIT = Kind::Gauge, "tidemark_state_limit_bytes" ["kind"]
+        "The share of state_memory_bytes for each kind.";
+    STATE_REFUSALS = Kind::Counter, "tidemark_state_refusals_total" ["kind"]
+        "Requests that were refused because they would add a producer, group, member, offset or transactional ID beyond a limit.";
+    STATE_EVICTIONS = Kind::Counter, "tidemark_state_evictions_total" ["kind"]
+        "Idle producers and transactional IDs that were evicted, and indexes that were evicted or made sparser.";
     CONNECTIONS_OPENED = Kind::Counter, "tidemark_connections_opened_total" []
         "Connections accepted on the data port.";
     CONNECTIONS_REJECTED = Kind::Counter, "tidemark_connections_rejected_total" ["reason"]

@@ -1,7 +1,10 @@
 //! The directories of logs: opens, creates and deletes them. Blocks on the disk. Decides neither
 //! which logs exist nor when they are opened.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use tidemark_controller::{Topic, TopicDurability};
 use tidemark_protocol::TopicPartition;
@@ -12,6 +15,7 @@ use tidemark_storage::{
 
 use crate::{
     disk::{Disk, Log, SegmentFiles},
+    memory::state::ProducerMemory,
     partitions::{orphans::OrphanedLogs, producers::Producers, shard::log_config},
 };
 
@@ -19,6 +23,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct LogDirs {
     pub(crate) files: SegmentFiles,
+    pub(crate) producers: Arc<ProducerMemory>,
     pub(crate) topics_dir: PathBuf,
     pub(crate) orphans: OrphanedLogs,
 }
@@ -102,7 +107,7 @@ impl LogDirs {
             tracing::warn!(dir = %dir.display(), ?quarantined, "offsets with corrupt data are not served");
         }
         flush_recovered(&mut log);
-        let producers = Producers::load(&log)?;
+        let producers = Producers::load_within(&log, Arc::clone(&self.producers), now_ms)?;
         Ok((log, producers))
     }
 

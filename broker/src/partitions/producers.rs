@@ -4,7 +4,9 @@
 //! `tidemark_coordinator::ProducerStates` decides what to remember and what to refuse. This module
 //! feeds it from the log, and rebuilds it after a truncation.
 
-use std::{collections::VecDeque, ops::Range};
+mod limit;
+
+use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use tidemark_coordinator::{
     ProducerStates,
@@ -22,7 +24,11 @@ use tidemark_storage::{
     DiskError, OpenError, ReadError, ReadOutcome, Residency, SUMMARY_BYTES_MAX, Summary,
 };
 
-use crate::disk::{Log, SummaryJob};
+use self::limit::Limit;
+use crate::{
+    disk::{Log, SummaryJob},
+    memory::state::ProducerMemory,
+};
 
 /// A summary is due after this many appended bytes. It bounds what a restart reads.
 const SUMMARY_EVERY_BYTES: u64 = 16 << 20;
@@ -67,6 +73,9 @@ pub(crate) struct ActiveProducer {
 #[derive(Debug)]
 pub(crate) struct Producers {
     states: ProducerStates,
+    limit: Limit,
+    /// The wall clock at the last maintenance.
+    wall_ms: u64,
     /// End of the summary on disk.
     stored_end: Offset,
     /// A summary that is stored once its batches are committed and durable.
@@ -84,10 +93,11 @@ pub(crate) struct Producers {
 }
 
 impl Producers {
-    /// The state for an empty log.
-    pub(crate) fn new() -> Self {
+    fn new(memory: Arc<ProducerMemory>, wall_ms: u64) -> Self {
         Self {
             states: ProducerStates::new(),
+            limit: Limit::new(memory),
+            wall_ms,
             stored_end: 0,
             prepared: None,
             bytes_since: 0,
@@ -99,10 +109,19 @@ impl Producers {
     }
 
     /// Builds the state from a log: the last summary, and the batches after it. Blocks on the disk.
-    pub(crate) fn load(log: &Log) -> Result<Self, OpenError> {
-        let mut producers = Self::new();
+    pub(crate) fn load_within(
+        log: &Log,
+        memory: Arc<ProducerMemory>,
+        wall_ms: u64,
+    ) -> Result<Self, OpenError> {
+        let mut producers = Self::new(memory, wall_ms);
         producers.read(log).map_err(OpenError::Disk)?;
         Ok(producers)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn load(log: &Log) -> Result<Self, OpenError> {
+        Self::load_within(log, ProducerMemory::ample(), 0)
     }
 
     /// Rebuilds the state after the log was truncated. Blocks on the disk.
@@ -110,6 +129,7 @@ impl Producers {
         let end = log.log_end_offset();
         self.prepared = self.prepared.take().filter(|prepared| prepared.end_offset <= end);
         self.mark = None;
+        self.limit.truncated(end);
         self.states = ProducerStates::new();
         self.read(log)
     }
@@ -146,15 +166,18 @@ impl Producers {
                 Err(error) => tracing::warn!(?log, %error, "cannot use a producer state snapshot"),
             }
         }
+        self.limit.adopt(&mut self.states);
         self.bytes_since = 0;
         let (reader, end) = (log.reader(), log.log_end_offset());
         offset = offset.max(log.log_start_offset());
         while offset < end {
             match reader.read(offset, end, READ_BYTES, Residency::Any) {
                 Ok(ReadOutcome::Batches { bytes, next_offset }) if next_offset > offset => {
-                    for batch in batches(bytes).map_while(Result::ok) {
-                        self.take(&batch, batch.header);
-                    }
+                    self.replay(|this| {
+                        for batch in batches(bytes).map_while(Result::ok) {
+                            this.take(&batch, batch.header);
+                        }
+                    });
                     offset = next_offset;
                 }
                 Ok(_nothing_left) => break,
@@ -195,6 +218,31 @@ impl Producers {
             }
         });
         outcome
+    }
+
+    /// Whether the broker has memory for the producers of these batches.
+    pub(crate) fn has_room(&self, batches: &[Batch], now_ms: u64) -> bool {
+        self.limit.has_room(of_unknown_producers(&self.states, batches), now_ms)
+    }
+
+    /// Like [`Self::has_room`], for a leader that responds with the error.
+    pub(crate) fn require_room(
+        &mut self,
+        id: TopicPartition,
+        batches: &[Batch],
+        now_ms: u64,
+    ) -> Result<(), Failure> {
+        if self.has_room(batches, now_ms) {
+            return Ok(());
+        }
+        let producers_max = self.limit.refuse(of_unknown_producers(&self.states, batches), now_ms);
+        let message = format!(
+            "{id}: the broker has no memory for a new producer or idempotency key (at most \
+             {producers_max}, counted in each partition); nothing was appended. Retry later, reuse \
+             producers, raise `state_memory_bytes` or lower `producer_idle_timeout`"
+        );
+        // Kafka's clients get `REQUEST_TIMED_OUT`, which all of them retry.
+        Err(Failure::new(ErrorCode::Overloaded, message))
     }
 
     /// Whether a leader appends these batches, or has them already. `guard`: the coordinator of their transaction has
@@ -337,6 +385,13 @@ impl Producers {
         }
     }
 
+    /// Has `record` record batches that may have been written long ago.
+    pub(crate) fn replay(&mut self, record: impl FnOnce(&mut Self)) {
+        let before = self.limit.charged();
+        record(self);
+        self.limit.replayed(&mut self.states, before, self.wall_ms);
+    }
+
     fn take(&mut self, batch: &Batch, header: BatchHeader) {
         self.bytes_since += batch.bytes().len() as u64;
         self.is_quiet = false;
@@ -348,17 +403,22 @@ impl Producers {
                 // An older summary would bring them back once the barrier is trimmed.
                 (self.bytes_since, self.summary_bytes) = (SUMMARY_EVERY_BYTES, 0);
             }
+            self.limit.charge(&self.states);
         }
     }
 
-    /// Forgets producers that have been silent for long.
-    pub(crate) fn maintain(&mut self, wall_ms: u64, log: &Log) {
+    /// Forgets producers that have been silent for long, or sooner if memory is short.
+    pub(crate) fn maintain(&mut self, (now_ms, wall_ms): (u64, u64), log: &Log, committed: Offset) {
+        self.wall_ms = wall_ms;
+        self.limit.maintain(&mut self.states, (now_ms, wall_ms), (committed, log.log_end_offset()));
         self.states.log_start_reached(log.log_start_offset());
         let (marked_ms, marked_end) =
             *self.mark.get_or_insert_with(|| (wall_ms, log.log_end_offset()));
         if wall_ms.saturating_sub(marked_ms) >= ABSENCE_MS {
             let before_ms = i64::try_from(wall_ms.saturating_sub(EXPIRY_MS)).unwrap_or(0);
             self.states.expire(before_ms, marked_end);
+            self.limit.unsaved_evictions += self.limit.charged() - self.states.producers().len();
+            self.limit.charge(&self.states);
             self.mark = Some((wall_ms, log.log_end_offset()));
         }
     }
@@ -384,7 +444,10 @@ impl Producers {
             && (self.stored_end + 1..=end_offset).contains(&log.removals_end());
         let is_due =
             self.bytes_since >= every || is_outdated || (is_early && self.stored_end < end_offset);
-        if is_due && self.prepared.is_none() && end_offset > self.stored_end {
+        // A restart would load the evicted producers again.
+        let has_shrunk = self.limit.unsaved_evictions > self.limit.charged() / 8;
+        if self.prepared.is_none() && (has_shrunk || (is_due && end_offset > self.stored_end)) {
+            self.limit.unsaved_evictions = 0;
             let content = self.states.to_snapshot();
             (self.bytes_since, self.summary_bytes) = (0, content.len() as u64);
             self.prepared = Some(Summary { end_offset, content });
@@ -419,6 +482,14 @@ impl Producers {
         (content.len() <= CHECKPOINT_SUMMARY_BYTES_MAX)
             .then_some(Summary { end_offset: end, content })
     }
+}
+
+fn of_unknown_producers<'a>(
+    states: &'a ProducerStates,
+    batches: &'a [Batch],
+) -> impl Iterator<Item = &'a BatchHeader> {
+    let headers = batches.iter().map(|batch| &batch.header);
+    headers.filter(|it| it.producer_id >= 0 && states.producer(it.producer_id).is_none())
 }
 
 /// How a batch counts for the state of producers.

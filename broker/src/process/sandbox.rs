@@ -49,6 +49,9 @@ pub(crate) trait Sandbox: Debug + Send + Sync {
     /// Most bytes of one partition in one push to a follower. It grows when the faults end.
     fn push_bytes_max(&self) -> usize;
 
+    /// Replaces the limit on the memory of segment indexes.
+    fn index_bytes_max(&self) -> Option<usize>;
+
     /// Stands in for a random id.
     fn next_id(&self) -> Uuid;
 

@@ -143,7 +143,7 @@ impl Server {
         let (broker, hosts) = broker_on(&node, sessions);
         node.metrics.add_source(&broker);
 
-        let dirs = log_dirs(&data_dir, environment.open_segments_max);
+        let dirs = log_dirs(&data_dir, environment.open_segments_max, &node);
         let (files, orphans) = (dirs.files.clone(), dirs.orphans.clone());
         let assignments = AssignmentsTask::new(node, Arc::clone(&data_dir), dirs, assigned_in);
         Ok((
@@ -161,10 +161,13 @@ impl Server {
     }
 }
 
-fn log_dirs(data_dir: &DataDir<Disk>, open_segments_max: usize) -> LogDirs {
+fn log_dirs(data_dir: &DataDir<Disk>, open_segments_max: usize, node: &Node) -> LogDirs {
     let (disk, topics_dir) = (data_dir.disk(), data_dir.topics_dir());
     let orphans = OrphanedLogs::new(disk.clone(), data_dir.root(), topics_dir.clone());
-    LogDirs { files: SegmentFiles::new(disk.clone(), open_segments_max), topics_dir, orphans }
+    let (files, state) = (SegmentFiles::new(disk.clone(), open_segments_max), &node.memory.state);
+    let simulated = node.tasks.sandbox.as_ref().and_then(|sandbox| sandbox.index_bytes_max());
+    files.limit_index_memory(simulated.unwrap_or(state.indexes.limit_bytes));
+    LogDirs { files, topics_dir, orphans, producers: Arc::clone(&state.producers) }
 }
 
 /// Replays the journal of the last process, and loads its checkpoints.

@@ -149,7 +149,8 @@ impl Server {
             (|| Arc::clone(&broker.queues), letters::producer(Arc::clone(broker)));
         tasks.spawn("queues", queues::host::run(queues(), producer, shutdown()));
         tasks.spawn("queue-reminders", queues::measure::remind_leaders(queues(), shutdown()));
-        tasks.spawn("log-clock", log_clock::run(files, shutdown()));
+        let indexes = Arc::clone(&broker.memory.state.indexes);
+        tasks.spawn("log-clock", log_clock::run(files, indexes, shutdown()));
         tasks.spawn("member", member.run(shutdown()));
     }
 

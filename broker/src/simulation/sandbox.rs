@@ -121,6 +121,11 @@ impl Sandbox for SimSandbox {
         self.images.subscribe()
     }
 
+    /// A third of the processes keep only the index that they have loaded last.
+    fn index_bytes_max(&self) -> Option<usize> {
+        self.limits.seed.is_multiple_of(3).then_some(0)
+    }
+
     fn limits(&self) -> &Limits {
         &self.limits
     }

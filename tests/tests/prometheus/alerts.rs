@@ -136,6 +136,7 @@ const NODE_FAULTS: &[Fault] = &[
     ("MarkersStuck", "tidemark_transactions_ended_total", "9", 11),
     ("FewFileDescriptorsLeft", "process_open_fds", "801", 6),
     ("MemoryBudgetExhausted", "tidemark_memory_waiting_requests", "1", 5),
+    ("StateMemoryLow", "tidemark_state_refusals_total{kind='groups'}", "0 1", 3),
     ("ManyMappings", "tidemark_mmap_regions", "50001", 5),
     ("RestartsOften", "process_start_time_seconds", "0+60x40", 3),
 ];

@@ -11,6 +11,7 @@ use tidemark_protocol::{ErrorCode, Failure, Offset, TopicPartition};
 use super::{
     GroupConfig, GroupDecision,
     classic::ClassicGroup,
+    footprint::{GROUP_BYTES, OFFSET_BYTES},
     record::{Change, Member},
     request::{GroupEffect, GroupResponse, Removal},
     state::{Group, State},
@@ -28,6 +29,8 @@ use crate::{
 pub(super) struct Context {
     pub(super) config: GroupConfig,
     pub(super) state: State,
+    /// See [`GroupCoordinator::limit_memory`](super::GroupCoordinator::limit_memory).
+    pub(super) limit_bytes: usize,
     pub(super) topics: Arc<Topics>,
     pub(super) soft_state: BTreeMap<String, SoftState>,
     pub(super) deadlines: Deadlines<Timer>,
@@ -115,6 +118,7 @@ impl Context {
         Self {
             config,
             state,
+            limit_bytes: usize::MAX,
             topics: Arc::default(),
             soft_state: BTreeMap::new(),
             deadlines: Deadlines::default(),
@@ -275,13 +279,32 @@ impl Context {
         let is_known = self.state.group(name).is_some() || self.is_classic(name);
         let groups_max = self.config.groups_max;
         let stored = self.state.groups().len() + self.state.share_count();
-        if is_known || self.soft_state.len().max(stored) < groups_max {
+        if is_known {
             return Ok(());
+        }
+        if self.soft_state.len().max(stored) < groups_max {
+            // A classic group is not stored until its first generation is complete.
+            let forming = self.soft_state.len().saturating_sub(stored);
+            return self.check_memory((1 + forming) * GROUP_BYTES + OFFSET_BYTES);
         }
         let message = format!(
             "this coordinator has reached its limit of {groups_max} groups: delete some, or set \
              `group_offset_retention`"
         );
+        Err(Failure::new(ErrorCode::GroupFull, message))
+    }
+
+    /// Whether the state stays within its limit with this many more bytes.
+    pub(super) fn has_memory(&self, bytes: usize) -> bool {
+        bytes == 0 || self.state.bytes() + bytes <= self.limit_bytes
+    }
+
+    pub(super) fn check_memory(&self, bytes: usize) -> Result<(), Failure> {
+        if self.has_memory(bytes) {
+            return Ok(());
+        }
+        let message = "the coordinator's broker has no memory for more groups or offsets: delete \
+                       unused groups, set `group_offset_retention`, or raise `state_memory_bytes`";
         Err(Failure::new(ErrorCode::GroupFull, message))
     }
 }

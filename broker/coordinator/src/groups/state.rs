@@ -13,7 +13,7 @@ use super::record::{
     Change, ClassicGeneration, Current, Epochs, Member, OffsetValue, ProducerFence, Seek,
     SubscribedTopics, Target,
 };
-use super::share::ShareGroup;
+use super::{footprint, share::ShareGroup};
 use crate::{ProducerId, record::LoadError};
 
 /// A committed offset and its place in the log.
@@ -52,6 +52,8 @@ pub struct State {
     producers: BTreeMap<ProducerId, ProducerFence>,
     /// The pending offsets of each producer: an index over `Group::pending`.
     pending: BTreeSet<(ProducerId, String, TopicPartition)>,
+    /// The estimated memory of all this.
+    bytes: usize,
 }
 
 impl Group {
@@ -160,6 +162,15 @@ impl State {
         existing.map(|(name, group)| (name.as_str(), group))
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Includes deleted groups whose pages are left.
+    pub(super) fn stored_share(&self, group: &str) -> Option<&ShareGroup> {
+        self.shares.get(group)
+    }
+
     /// Includes deleted groups whose pages are left.
     pub(super) fn share_count(&self) -> usize {
         self.shares.len()
@@ -196,12 +207,17 @@ impl State {
 
     /// Replaces the key's last value. Nothing else changes the state.
     pub(super) fn apply(&mut self, offset: Offset, change: Change) {
+        let (old_bytes, new_bytes) = footprint::of_change(self, &change);
+        self.bytes = self.bytes + new_bytes - old_bytes;
         let name = match change {
             Change::Share(name, change) => {
+                let group_bytes = 3 * footprint::GROUP_BYTES + name.len();
+                self.bytes += usize::from(!self.shares.contains_key(&name)) * group_bytes;
                 let group = self.shares.entry(name.clone()).or_default();
                 group.apply(change);
                 if *group == ShareGroup::default() {
                     self.shares.remove(&name);
+                    self.bytes -= group_bytes;
                 }
                 return;
             }
@@ -238,7 +254,8 @@ impl State {
                 self.edit(name, |group| put(&mut group.seeks, id, value))
             }
         };
-        if self.groups.get(&name).is_some_and(|group| group.is_empty()) {
+        if let Some(group) = self.groups.get(&name).filter(|group| group.is_empty()) {
+            self.bytes -= footprint::group_bytes(&name, group);
             self.groups.remove(&name);
         }
     }
@@ -267,8 +284,12 @@ impl State {
     fn edit(&mut self, name: String, edit: impl FnOnce(&mut Group)) -> String {
         if !self.groups.contains_key(&name) {
             self.groups.insert(name.clone(), Box::default());
+            self.bytes += footprint::group_bytes(&name, &Group::default());
         }
-        edit(self.groups.get_mut(&name).expect("inserted above"));
+        let group = self.groups.get_mut(&name).expect("inserted above");
+        self.bytes -= footprint::group_bytes(&name, group);
+        edit(group);
+        self.bytes += footprint::group_bytes(&name, group);
         name
     }
 
@@ -285,12 +306,13 @@ impl State {
         } else {
             self.pending.remove(&entry)
         };
-        let group = self.groups.entry(name.to_owned()).or_default();
-        let of_partition = group.pending.entry(partition).or_default();
-        put(of_partition, producer_id, value);
-        if of_partition.is_empty() {
-            take(&mut group.pending, &partition);
-        }
+        self.edit(name.to_owned(), |group| {
+            let of_partition = group.pending.entry(partition).or_default();
+            put(of_partition, producer_id, value);
+            if of_partition.is_empty() {
+                take(&mut group.pending, &partition);
+            }
+        });
     }
 }
 

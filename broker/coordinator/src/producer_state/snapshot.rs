@@ -1,7 +1,10 @@
 //! Serializes the producer state, so that a restart need not replay the whole log. Storage writes
 //! the file and adds its checksum.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, VecDeque},
+};
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::Offset;
@@ -22,9 +25,9 @@ pub enum SnapshotError {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Snapshot {
+struct Snapshot<'a> {
     next_offset: Offset,
-    producers: BTreeMap<ProducerId, Producer>,
+    producers: Cow<'a, BTreeMap<ProducerId, Producer>>,
     ended: BTreeMap<Offset, Offset>,
     aborted: VecDeque<AbortedTransaction>,
 }
@@ -35,7 +38,7 @@ impl ProducerStates {
     pub fn to_snapshot(&self) -> Vec<u8> {
         encode(&Snapshot {
             next_offset: self.log.next_offset,
-            producers: self.log.producers.clone(),
+            producers: Cow::Borrowed(&self.log.producers),
             ended: self.log.ended.clone(),
             aborted: self.log.aborted.clone(),
         })
@@ -46,7 +49,7 @@ impl ProducerStates {
         let Snapshot { next_offset, producers, ended, aborted } = decode_value(bytes)?;
         let contradiction = |what| Err(SnapshotError::Contradiction(what));
         let mut log = LogState { next_offset, ended, ..LogState::default() };
-        for (producer_id, producer) in producers {
+        for (producer_id, producer) in producers.into_owned() {
             let is_sane = producer_id >= 0
                 && producer.epoch >= 0
                 && producer.last_offset < next_offset

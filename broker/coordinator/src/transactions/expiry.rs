@@ -38,19 +38,22 @@ impl TransactionCoordinator {
         let ended_kept_ms = self.config.ended_kept_ms;
         let idle = self.transactions.iter().filter(|(_, transaction)| {
             has_ended(transaction)
-                && (transaction.state == TransactionState::Empty
+                && ((transaction.state == TransactionState::Empty && !self.keeps_new_ids)
                     || since_ms(now, transaction.updated_ms) >= ended_kept_ms)
         });
         let mut idle: Vec<_> = idle.map(|(id, it)| (it.updated_ms, id.as_str())).collect();
         if idle.is_empty() {
+            self.memory_use.refusals += 1;
             let message = format!(
-                "this coordinator has reached its limit of {ids_max} transactional ids in use"
+                "this coordinator has reached its limit of {ids_max} transactional ids in use: reuse \
+                 ids, raise `state_memory_bytes` or lower `producer_idle_timeout`"
             );
             return Err(Failure::new(ErrorCode::Overloaded, message));
         }
         let count = (ids_max / 100).clamp(1, idle.len());
         idle.select_nth_unstable(count - 1);
         let forgotten: Vec<String> = idle[..count].iter().map(|(_, id)| (*id).to_owned()).collect();
+        self.memory_use.evictions += count as u64;
         for id in forgotten {
             let producer_id = self.transactions[&id].producer_id;
             self.fenced_below = self.fenced_below.max(producer_id + 1);

@@ -117,8 +117,8 @@ fn joining(group: &str, member: &str) -> GroupRequest {
     })
 }
 
-/// Groups that came and went make room for new ones: those without offsets at the next look, others
-/// once they had no members for a week.
+/// Groups that came and went make room for new ones: those without offsets at the next look. Offsets
+/// stay.
 #[test]
 fn groups_of_a_coordinator() {
     const GROUPS_MAX: usize = 50;
@@ -152,14 +152,38 @@ fn groups_of_a_coordinator() {
         come_and_go(&mut world, &format!("early-{number}"), true);
     }
     assert_eq!(refused(&mut world, joining("late", "m")), ErrorCode::GroupFull);
-    world.wait(DAY_MS);
-    world.wait(6 * DAY_MS);
-    assert_eq!(refused(&mut world, joining("late", "m")), ErrorCode::GroupFull, "offsets stay");
-    for _ in 0..3 {
+    for _ in 0..10 {
         world.wait(DAY_MS);
     }
-    world.call(joining("late", "m")).unwrap();
-    assert_eq!(world.coordinator.state().groups().len(), 1);
+    assert_eq!(refused(&mut world, joining("late", "m")), ErrorCode::GroupFull, "offsets stay");
+}
+
+#[test]
+fn at_the_memory_limit_only_existing_offsets_are_committed() {
+    let mut world = World::new(GroupConfig::default(), [topic(1, "a", 3)].into_iter().collect());
+    let commit = |world: &mut World, group: &str, partition, metadata_bytes| {
+        let (group, committer) = (group.to_owned(), Committer::NonMember);
+        let commit =
+            CommitOffsets { group, committer, offsets: vec![offset(partition, metadata_bytes)] };
+        match world.call(GroupRequest::CommitOffsets(commit)) {
+            Ok(GroupResponse::CommitOffsets(results)) => results[0],
+            other => Err(other.unwrap_err().code),
+        }
+    };
+    commit(&mut world, "old", 0, 1000).unwrap();
+    commit(&mut world, "old", 1, 0).unwrap();
+    let bytes = world.coordinator.take_memory_use().bytes;
+    world.coordinator.limit_memory(bytes);
+    assert_eq!(commit(&mut world, "new", 0, 0), Err(ErrorCode::GroupFull));
+    assert_eq!(commit(&mut world, "old", 2, 0), Err(ErrorCode::GroupFull));
+    commit(&mut world, "old", 0, 1100).unwrap();
+    world.coordinator.limit_memory(0);
+    commit(&mut world, "old", 0, 1100).unwrap();
+    commit(&mut world, "old", 1, 100).unwrap();
+    assert_eq!(commit(&mut world, "old", 1, 1000), Err(ErrorCode::GroupFull));
+    assert_eq!(world.coordinator.take_memory_use().refusals, 3);
+    world.call(GroupRequest::DeleteGroup { group: "old".to_owned() }).unwrap();
+    assert_eq!(world.coordinator.take_memory_use().bytes, 0);
 }
 
 #[test]

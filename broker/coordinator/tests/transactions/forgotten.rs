@@ -38,6 +38,18 @@ fn ids_that_come_and_go_are_served_for_ever() {
 }
 
 #[test]
+fn a_new_id_can_be_kept_until_it_is_idle() {
+    let mut world = world(1);
+    world.coordinator.keep_new_ids();
+    world.init("a").unwrap();
+    assert_eq!(world.init("b"), Err(ErrorCode::Overloaded));
+    world.wait(ENDED_KEPT_MS);
+    world.init("b").unwrap();
+    let used = world.coordinator.take_memory_use();
+    assert_eq!((used.refusals, used.evictions), (1, 1));
+}
+
+#[test]
 fn an_id_with_a_transaction_is_kept() {
     let mut world = world(3);
     let open = world.init("open").unwrap();

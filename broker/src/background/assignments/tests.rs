@@ -68,7 +68,12 @@ async fn damage_in_a_log_that_the_first_metadata_does_not_know_is_not_a_torn_end
     let (node, _senders) = testing::node(tasks.clone(), handle.clone(), known, around);
     let (disk, topics_dir) = (data_dir.disk().clone(), data_dir.topics_dir());
     let orphans = OrphanedLogs::new(disk.clone(), data_dir.root(), topics_dir.clone());
-    let dirs = LogDirs { files: SegmentFiles::new(disk, 16), topics_dir, orphans };
+    let dirs = LogDirs {
+        files: SegmentFiles::new(disk, 16),
+        topics_dir,
+        orphans,
+        producers: crate::memory::state::ProducerMemory::ample(),
+    };
     let (assigned_in, assigned) = watch::channel(0);
     let mut assignments = AssignmentsTask::new(Arc::clone(&node), data_dir, dirs, assigned_in);
     assignments.open_existing(&image(OLD)).await;

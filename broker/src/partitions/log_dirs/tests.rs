@@ -55,7 +55,12 @@ fn start(disk: &SimDisk) -> Outcome<(DataDir<Disk>, LogDirs, Checkpoints)> {
     let orphans =
         OrphanedLogs::new(data_dir.disk().clone(), data_dir.root(), data_dir.topics_dir());
     let files = SegmentFiles::new(data_dir.disk().clone(), 16);
-    let dirs = LogDirs { files, topics_dir: data_dir.topics_dir(), orphans };
+    let dirs = LogDirs {
+        files,
+        topics_dir: data_dir.topics_dir(),
+        orphans,
+        producers: crate::memory::state::ProducerMemory::ample(),
+    };
     Ok((data_dir, dirs, checkpoints))
 }
 

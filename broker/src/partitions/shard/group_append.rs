@@ -79,6 +79,9 @@ impl Partition {
         let Ok(epoch) = self.may_append(disk, acks, leader_epoch, context) else { return };
         let mut batches = Vec::with_capacity(group.len());
         batches.extend(group.iter().flat_map(|one| &one.batches).cloned());
+        if !self.producers.has_room(&batches, context.now_ms) {
+            return;
+        }
         let Ok(Admitted::New) = self.producers.admit(self.view.id, &batches, None, false) else {
             return;
         };

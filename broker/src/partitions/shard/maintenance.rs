@@ -78,7 +78,8 @@ impl Partition {
 
     fn maintain(&mut self, context: &mut ShardContext) {
         self.log.roll_if_due(context.wall_ms);
-        self.forget_aborted(|producers, log| producers.maintain(context.wall_ms, log));
+        let (now, committed) = ((context.now_ms, context.wall_ms), self.replica.high_watermark());
+        self.forget_aborted(|producers, log| producers.maintain(now, log, committed));
         if self.replica.leader_epoch().is_none() {
             // A follower deletes only what its leader has deleted.
             return;

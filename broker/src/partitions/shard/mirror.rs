@@ -82,7 +82,7 @@ impl Partition {
         };
         let appended = self.log.append_of_any_size(&batches, epoch, context.wall_ms);
         appended.map_err(|error| self.not_appended(&error, context))?;
-        self.producers_wrote(|producers| producers.appended(&batches, end));
+        self.producers_wrote(|producers| producers.replay(|it| it.appended(&batches, end)));
         self.dirtied(context);
         Ok(())
     }

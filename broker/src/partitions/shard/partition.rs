@@ -141,7 +141,11 @@ impl Partition {
     /// Updates the producers' state after an append, before any of it is committed.
     pub(super) fn producers_wrote(&mut self, note: impl FnOnce(&mut Producers)) {
         let before = self.producers.aborted().len();
-        note(&mut self.producers);
+        if self.is_in_isr {
+            note(&mut self.producers);
+        } else {
+            self.producers.replay(note);
+        }
         for one in self.producers.aborted().iter().skip(before) {
             self.view.add_aborted(*one);
         }

@@ -236,6 +236,7 @@ impl Partition {
                 format!("{name} ends at {log_end}, not at {expected}: another writer appended");
             return Err(Failure::new(ErrorCode::InvalidUpdateVersion, message));
         }
+        self.producers.require_room(self.view.id, &produce.batches, context.now_ms)?;
         match self.producers.admit(self.view.id, &produce.batches, guard, produce.keeps_epoch)? {
             Admitted::New => {}
             Admitted::Repeated(offsets) => return Ok(Taken::Repeated(offsets)),

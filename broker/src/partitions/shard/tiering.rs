@@ -75,7 +75,7 @@ impl Partition {
         self.may_write(self.disk_state(context), Acks::All, Some(import.leader_epoch), context)?;
         let appended = self.log.append_as_follower(&import.batches, context.wall_ms);
         appended.map_err(|error| self.not_appended(&error, context))?;
-        self.producers_wrote(|producers| producers.followed(&import.batches));
+        self.producers_wrote(|producers| producers.replay(|it| it.followed(&import.batches)));
         self.dirtied(context);
         Ok(())
     }

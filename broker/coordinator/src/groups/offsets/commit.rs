@@ -8,6 +8,7 @@ use crate::{
     groups::{
         check_group_name,
         classic::{illegal_generation, rebalance_in_progress},
+        footprint::OFFSET_BYTES,
         record::{Change, Current, OffsetValue},
         request::{CommitOffsets, Committer, NO_OFFSET},
         state::Group,
@@ -15,6 +16,9 @@ use crate::{
     },
     limits::{GROUP_OFFSETS_MAX, OFFSET_METADATA_BYTES_MAX},
 };
+
+/// Metadata of this length is accepted for an existing offset, however short memory is.
+const METADATA_BYTES_GRANTED: usize = 128;
 
 /// The partitions that an accepted committer may commit for.
 #[derive(Clone, Copy, Debug)]
@@ -188,12 +192,23 @@ impl OffsetManager<'_> {
         })
     }
 
+    /// Refuses a new offset at the limit. An existing one is refused only if its metadata grows while
+    /// the state is a quarter above the limit.
     pub(super) fn check_room(&self, name: &str, commit: &OffsetToCommit) -> Result<(), ErrorCode> {
-        let Some(group) = self.context.state.group(name) else { return Ok(()) };
-        let known = group.offsets.contains_key(&commit.partition)
-            || group.pending.contains_key(&commit.partition);
-        let count = group.offsets.len() + group.pending.len();
-        if known || count < GROUP_OFFSETS_MAX { Ok(()) } else { Err(ErrorCode::GroupFull) }
+        let (context, bytes) = (&self.context, commit.metadata.len());
+        let group = context.state.group(name);
+        let known = group.and_then(|group| {
+            let pending = || group.pending.get(&commit.partition)?.values().next();
+            group.offsets.get(&commit.partition).map(AsRef::as_ref).or_else(pending)
+        });
+        let has_room = if let Some(known) = known {
+            bytes <= known.value.metadata.len().max(METADATA_BYTES_GRANTED)
+                || context.state.bytes() / 5 * 4 < context.limit_bytes
+        } else {
+            group.map_or(0, |it| it.offsets.len() + it.pending.len()) < GROUP_OFFSETS_MAX
+                && context.has_memory(OFFSET_BYTES + bytes)
+        };
+        if has_room { Ok(()) } else { Err(ErrorCode::GroupFull) }
     }
 
     /// A commit counts as a sign of life. Kafka's clients rely on that in classic groups.

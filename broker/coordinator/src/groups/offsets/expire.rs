@@ -1,6 +1,5 @@
-//! Expires idle producers and groups with neither members nor offsets. Idle offsets expire if an
-//! operator has configured a retention, or if the coordinator is running out of room for new
-//! groups.
+//! Expires idle producers and groups with neither members nor offsets. Idle offsets expire only if
+//! an operator has configured a retention.
 //!
 //! Retention starts at the last commit or when the last member leaves, whichever is later
 //! (KIP-211), because members do not commit while there is nothing new to read. A sweep records the
@@ -23,9 +22,8 @@ use crate::{
 const INTERVAL_MS: u64 = 10 * 60 * 1000;
 /// The same while the coordinator is crowded.
 const CROWDED_INTERVAL_MS: u64 = 10 * 1000;
-/// How long a crowded coordinator keeps the offsets of a group without members at most, and any
-/// coordinator a change of offsets that can be undone. It is Kafka's default for offsets.
-const CROWDED_RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+/// How long a group without offsets is kept for a change that can be undone.
+const UNDO_RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
 impl OffsetManager<'_> {
     pub(in crate::groups) fn schedule_expiry(&mut self, now: Now) {
@@ -35,6 +33,7 @@ impl OffsetManager<'_> {
     /// Whether there is room for few more groups.
     fn is_crowded(&self) -> bool {
         self.context.state.groups().len() >= self.context.config.groups_max / 10 * 9
+            || self.context.state.bytes() >= self.context.limit_bytes / 10 * 9
     }
 
     /// Has a crowded coordinator look for idle groups soon, before it must refuse new ones.
@@ -52,10 +51,7 @@ impl OffsetManager<'_> {
         self.expire_producers(now);
         self.drop_unused_groups(now);
         self.mark_empty_groups(now);
-        let limit_ms = if self.is_crowded() { CROWDED_RETENTION_MS } else { u64::MAX };
-        let retention_ms =
-            self.context.config.offset_retention_ms.unwrap_or(u64::MAX).min(limit_ms);
-        if retention_ms < u64::MAX {
+        if let Some(retention_ms) = self.context.config.offset_retention_ms {
             self.expire_offsets(now, retention_ms);
         }
         if self.context.out.is_full() {
@@ -115,7 +111,7 @@ impl OffsetManager<'_> {
 
     /// Removes groups that have no members and nothing to remember, as Kafka does.
     fn drop_unused_groups(&mut self, now: Now) {
-        let cutoff_ms = cutoff_ms(now, CROWDED_RETENTION_MS);
+        let cutoff_ms = cutoff_ms(now, UNDO_RETENTION_MS);
         let is_unused = |(name, group): &(&str, &Group)| {
             group.offsets.is_empty()
                 && group.pending.is_empty()

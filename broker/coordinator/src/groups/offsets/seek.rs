@@ -9,6 +9,7 @@ use crate::{
     decision::Now,
     groups::{
         check_group_name, check_name,
+        footprint::{Footprint, OFFSET_BYTES},
         record::{Change, OffsetValue, Seek, SeekChange},
         request::{CommitOffsets, NO_OFFSET, SeekOffsets, UndoSeek},
         unknown_group,
@@ -45,6 +46,8 @@ impl OffsetManager<'_> {
             .collect();
         let seek = Seek { at_ms: now.wall_ms, by: by.clone(), undo_of: None, changes };
         check_size(&seek)?;
+        let new = seek.changes.iter().filter(|change| change.before.is_none());
+        self.context.check_memory(new.count() * OFFSET_BYTES)?;
         if !dry_run {
             self.apply_seek(now, group, &seek, |_| String::new());
         }
@@ -183,12 +186,15 @@ impl OffsetManager<'_> {
         }
     }
 
-    /// Adds the change to the group's history. Removes the oldest one if there are too many.
+    /// Adds the change to the group's history. Removes the oldest one if there are too many, or if
+    /// memory is short.
     fn write_seek(&mut self, group: &str, seek: &Seek) {
         let seeks = self.context.state.group(group).map(|group| &group.seeks);
         let ids: Vec<u64> = seeks.map(|seeks| seeks.keys().copied().collect()).unwrap_or_default();
         let id = ids.last().map_or(1, |last| last + 1);
-        let too_many = (ids.len() + 1).saturating_sub(SEEKS_KEPT);
+        let kept =
+            if self.context.has_memory(seek.bytes()) { SEEKS_KEPT } else { ids.len().max(1) };
+        let too_many = (ids.len() + 1).saturating_sub(kept);
         for oldest in &ids[..too_many] {
             self.context.write(Change::Seek(group.to_owned(), *oldest, None));
         }

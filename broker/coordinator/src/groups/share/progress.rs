@@ -85,8 +85,9 @@ impl ShareGroups<'_> {
     ) -> Result<(), Failure> {
         let heads = self.group(name).ok().map(|group| &group.heads);
         let new = starts.iter().filter(|(id, _)| heads.is_none_or(|it| !it.contains_key(id)));
-        if heads.map_or(0, BTreeMap::len) + new.count() <= SHARE_PARTITIONS_MAX {
-            return Ok(());
+        let new = new.count();
+        if heads.map_or(0, BTreeMap::len) + new <= SHARE_PARTITIONS_MAX {
+            return self.context.check_memory(new * super::state::HEAD_BYTES);
         }
         let message =
             format!("a share group can have {SHARE_PARTITIONS_MAX} partitions; use several groups");

@@ -8,7 +8,13 @@ use tidemark_protocol::{
 };
 
 use super::record::{Head, Member, Page, ShareChange};
-use crate::groups::state::put;
+use crate::groups::{
+    footprint::{Footprint, MEMBER_BYTES, OFFSET_BYTES, names_bytes, replaced},
+    state::put,
+};
+
+/// The memory of a partition's progress, without its pages.
+pub(super) const HEAD_BYTES: usize = 2 * OFFSET_BYTES;
 
 /// One share group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,6 +105,25 @@ impl ShareGroup {
         }
     }
 
+    /// See [`replaced`].
+    pub(in crate::groups) fn footprint_of(&self, change: &ShareChange) -> (usize, usize) {
+        let fixed =
+            |old: bool, new: bool, bytes| (usize::from(old) * bytes, usize::from(new) * bytes);
+        match change {
+            ShareChange::Epoch(_) => (0, 0),
+            ShareChange::Member(id, new) => replaced(self.members.get(id), new.as_ref()),
+            ShareChange::Head(id, new) => {
+                fixed(self.heads.contains_key(id), new.is_some(), HEAD_BYTES)
+            }
+            ShareChange::Page(id, number, new) => {
+                replaced(self.pages.get(&(*id, *number)), new.as_ref())
+            }
+            ShareChange::Redrive(id, new) => {
+                fixed(self.redriven.contains_key(id), new.is_some(), OFFSET_BYTES)
+            }
+        }
+    }
+
     /// Refuses what no coordinator writes.
     pub(in crate::groups) fn check(&self) -> Result<(), String> {
         if !self.exists() && (self.has_members() || !self.heads.is_empty()) {
@@ -111,6 +136,18 @@ impl ShareGroup {
             }
         }
         Ok(())
+    }
+}
+
+impl Footprint for Member {
+    fn bytes(&self) -> usize {
+        MEMBER_BYTES + self.client_id.len() + names_bytes(&self.topics)
+    }
+}
+
+impl Footprint for Page {
+    fn bytes(&self) -> usize {
+        OFFSET_BYTES + size_of_val(&self.ranges[..])
     }
 }
 

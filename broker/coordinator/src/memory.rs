@@ -1,0 +1,16 @@
+//! What a coordinator reports about the memory of its state.
+
+/// The estimated size of a coordinator's state, and what its limit has caused since the last report.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemoryUse {
+    pub bytes: usize,
+    /// Requests that were refused, wholly or in part.
+    pub refusals: u64,
+    pub evictions: u64,
+}
+
+/// The estimate for a transactional id with the partitions of a small transaction.
+#[doc(hidden)]
+pub const TRANSACTIONAL_ID_BYTES: usize = 1024;
