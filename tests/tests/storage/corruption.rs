@@ -129,6 +129,8 @@ fn a_flipped_bit_in_a_sealed_segment_is_reported_and_the_rest_is_served() -> Res
         }
         let failures = broker.metric("tidemark_checksum_failures_total")?;
         ensure!(failures >= Some(1.0), "counted: {failures:?}");
+        let damaged = broker.metric(r#"tidemark_damaged_replicas{kind="corrupt"}"#)?;
+        ensure!(damaged == Some(1.0), "reported: {damaged:?}");
         ensure!(
             broker.log().contains("log/0") || broker.log().contains("topics/log"),
             "logged where"

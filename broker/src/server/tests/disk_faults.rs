@@ -350,10 +350,14 @@ async fn a_log_that_could_not_be_opened_is_opened_once_when_it_can_be() {
 
     let meta = dir.path().join("topics/orders/0/partition.meta");
     let whole = std::fs::read(&meta).unwrap();
-    std::fs::write(&meta, b"damaged").unwrap();
+    // Not a corrupt file, which the broker would replace.
+    std::fs::remove_file(&meta).unwrap();
+    std::fs::create_dir(&meta).unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
     assert_eq!(refusal(&mut client, topic).await, ErrorCode::NotReady);
+    assert_eq!(broker.inner().damage().len(), 1);
+    std::fs::remove_dir(&meta).unwrap();
     std::fs::write(&meta, whole).unwrap();
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     while refused(&mut client, topic).await {
