@@ -326,7 +326,12 @@ impl<D: Disk> Opening<D> {
         } else {
             None
         };
-        let mut scan = Scan::new(&file, from, &self.log.epochs, self.plan.pending_truncation);
+        let mut scan = Scan::new(
+            &file,
+            from,
+            &self.log.epochs,
+            (self.plan.log_start, self.plan.pending_truncation),
+        );
         scan.expect(index.as_ref());
         if next_base.is_none() {
             scan.bind_last_epoch(self.epochs_bind_below);

@@ -129,3 +129,17 @@ fn a_full_disk_records_the_log_start_before_it_deletes_segments() {
         assert_eq!(place.open(&small_config(), None).unwrap().0.log_start_offset(), 3);
     }
 }
+
+#[test]
+fn a_lower_epoch_after_a_truncation_to_the_log_start_is_not_a_torn_write() {
+    let (place, mut log, _, _) = filled();
+    log.trim(END - 1).unwrap();
+    log.truncate(END - 1).unwrap();
+    let batch = batch(Compression::None, 1, &[vec![1]]);
+    log.append(&[batch.clone(), batch], 0, 1000).unwrap();
+    flush(&mut log).unwrap();
+    drop(log);
+    place.disk.power_loss();
+    let (log, _) = place.open(&small_config(), None).unwrap();
+    assert_eq!((log.log_end_offset(), log.epochs().latest()), (END + 1, Some(0)));
+}

@@ -43,6 +43,7 @@ pub(super) struct Scan<D: Disk> {
     indexed: u64,
     /// See [`Self::bind_last_epoch`].
     epochs_bind_below: Offset,
+    log_start: Offset,
 }
 
 impl<D: Disk> Scan<D> {
@@ -50,7 +51,7 @@ impl<D: Disk> Scan<D> {
         file: &Arc<OpenFile<D>>,
         from: RecoveryPoint,
         epochs: &EpochHistory,
-        truncation: Option<Offset>,
+        (log_start, truncation): (Offset, Option<Offset>),
     ) -> Self {
         let walk = Walk::new(Arc::clone(file), from.at.position, file.file.len(), true);
         Self {
@@ -66,6 +67,7 @@ impl<D: Disk> Scan<D> {
             chain_holds: true,
             indexed: from.at.position,
             epochs_bind_below: 0,
+            log_start,
         }
     }
 
@@ -199,7 +201,12 @@ impl<D: Disk> Scan<D> {
     }
 
     fn belongs(&self, header: &BatchHeader) -> bool {
-        header.base_offset == self.at.offset && header.leader_epoch >= self.epoch
+        let (offset, epoch) = (header.base_offset, header.leader_epoch);
+        // A truncation to the log start empties the history, so the next batch may have a lower epoch
+        // than the trimmed ones that are still in the segment.
+        let begins_anew =
+            || offset <= self.log_start && self.found.epoch_at(offset).is_none_or(|it| it == epoch);
+        offset == self.at.offset && (epoch >= self.epoch || begins_anew())
     }
 
     /// Whether the leader epoch of a batch is damaged: the epoch history does not have it there,
@@ -210,7 +217,8 @@ impl<D: Disk> Scan<D> {
         header: &BatchHeader,
         next: IndexEntry,
     ) -> Result<bool, DiskError> {
-        if self.found.epoch_at(header.base_offset) == Some(header.leader_epoch) {
+        let is_trimmed = next.offset <= self.log_start;
+        if is_trimmed || self.found.epoch_at(header.base_offset) == Some(header.leader_epoch) {
             return Ok(false);
         }
         self.walk.seek(next.position);
