@@ -364,12 +364,11 @@ impl<D: Disk> Segment<D> {
             }
             fits
         });
-        let (mut entries, mut at) = match usable {
-            Some(file) => (file.entries, file.seal),
-            None => {
-                self.older.set_rebuilt();
-                (Vec::new(), first_entry(self.base, self.salt))
-            }
+        let (mut entries, mut at) = if let Some(file) = usable {
+            (file.entries, file.seal)
+        } else {
+            self.older.set_rebuilt();
+            (Vec::new(), first_entry(self.base, self.salt))
         };
         let trusted = entries.len();
         let mut indexed = entries.last().map_or(0, |entry| entry.position);

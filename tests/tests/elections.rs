@@ -121,7 +121,7 @@ fn a_follower_keeps_committed_records_that_two_other_disks_have_lost() -> Result
         start(cluster, &[1, 2])?;
         cluster.await_leader(TOPIC, 0, None)?;
         start(cluster, &[3])?;
-        cluster.await_health(3, Some("damage"))?;
+        cluster.await_damage(3)?;
         let health = cluster.cli().run(&["cluster", "health"]);
         ensure!(health.exits(6).text().contains("lacks committed"), "{}", health.text());
         cluster.cli().run(&["partition", "elect", TOPIC, "--unclean", "--yes"]).exits(1);

@@ -368,6 +368,7 @@ impl Shard {
         self.wake_at().saturating_duration_since(self.context.clock.now())
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     fn handle(&mut self, command: Command) {
         match command {
             Command::Produce(produce) => self.produce(produce),

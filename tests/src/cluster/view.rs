@@ -188,6 +188,17 @@ impl Cluster {
         }
     }
 
+    /// Waits until a node reports damage that is not repaired, which does not affect its readiness.
+    pub fn await_damage(&self, id: NodeId) -> Result<()> {
+        let address = self.broker(id)?.http_address();
+        let deadline = Instant::now() + PATIENCE;
+        while !http::get(address, "/health/ready")?.body.contains("\"damaged\"") {
+            ensure!(Instant::now() < deadline, "node {id} reports no damage");
+            thread::sleep(LOOK_AGAIN_AFTER);
+        }
+        Ok(())
+    }
+
     /// Waits until `/health/ready` of a node gives this reason for not being ready; `None`: until it is ready.
     pub fn await_health(&self, id: NodeId, reason: Option<&str>) -> Result<()> {
         let address = self.broker(id)?.http_address();

@@ -59,7 +59,7 @@ fn start(disk: &SimDisk) -> Outcome<(DataDir<Disk>, LogDirs, Checkpoints)> {
         files,
         topics_dir: data_dir.topics_dir(),
         orphans,
-        producers: crate::memory::state::ProducerMemory::ample(),
+        producers: ProducerMemory::ample(),
     };
     Ok((data_dir, dirs, checkpoints))
 }

@@ -330,7 +330,7 @@ mod tests {
         replica.append(0..50);
         assert_eq!(replica.maintain(0).len(), 50);
         assert_eq!(replica.maintain(GRACE_MS - 1).len(), 50);
-        assert_eq!(replica.maintain(GRACE_MS), Vec::from_iter(43..50));
+        assert_eq!(replica.maintain(GRACE_MS), (43..50).collect::<Vec<_>>());
     }
 
     #[test]
@@ -341,6 +341,6 @@ mod tests {
             replica.append(id..id + 1);
             replica.limit.replayed(&mut replica.states, before, WALL_MS);
         }
-        assert_eq!(replica.maintain(0), Vec::from_iter(90..100));
+        assert_eq!(replica.maintain(0), (90..100).collect::<Vec<_>>());
     }
 }
