@@ -199,8 +199,9 @@ fn unreadable_bytes_fail_until_they_are_rewritten_or_replaced() {
     disk.power_loss();
     let file = disk.open(path, 0).expect("open");
     assert!(file.populate_read(0..512).is_ok() && file.read_stored(1024..2048).is_ok());
+    assert!(!file.is_resident(512..513) && !disk.has_failed_read(path));
     assert!(file.read_at(1023, &mut [0; 2]).is_err() && file.read_stored(0..513).is_err());
-    assert!(!file.is_resident(512..513) && disk.read_file(path, BYTES).is_err());
+    assert!(disk.has_failed_read(path) && disk.read_file(path, BYTES).is_err());
     file.write_at(600, &[3; 100]).expect("write");
     assert_eq!(disk.unreadable(path), [512..600, 700..1024]);
     assert_eq!(file.slice(600..700), [3; 100][..]);

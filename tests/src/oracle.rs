@@ -1,5 +1,5 @@
 //! The safety and liveness properties, one file each, numbered as in `docs/simulator.md` (S1 to
-//! S35; B1 to B14; L1 to L14).
+//! S40; B1 to B14; L1 to L17).
 //!
 //! The oracles have a global view that no node has: all logs at once, everything ever committed,
 //! and which node lost which data. After every step they check only what the step changed, which
@@ -16,6 +16,8 @@ mod commit_immutable;
 mod committed_offsets;
 mod compaction;
 mod crash_image;
+mod damage;
+pub mod deletions;
 pub mod delivered;
 mod epochs;
 mod exactly_once;
@@ -24,6 +26,7 @@ mod ghost;
 mod group_fencing;
 mod group_log;
 mod handed;
+pub mod health;
 mod idempotence;
 mod isr_cas;
 mod leader_completeness;
@@ -46,6 +49,7 @@ pub mod rights;
 mod scan;
 mod single_leader;
 mod stable_offset;
+mod unclean_election;
 mod unclean_exclusion;
 mod verified;
 pub mod waiting;

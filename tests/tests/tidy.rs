@@ -232,6 +232,7 @@ fn code_that_the_simulator_runs_selects_in_a_fixed_order() {
         "cluster",
         "connection",
         "coordinators",
+        "elections",
         "kafka",
         "native",
         "partitions",

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    path::Path,
     sync::{Arc, Mutex},
     task::Waker,
 };
@@ -22,6 +21,7 @@ use super::{
     shadows,
 };
 use crate::{
+    cluster::controller::voter,
     config::Config,
     disk::Disk,
     metrics::Metrics,
@@ -95,7 +95,7 @@ impl SimBroker {
     ) -> Result<(Self, Server, Start, Hosts), ServerError> {
         let SimBrokerConfig { settings, identity, incarnation, voters, queue_max, limits, alarm } =
             config;
-        let data_dir = open(disk, &settings.data_dir, identity, voters.as_deref())?;
+        let data_dir = open(disk, &settings, identity, voters.as_deref(), limits.seed)?;
         let executor = Executor::new(limits.seed, alarm);
         let (state, reports) = (Mutex::default(), Mutex::default());
         let (disk, images) = (disk.clone(), watch::Sender::default());
@@ -153,20 +153,29 @@ impl SimBroker {
     }
 }
 
+/// Opens the directory in the same steps as `server/identity.rs`, but is told the cluster id.
 fn open(
     disk: &SimDisk,
-    root: &Path,
+    settings: &Config,
     identity: DataDirIdentity,
     voters: Option<&[VoterId]>,
+    random: u64,
 ) -> Result<Arc<DataDir<Disk>>, ServerError> {
     let me = VoterId { node: identity.node_id, directory: DirectoryId(identity.directory_id) };
-    let locked = LockedDataDir::lock(Disk::from(disk.clone()), root, "a simulator")?;
-    let data_dir = locked.open(identity)?;
-    let dir = data_dir.metadata_dir();
-    if let Some(voters) = voters
-        && !RaftQuorum::is_bootstrapped(disk, &dir)?
-    {
-        RaftQuorum::bootstrap(disk.clone(), &dir, me, voters)?;
+    let locked = LockedDataDir::lock(Disk::from(disk.clone()), &settings.data_dir, "a simulator")?;
+    let claimed =
+        locked.claim(DataDirIdentity { cluster_id: String::new(), ..identity.clone() })?;
+    if settings.roles.is_controller() {
+        let dir = locked.metadata_dir();
+        if !claimed.cluster_id.is_empty() && settings.has_other_controllers() {
+            voter::replace_if_missing(locked.disk(), &dir, me, random)?;
+        } else if !RaftQuorum::is_bootstrapped(disk, &dir)? {
+            RaftQuorum::bootstrap(disk.clone(), &dir, me, voters.unwrap_or_default())?;
+        }
+        // On a full disk, this marker and the copy below wait for the next start.
+        locked.mark_controller(&identity).ok();
     }
+    let data_dir = locked.open(identity)?;
+    data_dir.copy_identity().ok();
     Ok(Arc::new(data_dir))
 }

@@ -93,6 +93,25 @@ impl SimBroker {
         self.broker.partitions.get(id).is_some() || self.broker.partitions.is_unopened(id)
     }
 
+    /// The first offset at which the broker knows its replica to be damaged.
+    #[doc(hidden)]
+    pub fn damaged_from(&self, id: TopicPartition) -> Option<Offset> {
+        self.broker.partitions.get(id)?.reader.damaged_from()
+    }
+
+    /// Whether `cluster health` would report damage on this broker.
+    #[doc(hidden)]
+    pub fn reports_damage(&self) -> bool {
+        self.broker.reports_damage()
+    }
+
+    /// Whether this follower refuses to truncate committed records that its leader lacks.
+    #[doc(hidden)]
+    pub fn refuses_truncation(&self, id: TopicPartition) -> bool {
+        let view = self.broker.partitions.get(id);
+        view.is_some_and(|view| view.candidacy.refused_truncation().is_some())
+    }
+
     /// How far a consumer can read. `None`: the broker does not serve it the partition in this epoch.
     pub fn readable_end(
         &self,

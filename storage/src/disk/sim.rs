@@ -211,6 +211,13 @@ impl SimDisk {
         state.image.file_at(path).map_or(Vec::new(), |it| state.image.unreadable(it).to_vec())
     }
 
+    /// Whether a file has unreadable bytes, and a read of the open file has failed on them.
+    #[doc(hidden)]
+    pub fn has_failed_read(&self, path: &Path) -> bool {
+        let state = self.lock_state();
+        state.image.file_at(path).is_some_and(|inode| state.image.has_failed_read(inode))
+    }
+
     /// Shortens a file durably, also while it is open. Its handles then keep their length, and
     /// cannot read beyond `len`. Panics unless the file is longer.
     #[doc(hidden)]

@@ -14,6 +14,7 @@ use tidemark_tests::sim::{
     bugs::{self, BuggyBuild},
     figures::Figures,
     run::{Failed, Options, Outcome, explain, keep_panics, replay, run},
+    shape::has_damage,
     trace::Verbosity,
 };
 
@@ -34,6 +35,9 @@ struct Args {
     /// Run only the seeds that have a bucket, which every third one has.
     #[arg(long, conflicts_with = "seed")]
     bucket: bool,
+    /// Run only the seeds that damage files of every kind, which about four in ten do.
+    #[arg(long, conflicts_with_all = ["seed", "mirror", "queues"])]
+    damage: bool,
     /// Run two clusters, of which one mirrors the other and takes over.
     #[arg(long, conflicts_with_all = ["bucket", "bugs"])]
     mirror: bool,
@@ -121,10 +125,14 @@ fn main() -> ExitCode {
     let began = Instant::now();
     let is_in_time = |_: &u64| minutes.is_none_or(|it| began.elapsed().as_secs_f64() < it * 60.0);
     let seeds = (from..end).take_while(is_in_time).filter(|seed| !args.bucket || has_bucket(*seed));
+    let seeds = seeds.filter(|seed| !args.damage || has_damage(*seed));
     let timeout = Duration::from_secs(args.timeout_seconds.into());
     let mut total = Total::default();
     for outcome in Batch::new(seeds, args.threads, timeout, move |seed| run(seed, &options)) {
         total.add(&outcome);
+        if let Some(failed) = outcome.failed.as_ref().filter(|_| args.keep_going) {
+            say_over(&format!("seed {}: {failed}\n", outcome.seed));
+        }
         let (count, hours, failed) = (total.seeds, hours(total.simulated_us), total.failed.len());
         let elapsed = began.elapsed().as_secs();
         say_over(&format!(
@@ -230,6 +238,7 @@ fn hunt_bugs(args: &Args, named: &[String]) -> ExitCode {
     ];
     arguments.extend(args.threads.map(|threads| format!("--threads={threads}")));
     arguments.extend(args.bucket.then(|| "--bucket".to_owned()));
+    arguments.extend(args.damage.then(|| "--damage".to_owned()));
     let hunted: Vec<_> =
         known.iter().filter(|name| named.is_empty() || named.contains(name)).collect();
     let mut found = 0;

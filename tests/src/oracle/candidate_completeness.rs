@@ -1,5 +1,7 @@
 //! S3, candidate completeness: every replica that can win a clean election has all committed
 //! records. These are the running, unfenced members of the controller's ISR and eligible set.
+//!
+//! An eligible replica with a damaged disk may be incomplete. S2 checks that it is not elected then.
 
 use tidemark_protocol::TopicPartition;
 
@@ -11,7 +13,8 @@ pub(super) fn check_partition(ghost: &mut Ghost, partition: TopicPartition) -> V
         return Ok(());
     }
     let Some(assigned) = ghost.metadata.partition(partition) else { return Ok(()) };
-    let candidates: Vec<_> = assigned.isr.iter().chain(&assigned.elr).copied().collect();
+    let intact = assigned.elr.iter().filter(|node| !ghost.damaged.contains(&(**node, partition)));
+    let candidates: Vec<_> = assigned.isr.iter().chain(intact).copied().collect();
     for node in candidates {
         let key = (node, partition);
         // A replica whose log is not open yet is checked later.

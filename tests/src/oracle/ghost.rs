@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
+    ops::Range,
 };
 
 use bytes::Bytes;
@@ -13,9 +14,20 @@ use tidemark_replication::FollowerStatus;
 
 use super::{
     Claims, CommittedOffsets, Generations, Handed, Verdict, bounds, candidate_completeness,
-    commit_immutable, epochs, leader_completeness, log_matching, marks::Held, metadata::Metadata,
-    min_isr_gate, no_loss::Acknowledged, quorum_superset, raft::Raft, recovery, require,
-    scan::Scan, single_leader, unclean_exclusion::Loss, watermark,
+    commit_immutable,
+    deletions::{self, Trims},
+    epochs, leader_completeness, log_matching,
+    marks::Held,
+    metadata::Metadata,
+    min_isr_gate,
+    no_loss::Acknowledged,
+    quorum_superset,
+    raft::Raft,
+    recovery, require,
+    scan::Scan,
+    single_leader,
+    unclean_exclusion::Loss,
+    watermark,
 };
 use crate::sim::figures::Figures;
 
@@ -213,6 +225,15 @@ pub struct Ghost {
     pub unsynced: BTreeSet<NodeId>,
     /// Replicas with damaged data on disk.
     pub damaged: BTreeSet<ReplicaKey>,
+    /// The offsets at which a damaged replica does not count as a copy, whether its node knows it
+    /// or not.
+    pub(super) spoiled: BTreeMap<ReplicaKey, Range<Offset>>,
+    /// Whether the faults leave an intact copy of every record, so that no damage excuses a loss.
+    pub(super) keeps_a_copy: bool,
+    /// Partitions for which the operator has requested an unclean election.
+    pub unclean: BTreeSet<TopicPartition>,
+    pub trims: Trims,
+    pub(super) unreported: super::health::Unreported,
     /// The committed records, decoded.
     pub scan: Scan,
     /// How far any replica of a partition has been compacted, or is about to be. Below it a log
@@ -228,6 +249,10 @@ pub struct Ghost {
 }
 
 impl Ghost {
+    pub fn new(keeps_a_copy: bool) -> Self {
+        Self { keeps_a_copy, ..Self::default() }
+    }
+
     /// Records a replica after a step. `read` returns the batches between two offsets.
     pub fn observe(
         &mut self,
@@ -414,6 +439,7 @@ impl Ghost {
                 figures.happened("leaderships begun");
                 leader_completeness::check(self, key)?;
             }
+            deletions::check_leader(self, partition)?;
             quorum_superset::check(self, key, led)?;
             quorum_superset::check_newcomers(self, key, led)?;
         }
@@ -457,6 +483,7 @@ impl Ghost {
     pub fn removed(&mut self, key: ReplicaKey) {
         self.replicas.remove(&key);
         self.damaged.remove(&key);
+        self.spoiled.remove(&key);
     }
 
     /// Replicas on the disk of a node, whether it runs or not.

@@ -4,17 +4,20 @@
 //! partitions that no other broker could lead. A reassignment completes only when all of its target
 //! replicas are in sync.
 
-use tidemark_controller::{Image, MetadataRecord, Partition, TopicConfig};
+use std::collections::BTreeSet;
+
+use tidemark_controller::{Image, MetadataRecord, Partition, TopicDurability};
 use tidemark_protocol::TopicPartition;
 
 use super::{Verdict, Violation, require};
 use crate::sim::figures::Figures;
 
-/// Looks at one entry, and gives the partitions it has changed.
+/// Looks at one entry, and gives the partitions it has changed. Those in `unclean` may get any
+/// leader.
 pub(super) fn check(
-    before: &Image,
-    after: &Image,
+    (before, after): (&Image, &Image),
     records: &[MetadataRecord],
+    unclean: &BTreeSet<TopicPartition>,
     figures: &mut Figures,
 ) -> Result<Vec<TopicPartition>, Violation> {
     let mut changed = Vec::new();
@@ -26,7 +29,11 @@ pub(super) fn check(
                     let was = before.partition(id);
                     let config = after.topic_by_id(*topic_id).map(|topic| topic.config);
                     if let (Some(was), Some(config)) = (was, config) {
-                        check_change(id, was, &change.state, &config, after)?;
+                        // S2 checks that the leader of a topic in memory is complete if it can be.
+                        let is_unclean = config.unclean_leader_election
+                            || unclean.contains(&id)
+                            || change.is_unclean && config.durability == TopicDurability::Memory;
+                        check_change(id, was, &change.state, is_unclean, after)?;
                         count(was, &change.state, figures);
                     }
                     changed.push(id);
@@ -63,7 +70,7 @@ fn check_change(
     id: TopicPartition,
     was: &Partition,
     now: &Partition,
-    config: &TopicConfig,
+    is_unclean: bool,
     image: &Image,
 ) -> Verdict {
     require(now.partition_epoch == was.partition_epoch + 1, "S13", || {
@@ -119,11 +126,9 @@ fn check_change(
         // it admits takes over.
         let has_arrived =
             (was.is_reassigning() && !now.is_reassigning()) || was.leader.is_some_and(is_read_only);
-        require(
-            is_clean || is_last || has_arrived || config.unclean_leader_election,
-            "S13",
-            || format!("{leader} is elected for {id} without having everything: {was:?}"),
-        )?;
+        require(is_clean || is_last || has_arrived || is_unclean, "S13", || {
+            format!("{leader} is elected for {id} without having everything: {was:?}")
+        })?;
     }
     Ok(())
 }

@@ -7,7 +7,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use tidemark_controller::{Image, MetadataRecord, Partition, quorum::Committed};
 use tidemark_protocol::{NodeId, TopicPartition};
 
-use super::{Ghost, Verdict, candidate_completeness, isr_cas, require, violation};
+use super::{
+    Ghost, Verdict, candidate_completeness, isr_cas, require, unclean_election, violation,
+};
 use crate::sim::figures::Figures;
 
 /// One committed entry.
@@ -36,6 +38,11 @@ impl Metadata {
     /// Registered, and not fenced.
     pub fn is_live(&self, node: NodeId) -> bool {
         self.image.broker(node).is_some_and(|broker| !broker.fenced)
+    }
+
+    /// The term of the committed entry with this index.
+    pub fn term(&self, index: u64) -> Option<u64> {
+        Some(self.entries.get(usize::try_from(index).ok()?)?.term)
     }
 
     /// Exclusive end of what is committed.
@@ -67,7 +74,7 @@ impl Ghost {
         self.metadata.entries.push(Entry { term, records });
         self.metadata.images.insert(after.metadata_index(), Arc::clone(&after));
         self.metadata.image = Arc::clone(&after);
-        let changed = isr_cas::check(&before, &after, &entry.records, figures)?;
+        let changed = isr_cas::check((&before, &after), &entry.records, &self.unclean, figures)?;
         self.levels.check((&before, &after), &self.loss, figures)?;
         figures.check("metadata entries");
         self.check_isr(&after, &changed, figures);
@@ -86,8 +93,9 @@ impl Ghost {
                 MetadataRecord::BrokerRegistered { broker_id, incarnation, .. }
                     if self.loss.is_running(*broker_id, *incarnation) =>
                 {
+                    let has_new_disk = self.replaced.contains(broker_id);
                     self.heard_of_disk(*broker_id, before);
-                    self.loss.registered(*broker_id, entry.index, after)?;
+                    self.loss.registered(*broker_id, entry.index, after, has_new_disk)?;
                 }
                 MetadataRecord::TopicDeleted { topic_id } => {
                     self.truths.retain(|id, _| id.topic_id != *topic_id);
@@ -115,6 +123,7 @@ impl Ghost {
                     shadow.may_be_gone = true;
                 }
             }
+            unclean_election::check(self, *partition, before)?;
             candidate_completeness::check_partition(self, *partition)?;
         }
         // A readmitted broker can be elected from now on.

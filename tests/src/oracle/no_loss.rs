@@ -52,7 +52,8 @@ impl Ghost {
                 self.damaged.contains(&(*id, *partition))
                     || self.loss.is_unheard(*id) && self.loss.is_flagged(*id, *partition)
             };
-            if !isr.is_empty() && isr.iter().all(has_lost) && self.lost.insert(*partition) {
+            let is_lost = !self.keeps_a_copy && !isr.is_empty() && isr.iter().all(has_lost);
+            if is_lost && self.lost.insert(*partition) {
                 figures.happened("partitions whose last replica was wiped");
             }
         }
@@ -73,7 +74,7 @@ impl Ghost {
                 self.agree(*key);
                 let shadow = &self.replicas[key];
                 // A replica with holes is checked record by record.
-                if shadow.damaged == 0 {
+                if shadow.damaged == 0 && !self.spoiled.contains_key(key) {
                     best = best.max(shadow.agrees_to);
                 }
             }
@@ -88,12 +89,14 @@ impl Ghost {
         Ok(())
     }
 
-    /// Whether one of these replicas has the committed record, or trimmed it.
+    /// Whether one of these replicas has an intact copy of the committed record, or trimmed it.
     fn is_held(&self, offset: Offset, partition: TopicPartition, holders: &[ReplicaKey]) -> bool {
         let committed = self.truths.get(&partition).and_then(|truth| truth.mark(offset));
-        holders.iter().map(|key| &self.replicas[key]).any(|shadow| {
+        holders.iter().any(|key| {
+            let shadow = &self.replicas[key];
             offset < shadow.start
                 || shadow.mark(offset).is_some()
+                    && !self.spoiled.get(key).is_some_and(|spoiled| spoiled.contains(&offset))
                     && (committed.is_none() || shadow.mark(offset) == committed)
         })
     }

@@ -41,6 +41,11 @@ impl Raft {
         }
     }
 
+    /// A node's metadata was damaged or rolled back, so it may have lost its term as well.
+    pub fn loses_all(&mut self, node: NodeId) {
+        self.seen.retain(|voter, _| voter.node != node);
+    }
+
     /// Records a status, and returns the term and commit index that it must not be behind.
     fn see(&mut self, status: &QuorumStatus) -> (u64, u64) {
         let (term, commit) = (status.term, status.committed_index);

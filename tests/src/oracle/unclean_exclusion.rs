@@ -1,12 +1,12 @@
 //! S10, unclean exclusion: once the controller knows that a broker restarted after an unclean
-//! shutdown, that broker is in no ISR, is not eligible and leads nothing, until a leader confirms
-//! that it has caught up.
+//! shutdown, that broker is in no ISR and leads nothing. It stays eligible only for topics with
+//! `durability=disk`, and only if it has kept its disk. S2 checks the elections that follow.
 //!
 //! Also tracks which brokers lost data, for the other oracles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemark_controller::{Image, IncarnationId};
+use tidemark_controller::{Image, IncarnationId, TopicDurability};
 use tidemark_protocol::{BrokerEpoch, NodeId, TopicPartition};
 
 use super::{Verdict, require};
@@ -74,15 +74,17 @@ impl Loss {
         node: NodeId,
         epoch: BrokerEpoch,
         image: &Image,
+        has_new_disk: bool,
     ) -> Verdict {
         if !self.unheard.remove(&node) {
             return Ok(());
         }
         self.unclean_epochs.insert(node, epoch);
         for topic in image.topics() {
+            let has_lost = has_new_disk || topic.config.durability == TopicDurability::Memory;
             for (assigned, at) in topic.partitions.iter().zip(0..) {
                 let is_in = assigned.isr.contains(&node)
-                    || assigned.elr.contains(&node)
+                    || has_lost && assigned.elr.contains(&node)
                     || assigned.leader == Some(node);
                 require(!is_in, "S10", || {
                     format!(

@@ -4,7 +4,6 @@
 //! recovered, the backup must catch up. Then all disks are lost, and a new cluster is restored.
 
 mod audit;
-mod calls;
 mod restore;
 mod settle;
 pub mod store;
@@ -14,11 +13,7 @@ use std::sync::{Arc, Mutex};
 use tidemark_bucket::Bucket;
 use tidemark_protocol::{NodeId, TimestampMs};
 
-pub(super) use self::calls::{AUDITOR, OPERATOR};
-use self::{
-    calls::Call,
-    store::{Access, Change, Objects, SimStore, Weather, Write},
-};
+use self::store::{Access, Change, Objects, SimStore, Weather, Write};
 use super::{
     core::{MS, Micros, SECOND},
     node::Node,
@@ -106,14 +101,13 @@ impl BucketShape {
 pub struct Backup {
     shape: BucketShape,
     pub(super) store: SimStore,
-    chains: Chains,
-    tiers: Tiers,
+    pub(super) chains: Chains,
+    pub(super) tiers: Tiers,
     /// When the weather changes next.
     weather_us: Micros,
     /// The bucket at some moment, to restore from.
     snapshot: Option<(Objects, Chains)>,
     snapshot_us: Micros,
-    call: Option<Call>,
 }
 
 impl Backup {
@@ -130,7 +124,6 @@ impl Backup {
             weather_us: if shape.has_faults { 0 } else { Micros::MAX },
             snapshot: None,
             snapshot_us: if is_sudden { snapshot_us } else { Micros::MAX },
-            call: None,
         }
     }
 

@@ -20,7 +20,8 @@ use super::{
     world::{FIRST_CLASSIC, FIRST_COPIER, FIRST_MEMBER, FIRST_READER, FIRST_TRANSACTOR, World},
 };
 use crate::oracle::{
-    Ghost, Roles, Truth, Verdict, keeps_removals_us, liveness, markers, retention, violation,
+    Ghost, Roles, Truth, Verdict, deletions, keeps_removals_us, liveness, markers, retention,
+    violation,
 };
 
 impl World {
@@ -257,6 +258,7 @@ impl World {
         for (key, start) in std::mem::take(&mut ghost.begun) {
             core.figures.check("log starts");
             retention::check(ghost, key, start)?;
+            deletions::check_start(ghost, key, start)?;
         }
         match std::mem::take(&mut process.broker.reports().differences).first() {
             Some(difference) if !is_off && !is_groups_off => {

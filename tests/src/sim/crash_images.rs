@@ -59,6 +59,9 @@ impl World {
         partitions: &[TopicPartition],
         is_interrupted: bool,
     ) -> Verdict {
+        if self.scripts.has_damaged(id) {
+            return Ok(());
+        }
         self.core.figures.check("crash images");
         let failed = |error| violation("S33", format!("node {id} after a power loss: {error:#}"));
         let disk = self.nodes[&id].disk.fork(self.core.random.next_u64());
@@ -88,7 +91,7 @@ fn replay_after_power_loss(disk: &SimDisk, node_id: NodeId) -> Result<Checkpoint
     Ok(checkpoints)
 }
 
-fn recover(
+pub(super) fn recover(
     disk: &SimDisk,
     dir: &Path,
     partition: TopicPartition,
@@ -101,6 +104,7 @@ fn recover(
     let cut = Extent::read(disk, dir).ok().and_then(|extent| extent.cut);
     let (files, identity) = (SegmentFiles::new(disk.clone(), 64), LogIdentity { partition });
     let (log, _) = Log::open(&files, dir, identity, LogConfig::default(), checkpoint)?;
+    ensure!(log.damaged_from().is_none(), "{} is damaged", dir.display());
     let (reader, offsets) = (log.reader(), log.log_start_offset()..log.log_end_offset());
     let (mut batches, mut offset) = (BytesMut::new(), offsets.start);
     while offset < offsets.end {

@@ -37,7 +37,7 @@ impl World {
         let pause_us = self.core.draw(50 * MS, self.shape.fault_pause_us);
         self.core.after(pause_us, Event::Fault);
         let faults = self.shape.faults.clone();
-        if faults.is_empty() {
+        if faults.is_empty() || !self.has_random_faults() {
             return Ok(());
         }
         let class = *self.core.random.pick(&faults);
@@ -122,7 +122,7 @@ impl World {
         self.core.note(who, "fault", [u64::from(id), 0], || class.name().to_owned());
     }
 
-    fn pick_nodes(&mut self, count: u64) -> Vec<NodeId> {
+    pub(super) fn pick_nodes(&mut self, count: u64) -> Vec<NodeId> {
         let mut nodes = self.shape.nodes.clone();
         let mut picked = Vec::new();
         while (picked.len() as u64) < count && !nodes.is_empty() {
@@ -149,7 +149,7 @@ impl World {
         Ok(())
     }
 
-    fn power_loss(&mut self, id: NodeId, class: FaultClass) -> Verdict {
+    pub(super) fn power_loss(&mut self, id: NodeId, class: FaultClass) -> Verdict {
         if !self.may_lose_in_memory(id) {
             return Ok(());
         }
@@ -314,7 +314,8 @@ impl World {
     fn change_settings(&mut self) -> Verdict {
         self.injected(FaultClass::Settings, 0);
         let topic = self.core.random.pick(&self.shape.topics).clone();
-        let min = self.core.draw(1, u64::from(topic.replication_factor));
+        let least = if self.shape.survives_damage { 2 } else { 1 };
+        let min = self.core.draw(least, u64::from(topic.replication_factor));
         let set = [("min_insync_replicas".to_owned(), min.to_string())].into();
         let (name, unset) = (topic.name, Vec::new());
         let command = AlterTopic { name, set, unset, validate_only: false, given: None };
@@ -336,7 +337,7 @@ impl World {
     fn rot(&mut self, id: NodeId) -> Verdict {
         let held = self.replicas_on(id);
         let may_rot: Vec<_> = held.into_iter().filter(|it| self.may_lose(id, *it)).collect();
-        if may_rot.is_empty() {
+        if may_rot.is_empty() || !self.is_within_model(id) {
             return Ok(());
         }
         let partition = *self.core.random.pick(&may_rot);
@@ -389,7 +390,7 @@ impl World {
     }
 
     fn wipe_and_start(&mut self, id: NodeId, held: Vec<TopicPartition>, within_us: Micros) {
-        if self.may_lose_voter(id) && self.nodes[&id].life > 0 {
+        if self.may_lose_disk(id) && self.nodes[&id].life > 0 {
             self.injected(FaultClass::WipedDisk, id);
             self.crash(id);
             self.replace_disk(id, held);
@@ -408,6 +409,9 @@ impl World {
             if !self.has_complete_replica(partition) && self.ghost.lost.insert(partition) {
                 self.core.figures.happened("partitions whose last replica was wiped");
             }
+        }
+        for partition in self.ghost.kept_by(id) {
+            self.ghost.removed((id, partition));
         }
         self.ghost.damaged.retain(|(of, _)| *of != id);
         if self.shape.controllers.contains(&id) {
@@ -439,9 +443,10 @@ impl World {
     }
 
     /// A majority must keep its disks.
-    fn may_lose_voter(&self, id: NodeId) -> bool {
+    fn may_lose_disk(&mut self, id: NodeId) -> bool {
         let lost = self.wiped.len() + usize::from(!self.wiped.contains(&id));
-        !self.shape.controllers.contains(&id) || 2 * lost < self.shape.controllers.len()
+        (!self.shape.controllers.contains(&id) || 2 * lost < self.shape.controllers.len())
+            && self.is_within_model(id)
     }
 
     /// Notes which wiped controllers the quorum has given a vote again.
@@ -449,14 +454,14 @@ impl World {
         let Some((_, status)) = self.leading_controller() else { return };
         let (nodes, figures) = (&self.nodes, &mut self.core.figures);
         self.wiped.retain(|id| {
-            let votes = status.voters.iter().any(|voter| voter.id == nodes[id].voter());
+            let votes = nodes[id].is_among(&status);
             figures.happened_times("voters replaced", votes.into());
             !votes
         });
     }
 
     /// The controller that leads the quorum, as far as it knows.
-    fn leading_controller(&self) -> Option<(NodeId, QuorumStatus)> {
+    pub(super) fn leading_controller(&self) -> Option<(NodeId, QuorumStatus)> {
         let status = |node: &Node| Some((node.id, node.process()?.broker.quorum()?));
         self.nodes.values().filter_map(status).find(|(_, status)| status.is_leader)
     }
@@ -486,7 +491,7 @@ impl World {
             | Mend::HoldMetadata { .. }
             | Mend::Ambush { .. }
             | Mend::Overtake { .. }
-                if !self.are_faults_on =>
+                if !self.has_random_faults() =>
             {
                 Ok(())
             }

@@ -17,8 +17,6 @@ use crate::{
 
 /// How long everything may take to come to order.
 const SETTLE_US: Micros = 90 * SECOND;
-/// When an operator takes the one step that the manual asks for.
-const OPERATOR_US: Micros = 45 * SECOND;
 /// Bytes in a push to a follower at least from then on.
 const HEALED_PUSH_BYTES: usize = 64 << 10;
 /// How often it is looked at.
@@ -42,14 +40,10 @@ impl World {
         let mut goals = liveness::Goals::begin(self);
         // A fetch from the bucket returns at most one object, and those are tiny here.
         let settle_us = if self.backup.is_some() { 2 * SETTLE_US } else { SETTLE_US };
-        let mut operator_us = Some(healed_us + OPERATOR_US);
         loop {
             let until_us = self.core.now_us() + LOOK_US;
             self.run(until_us).map_err(Wrong::Safety)?;
-            let Some(unmet) = goals.unmet(self) else { break };
-            if operator_us.take_if(|at_us| *at_us <= self.core.now_us()).is_some() {
-                self.restart_corrupt_eligible();
-            }
+            let Some(unmet) = self.unrepaired().or_else(|| goals.unmet(self)) else { break };
             if self.core.now_us() - healed_us > settle_us {
                 return Err(Wrong::Liveness(unmet));
             }
@@ -72,6 +66,16 @@ impl World {
     fn mend_all(&mut self) -> Verdict {
         self.core.note(Who::World, "heal", [0, 0], String::new);
         self.are_faults_on = false;
+        self.end_faults()?;
+        self.undo_drains();
+        for producer in self.producers.values_mut() {
+            producer.is_calm = true;
+        }
+        Ok(())
+    }
+
+    /// Ends the faults that are in effect, and starts the nodes that are down.
+    pub(super) fn end_faults(&mut self) -> Verdict {
         // With pushes as small as they are drawn, a replica that is far behind a busy leader never
         // catches up.
         self.shape.push_bytes = self.shape.push_bytes.max(HEALED_PUSH_BYTES);
@@ -91,22 +95,7 @@ impl World {
             }
             self.start(id)?;
         }
-        self.undo_drains();
-        for producer in self.producers.values_mut() {
-            producer.is_calm = true;
-        }
         Ok(())
-    }
-
-    /// A corrupt replica that is still eligible to lead is repaired only when its broker restarts.
-    fn restart_corrupt_eligible(&mut self) {
-        for (id, partition) in self.ghost.damaged.clone() {
-            let assigned = self.ghost.metadata.partition(partition);
-            if assigned.is_some_and(|it| it.leader.is_some() && it.elr.contains(&id)) {
-                self.core.figures.happened("restarts to repair an eligible replica");
-                self.with_process(id, |process, _| process.broker.terminate());
-            }
-        }
     }
 
     fn undo_drains(&mut self) {

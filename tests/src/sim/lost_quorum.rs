@@ -166,10 +166,9 @@ impl World {
         else {
             return Ok(Some("a node is down".to_owned()));
         };
-        let mut controllers: Vec<_> =
-            self.shape.controllers.iter().map(|id| self.nodes[id].voter()).collect();
-        controllers.sort_unstable();
         let statuses: Vec<_> = brokers.iter().filter_map(|it| it.broker.quorum()).collect();
+        let mut controllers: Vec<_> = statuses.iter().map(|status| status.me).collect();
+        controllers.sort_unstable();
         for status in &statuses {
             let mut voters: Vec<_> = status.voters.iter().map(|voter| voter.id).collect();
             voters.sort_unstable();

@@ -22,7 +22,7 @@ impl World {
         let open = ids.find(|id| self.ghost.scan.has_open_transaction(*id));
         let leader = open.and_then(|id| self.ghost.metadata.partition(id)?.leader);
         if let Some(node) = leader
-            && self.are_faults_on
+            && self.has_random_faults()
             && self.nodes.values().all(Node::is_up)
             && self.core.chance(200)
         {

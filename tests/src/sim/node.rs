@@ -9,7 +9,7 @@ mod settings;
 use std::{collections::VecDeque, path::Path};
 
 use tidemark_broker::{server::ServerError, simulation::FlushId};
-use tidemark_controller::FeatureLevel;
+use tidemark_controller::{FeatureLevel, QuorumStatus};
 use tidemark_protocol::{DirectoryId, NodeId, messages::VoterId};
 use tidemark_storage::disk::{Disk as _, FaultCounts, SimDisk};
 
@@ -119,6 +119,12 @@ impl Node {
         VoterId { node: self.id, directory: self.directory }
     }
 
+    /// Whether its controller is one of these voters. One that has lost metadata has a new id.
+    pub fn is_among(&self, status: &QuorumStatus) -> bool {
+        let own = self.process().and_then(|process| process.broker.quorum());
+        own.is_some_and(|own| status.voters.iter().any(|voter| voter.id == own.me))
+    }
+
     pub fn is_up(&self) -> bool {
         self.process.is_some()
     }
@@ -223,12 +229,16 @@ impl Node {
 
     /// Puts an empty disk in place of the old one.
     pub fn wipe(&mut self, core: &mut Core) {
+        let disk = SimDisk::new(core.random.next_u64());
+        self.mount(disk, DirectoryId(draw_id(core)), core);
+    }
+
+    /// Puts a disk with this directory in place of the old one.
+    pub fn mount(&mut self, disk: SimDisk, directory: DirectoryId, core: &mut Core) {
         assert!(!self.is_up(), "a disk is replaced while no process uses it");
         self.count_faults(core);
-        self.fault_counts = FaultCounts::default();
-        self.disk = SimDisk::new(core.random.next_u64());
-        self.directory = DirectoryId(draw_id(core));
-        self.has_stopped = false;
+        self.fault_counts = disk.fault_counts();
+        (self.disk, self.directory, self.has_stopped) = (disk, directory, false);
     }
 
     /// Takes away a process that has ended by itself.

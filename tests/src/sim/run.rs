@@ -132,7 +132,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let failed = caught(|| {
         let world =
             world.insert(World::new(seed, options.seconds, Trace::new(options.verbosity), timers));
-        world.run_audited(options.seconds * SECOND).map_err(Wrong::Safety)?;
+        world.run_scripted(options.seconds * SECOND)?;
         world.heal()?;
         if has_bucket(seed) { world.end_with_bucket(options.seconds) } else { world.lose_quorum() }
     });

@@ -28,6 +28,13 @@ pub fn is_plain(topic: &str) -> bool {
     topic.starts_with("topic-")
 }
 
+/// Whether the run of this seed damages files of every kind.
+pub fn has_damage(seed: u64) -> bool {
+    let mut shape = Shape::draw(&mut Random::new(seed));
+    shape.draw_damage(seed);
+    shape.survives_damage
+}
+
 /// A class of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultClass {
@@ -235,6 +242,8 @@ pub struct Shape {
     /// producers take another id now and then.
     pub transactional_ids_max: usize,
     pub bucket: Option<BucketShape>,
+    /// Every topic and the quorum must survive any damage to one node, and scripts inflict it.
+    pub survives_damage: bool,
 }
 
 impl Shape {
@@ -292,6 +301,7 @@ impl Shape {
             epoch_max: i16::MAX,
             transactional_ids_max: usize::MAX,
             bucket: None,
+            survives_damage: false,
         };
         let mut apart = random.clone().fork();
         if random.one_in(2) {
@@ -374,6 +384,29 @@ impl Shape {
         if apart.one_in(3) || (is_upgraded && !apart.one_in(4)) {
             self.initial_level =
                 *apart.pick(&[FeatureLevel::V1, FeatureLevel::V2, FeatureLevel::V3]);
+        }
+    }
+
+    /// Draws whether files are damaged. If so, every topic gets `durability=disk`, at least three
+    /// replicas and a minimum ISR of at least 2.
+    pub(super) fn draw_damage(&mut self, seed: u64) {
+        let random = &mut Random::new(!seed);
+        self.survives_damage = self.controllers.len() >= 3 && random.one_in(2);
+        if !self.survives_damage {
+            return;
+        }
+        // Brokers of an earlier release cannot take part in the comparison of logs.
+        self.faults.retain(|class| *class != FaultClass::Release);
+        if self.kept.is_empty() && random.one_in(2) {
+            self.keep(random);
+        }
+        for topic in self.topics.iter_mut().chain(&mut self.kept) {
+            topic.durable = true;
+            topic.replication_factor = topic.replication_factor.max(3);
+            topic.min_insync_replicas = topic.min_insync_replicas.max(2);
+            if topic.name == TRIMMED && random.one_in(2) {
+                (topic.retention_ms, topic.retention_bytes) = (None, None);
+            }
         }
     }
 

@@ -10,10 +10,11 @@ use std::{
 use tidemark_broker::simulation::Applied;
 use tidemark_controller::Command;
 use tidemark_protocol::{NodeId, Offset, TopicId, TopicPartition, messages::VoterId};
-use tidemark_storage::{Extent, disk::Faults, log_dir_owner};
+use tidemark_storage::disk::Faults;
 
 use super::{
-    bucket::{AUDITOR, Backup, BucketShape, OPERATOR, has_bucket},
+    bucket::{Backup, BucketShape, has_bucket},
+    calls::{AUDITOR, Call, OPERATOR},
     client::{
         Reach, admin::Admin, classic::Classic, consumer::Consumer, copier::Copier, member::Member,
         producer::Producer, reader::Reader, registrar::Registrar, transactor::Transactor,
@@ -22,13 +23,14 @@ use super::{
     faults::QuorumStep,
     network::{Address, Delivery, Network},
     node::{Input, Node, NodeTimer, root},
+    scripts::Scripts,
     shape::Shape,
     timers::Timers,
     trace::{Trace, Who},
 };
 use crate::{
     history::History,
-    oracle::{Ghost, Observed, Verdict, rights, violation, waiting},
+    oracle::{Ghost, Observed, Verdict, deletions, health, rights, violation, waiting},
     random::Random,
 };
 
@@ -76,6 +78,9 @@ pub struct World {
     /// How many more steps of a node are followed by a trial power loss.
     pub(super) suspects: BTreeMap<NodeId, u32>,
     pub(super) backup: Option<Backup>,
+    /// The request that a script waits for.
+    pub(super) call: Option<Call>,
+    pub(super) scripts: Scripts,
     /// Set in an epilogue, which has no clients and its own checks: the leader of each term.
     pub(super) quorum_leaders: Option<BTreeMap<u64, NodeId>>,
     /// What waits for the next replica that some leader lets in.
@@ -94,6 +99,7 @@ impl World {
         shape.condense(seconds);
         let mut core = Core::new(random.fork(), trace, timers);
         shape.bucket = has_bucket(seed).then(|| BucketShape::draw(&mut shape, &mut random));
+        shape.draw_damage(seed);
         let backup = shape.bucket.map(|bucket| Backup::new(bucket, &mut random, seconds));
         let net = Network::new(shape.delays);
         let mut nodes = BTreeMap::new();
@@ -137,13 +143,15 @@ impl World {
             registrar: None,
             admin,
             history: History::default(),
-            ghost: Ghost::default(),
+            ghost: Ghost::new(shape.survives_damage),
             founders,
             disk_faults: BTreeMap::new(),
             wiped: BTreeSet::new(),
             torn_flush: None,
             suspects: BTreeMap::new(),
             backup,
+            call: None,
+            scripts: Scripts::default(),
             quorum_leaders: None,
             are_faults_on: true,
             ambush: None,
@@ -285,7 +293,7 @@ impl World {
 
     fn timer(&mut self, node: NodeId, life: u64, timer: NodeTimer) -> Verdict {
         if self.nodes.get(&node).is_some_and(|it| it.life == life && it.is_up()) {
-            let is_flush = self.are_faults_on && matches!(timer, NodeTimer::Flush(_));
+            let is_flush = self.has_random_faults() && matches!(timer, NodeTimer::Flush(_));
             if is_flush && self.torn_flush.take_if(|id| *id == node).is_some() {
                 // A journal commit is a write and an fsync.
                 let disk = &self.nodes[&node].disk;
@@ -303,66 +311,10 @@ impl World {
         self.after_node(id)
     }
 
-    /// Starts a node's process. One that does not start although its disk is in order is a
-    /// violation.
-    pub fn start(&mut self, id: NodeId) -> Verdict {
-        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        if node.is_up() {
-            return Ok(());
-        }
-        let voter = node.voter();
-        let voters = self.founders.contains(&voter).then(|| self.founders.clone());
-        self.core.note(Who::Node(id), "start", [node.life, 0], String::new);
-        self.note_truncations(id);
-        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        let fault_counts = node.disk.fault_counts();
-        self.ghost.unsynced.remove(&id);
-        match node.start(&mut self.core, &mut self.net, &self.shape, voters) {
-            Ok(()) => {
-                if let Some(process) = node.process() {
-                    self.ghost.loss.started(id, process.broker.incarnation());
-                    self.ghost.levels.started(process.broker.incarnation(), process.level);
-                }
-                self.after_node(id)
-            }
-            Err(error) => {
-                let was_in_order = self.nodes[&id].disk.fault_counts() == fault_counts;
-                self.not_started(id, &error.to_string(), was_in_order)
-            }
-        }
-    }
-
-    /// Has the oracles know which truncations the process that starts next has to complete.
-    fn note_truncations(&mut self, id: NodeId) {
-        let disk = self.nodes[&id].disk.clone();
-        for partition in self.ghost.kept_by(id) {
-            let Some(dir) = self.log_dir(partition) else { continue };
-            let is_its =
-                matches!(log_dir_owner(&disk, &dir), Ok(Some(owner)) if owner == partition);
-            if let Ok(Extent { cut: Some(cut), .. }) = Extent::read(&disk, &dir)
-                && is_its
-            {
-                self.ghost.is_being_cut((id, partition), cut);
-            }
-        }
-    }
-
     /// Where a partition's log is on every node that holds it.
-    pub(super) fn log_dir(&self, partition: TopicPartition) -> Option<PathBuf> {
+    pub fn log_dir(&self, partition: TopicPartition) -> Option<PathBuf> {
         let topic = self.ghost.metadata.image.topic_by_id(partition.topic_id)?;
         Some(root().join("topics").join(&*topic.name).join(partition.partition.to_string()))
-    }
-
-    fn not_started(&mut self, id: NodeId, error: &str, was_in_order: bool) -> Verdict {
-        self.core.note(Who::Node(id), "not started", [0, 0], || error.to_owned());
-        self.core.figures.happened("failed starts");
-        let node = &self.nodes[&id];
-        if was_in_order && !node.disk.is_stopped() {
-            return Err(violation("start", format!("node {id} does not start: {error}")));
-        }
-        self.nodes.get_mut(&id).expect("it is there").disk.crash();
-        self.core.after(1_000 * MS, Event::Mend { mend: Mend::Start { node: id } });
-        Ok(())
     }
 
     /// Looks at what a step has made of a node: deaths, commits, logs.
@@ -380,8 +332,7 @@ impl World {
         let (life, is_dead) = (node.life, node.disk.is_stopped());
         let Some(process) = node.process_mut() else { return Ok(()) };
         for what in process.broker.reports().happened.drain(..) {
-            if what == "corrupt journals found" {
-                // Bit rot is injected only into segments.
+            if what == "corrupt journals found" && !self.scripts.has_damaged(id) {
                 let message =
                     format!("node {id} takes a torn or recycled journal frame for corruption");
                 return Err(violation("start", message));
@@ -497,52 +448,11 @@ impl World {
         Ok(())
     }
 
-    /// Takes away a process that has stopped in order, and starts the next.
-    fn reap(&mut self, id: NodeId) {
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        self.core.note(Who::Node(id), "stop", [node.life, 0], String::new);
-        node.reap(&mut self.core, &mut self.net);
-        let outcome = if node.has_stopped { "clean shutdowns" } else { "unclean shutdowns" };
-        self.core.figures.happened(outcome);
-        self.ghost.ended(id);
-        if !node.has_stopped {
-            self.ghost.loss.crashed(id);
-        }
-        self.start_later(id, 3_000 * MS);
-    }
-
-    fn crashed_midway(&mut self, id: NodeId) -> Verdict {
-        if let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) {
-            for (replica, followers) in process.broker.observe() {
-                self.ghost.died(id, &Observed::of(id, &replica, &followers))?;
-            }
-        }
-        self.core.figures.fault("crash midway");
-        self.check_interrupted(id)?;
-        // The interrupted write may have torn the page of the commit index.
-        self.ghost.raft.loses_unsynced(id);
-        self.crash(id);
-        self.start_later(id, 3_000 * MS);
-        Ok(())
-    }
-
-    /// Kills a process.
-    pub fn crash(&mut self, id: NodeId) {
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        self.core.note(Who::Node(id), "crash", [node.life, 0], String::new);
-        node.crash(&mut self.core, &mut self.net);
-        self.ghost.ended(id);
-        self.ghost.loss.crashed(id);
-        self.check_promises(id);
-    }
-
-    pub fn start_later(&mut self, id: NodeId, within_us: Micros) {
-        let delay_us = self.core.draw(10 * MS, within_us);
-        self.core.after(delay_us, Event::Mend { mend: Mend::Start { node: id } });
-    }
-
     /// Looks at everything.
     fn look(&mut self) -> Verdict {
+        self.tend_damage();
+        health::check(self)?;
+        deletions::check_refusals(self)?;
         self.ghost.check_no_loss()?;
         self.tend_voters();
         self.tend_rules();

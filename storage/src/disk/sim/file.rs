@@ -68,7 +68,10 @@ impl SimFile {
         state.check_running()?;
         self.handle.check_alive(state, Operation::Read)?;
         check_range(range, state.image.len(self.handle.inode));
-        state.check_readable(&self.handle.path, self.handle.inode, range)
+        let Handle { path, inode, .. } = &*self.handle;
+        state
+            .check_readable(path, *inode, range)
+            .inspect_err(|_| state.image.note_failed_read(*inode))
     }
 }
 
@@ -172,7 +175,11 @@ impl DiskFile for SimFile {
 
     fn is_resident(&self, range: Range<u64>) -> bool {
         let state = self.handle.disk.lock_state();
-        self.check_read(&state, &range).is_ok() && state.image.is_resident(self.handle.inode, range)
+        let (inode, is_alive) = (self.handle.inode, state.generation == self.handle.generation);
+        is_alive
+            && state.image.is_readable(inode, &range)
+            && self.check_read(&state, &range).is_ok()
+            && state.image.is_resident(inode, range)
     }
 }
 

@@ -5,19 +5,14 @@
 use tidemark_controller::{AlterTopic, Command};
 use tidemark_protocol::{
     ErrorCode, LeaderEpoch, NodeId, TopicPartition, is_internal_topic,
-    messages::{
-        DeleteRecordsPartition, DeleteRecordsRequest, DescribeBucketRequest, FetchPartition,
-        Isolation, OffsetQuery,
-    },
+    messages::{DescribeBucketRequest, FetchPartition, Isolation, OffsetQuery},
 };
 
-use super::calls::TIMEOUT_MS;
 use crate::{
-    oracle::{Verdict, require},
+    oracle::Verdict,
     sim::{
         client::rack_name,
         core::{MS, Micros},
-        shape::TRIMMED,
         world::{EPOCH_MS, World},
     },
 };
@@ -34,7 +29,7 @@ impl World {
                 60..70 => self.audit_start(partition, leader)?,
                 70..80 => self.audit_search(partition, leader)?,
                 80..90 => self.audit_lag(leader)?,
-                90..97 => self.trim(partition, leader)?,
+                90..97 => drop(self.trim(partition, leader)?),
                 _ => self.switch_copying(partition),
             }
         }
@@ -133,29 +128,6 @@ impl World {
             }
         }
         Ok(())
-    }
-
-    /// B9: a deletion is in the manifest before it is acknowledged.
-    fn trim(&mut self, partition: TopicPartition, leader: NodeId) -> Verdict {
-        let topic = self.ghost.metadata.image.topic(TRIMMED);
-        if topic.is_none_or(|topic| topic.id != partition.topic_id) {
-            return Ok(());
-        }
-        let before = self.core.draw(0, self.ghost.true_end(partition));
-        self.backup().tiers.may_delete(partition, before);
-        let partitions = vec![DeleteRecordsPartition { partition, before_offset: Some(before) }];
-        let trimmed =
-            self.call(leader, &DeleteRecordsRequest { timeout_ms: TIMEOUT_MS, partitions })?;
-        let backup = self.backup();
-        if !trimmed.is_ok_and(|it| it.partitions[0].is_ok()) || backup.tiers.was_uncopied(partition)
-        {
-            return Ok(());
-        }
-        let start = backup.chains.highest_start(partition);
-        self.core.figures.check("trims");
-        require(start >= before, "B9", || {
-            format!("{partition} was trimmed to {before}, but its backup starts at {start}")
-        })
     }
 
     /// The controller refuses it while records are only in the bucket.

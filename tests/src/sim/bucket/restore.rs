@@ -15,11 +15,7 @@ use tidemark_protocol::{
     },
 };
 
-use super::{
-    CLUSTER_ID,
-    calls::{Called, RESTORE_TIMEOUT_MS, TIMEOUT_MS},
-    store::Weather,
-};
+use super::{CLUSTER_ID, store::Weather};
 use crate::{
     oracle::{
         Verdict,
@@ -27,6 +23,7 @@ use crate::{
         require, violation,
     },
     sim::{
+        calls::{Called, RESTORE_TIMEOUT_MS, TIMEOUT_MS},
         core::{MS, Micros, SECOND},
         heal::Wrong,
         shape::is_plain,

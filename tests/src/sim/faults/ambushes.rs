@@ -200,7 +200,7 @@ impl World {
         // A change takes no way to the controller of its own node.
         let controller = controller.filter(|id| ![leader, newcomer].contains(id));
         let is_last = assigned.any(|it| it.isr == [newcomer]);
-        let Some(controller) = controller.filter(|_| !is_last && self.may_lose_voter(newcomer))
+        let Some(controller) = controller.filter(|_| !is_last && self.may_lose_disk(newcomer))
         else {
             // The next one, then.
             self.ambush = Some(Ambush::Wipe);

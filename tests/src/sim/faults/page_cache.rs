@@ -44,7 +44,8 @@ impl World {
         let positions = self.consumers.values().filter_map(|it| it.positions().get(&partition));
         let unread = *positions.min()?..self.ghost.true_end(partition);
         let leader = self.ghost.metadata.partition(partition)?.leader?;
-        if unread.is_empty() || !self.nodes[&leader].is_up() || !self.has_heir(leader, partition) {
+        let may_corrupt = self.has_heir(leader, partition) && self.is_within_model(leader);
+        if unread.is_empty() || !self.nodes[&leader].is_up() || !may_corrupt {
             return None;
         }
         let (path, batches) = self.in_last_segment(leader, partition, &unread)?;

@@ -19,7 +19,7 @@ use super::pair::{Pair, Side};
 use crate::{
     oracle::{bucket::delivered, violation},
     sim::{
-        bucket::OPERATOR,
+        calls::OPERATOR,
         core::{MS, Micros, SECOND},
         heal::Wrong,
         message::all_frames,

@@ -17,7 +17,7 @@ use super::{
     settings::{limits, settings},
 };
 use crate::sim::{
-    bucket::OPERATOR,
+    calls::OPERATOR,
     client::user_name,
     core::{MS, Micros},
     hosts::Hosts,

@@ -1,6 +1,7 @@
 //! Damage that a failing disk or a stray command does to the files of the image.
 
 use std::{
+    cell::Cell,
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -16,6 +17,8 @@ pub(super) struct Damage {
     /// The length to which the file was truncated while it was open. Its handles still report the
     /// old length, as mappings do.
     truncated_to: Option<u64>,
+    /// Whether a read through a handle has failed.
+    was_hit: Cell<bool>,
 }
 
 impl Damage {
@@ -107,6 +110,15 @@ impl Image {
         let overlaps = |bad: &Range<u64>| bad.start < range.end && range.start < bad.end;
         range.is_empty()
             || range.end <= file.stored_len() && !file.damage.unreadable.iter().any(overlaps)
+    }
+
+    pub(in crate::disk::sim) fn note_failed_read(&self, inode: InodeId) {
+        self.file(inode).damage.was_hit.set(true);
+    }
+
+    pub(in crate::disk::sim) fn has_failed_read(&self, inode: InodeId) -> bool {
+        let damage = &self.file(inode).damage;
+        damage.was_hit.get() && !damage.unreadable.is_empty()
     }
 
     pub(in crate::disk::sim) fn truncate(&mut self, inode: InodeId, len: u64) {

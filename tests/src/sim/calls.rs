@@ -25,9 +25,9 @@ use crate::{
 };
 
 /// May do anything.
-pub(in crate::sim) const OPERATOR: ClientId = 201;
+pub(super) const OPERATOR: ClientId = 201;
 /// An ordinary user, whose fetches go through the oracles of all clients.
-pub(in crate::sim) const AUDITOR: ClientId = 202;
+pub(super) const AUDITOR: ClientId = 202;
 /// How long a broker may work on a request, or on a step of a restore, which reads many tiny objects.
 pub(super) const RESTORE_TIMEOUT_MS: u32 = 30_000;
 pub(super) const TIMEOUT_MS: u32 = 4_000;
@@ -110,23 +110,23 @@ impl World {
         let request = [&head.expect("requests are small"), payload].concat().into();
         let from = Address::Client(client);
         let connection = self.net.dial(&mut self.core, from, node);
-        self.backup().call = Some(Call { connection, request, response: None });
+        self.call = Some(Call { connection, request, response: None });
         let is_restore = api == AddedApi::Restore.number();
         let timeout_ms = if is_restore { RESTORE_TIMEOUT_MS } else { TIMEOUT_MS };
         let deadline_us = self.core.now_us() + Micros::from(timeout_ms + 1_000) * MS;
-        while self.backup().call.as_ref().is_some_and(|call| call.response.is_none())
+        while self.call.as_ref().is_some_and(|call| call.response.is_none())
             && let Some(event) = self.core.next(deadline_us)
         {
             self.step(event)?;
         }
         self.net.close(&mut self.core, connection, from);
-        Ok(self.backup().call.take().and_then(|call| call.response).unwrap_or_else(unanswered))
+        Ok(self.call.take().and_then(|call| call.response).unwrap_or_else(unanswered))
     }
 
-    pub(in crate::sim) fn deliver_to_script(&mut self, delivery: Delivery) {
+    pub(super) fn deliver_to_script(&mut self, delivery: Delivery) {
         let Delivery { connection, to, parcel, .. } = delivery;
-        let call = self.backup.as_mut().and_then(|backup| backup.call.as_mut());
-        let Some(call) = call.filter(|call| call.connection == connection) else { return };
+        let call = self.call.as_mut().filter(|call| call.connection == connection);
+        let Some(call) = call else { return };
         match parcel {
             Parcel::Accepted => {
                 for message in

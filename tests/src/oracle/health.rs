@@ -1,0 +1,52 @@
+//! S40, health: the cluster does not look healthy while damage that a broker has detected is
+//! outstanding. A replica outside the ISR makes it unhealthy anyway. For one inside, its broker has
+//! to report the damage within [`REPORT_US`].
+
+use std::collections::BTreeMap;
+
+use tidemark_storage::disk::Disk as _;
+
+use super::{ReplicaKey, Verdict, require};
+use crate::sim::{
+    core::{Micros, SECOND},
+    world::World,
+};
+
+const REPORT_US: Micros = 2 * SECOND;
+
+/// Since when each replica has had damage that is detected and not reported.
+#[derive(Debug, Default)]
+pub struct Unreported(BTreeMap<ReplicaKey, Micros>);
+
+/// Called at intervals that are shorter than the delay.
+pub fn check(world: &mut World) -> Verdict {
+    let (now_us, before) = (world.core.now_us(), std::mem::take(&mut world.ghost.unreported));
+    for key @ (id, partition) in world.ghost.damaged.clone() {
+        let Some(is_reported) = is_reported(world, key) else { continue };
+        world.core.figures.check("health of damaged brokers");
+        if !is_reported {
+            let since_us = before.0.get(&key).copied().unwrap_or(now_us);
+            world.ghost.unreported.0.insert(key, since_us);
+            require(now_us - since_us < REPORT_US, "S40", || {
+                format!("node {id} has detected damage in {partition}, and reports none")
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// `None` unless the replica is in sync, and its broker has quarantined offsets or has been given a
+/// read error by one of its segments.
+fn is_reported(world: &World, (id, partition): ReplicaKey) -> Option<bool> {
+    let node = &world.nodes[&id];
+    let broker = &node.process().filter(|_| !node.is_paused())?.broker;
+    world.ghost.metadata.partition(partition).filter(|it| it.isr.contains(&id))?;
+    let dir = world.log_dir(partition)?;
+    let mut files = node.disk.list(&dir).ok()?.into_iter().map(|entry| dir.join(entry.name));
+    // Only such runs notice a repair, which may leave the bad sectors below the log start.
+    let has_failed_read = world.shape.survives_damage
+        && files.any(|it| {
+            it.extension().is_some_and(|it| it == "log") && node.disk.has_failed_read(&it)
+        });
+    (has_failed_read || broker.damaged_from(partition).is_some()).then(|| broker.reports_damage())
+}

@@ -1,0 +1,115 @@
+//! Starts and ends the processes of nodes, and tells the oracles about it.
+
+use tidemark_protocol::NodeId;
+use tidemark_storage::{Extent, log_dir_owner};
+
+use super::{
+    core::{Event, MS, Mend, Micros},
+    node::Node,
+    trace::Who,
+    world::World,
+};
+use crate::oracle::{Observed, Verdict, violation};
+
+impl World {
+    /// Starts a node's process. One that does not start although its disk is in order is a
+    /// violation.
+    pub fn start(&mut self, id: NodeId) -> Verdict {
+        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
+        if node.is_up() || self.scripts.held_down.contains(&id) {
+            return Ok(());
+        }
+        let voter = node.voter();
+        let voters = self.founders.contains(&voter).then(|| self.founders.clone());
+        self.core.note(Who::Node(id), "start", [node.life, 0], String::new);
+        self.note_truncations(id);
+        self.note_damage(id);
+        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
+        let fault_counts = node.disk.fault_counts();
+        self.ghost.unsynced.remove(&id);
+        match node.start(&mut self.core, &mut self.net, &self.shape, voters) {
+            Ok(()) => {
+                if let Some(process) = node.process() {
+                    self.ghost.loss.started(id, process.broker.incarnation());
+                    self.ghost.levels.started(process.broker.incarnation(), process.level);
+                }
+                self.after_node(id)
+            }
+            Err(error) => {
+                let was_in_order = self.nodes[&id].disk.fault_counts() == fault_counts;
+                self.not_started(id, &error.to_string(), was_in_order)
+            }
+        }
+    }
+
+    /// Has the oracles know which truncations the process that starts next has to complete.
+    fn note_truncations(&mut self, id: NodeId) {
+        let disk = self.nodes[&id].disk.clone();
+        for partition in self.ghost.kept_by(id) {
+            let Some(dir) = self.log_dir(partition) else { continue };
+            let is_its =
+                matches!(log_dir_owner(&disk, &dir), Ok(Some(owner)) if owner == partition);
+            if let Ok(Extent { cut: Some(cut), .. }) = Extent::read(&disk, &dir)
+                && is_its
+            {
+                self.ghost.is_being_cut((id, partition), cut);
+            }
+        }
+    }
+
+    fn not_started(&mut self, id: NodeId, error: &str, was_in_order: bool) -> Verdict {
+        self.core.note(Who::Node(id), "not started", [0, 0], || error.to_owned());
+        self.core.figures.happened("failed starts");
+        let node = &self.nodes[&id];
+        if was_in_order && !node.disk.is_stopped() {
+            return Err(violation("start", format!("node {id} does not start: {error}")));
+        }
+        self.nodes.get_mut(&id).expect("it is there").disk.crash();
+        self.core.after(1_000 * MS, Event::Mend { mend: Mend::Start { node: id } });
+        Ok(())
+    }
+
+    /// Takes away a process that has stopped in order, and starts the next.
+    pub(super) fn reap(&mut self, id: NodeId) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        self.core.note(Who::Node(id), "stop", [node.life, 0], String::new);
+        node.reap(&mut self.core, &mut self.net);
+        let outcome = if node.has_stopped { "clean shutdowns" } else { "unclean shutdowns" };
+        self.core.figures.happened(outcome);
+        self.ghost.ended(id);
+        if !node.has_stopped {
+            self.ghost.loss.crashed(id);
+        }
+        self.start_later(id, 3_000 * MS);
+    }
+
+    pub(super) fn crashed_midway(&mut self, id: NodeId) -> Verdict {
+        if let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) {
+            for (replica, followers) in process.broker.observe() {
+                self.ghost.died(id, &Observed::of(id, &replica, &followers))?;
+            }
+        }
+        self.core.figures.fault("crash midway");
+        self.check_interrupted(id)?;
+        // The interrupted write may have torn the page of the commit index.
+        self.ghost.raft.loses_unsynced(id);
+        self.crash(id);
+        self.start_later(id, 3_000 * MS);
+        Ok(())
+    }
+
+    /// Kills a process.
+    pub fn crash(&mut self, id: NodeId) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        self.core.note(Who::Node(id), "crash", [node.life, 0], String::new);
+        node.crash(&mut self.core, &mut self.net);
+        self.ghost.ended(id);
+        self.ghost.loss.crashed(id);
+        self.check_promises(id);
+    }
+
+    pub fn start_later(&mut self, id: NodeId, within_us: Micros) {
+        let delay_us = self.core.draw(10 * MS, within_us);
+        self.core.after(delay_us, Event::Mend { mend: Mend::Start { node: id } });
+    }
+}

@@ -1,0 +1,187 @@
+//! Faults of several steps, written as scripts that run the world while they wait. One script runs
+//! at a time. The random faults go on meanwhile, unless it suspends them to check that the cluster
+//! reaches some state in time.
+
+mod blackout;
+mod corruption;
+mod damage;
+mod files;
+mod model;
+mod trims;
+mod volumes;
+
+use std::collections::BTreeSet;
+
+use tidemark_protocol::NodeId;
+
+use self::model::Damaged;
+use super::{
+    core::{MS, Micros, SECOND},
+    heal::Wrong,
+    shape::FaultClass,
+    trace::Who,
+    world::World,
+};
+use crate::oracle::Violation;
+
+const LOOK_US: Micros = 100 * MS;
+/// How long a script waits for a state that it needs but that nothing promises.
+const PATIENCE_US: Micros = 15 * SECOND;
+
+type Scripted<T = ()> = Result<T, Wrong>;
+
+/// The state that scripts share with the rest of the world.
+#[derive(Debug, Default)]
+pub(super) struct Scripts {
+    /// Nodes that nothing may start.
+    pub(super) held_down: BTreeSet<NodeId>,
+    damaged: Option<Damaged>,
+    /// While the random faults are suspended: the shape's `push_bytes` and `stalls_per_mille`.
+    suspended: Option<(usize, u64)>,
+}
+
+/// How a node goes down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stop {
+    Clean,
+    Kill,
+    PowerLoss,
+}
+
+impl From<Violation> for Wrong {
+    fn from(violation: Violation) -> Self {
+        Self::Safety(violation)
+    }
+}
+
+impl World {
+    /// Runs the faults until `until_us`, or until the script that is running then has ended.
+    pub fn run_scripted(&mut self, until_us: Micros) -> Scripted {
+        loop {
+            let pause_us = self.core.draw(500 * MS, 4 * SECOND);
+            self.run_audited(until_us.min(self.core.now_us() + pause_us))?;
+            if self.core.now_us() >= until_us {
+                return Ok(());
+            }
+            if self.core.chance(400) {
+                self.trim_and_fail_over()?;
+            }
+            if self.shape.survives_damage {
+                self.run_script()?;
+                self.resume_faults()?;
+            }
+        }
+    }
+
+    fn run_script(&mut self) -> Scripted {
+        match self.core.draw(0, 99) {
+            0..45 => self.damage_node(),
+            45..72 => self.black_out(),
+            72..84 => self.corrupt_replicas(),
+            84..92 => self.elect_uncleanly(),
+            92..96 => self.restore_old_snapshot(),
+            _ => self.start_without_volume(),
+        }
+    }
+
+    pub(super) fn has_random_faults(&self) -> bool {
+        self.are_faults_on && self.scripts.suspended.is_none()
+    }
+
+    fn suspend_faults(&mut self) -> Scripted {
+        if self.scripts.suspended.is_none() {
+            self.core.note(Who::World, "calm", [0, 0], String::new);
+            self.scripts.suspended = Some((self.shape.push_bytes, self.shape.stalls_per_mille));
+            self.end_faults()?;
+        }
+        Ok(())
+    }
+
+    fn resume_faults(&mut self) -> Scripted {
+        for id in self.scripts.held_down.clone() {
+            self.bring_back(id)?;
+        }
+        if let Some(saved) = self.scripts.suspended.take() {
+            self.core.note(Who::World, "faults go on", [0, 0], String::new);
+            (self.shape.push_bytes, self.shape.stalls_per_mille) = saved;
+        }
+        Ok(())
+    }
+
+    /// Suspends the random faults. Returns whether every replica is then intact and in sync.
+    fn settle(&mut self) -> Scripted<bool> {
+        self.suspend_faults()?;
+        self.wait_until(PATIENCE_US, |world| {
+            let image = &world.ghost.metadata.image;
+            let is_active = |id: &NodeId| {
+                let broker = world.nodes[id].process().map(|process| &process.broker);
+                broker.is_some_and(|it| {
+                    it.is_active() && !it.is_terminated() && !it.has_disk_failed()
+                }) && image.is_eligible(*id)
+                    && !world.ghost.loss.is_unheard(*id)
+            };
+            let mut partitions = image.topics().flat_map(|topic| topic.partitions.iter());
+            world.admin.is_idle()
+                && world.shape.nodes.iter().all(is_active)
+                && partitions.all(|it| it.isr.len() == it.replicas.len() && !it.is_reassigning())
+                && world.damaged_nodes().is_empty()
+        })
+    }
+
+    /// Returns whether the condition came true in time.
+    fn wait_until(
+        &mut self,
+        within_us: Micros,
+        mut is_true: impl FnMut(&mut Self) -> bool,
+    ) -> Scripted<bool> {
+        let deadline_us = self.core.now_us() + within_us;
+        while !is_true(self) {
+            if self.core.now_us() >= deadline_us {
+                return Ok(false);
+            }
+            self.wait(LOOK_US)?;
+        }
+        Ok(true)
+    }
+
+    /// Fails the run unless the cluster reaches a goal in time.
+    fn demand(
+        &mut self,
+        within_us: Micros,
+        mut unmet: impl FnMut(&mut Self) -> Option<Violation>,
+    ) -> Scripted {
+        self.wait_until(within_us, |world| unmet(world).is_none())?;
+        unmet(self).map_or(Ok(()), |unmet| Err(Wrong::Liveness(unmet)))
+    }
+
+    fn wait_up_to(&mut self, most_us: Micros) -> Scripted {
+        let time_us = self.core.draw(0, most_us);
+        Ok(self.wait(time_us)?)
+    }
+
+    fn draw_stop(&mut self) -> Stop {
+        *self.core.random.pick(&[Stop::Clean, Stop::Kill, Stop::PowerLoss])
+    }
+
+    /// Stops a node, and keeps it down.
+    fn take_down(&mut self, id: NodeId, stop: Stop) -> Scripted {
+        self.scripts.held_down.insert(id);
+        match stop {
+            Stop::Clean => {
+                self.with_process(id, |process, _| process.broker.terminate());
+                self.wait_until(PATIENCE_US, |world| !world.nodes[&id].is_up())?;
+            }
+            Stop::Kill => {}
+            Stop::PowerLoss => self.power_loss(id, FaultClass::PowerLoss)?,
+        }
+        if self.nodes[&id].is_up() {
+            self.crash(id);
+        }
+        Ok(())
+    }
+
+    fn bring_back(&mut self, id: NodeId) -> Scripted {
+        self.scripts.held_down.remove(&id);
+        Ok(self.start(id)?)
+    }
+}

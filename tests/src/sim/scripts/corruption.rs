@@ -1,0 +1,133 @@
+//! Corrupts committed batches on the leader of a partition, and often on its followers too, each in
+//! another place. No replica may be intact then, but every record has an intact copy.
+
+use std::ops::Range;
+
+use tidemark_protocol::{
+    ErrorCode, NodeId, Offset, TopicPartition,
+    batch::{BatchHeader, batches},
+    is_internal_topic,
+    messages::{FetchPartition, Isolation},
+};
+
+use super::{
+    Scripted,
+    files::{Harm, Target, content},
+};
+use crate::{
+    oracle::violation,
+    sim::{
+        core::{MS, Micros, SECOND},
+        heal::Wrong,
+        world::World,
+    },
+};
+
+/// How long a consumer may be held up by a corrupt batch.
+const READ_US: Micros = 20 * SECOND;
+
+/// A batch on a disk.
+#[derive(Clone, Debug)]
+struct Stored {
+    target: Target,
+    offsets: Range<Offset>,
+    /// The offsets of its segment, all of which an unreadable header may hide.
+    segment: Range<Offset>,
+}
+
+impl World {
+    pub(super) fn corrupt_replicas(&mut self) -> Scripted {
+        if !self.settle()? || self.partitions().is_empty() {
+            return Ok(());
+        }
+        let partitions = self.partitions();
+        let partition = *self.core.random.pick(&partitions);
+        let assigned = self.ghost.metadata.partition(partition).expect("it was just listed");
+        let mut victims = assigned.replicas.clone();
+        victims.sort_by_key(|id| assigned.leader != Some(*id));
+        victims.truncate(*self.core.random.pick(&[1, 2, usize::MAX]));
+        let (mut spoiled, mut offsets) = (Vec::<Range<Offset>>::new(), Vec::new());
+        for id in victims {
+            let harm = *self.core.random.pick(&[Harm::Flip, Harm::ReadError]);
+            let reach = |it: &Stored| {
+                if harm == Harm::Flip { it.offsets.clone() } else { it.segment.clone() }
+            };
+            let mut stored = self.replicated_batches(id, partition);
+            stored.retain(|it| {
+                spoiled
+                    .iter()
+                    .all(|other| other.end <= reach(it).start || reach(it).end <= other.start)
+            });
+            if stored.is_empty() {
+                continue;
+            }
+            let mut batch = self.core.random.pick(&stored).clone();
+            if harm == Harm::Flip {
+                batch.target.bytes.start += BatchHeader::BYTES as u64;
+            }
+            self.ghost.spoil((id, partition), reach(&batch));
+            self.harm(id, &batch.target, harm);
+            spoiled.push(reach(&batch));
+            offsets.push(batch.offsets.start);
+        }
+        self.core.figures.fault_times("several replicas corrupted", (offsets.len() > 1).into());
+        offsets.into_iter().try_for_each(|offset| self.read_past(partition, offset))?;
+        self.await_repair()
+    }
+
+    /// The batches of a replica that have records, and that every replica has flushed.
+    fn replicated_batches(&self, id: NodeId, partition: TopicPartition) -> Vec<Stored> {
+        let shadows = self.ghost.replicas.iter().filter(|((_, of), _)| *of == partition);
+        let (start, end) = shadows.fold((0, self.ghost.true_end(partition)), |all, (_, it)| {
+            (all.0.max(it.start), all.1.min(it.flushed))
+        });
+        let (disk, dir) = (&self.nodes[&id].disk, self.log_dir(partition));
+        let mut all = Vec::new();
+        for (path, _) in disk.files() {
+            if path.parent() != dir.as_deref() || path.extension().is_none_or(|it| it != "log") {
+                continue;
+            }
+            let found = batches(content(disk, &path).into()).map_while(Result::ok);
+            let headers: Vec<_> = found.map(|batch| batch.header).collect();
+            let (Some(first), Some(last)) = (headers.first(), headers.last()) else { continue };
+            let (segment, mut position) = (first.base_offset..last.next_offset(), 0);
+            for header in &headers {
+                let bytes = position..position + header.batch_bytes as u64;
+                position = bytes.end;
+                let offsets = header.base_offset..header.next_offset();
+                if start <= offsets.start && offsets.end <= end && header.record_count > 0 {
+                    let target = Target { path: path.clone(), bytes };
+                    all.push(Stored { target, offsets, segment: segment.clone() });
+                }
+            }
+        }
+        all
+    }
+
+    /// L17: a consumer gets the batch at this offset, unless it was deleted meanwhile.
+    fn read_past(&mut self, partition: TopicPartition, offset: Offset) -> Scripted {
+        let deadline_us = self.core.now_us() + READ_US;
+        let mut outcome = None;
+        while self.core.now_us() < deadline_us {
+            let image = &self.ghost.metadata.image;
+            let topic = image.topic_by_id(partition.topic_id);
+            if topic.is_none_or(|topic| is_internal_topic(&topic.name)) {
+                return Ok(());
+            }
+            if let Some(leader) = image.partition(partition).and_then(|it| it.leader) {
+                let wanted = FetchPartition { partition, leader_epoch: None, offset, max_bytes: 1 };
+                match self.fetch((leader, None), wanted, Isolation::ReadUncommitted)? {
+                    Ok((_, bytes)) if !bytes.is_empty() => {
+                        self.core.figures.check("reads past corruption");
+                        return Ok(());
+                    }
+                    Err(failure) if failure.code == ErrorCode::OffsetOutOfRange => return Ok(()),
+                    other => outcome = Some(other),
+                }
+            }
+            self.wait(200 * MS)?;
+        }
+        let text = format!("a consumer of {partition} does not get past {offset}: {outcome:?}");
+        Err(Wrong::Liveness(violation("L17", text)))
+    }
+}

@@ -1,0 +1,184 @@
+//! Chooses a file from the listing of a node's disk, and damages it.
+
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+use tidemark_protocol::NodeId;
+use tidemark_storage::{
+    disk::{Disk as _, PAGE_BYTES, SimDisk},
+    log_dir_owner,
+};
+
+use super::model::Reach;
+use crate::sim::{node::root, trace::Who, world::World};
+
+const SECTOR_BYTES: u64 = 512;
+const FILE_BYTES_MAX: usize = 64 << 20;
+const SEGMENT: &str = "topics/.log";
+const JOURNAL: &str = "journal/";
+/// How a journal frame begins: this magic, the run id, the sequence number and the body's length.
+const FRAME_MAGIC: &[u8] = b"TDMJ";
+const FRAME_HEADER_BYTES: u64 = 32;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Harm {
+    Flip,
+    Truncation,
+    Deletion,
+    ReadError,
+}
+
+impl Harm {
+    const ALL: [Self; 4] = [Self::Flip, Self::Truncation, Self::Deletion, Self::ReadError];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Flip => "bit flipped in a file",
+            Self::Truncation => "file truncated",
+            Self::Deletion => "file deleted",
+            Self::ReadError => "file unreadable",
+        }
+    }
+}
+
+/// Bytes of a file that matter.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    pub(super) path: PathBuf,
+    pub(super) bytes: Range<u64>,
+}
+
+impl World {
+    /// Damages a file of any kind, with so many of a thousand chances one that has records.
+    pub(super) fn damage_file(&mut self, id: NodeId, records_per_mille: u64) {
+        let disk = self.nodes[&id].disk.clone();
+        let mut by_kind = BTreeMap::<_, Vec<_>>::new();
+        for (path, _) in disk.files() {
+            by_kind.entry(kind_of(&path)).or_default().push(path);
+        }
+        if self.core.chance(records_per_mille) {
+            by_kind.retain(|kind, _| [SEGMENT, JOURNAL].contains(&kind.as_str()));
+        }
+        let kinds: Vec<_> = by_kind.into_iter().collect();
+        if kinds.is_empty() {
+            return;
+        }
+        let (kind, paths) = self.core.random.pick(&kinds);
+        let mut target = self.choose_target(&disk, kind, paths);
+        let mut harm = *self.core.random.pick(&Harm::ALL);
+        if target.bytes.is_empty() {
+            harm = Harm::Deletion;
+        }
+        let is_up = self.nodes[&id].is_up();
+        // The scrubber reads segments. Nothing reads the other files, or misses an open one.
+        let needs_start = !is_up || kind != SEGMENT || harm == Harm::Deletion;
+        if harm == Harm::Deletion && !is_up && self.core.chance(200) {
+            let dirs: Vec<_> = target.path.ancestors().take_while(|it| *it != root()).collect();
+            target.path = self.core.random.pick(&dirs).to_path_buf();
+        }
+        self.set_damaged(id, reach_of(&disk, &target.path), needs_start);
+        self.harm(id, &target, harm);
+    }
+
+    /// Often the oldest or the newest records, which recovery treats differently from the others.
+    fn choose_target(&mut self, disk: &SimDisk, kind: &str, paths: &[PathBuf]) -> Target {
+        let mut path = self.core.random.pick(paths);
+        let mut siblings = paths.iter().filter(|it| it.parent() == path.parent());
+        match (kind, self.core.draw(0, 2)) {
+            (SEGMENT, 0) => path = siblings.next().expect("it is its own sibling"),
+            (SEGMENT, 1) => path = siblings.next_back().expect("it is its own sibling"),
+            (JOURNAL, 0 | 1) => {
+                let frames = frames(disk, paths);
+                if !frames.is_empty() {
+                    return self
+                        .core
+                        .random
+                        .pick(&frames[frames.len().saturating_sub(4)..])
+                        .clone();
+                }
+            }
+            _ => {}
+        }
+        let used = content(disk, path).iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
+        Target { path: path.clone(), bytes: 0..used as u64 }
+    }
+
+    pub(super) fn harm(&mut self, id: NodeId, target: &Target, harm: Harm) {
+        let (disk, Target { path, bytes }) = (self.nodes[&id].disk.clone(), target);
+        let at = self.core.draw(bytes.start, bytes.end.max(1) - 1);
+        self.core.figures.fault(harm.name());
+        self.core.note(Who::Node(id), "damage", [at, 0], || {
+            format!("{}: {} at {at} of {bytes:?}", harm.name(), path.display())
+        });
+        match harm {
+            Harm::Flip => {
+                let bit = u8::try_from(self.core.draw(0, 7)).expect("one of eight");
+                if self.nodes[&id].is_up() {
+                    disk.bit_rot_on_medium(path, at, bit);
+                } else {
+                    disk.bit_rot(path, at, bit);
+                }
+            }
+            Harm::Truncation => disk.truncate(path, if self.core.chance(200) { 0 } else { at }),
+            Harm::Deletion => disk.delete(path),
+            Harm::ReadError => {
+                let start = at - at % SECTOR_BYTES;
+                let end = start + SECTOR_BYTES * self.core.draw(1, 16);
+                disk.make_unreadable(path, start.max(bytes.start)..end.min(bytes.end));
+            }
+        }
+        if self.core.chance(700) {
+            disk.evict();
+        }
+    }
+}
+
+/// The path below the data directory, without topic, partition and numbers.
+fn kind_of(path: &Path) -> String {
+    let below = path.strip_prefix(root()).unwrap_or(path).iter();
+    let mut parts: Vec<_> = below.map(|part| part.to_string_lossy()).collect();
+    if parts[0] == "topics" && parts.len() > 3 {
+        parts.drain(1..3);
+    }
+    parts.join("/").replace(|it: char| it.is_ascii_digit(), "")
+}
+
+fn reach_of(disk: &SimDisk, path: &Path) -> Reach {
+    let below = path.strip_prefix(root()).unwrap_or(path);
+    match below.iter().next().and_then(|top| top.to_str()) {
+        Some("topics") => {
+            let dir = root().join(below.iter().take(3).collect::<PathBuf>());
+            log_dir_owner(disk, &dir).ok().flatten().map_or(Reach::AllPartitions, Reach::Partition)
+        }
+        Some("journal" | "journal-state") => Reach::AllPartitions,
+        Some("metadata") => Reach::Metadata,
+        Some("format") => Reach::Everything,
+        _ => Reach::Nothing,
+    }
+}
+
+/// Nothing if the file cannot be read.
+pub(super) fn content(disk: &SimDisk, path: &Path) -> Vec<u8> {
+    disk.read_file(path, FILE_BYTES_MAX).ok().flatten().unwrap_or_default()
+}
+
+/// The frames in the files of a journal, oldest first.
+fn frames(disk: &SimDisk, paths: &[PathBuf]) -> Vec<Target> {
+    let mut frames = BTreeMap::new();
+    for path in paths {
+        let content = content(disk, path);
+        let pages = content.chunks_exact(usize::try_from(PAGE_BYTES).expect("a page"));
+        for (page, start) in pages.zip((0..).map(|at| at * PAGE_BYTES)) {
+            let number = |bytes: &[u8]| bytes.iter().fold(0, |sum, it| sum << 8 | u64::from(*it));
+            if page.starts_with(FRAME_MAGIC) {
+                let end = start + FRAME_HEADER_BYTES + number(&page[20..24]);
+                let bytes = start..end.min(content.len() as u64);
+                frames.insert(number(&page[12..20]), Target { path: path.clone(), bytes });
+            }
+        }
+    }
+    frames.into_values().collect()
+}
