@@ -113,13 +113,13 @@ fn read_message(api: u16, kind: FrameKind, header: &[u8]) {
         Some(AddedApi::ActFor) => added_request_or_response::<ActForRequest>(kind, header),
         Some(AddedApi::Relay) => added_request_or_response::<RelayRequest>(kind, header),
         Some(AddedApi::DescribeLogs) => {
-            added_request_or_response::<DescribeLogsRequest>(kind, header)
+            added_request_or_response::<DescribeLogsRequest>(kind, header);
         }
         Some(AddedApi::RaiseLogStarts) => {
-            added_request_or_response::<RaiseLogStartsRequest>(kind, header)
+            added_request_or_response::<RaiseLogStartsRequest>(kind, header);
         }
         Some(AddedApi::PlanElections) => {
-            added_request_or_response::<PlanElectionsRequest>(kind, header)
+            added_request_or_response::<PlanElectionsRequest>(kind, header);
         }
         Some(AddedApi::ProbeAddress) => {
             added_request_or_response::<ProbeAddressRequest>(kind, header);

@@ -311,8 +311,8 @@ impl<D: Disk> Opening<D> {
     fn scan_one(&mut self, base: Offset, next_base: Option<Offset>) -> Result<bool, OpenError> {
         let meta = self.log.meta;
         let start = RecoveryPoint::at_start(base, meta.salt(base));
-        let mut from =
-            self.plan.recovery_point.filter(|point| point.segment_base == base).unwrap_or(start);
+        let checkpointed = self.plan.recovery_point.filter(|point| point.segment_base == base);
+        let mut from = checkpointed.unwrap_or(start);
         let mut segment = self.segment(&from, from.at.position);
         let file = segment.file()?;
         if !scan::confirms(&file, &from)? {
@@ -353,13 +353,9 @@ impl<D: Disk> Opening<D> {
             }
             // These bytes were durable and are damaged now. The log continues at the next boundary
             // that is known to be good.
-            let point = self
-                .plan
-                .recovery_point
-                .filter(|point| point.segment_base == base)
-                .map(|point| point.at);
-            let point =
-                point.filter(|point| point.position > at.position && point.offset > at.offset);
+            let point = checkpointed
+                .map(|point| point.at)
+                .filter(|point| point.position > at.position && point.offset > at.offset);
             let near = scan.behind_one_batch();
             // The file may be shorter now than a known boundary says.
             let next = near.or_else(|| scan.known_after()).or(point);
