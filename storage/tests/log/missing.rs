@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tidemark_protocol::{Offset, batch::Compression};
 use tidemark_storage::{
-    Checkpoint, Disk, Log, ReadError, Residency,
+    Checkpoint, Disk, Log, Mending, ReadError, Residency, SegmentFiles,
     testing::{Faults, SimDisk},
 };
 
@@ -142,4 +142,27 @@ fn a_lower_epoch_after_a_truncation_to_the_log_start_is_not_a_torn_write() {
     place.disk.power_loss();
     let (log, _) = place.open(&small_config(), None).unwrap();
     assert_eq!((log.log_end_offset(), log.epochs().latest()), (END + 1, Some(0)));
+}
+
+#[test]
+fn trimmed_batches_do_not_make_the_first_batch_of_a_new_epoch_a_torn_write() {
+    for is_rolled in [false, true] {
+        let place = Place::prepare(SimDisk::new(1), Path::new("/"));
+        let mut log = place.create(&small_config());
+        let batch = batch(Compression::None, 1, &[vec![1], vec![2]]);
+        log.append(&[batch.clone(), batch.clone()], 1, 1000).unwrap();
+        flush(&mut log).unwrap();
+        log.trim(3).unwrap();
+        if is_rolled {
+            log.roll_if_larger(0);
+        }
+        log.append(&[batch], 2, 1000).unwrap();
+        flush(&mut log).unwrap();
+        let identity = (log.identity(), small_config());
+        drop(log);
+        place.disk.power_loss();
+        let (files, mending) = (SegmentFiles::new(place.disk.clone(), 2), Mending::new(true, true));
+        let (log, _) = Log::open_mending(&files, &place.dir, identity, None, mending).unwrap();
+        assert_eq!((log.log_end_offset(), log.epochs().latest()), (6, Some(2)));
+    }
 }

@@ -181,7 +181,7 @@ impl<D: Disk> Scan<D> {
             if self.is_contradicted(&header, next)? {
                 return Ok(Stop::NoBatch);
             }
-            self.epochs.observe(header.leader_epoch, header.base_offset);
+            self.observe_epoch(&header);
             if !self.confirm(&mut next) {
                 // A header after the last confirmed boundary is damaged, in a field that the CRC
                 // does not cover.
@@ -207,6 +207,17 @@ impl<D: Disk> Scan<D> {
         let begins_anew =
             || offset <= self.log_start && self.found.epoch_at(offset).is_none_or(|it| it == epoch);
         offset == self.at.offset && (epoch >= self.epoch || begins_anew())
+    }
+
+    /// Corrects the history by a batch. A trim removes the history below the log start, so the absence
+    /// of trimmed batches from it is no reason to discard its later epochs.
+    fn observe_epoch(&mut self, header: &BatchHeader) {
+        let is_trimmed = header.base_offset < self.log_start;
+        let first = self.epochs.entries().first().map_or(0, |first| first.start);
+        let offset = header.base_offset.max(if is_trimmed { first.min(self.log_start) } else { 0 });
+        if offset < header.next_offset() {
+            self.epochs.observe(header.leader_epoch, offset);
+        }
     }
 
     /// Whether the leader epoch of a batch is damaged: the epoch history does not have it there,
