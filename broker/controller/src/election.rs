@@ -49,6 +49,8 @@ pub struct Choice {
     pub broker_epoch: BrokerEpoch,
     /// The leader may lack committed records, and the metadata records that loss as accepted.
     pub is_unclean: bool,
+    /// The replicas that were live during the comparison, as `live_replicas` returns them.
+    live_replicas: u64,
 }
 
 impl Choice {
@@ -58,9 +60,22 @@ impl Choice {
         let is_unchanged = |it: &Arc<Partition>| {
             it.partition_epoch == self.partition_epoch && it.replicas.contains(&self.leader)
         };
+        // A replica that has returned since the comparison may have the records that would be lost.
+        let has_seen_all = |it: &Arc<Partition>| {
+            !self.is_unclean || live_replicas(image, it) & !self.live_replicas == 0
+        };
         image.broker(self.leader).is_some_and(is_same_run)
-            && image.partition(self.partition).is_some_and(is_unchanged)
+            && image
+                .partition(self.partition)
+                .is_some_and(|it| is_unchanged(it) && has_seen_all(it))
     }
+}
+
+/// One bit for each position in the partition's replicas, which is set if that broker can lead. A
+/// reassignment has at most twice the 32 replicas of a partition.
+fn live_replicas(image: &Image, partition: &Partition) -> u64 {
+    let live = (0..u64::BITS).zip(&partition.replicas).filter(|(_, id)| image.is_eligible(**id));
+    live.map(|(position, _)| 1 << position).sum()
 }
 
 impl Partition {
@@ -433,7 +448,15 @@ impl<'a> Comparison<'a> {
     fn choice(&self, leader: BrokerId, is_unclean: bool) -> Choice {
         let broker_epoch = self.image.broker(leader).expect("only live brokers are chosen").epoch;
         let partition_epoch = self.partition.partition_epoch;
-        Choice { partition: self.id, partition_epoch, leader, broker_epoch, is_unclean }
+        let live_replicas = live_replicas(self.image, self.partition);
+        Choice {
+            partition: self.id,
+            partition_epoch,
+            leader,
+            broker_epoch,
+            is_unclean,
+            live_replicas,
+        }
     }
 }
 

@@ -211,6 +211,19 @@ fn an_unclean_election_takes_the_most_complete_replica() {
 }
 
 #[test]
+fn an_unclean_election_is_skipped_if_a_replica_has_returned_since_the_comparison() {
+    let mut cluster = failed_in_turn(&[]);
+    cluster.set_log(1, ends_at(20));
+    come_back(&mut cluster, &[1]);
+    let outdated = unclean(&cluster).unwrap();
+    assert!(outdated.applies_to(&cluster.image));
+    come_back(&mut cluster, &[2]);
+    assert_eq!(cluster.partition().partition_epoch, outdated.partition_epoch);
+    assert!(!outdated.applies_to(&cluster.image));
+    assert_eq!(unclean(&cluster).unwrap().leader, 2);
+}
+
+#[test]
 fn a_leader_is_replaced_uncleanly_only_if_a_follower_refuses_to_truncate() {
     for (to, state) in
         [(1, "leader 1 isr [1, 2] elr [] last -"), (3, "leader 3 isr [3] elr [] last -")]
