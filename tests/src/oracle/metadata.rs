@@ -28,6 +28,8 @@ pub struct Metadata {
     pub image: Arc<Image>,
     /// Next entry each process expects, by node.
     pub(super) delivered: BTreeMap<NodeId, (u64, u64)>,
+    /// The last process that started with damaged metadata. It may discard it and begin again.
+    pub damaged: Option<(NodeId, u64)>,
 }
 
 impl Metadata {

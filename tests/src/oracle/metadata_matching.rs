@@ -16,7 +16,8 @@ impl Metadata {
     ) -> Verdict {
         let Committed { index, term, records } = entry;
         let known = self.delivered.insert(node, (life, index + 1));
-        let is_next = known.is_none_or(|(of, next)| of != life || next == *index);
+        let is_next = known.is_none_or(|(of, next)| of != life || next == *index)
+            || *index == 0 && self.damaged == Some((node, life));
         require(is_next, "S14", || format!("node {node} is given entry {index} after {known:?}"))?;
         let end = self.end();
         require(*index <= end, "S14", || {

@@ -360,7 +360,7 @@ impl World {
         self.ghost.loss.lost_replica(id, partition);
         let offset = self.core.draw(0, log.bytes.min(20_000) - 1);
         let bit = u8::try_from(self.core.draw(0, 7)).expect("one of eight");
-        disk.bit_rot_on_medium(&dir.join(&log.name), offset, bit);
+        self.flip_bit(id, &dir.join(&log.name), offset, bit);
         Ok(())
     }
 

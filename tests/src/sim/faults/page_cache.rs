@@ -77,7 +77,7 @@ impl World {
         self.core.figures.happened("leaders corrupted under their page cache");
         self.ghost.damaged.insert((id, partition));
         self.ghost.loss.lost_replica(id, partition);
-        self.nodes[&id].disk.bit_rot_on_medium(path, position, bit);
+        self.flip_bit(id, path, position, bit);
     }
 
     /// The last segment of a replica, and where its batches with these offsets are.

@@ -106,6 +106,17 @@ impl World {
         Target { path: path.clone(), bytes: 0..used as u64 }
     }
 
+    /// Where repairs are verified, the page cache gets the flip too. A dirty page would hide it from
+    /// the verification, and a power loss would bring it back.
+    pub(in crate::sim) fn flip_bit(&self, id: NodeId, path: &Path, at: u64, bit: u8) {
+        let disk = &self.nodes[&id].disk;
+        if self.shape.survives_damage {
+            disk.bit_rot(path, at, bit);
+        } else {
+            disk.bit_rot_on_medium(path, at, bit);
+        }
+    }
+
     pub(super) fn harm(&mut self, id: NodeId, target: &Target, harm: Harm) {
         let (disk, Target { path, bytes }) = (self.nodes[&id].disk.clone(), target);
         let at = self.core.draw(bytes.start, bytes.end.max(1) - 1);
@@ -116,11 +127,7 @@ impl World {
         match harm {
             Harm::Flip => {
                 let bit = u8::try_from(self.core.draw(0, 7)).expect("one of eight");
-                if self.nodes[&id].is_up() {
-                    disk.bit_rot_on_medium(path, at, bit);
-                } else {
-                    disk.bit_rot(path, at, bit);
-                }
+                self.flip_bit(id, path, at, bit);
             }
             Harm::Truncation => disk.truncate(path, if self.core.chance(200) { 0 } else { at }),
             Harm::Deletion => disk.delete(path),

@@ -92,6 +92,7 @@ impl World {
         self.ghost.loss.crashed(id);
         if matches!(reach, Reach::Metadata | Reach::Everything) {
             self.ghost.raft.loses_all(id);
+            self.ghost.metadata.damaged = Some((id, self.nodes[&id].life + 1));
         }
     }
 
