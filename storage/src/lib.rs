@@ -45,7 +45,7 @@ pub use epochs::{EpochEnd, EpochHistory, EpochStart};
 pub use error::{AppendError, FlushError, OpenError, ReadError, StorageError};
 pub use journal::{CommitJob, Committed, Journal, JournalUsage, Replayed};
 #[doc(hidden)]
-pub use log::Mending;
+pub use log::RebuildPolicy;
 pub use log::{
     CompactionBounds, CompactionJob, CompactionOutcome, CompactionStats, Extent, FlushJob,
     FlushOutcome, JournalReceipt, Journaled, Log, LogReader, ReadOutcome, Recovery, Residency,

@@ -9,7 +9,7 @@ use std::{
 use tidemark_controller::{Topic, TopicDurability};
 use tidemark_protocol::TopicPartition;
 use tidemark_storage::{
-    Checkpoint, DataDir, Disk as _, DiskError, LogIdentity, Mending, OpenError, Recovery,
+    Checkpoint, DataDir, Disk as _, DiskError, LogIdentity, OpenError, RebuildPolicy, Recovery,
     StorageError, delete_log_dir, is_unowned_log_dir, log_dir_owner,
 };
 
@@ -52,7 +52,8 @@ impl LogDirs {
         let identity = LogIdentity { partition: id };
         let config = log_config(&topic.config);
         let has_peers = topic.partition(id.partition).is_some_and(|it| it.replicas.len() > 1);
-        let mending = Mending::new(has_peers, topic.config.durability == TopicDurability::Disk);
+        let policy =
+            RebuildPolicy::new(has_peers, topic.config.durability == TopicDurability::Disk);
         let open = || {
             self.clear_nobodys(&dir, checkpoint, now_ms)?;
             if checkpoint.is_none() && self.is_free(&dir)? {
@@ -61,7 +62,7 @@ impl LogDirs {
                 let log = Log::create(&self.files, &dir, identity, config.clone(), now_ms)?;
                 return Ok((log, Recovery::default()));
             }
-            Log::open_mending(&self.files, &dir, (identity, config.clone()), checkpoint, mending)
+            Log::open_rebuilding(&self.files, &dir, (identity, config.clone()), checkpoint, policy)
         };
         let (mut log, recovery) = match open() {
             Err(OpenError::Foreign { found, .. }) if stray == Stray::MoveAside => {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tidemark_protocol::{Offset, batch::Compression};
 use tidemark_storage::{
-    Checkpoint, Disk, Log, Mending, ReadError, Residency, SegmentFiles,
+    Checkpoint, Disk, Log, ReadError, RebuildPolicy, Residency, SegmentFiles,
     testing::{Faults, SimDisk},
 };
 
@@ -161,8 +161,9 @@ fn trimmed_batches_do_not_make_the_first_batch_of_a_new_epoch_a_torn_write() {
         let identity = (log.identity(), small_config());
         drop(log);
         place.disk.power_loss();
-        let (files, mending) = (SegmentFiles::new(place.disk.clone(), 2), Mending::new(true, true));
-        let (log, _) = Log::open_mending(&files, &place.dir, identity, None, mending).unwrap();
+        let (files, policy) =
+            (SegmentFiles::new(place.disk.clone(), 2), RebuildPolicy::new(true, true));
+        let (log, _) = Log::open_rebuilding(&files, &place.dir, identity, None, policy).unwrap();
         assert_eq!((log.log_end_offset(), log.epochs().latest()), (6, Some(2)));
     }
 }

@@ -1,4 +1,4 @@
-//! Bytes that cannot be read are quarantined like bytes with a wrong checksum, whoever finds them.
+//! Bytes that cannot be read are quarantined like bytes with a wrong checksum, by every kind of reader.
 
 use std::{
     fs::OpenOptions,

@@ -1,4 +1,4 @@
-//! Dead letters give nobody the records of a topic that they may not read, and lose none.
+//! Dead letters do not expose the records of a topic to a user who may not read it, and lose none.
 
 use anyhow::{Result, ensure};
 use tidemark_tests::{cli::Cli, process::BrokerConfig};

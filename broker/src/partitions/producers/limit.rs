@@ -1,7 +1,7 @@
 //! Keeps a partition's producers within the memory that all replicas on the broker share.
 //!
 //! A leader refuses new producers at the limit, and every replica evicts idle ones above half of it.
-//! The other half is for new producers after a restart, when nobody is known to be idle yet.
+//! The other half is for new producers after a restart, when no producer is known to be idle yet.
 //! `docs/design/client-state.md` has the rationale.
 
 use std::{

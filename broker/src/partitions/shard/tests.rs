@@ -305,7 +305,7 @@ fn a_log_that_failed_can_be_read_whenever_the_metadata_names_it() {
 }
 
 #[test]
-fn damage_is_cut_off_only_once_the_leader_is_verified_and_nobody_counts_on_it() {
+fn damage_is_cut_off_only_once_the_leader_is_verified_and_no_replica_depends_on_it() {
     let mut pair = Pair::new();
     pair.lead(1, 1, &[1, 2]);
     for _ in 0..3 {

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use tidemark_protocol::{Offset, batch::BatchHeader};
 use tidemark_storage::{
-    Disk, Log, LogIdentity, Mending, OpenError, ReadError, ReadOutcome, Residency, SegmentFiles,
+    Disk, Log, LogIdentity, OpenError, ReadError, ReadOutcome, RebuildPolicy, Residency,
+    SegmentFiles,
     testing::{Faults, SimDisk},
 };
 
@@ -79,10 +80,10 @@ fn start(disk: &SimDisk, has_peers: bool) -> (Vec<Result<Log<SimDisk>, OpenError
     let mut checkpoints = dir.recover_salvaging(1).unwrap();
     let (known, files) = (checkpoints.take_logs(), SegmentFiles::new(disk.clone(), 64));
     let open = |index| {
-        let (partition, mending) = (id(index), Mending::new(has_peers, true));
+        let (partition, policy) = (id(index), RebuildPolicy::new(has_peers, true));
         let (dir, identity) =
             (dir.log_dir("orders", partition.partition), LogIdentity { partition });
-        Log::open_mending(&files, &dir, (identity, config(index)), known.get(&partition), mending)
+        Log::open_rebuilding(&files, &dir, (identity, config(index)), known.get(&partition), policy)
     };
     ((0..LOGS).map(|index| open(index).map(|it| it.0)).collect(), checkpoints.is_clean())
 }
@@ -115,7 +116,7 @@ const HARMS: [(&str, Harm); 5] = [
 ];
 
 #[test]
-fn any_damage_to_one_file_is_mended_or_reported() {
+fn any_damage_to_one_file_is_repaired_or_reported() {
     for is_clean in [true, false] {
         let (original, expected) = stopped(is_clean);
         let mut files = original.files();

@@ -43,17 +43,17 @@ use crate::{
     truncations::{TRUNCATIONS_BYTES_MAX, Truncations},
 };
 
-/// What [`Log::open_mending`] may assume about a log.
+/// What [`Log::open_rebuilding`] may assume about a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Mending {
+pub struct RebuildPolicy {
     /// Other replicas have the acknowledged records.
     pub has_peers: bool,
     /// Records are acknowledged only after their flush.
     pub is_flushed_first: bool,
 }
 
-impl Mending {
+impl RebuildPolicy {
     pub fn new(has_peers: bool, is_flushed_first: bool) -> Self {
         Self { has_peers, is_flushed_first }
     }
@@ -86,12 +86,12 @@ impl<T> Probe<T> {
 }
 
 /// The directory of a log that is about to be opened.
-struct Mender<'a, D: Disk> {
+struct Rebuild<'a, D: Disk> {
     disk: &'a D,
     dir: &'a Path,
     names: Vec<DirEntry>,
     checkpoint: Option<&'a Checkpoint>,
-    mending: Mending,
+    policy: RebuildPolicy,
     /// The first fault that was found.
     cause: Option<String>,
     /// `removals` has to be derived from the segments up to this base offset.
@@ -104,12 +104,12 @@ impl<D: Disk> Log<D> {
     /// certain, the log opens as damaged. Without peers it then fails instead if records would be
     /// discarded, and the error names the cure.
     #[doc(hidden)]
-    pub fn open_mending(
+    pub fn open_rebuilding(
         files: &SegmentFiles<D>,
         dir: &Path,
         (identity, config): (LogIdentity, LogConfig),
         checkpoint: Option<&Checkpoint>,
-        mending: Mending,
+        policy: RebuildPolicy,
     ) -> Result<(Self, Recovery), OpenError> {
         let disk = files.disk();
         let names = match disk.list(dir) {
@@ -121,39 +121,39 @@ impl<D: Disk> Log<D> {
             }
             listed => listed?,
         };
-        let mut mender = Mender {
+        let mut rebuild = Rebuild {
             disk,
             dir,
             names,
             checkpoint,
-            mending,
+            policy,
             cause: None,
             lost_removals: None,
             has_lost_quarantine: false,
         };
-        mender.run(identity, config.cleanup.compact)?;
+        rebuild.run(identity, config.cleanup.compact)?;
         let (checkpoint, is_strict) =
-            (checkpoint.cloned(), mending.has_peers && mending.is_flushed_first);
+            (checkpoint.cloned(), policy.has_peers && policy.is_flushed_first);
         let (log, recovery) =
             Self::open_checking(files, dir, identity, config, checkpoint, is_strict)?;
-        if mender.has_lost_quarantine {
+        if rebuild.has_lost_quarantine {
             log.reader().verify(0..Offset::MAX, drop)?;
             unless_full(quarantine::save(&log.shared))?;
         }
-        if let Some(last_base) = mender.lost_removals {
+        if let Some(last_base) = rebuild.lost_removals {
             unless_full(log.derive_removals(last_base))?;
         }
-        if let Some(cause) = mender.cause {
+        if let Some(cause) = rebuild.cause {
             log.shared.set_damage_cause(cause);
         }
         Ok((log, recovery))
     }
 }
 
-impl<D: Disk> Mender<'_, D> {
+impl<D: Disk> Rebuild<'_, D> {
     fn run(&mut self, identity: LogIdentity, is_compacted: bool) -> Result<(), OpenError> {
         let truncations = self.probe(TRUNCATIONS_FILE, Kind::Truncations, TRUNCATIONS_BYTES_MAX)?;
-        let Some(meta) = self.mend_meta(identity, &truncations)? else { return Ok(()) };
+        let Some(meta) = self.rebuild_meta(identity, &truncations)? else { return Ok(()) };
         self.checkpoint = self.checkpoint.filter(|it| it.incarnation == meta.incarnation);
         let is_restarting = matches!(&truncations, Probe::Intact(it) if it.restart.is_some());
         if let Probe::Corrupt(fault) = Probe::of(quarantine::stored(self.disk, self.dir))? {
@@ -161,9 +161,9 @@ impl<D: Disk> Mender<'_, D> {
             self.has_lost_quarantine = true;
         }
         let replaced = self.probe(REPLACED_FILE, Kind::Compacted, REPLACED_BYTES_MAX)?;
-        self.mend_history(truncations, &replaced)?;
+        self.rebuild_history(truncations, &replaced)?;
         if !is_restarting {
-            self.mend_log_start(meta)?;
+            self.rebuild_log_start(meta)?;
         }
         match Probe::of(removals::stored(self.disk, self.dir, &self.names).map(Some))? {
             Probe::Corrupt(fault) => {
@@ -185,7 +185,7 @@ impl<D: Disk> Mender<'_, D> {
     }
 
     /// `None`: the directory has nothing durable of this partition, and is left as it is.
-    fn mend_meta(
+    fn rebuild_meta(
         &mut self,
         identity: LogIdentity,
         truncations: &Probe<Truncations>,
@@ -229,7 +229,7 @@ impl<D: Disk> Mender<'_, D> {
     }
 
     /// Handles the files without which neither the checkpoint nor the journal can be trusted.
-    fn mend_history(
+    fn rebuild_history(
         &mut self,
         truncations: Probe<Truncations>,
         replaced: &Probe<Vec<ReplacedSegment>>,
@@ -257,7 +257,7 @@ impl<D: Disk> Mender<'_, D> {
         let mut count = truncations.count().max(known);
         if !self.is_clean() {
             if self.has_segments() {
-                if !self.mending.has_peers {
+                if !self.policy.has_peers {
                     self.require_consent(&fault)?;
                 }
                 // This invalidates the checkpoint too.
@@ -282,7 +282,7 @@ impl<D: Disk> Mender<'_, D> {
     /// A trim also moves the first entry of `epochs` to the new start. That bounds a lost start from
     /// above, and the checkpoint bounds it from below. Offsets in between must not be served, but
     /// must not count as deleted either: other replicas would delete them too.
-    fn mend_log_start(&mut self, meta: PartitionMeta) -> Result<(), OpenError> {
+    fn rebuild_log_start(&mut self, meta: PartitionMeta) -> Result<(), OpenError> {
         let path = self.dir.join(LOG_START_FILE);
         let found = Probe::of(start::stored(self.disk, self.dir))?;
         if let Probe::Intact(_) = found {
@@ -326,10 +326,10 @@ impl<D: Disk> Mender<'_, D> {
 
     /// Fails unless an operator has accepted a loss. With peers, the caller replaces the whole log.
     fn require_consent(&self, fault: &str) -> Result<(), OpenError> {
-        if !self.mending.has_peers && self.has(INCOMPLETE_FILE) {
+        if !self.policy.has_peers && self.has(INCOMPLETE_FILE) {
             return Ok(());
         }
-        let reason = if self.mending.has_peers {
+        let reason = if self.policy.has_peers {
             fault.to_owned()
         } else {
             format!(
