@@ -197,7 +197,8 @@ impl Slots {
     fn thinned(&self) -> Self {
         let (len, thin) = (self.len(), Self::new(self.base, Arc::clone(&self.memory)));
         let newest_from = len - len / 4;
-        let gap_bytes = self.get(newest_from).position / (len as u64 / 2) + 1;
+        // With a power of two, each pass keeps a subset of the last one's grid, so gaps stay even.
+        let gap_bytes = (self.get(newest_from).position / (len as u64 / 2) + 1).next_power_of_two();
         let mut next_position = 0;
         for index in 0..len {
             let entry = self.get(index);
