@@ -26,7 +26,7 @@ use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use futures_util::FutureExt;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tidemark_controller::{IncarnationId, QuorumError, Superseded};
+use tidemark_controller::{Diverged, IncarnationId, QuorumError, Superseded};
 use tidemark_storage::{DataDir, DiskError, OpenError};
 use tidemark_tls::directory::DirectoryError;
 use tokio::net::TcpListener;
@@ -188,12 +188,17 @@ impl Server {
     ) -> Result<(), ServerError> {
         let local = self.broker.control.local();
         let superseded = local.map_or_else(Shutdown::new, |local| local.superseded.clone());
+        let diverged = local.map_or_else(Shutdown::new, |local| local.diverged.clone());
         let serving = async {
             shutdown.or_stop(Box::pin(self.start(start, hosts, address))).await?;
             shutdown.started().await;
             Some(())
         };
-        match superseded.or_stop(serving).await {
+        let Some(outcome) = diverged.or_stop(superseded.or_stop(serving)).await else {
+            self.abandon().await;
+            return Err(QuorumError::new("continue", Diverged::default()).into());
+        };
+        match outcome {
             Some(Some(())) => {
                 self.leave().await;
                 self.stop().await

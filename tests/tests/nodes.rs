@@ -81,8 +81,12 @@ fn one_command_brings_back_a_node_without_identity_files() -> Result<()> {
         fs::write(cluster.files(3)?.join("format.copy"), "corrupt")?;
         let (started, output) = cluster.run_offline(3, &[])?;
         ensure!(!started && output.contains("`tidemarkd --restore-identity`"), "{output}");
+        let (restored, output) = cluster.run_offline(3, &["--restore-identity", "wrong"])?;
+        ensure!(!restored && output.contains("belong to cluster"), "{output}");
         let (restored, output) = cluster.run_offline(3, &["--restore-identity"])?;
         ensure!(restored, "{output}");
+        let (confirmed, output) = cluster.run_offline(3, &["--restore-identity", "wrong"])?;
+        ensure!(!confirmed && output.contains("names node 3 of cluster"), "{output}");
         assert_votes(cluster, 3)
     })
 }

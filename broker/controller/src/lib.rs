@@ -62,6 +62,8 @@ pub use mirror::{
     ChangeMirror, CopiedAccess, FollowTopic, Mirror, MirrorPhase, MirroredTopic,
     is_mirrored_setting,
 };
+#[doc(hidden)]
+pub use quorum::Diverged;
 pub use quorum::{
     Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumConfig,
     QuorumError, QuorumEvent, QuorumStatus, RaftQuorum, RecoveryPlan, Superseded, VoterChange,

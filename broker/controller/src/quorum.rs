@@ -25,7 +25,7 @@ use bytes::Bytes;
 use tidemark_protocol::{NodeId, messages::VoterId};
 
 #[doc(hidden)]
-pub use self::action::Action;
+pub use self::{action::Action, raft::Diverged};
 pub use self::{
     config::QuorumConfig,
     generation::Superseded,

@@ -116,6 +116,8 @@ pub(crate) struct ControllerHandle {
     pub(crate) level: FeatureLevel,
     /// Started when the controller learns that a forced recovery has replaced its quorum.
     pub(crate) superseded: Shutdown,
+    /// Started when the controller learns that its quorum has lost committed entries.
+    pub(crate) diverged: Shutdown,
 }
 
 impl fmt::Debug for ControllerHandle {
@@ -265,9 +267,13 @@ pub(crate) mod testing {
     pub(crate) fn controller(leader: watch::Receiver<Option<NodeId>>) -> (ControllerHandle, Inbox) {
         let (inbox, taken) = sync_channel(1);
         let images = watch::channel(Arc::default()).1;
-        let (level, superseded) = (FeatureLevel::LATEST, Shutdown::new());
+        let (level, superseded, diverged) =
+            (FeatureLevel::LATEST, Shutdown::new(), Shutdown::new());
         let directory = tidemark_protocol::DirectoryId([1; 16]);
         let voter = watch::channel(VoterId { node: 1, directory }).1;
-        (ControllerHandle { inbox, images, leader, voter, level, superseded }, Inbox(taken))
+        (
+            ControllerHandle { inbox, images, leader, voter, level, superseded, diverged },
+            Inbox(taken),
+        )
     }
 }

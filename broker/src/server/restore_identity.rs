@@ -15,14 +15,35 @@ use crate::config::Config;
 pub(crate) async fn run(config: &Config, cluster_id: Option<String>) -> anyhow::Result<String> {
     let dir = lock_stopped(config)?;
     match dir.identity() {
-        Ok(_) => return Ok("The identity file is intact. Start this node as usual.\n".to_owned()),
+        Ok(found) => return report_intact(config, found.as_ref(), cluster_id.as_deref()),
         Err(OpenError::Damaged { .. } | OpenError::Disk(_)) => {}
         Err(error) => return Err(error.into()),
     }
-    let cluster_id = match cluster_id {
-        Some(given) => given,
-        None => find_cluster_id(config).await?,
+    let cluster_id = match (cluster_id, running_cluster_id(config).await?) {
+        (Some(given), Some(running)) if given != running => bail!(
+            "the other controllers belong to cluster {running}, not {given}; run this command \
+             without a cluster id"
+        ),
+        (Some(id), _) | (None, Some(id)) => id,
+        (None, None) if config.has_other_controllers() => bail!(
+            "no other controller responds with the cluster id; start one and repeat this command, \
+             or run `tidemarkd --restore-identity CLUSTER_ID`"
+        ),
+        (None, None) => bail!(
+            "there is no other controller to ask for the cluster id; run `tidemarkd \
+             --restore-identity CLUSTER_ID`. The id is in the log of this node's first start, and \
+             is the name of the cluster's directory in the bucket. Without a bucket or other \
+             brokers, any new id will do"
+        ),
     };
+    if let Some(owner) = RaftQuorum::owner(dir.disk(), &dir.metadata_dir()) {
+        ensure!(
+            owner == config.node_id,
+            "the metadata in this directory belongs to node {owner}, not to node {}; correct \
+             `node_id` or `data_dir`",
+            config.node_id
+        );
+    }
     ensure!(
         layout::is_valid(&cluster_id) && !cluster_id.contains('/'),
         "{cluster_id:?} is not a cluster id; `tidemark cluster info` shows it"
@@ -54,20 +75,34 @@ pub(crate) async fn run(config: &Config, cluster_id: Option<String>) -> anyhow::
     ))
 }
 
-async fn find_cluster_id(config: &Config) -> anyhow::Result<String> {
+/// Fails if the identity is readable, but not the one that the operator expects.
+fn report_intact(
+    config: &Config,
+    found: Option<&DataDirIdentity>,
+    expected_cluster: Option<&str>,
+) -> anyhow::Result<String> {
+    let Some(DataDirIdentity { cluster_id, node_id, .. }) = found else {
+        bail!("this data directory has never been used; check `data_dir`, and mount the volume");
+    };
+    ensure!(
+        *node_id == config.node_id && expected_cluster.is_none_or(|it| it == cluster_id),
+        "the identity file is intact, and names node {node_id} of cluster {cluster_id}. If an \
+         earlier run of this command has written wrong ids, delete the files `format` and \
+         `format.copy` and run it again; otherwise correct `node_id` or `data_dir`"
+    );
+    Ok(format!(
+        "The identity file is intact: this is node {node_id} of cluster {cluster_id}. Start it as \
+         usual.\n"
+    ))
+}
+
+/// The cluster of the other controllers, if one of them is running.
+async fn running_cluster_id(config: &Config) -> anyhow::Result<Option<String>> {
     if !config.has_other_controllers() {
-        bail!(
-            "there is no other controller to ask for the cluster id; run `tidemarkd \
-             --restore-identity CLUSTER_ID`. The id is in the log of this node's first start, and \
-             is the name of the cluster's directory in the bucket. Without a bucket or other \
-             brokers, any new id will do"
-        );
+        return Ok(None);
     }
     let others = running_controllers(config).await?;
     let mut ids: BTreeSet<_> = others.into_iter().map(|other| other.cluster_id).collect();
     ensure!(ids.len() <= 1, "the nodes in `controllers` belong to different clusters: {ids:?}");
-    ids.pop_first().context(
-        "no other controller responds with the cluster id; start one and repeat this command, or \
-         run `tidemarkd --restore-identity CLUSTER_ID`",
-    )
+    Ok(ids.pop_first())
 }

@@ -32,7 +32,7 @@ use tidemark_protocol::messages::VoterId;
 use tidemark_storage::Disk;
 
 use self::elections::Elections;
-pub use self::recover::RecoveryPlan;
+pub use self::{recover::RecoveryPlan, replace::Diverged};
 use super::{
     Action, Committed, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumError,
     QuorumEvent, QuorumStatus, VoterStatus,
@@ -81,6 +81,7 @@ pub struct RaftQuorum<D: Disk> {
     /// Term, leader and own leadership as last reported.
     reported_role: Option<(u64, Option<VoterId>, bool)>,
     disk_state: DiskState,
+    has_diverged: bool,
     now_ms: u64,
 }
 

@@ -100,6 +100,13 @@ impl<D: Disk> VoteFile<D> {
         commit.map(Some).ok_or(VoteFileError::Damaged { path })
     }
 
+    /// The voter that owns the file, if any copy can be read.
+    pub(super) fn peek_owner(disk: &D, dir: &Path) -> Option<VoterId> {
+        let path = dir.join(FILE);
+        let bytes = disk.read_file(&path, PAGES * PAGE_BYTES).ok()??;
+        read(&bytes, &path).ok()?.first().map(|(_, copy)| copy.me)
+    }
+
     /// Opens the file and makes its content durable.
     pub(super) fn open(disk: &D, dir: &Path, me: VoterId) -> Result<Self, VoteFileError> {
         let path = dir.join(FILE);

@@ -134,6 +134,7 @@ pub(crate) struct Runner {
     peers: Peers,
     pulse: Keepalive,
     superseded: Shutdown,
+    diverged: Shutdown,
     /// With the time at which each arrived.
     commands: HashMap<u64, (Instant, oneshot::Sender<Result<Committed, Failure>>)>,
     heartbeats: HashMap<u64, oneshot::Sender<Result<HeartbeatResponse, Failure>>>,
@@ -176,6 +177,7 @@ impl Runner {
             voter: voter.subscribe(),
             level,
             superseded: Shutdown::new(),
+            diverged: Shutdown::new(),
         };
         let runner = Self {
             next_tick: clock.now() + config.tick(),
@@ -194,6 +196,7 @@ impl Runner {
             peers,
             pulse: Keepalive::default(),
             superseded: handle.superseded.clone(),
+            diverged: handle.diverged.clone(),
             commands: HashMap::new(),
             heartbeats: HashMap::new(),
             next_token: 0,
@@ -431,6 +434,8 @@ impl Runner {
                 self.disk_watch.fail(&message);
                 if self.machine.quorum().is_superseded() {
                     self.superseded.start();
+                } else if self.machine.quorum().has_diverged() {
+                    self.diverged.start();
                 }
             }
         }

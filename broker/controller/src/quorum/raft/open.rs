@@ -219,6 +219,7 @@ fn open<D: Disk>(
         received_snapshot: None,
         latest,
         last_refusal: None,
+        has_diverged: false,
         reported_role: None,
         disk_state: DiskState::Working,
         now_ms: 0,

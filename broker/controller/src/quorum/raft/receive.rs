@@ -10,7 +10,7 @@ use raft::{
 use tidemark_protocol::messages::VoterId;
 use tidemark_storage::Disk;
 
-use super::{DiskState, RaftQuorum};
+use super::{DiskState, Diverged, RaftQuorum};
 use crate::quorum::{
     Action,
     generation::{Superseded, generation},
@@ -26,6 +26,8 @@ const OUTSIDERS_MAX: usize = 64;
 const INDEX_MAX: u64 = u64::MAX / 4;
 /// Reason on a follower that has lost entries it had acknowledged.
 const LOST_ENTRIES: &str = "this controller has lost entries that it had acknowledged";
+/// Reason on a follower whose leader contradicts entries that the follower knows to be committed.
+const DIVERGED: &str = "the leader lacks committed entries";
 /// Terms must fit into the log's leader epochs, with room for further elections.
 const TERM_MAX: u64 = (u32::MAX - 1_000_000) as u64;
 
@@ -56,6 +58,10 @@ impl<D: Disk> RaftQuorum<D> {
                 // Fails only for responses from controllers that have been removed.
                 Ok(()) => drop(self.node.step(message)),
                 Err(LOST_ENTRIES) => self.disk_state = DiskState::Outdated,
+                Err(DIVERGED) => {
+                    self.has_diverged = true;
+                    self.fail("use the metadata", Diverged.into());
+                }
                 Err(reason) => self.log_refusal(from, reason),
             },
             Inbound::Part { term, part } => self.receive_part(id, term, &part, actions),
@@ -130,7 +136,8 @@ impl<D: Disk> RaftQuorum<D> {
         match message.get_msg_type() {
             MessageType::MsgAppend => {
                 self.check_leader(message)?;
-                Self::check_entries(message)
+                Self::check_entries(message)?;
+                self.check_committed(message)
             }
             MessageType::MsgHeartbeat => {
                 self.check_leader(message)?;
@@ -175,6 +182,18 @@ impl<D: Disk> RaftQuorum<D> {
             last_term = entry.term;
         }
         Ok(())
+    }
+
+    /// Checks that a leader has the entries that are committed here. It can lack them only if a voter
+    /// has lost state without knowing it. The library would acknowledge them without a comparison.
+    fn check_committed(&self, message: &Message) -> Result<(), &'static str> {
+        let (store, committed) = (self.node.store(), self.node.raft.raft_log.committed);
+        let entries = message.get_entries().iter().map(|entry| (entry.index, entry.term));
+        let differs = |(index, term): (u64, u64)| {
+            index <= committed && store.term_at(index).is_some_and(|own| own != term)
+        };
+        let mut positions = entries.chain([(message.index, message.log_term)]);
+        if positions.any(differs) { Err(DIVERGED) } else { Ok(()) }
     }
 
     /// Checks a follower's acknowledgement or rejection of entries.

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tidemark_protocol::messages::VoterId;
+use tidemark_protocol::{NodeId, messages::VoterId};
 use tidemark_storage::{Disk, DiskError};
 
 use super::{DiskState, RaftQuorum};
@@ -11,7 +11,24 @@ use crate::quorum::{
     Boxed, QuorumError, membership::successor, vote_file::VoteFile, wal::RESERVE_FILE,
 };
 
+/// The other controllers have formed a quorum that lacks entries which this one knows to be committed.
+#[derive(Clone, Copy, Debug, Default, thiserror::Error)]
+#[error(
+    "the other controllers lack metadata that this node knows to be committed, probably because one \
+     of them was restored from an older copy of its data directory. This node may have the only \
+     copy of acknowledged records, so do not erase it. See \
+     docs/operations/problems/controllers-lost.md, \"A controller was restored from an older copy\""
+)]
+#[non_exhaustive]
+pub struct Diverged;
+
 impl<D: Disk> RaftQuorum<D> {
+    /// Whether this controller has failed because its log has [`Diverged`] from the leader's.
+    #[doc(hidden)]
+    pub fn has_diverged(&self) -> bool {
+        self.has_diverged
+    }
+
     /// Whether a leader has shown that this voter has lost entries or a term that it had
     /// acknowledged. It then ignores all events, and needs [`RaftQuorum::replace_voter`].
     #[doc(hidden)]
@@ -23,6 +40,12 @@ impl<D: Disk> RaftQuorum<D> {
     #[doc(hidden)]
     pub fn has_vote_file(disk: &D, dir: &Path) -> Result<bool, DiskError> {
         VoteFile::exists(disk, dir)
+    }
+
+    /// The node that has written the metadata in `dir`, if its vote file can be read.
+    #[doc(hidden)]
+    pub fn owner(disk: &D, dir: &Path) -> Option<NodeId> {
+        VoteFile::peek_owner(disk, dir).map(|voter| voter.node)
     }
 
     /// Moves the metadata aside, if there is any, and prepares `dir` for a successor of `me` that

@@ -52,7 +52,7 @@ impl Node {
         self.quorum.step(0, event, &mut self.actions);
         let failed =
             self.actions.iter().any(|action| matches!(action, QuorumAction::Failed { .. }));
-        assert!(!failed, "{:?}", self.actions);
+        assert!(!failed || self.quorum.has_diverged(), "{:?}", self.actions);
     }
 
     fn receive(&mut self, from: u32, message: Bytes) {
@@ -222,9 +222,10 @@ fn invalid_messages_do_not_cause_a_panic() {
             for message in nonsense(&mut random, &node) {
                 let from = u32::try_from(2 + random.below(3)).unwrap();
                 node.receive(from, message);
-                if node.quorum.has_lost_entries() {
+                if node.quorum.has_lost_entries() || node.quorum.has_diverged() {
                     // It would ignore all further messages.
-                    node.quorum.disk_state = DiskState::Working;
+                    (node.quorum.disk_state, node.quorum.has_diverged) =
+                        (DiskState::Working, false);
                 }
             }
             match random.below(10) {
@@ -253,6 +254,30 @@ fn a_voter_that_has_lost_acknowledged_state_does_not_vote() {
             (message.term, message.index, message.log_term) = (4, 6, 2);
         });
         assert_eq!(node.quorum.node.raft.vote == raft_id(&voter(3)), !is_lost);
+    }
+}
+
+#[test]
+fn a_voter_stops_if_its_leader_contradicts_committed_entries() {
+    // The log ends at 6, in term 2, and is committed up to 4. The leader's term 3 begins at `from`.
+    for (previous, from, has_diverged) in [(4, 5, false), (2, 5, false), (3, 4, true), (4, 3, true)]
+    {
+        let mut node = Node::new();
+        node.follow(5);
+        node.hear(2, |message| {
+            message.set_msg_type(MessageType::MsgHeartbeat);
+            (message.term, message.commit) = (2, 4);
+        });
+        let term_at = |index| if index < from { 2 } else { 3 };
+        node.hear(3, |message| {
+            message.set_msg_type(MessageType::MsgAppend);
+            (message.term, message.index, message.log_term) = (3, previous, term_at(previous));
+            let entries = (previous + 1..=6).map(|index| plain(index, term_at(index)));
+            message.set_entries(entries.collect::<Vec<_>>().into());
+        });
+        assert_eq!(node.quorum.has_diverged(), has_diverged, "after {previous}, from {from}");
+        let has_responded = node.actions.iter().any(|it| matches!(it, QuorumAction::Send { .. }));
+        assert_eq!(has_responded, !has_diverged);
     }
 }
 
