@@ -64,6 +64,9 @@ impl<D: Disk> RaftQuorum<D> {
         messages.extend(light.take_messages());
         entries.extend(light.take_committed_entries());
         self.note_hard_state()?;
+        for message in &mut messages {
+            self.ask_for_overlap(message);
+        }
         // First, because a change of the leader makes the owner drop earlier keepalives.
         self.announce_role(actions);
         self.send(messages, actions);

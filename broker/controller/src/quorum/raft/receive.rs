@@ -5,7 +5,7 @@
 
 use raft::{
     INVALID_ID, StateRole,
-    eraftpb::{Message, MessageType},
+    eraftpb::{Entry, Message, MessageType},
 };
 use tidemark_protocol::messages::VoterId;
 use tidemark_storage::Disk;
@@ -188,12 +188,28 @@ impl<D: Disk> RaftQuorum<D> {
     /// has lost state without knowing it. The library would acknowledge them without a comparison.
     fn check_committed(&self, message: &Message) -> Result<(), &'static str> {
         let (store, committed) = (self.node.store(), self.node.raft.raft_log.committed);
-        let entries = message.get_entries().iter().map(|entry| (entry.index, entry.term));
-        let differs = |(index, term): (u64, u64)| {
+        let has_other_term = |index: u64, term: u64| {
             index <= committed && store.term_at(index).is_some_and(|own| own != term)
         };
-        let mut positions = entries.chain([(message.index, message.log_term)]);
-        if positions.any(differs) { Err(DIVERGED) } else { Ok(()) }
+        // A voter that has lost its vote can elect a second leader in the same term.
+        let differs = |theirs: &Entry| {
+            let own = store.get(theirs.index).filter(|_| theirs.index <= committed);
+            has_other_term(theirs.index, theirs.term)
+                || own.is_some_and(|own| own.data != theirs.data)
+        };
+        let has_diverged = has_other_term(message.index, message.log_term)
+            || message.get_entries().iter().any(differs);
+        if has_diverged { Err(DIVERGED) } else { Ok(()) }
+    }
+
+    /// Makes a rejection ask for the last committed entry too, so that its records are compared.
+    pub(super) fn ask_for_overlap(&self, message: &mut Message) {
+        let committed = self.node.raft.raft_log.committed;
+        let is_rejection =
+            message.get_msg_type() == MessageType::MsgAppendResponse && message.reject;
+        if is_rejection && committed > 1 && self.node.store().get(committed).is_some() {
+            message.reject_hint = message.reject_hint.min(committed - 1);
+        }
     }
 
     /// Checks a follower's acknowledgement or rejection of entries.

@@ -282,6 +282,35 @@ fn a_voter_stops_if_its_leader_contradicts_committed_entries() {
 }
 
 #[test]
+fn a_voter_stops_if_a_second_leader_of_its_term_has_other_records() {
+    let mut node = Node::new();
+    node.follow(5);
+    let append = |node: &mut Node, previous: u64, entries: Vec<Entry>| {
+        node.hear(2, |message| {
+            message.set_msg_type(MessageType::MsgAppend);
+            (message.term, message.index, message.log_term, message.commit) = (2, previous, 2, 6);
+            message.set_entries(entries.into());
+        });
+    };
+    append(&mut node, 6, Vec::new());
+    append(&mut node, 9, Vec::new());
+    let [QuorumAction::Send { message, .. }] = &node.actions[..] else {
+        panic!("{:?}", node.actions)
+    };
+    let received = wire::decode(message, raft_id(&voter(1)), raft_id(&voter(2))).unwrap();
+    let wire::Inbound::Raft(rejection) = received.inbound else { panic!("it is not a rejection") };
+    assert_eq!((rejection.reject, rejection.reject_hint), (true, 5), "it asks for entry 6");
+
+    append(&mut node, 5, vec![plain(6, 2)]);
+    assert!(!node.quorum.has_diverged());
+    let record =
+        MetadataRecord::PartitionsChanged { topic_id: TopicId([1; 16]), changes: Vec::new() };
+    let records = crate::encode_entry(&[record]).into();
+    append(&mut node, 5, vec![entry::entry(6, 2, entry::RECORDS, records).unwrap()]);
+    assert!(node.quorum.has_diverged());
+}
+
+#[test]
 fn a_new_leader_sends_heartbeats_before_it_flushes() {
     let mut node = Node::new();
     node.win();
