@@ -114,10 +114,11 @@ fn a_flipped_bit_in_a_sealed_segment_is_reported_and_the_rest_is_served() -> Res
     let fixture = Fixture::build()?;
     let segments = fixture.files("log")?;
     ensure!(segments.len() >= 3, "several segments");
+    // Replays the journal first, which could otherwise restore the flipped bit.
+    let mut config = fixture.config.clone().start()?.kill()?;
     flip_a_bit(&segments[0])?;
     let damaged = fs::read(&segments[0])?;
 
-    let mut config = fixture.config.clone();
     // The second start knows of the damage from what the first one wrote down.
     for _ in 0..2 {
         let broker = config.start()?;
