@@ -115,7 +115,7 @@ fn a_flipped_bit_in_a_sealed_segment_is_reported_and_the_rest_is_served() -> Res
     let segments = fixture.files("log")?;
     ensure!(segments.len() >= 3, "several segments");
     // Replays the journal first, which could otherwise restore the flipped bit.
-    let mut config = fixture.config.clone().start()?.kill()?;
+    let mut config = fixture.config.start()?.kill()?;
     flip_a_bit(&segments[0])?;
     let damaged = fs::read(&segments[0])?;
 
