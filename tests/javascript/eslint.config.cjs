@@ -1,3 +1,11 @@
 const { configs } = require("@eslint/js");
 
-module.exports = [configs.recommended, { languageOptions: { globals: { Buffer: false, console: false, process: false } } }];
+const readOnly = (names) => Object.fromEntries(names.split(/\s+/).map((name) => [name, false]));
+const BROWSER = `Blob FormData URL URLSearchParams addEventListener clearTimeout document fetch location navigator
+  removeEventListener scrollTo setTimeout`;
+
+module.exports = [
+  configs.recommended,
+  { files: ["tests/**"], languageOptions: { globals: readOnly("Buffer console process") } },
+  { files: ["client/console/web/*.js"], languageOptions: { globals: readOnly(BROWSER) } },
+];

@@ -28,6 +28,9 @@ const SCRIPTS: &[Asset] = scripts![
     "record.js",
     "groups.js",
     "queues.js",
+    "lists.js",
+    "schemas.js",
+    "access.js",
 ];
 const OTHERS: &[Asset] = &[
     ("console.css", "text/css; charset=utf-8", include_str!("../web/console.css")),

@@ -37,9 +37,14 @@ impl Failure {
 
     fn from_code(code: Option<ErrorCode>, message: String) -> Self {
         let status = match code {
-            Some(ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownGroup) => {
-                StatusCode::NOT_FOUND
-            }
+            Some(
+                ErrorCode::UnknownTopicOrPartition
+                | ErrorCode::UnknownGroup
+                | ErrorCode::UnknownSubject
+                | ErrorCode::UnknownSchemaVersion
+                | ErrorCode::UnknownSchema,
+            ) => StatusCode::NOT_FOUND,
+            Some(ErrorCode::InvalidSubject) => StatusCode::BAD_REQUEST,
             Some(ErrorCode::GroupNotEmpty) => StatusCode::CONFLICT,
             Some(
                 ErrorCode::NotAuthenticated

@@ -8,6 +8,7 @@
 //! Paths under `/console/` are internal to the UI and change with it. Programs should use the wire
 //! protocol or `tidemark -o json`.
 
+mod access;
 mod assets;
 mod clients;
 mod cluster;
@@ -16,9 +17,11 @@ mod groups;
 mod guard;
 mod history;
 mod lags;
+mod paging;
 mod queues;
 mod records;
 mod samples;
+mod schemas;
 mod session;
 mod text;
 mod topics;
@@ -48,7 +51,7 @@ pub use self::{guard::is_own_host, history::Totals, session::User};
 
 /// Longest wait for the cluster's answer to one request of the page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pages that read records at the same time. More wait: a search reads much.
+/// Pages that read records or format schemas at the same time. More wait: a search reads much.
 const READERS_MAX: usize = 4;
 /// The cache of parsed schemas.
 const SCHEMAS_BYTES_MAX: usize = 4 << 20;
@@ -58,7 +61,7 @@ const SCHEMAS_BYTES_MAX: usize = 4 << 20;
 pub enum Access {
     /// There is no console.
     Off,
-    /// It shows topics, groups and brokers, but no records.
+    /// It shows topics, groups, brokers and schemas, but no records.
     Overview,
     /// It shows records, too.
     Read,
@@ -93,7 +96,7 @@ struct Shared {
     broker: Box<dyn Fn() -> Option<String> + Send + Sync>,
     security_dir: Option<PathBuf>,
     clients: Mutex<Clients>,
-    readers: Semaphore,
+    readers: Arc<Semaphore>,
     schemas: Arc<Schemas>,
     history: Mutex<History>,
     lags: Mutex<Lags>,
@@ -136,7 +139,7 @@ impl Console {
             broker: Box::new(broker),
             security_dir,
             clients: Mutex::default(),
-            readers: Semaphore::new(READERS_MAX),
+            readers: Arc::new(Semaphore::new(READERS_MAX)),
             schemas: Schemas::new(SCHEMAS_BYTES_MAX),
             history: Mutex::default(),
             lags: Mutex::default(),
@@ -167,7 +170,15 @@ impl Console {
             .route("/console/api/groups", get(groups::list))
             .route("/console/api/group", get(groups::show))
             .route("/console/api/group/queue", get(queues::show))
-            .route("/console/api/group/lag", get(lags::show));
+            .route("/console/api/group/lag", get(lags::show))
+            .route("/console/api/subjects", get(schemas::subjects::list))
+            .route("/console/api/subject", get(schemas::subject))
+            .route("/console/api/subject/version", get(schemas::version))
+            .route("/console/api/subject/diff", get(schemas::difference))
+            .route("/console/api/access/users", get(access::users))
+            .route("/console/api/access/acls", get(access::acls))
+            .route("/console/api/access/quotas", get(access::quotas))
+            .route("/console/api/access/topic", get(access::topic));
         if access >= Access::Read {
             router = router
                 .route("/console/api/records", get(records::list))

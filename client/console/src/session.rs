@@ -2,14 +2,17 @@
 
 use std::{convert::Infallible, fmt, sync::Arc};
 
-use axum::{extract::FromRequestParts, http::request::Parts};
+use axum::{
+    extract::FromRequestParts,
+    http::{StatusCode, request::Parts},
+};
 use tidemark_client::{Admin, Client};
 use tidemark_protocol::messages::{ActForRequest, Operation, ResourceKind};
 
-use crate::{Console, failure::Failure};
+use crate::{Access, Console, failure::Failure};
 
 /// The cluster's name in ACLs.
-const CLUSTER: &str = "kafka-cluster";
+pub(crate) const CLUSTER: &str = "kafka-cluster";
 /// Longest part of a user's name in a group's history of offset changes, which takes 249 bytes.
 const AUTHOR_BYTES_MAX: usize = 200;
 
@@ -82,6 +85,18 @@ impl Session {
     /// Asking first also keeps a page that polls from filling the brokers' logs with refusals.
     pub(crate) fn may(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
         self.user.as_ref().is_none_or(|user| (user.authorizer)(operation, kind, name))
+    }
+
+    /// Keeps `what` from anonymous visitors of a console that only gives an overview.
+    pub(crate) fn require_login_or_read(&self, what: &str) -> Result<(), Failure> {
+        if self.user.is_some() || self.console.access() >= Access::Read {
+            return Ok(());
+        }
+        let message = format!(
+            "{what} are not shown without a login. Enforce ACLs and log in as a user, or start the \
+             broker with `--console read`."
+        );
+        Err(Failure::new(StatusCode::FORBIDDEN, message))
     }
 
     /// The right that `/metrics` needs, too.

@@ -21,6 +21,8 @@ function route() {
   };
 }
 
+const AREAS = new Map([['topics', 'Topics'], ['groups', 'Groups'], ['schemas', 'Schemas'], ['access', 'Access']]);
+
 function View({ path, fields, cluster, reload }) {
   const [area, name, ...rest] = path;
   const [{ views, error }, setLater] = useState({});
@@ -30,11 +32,14 @@ function View({ path, fields, cluster, reload }) {
       () => setLater({ error: 'the page did not load completely; reload it' }),
     );
   }, []);
-  if (area !== 'topics' && area !== 'groups') return html`<${Overview} cluster=${cluster} reload=${reload} />`;
+  if (!AREAS.has(area)) return html`<${Overview} cluster=${cluster} reload=${reload} />`;
   if (!views) return html`<${Problem} text=${error} />`;
-  const { Topics, Topic, Group, Groups } = views;
+  const { Topics, Topic, Group, Groups, Subject, Subjects, Access } = views;
   if (area === 'topics' && name) return html`<${Topic} key=${name} name=${name} place=${rest} fields=${fields} cluster=${cluster} />`;
   if (area === 'topics') return html`<${Topics} cluster=${cluster} />`;
+  if (area === 'schemas' && name) return html`<${Subject} key=${name} name=${name} fields=${fields} cluster=${cluster} />`;
+  if (area === 'schemas') return html`<${Subjects} fields=${fields} cluster=${cluster} />`;
+  if (area === 'access') return html`<${Access} tab=${name} name=${rest[0]} cluster=${cluster} />`;
   if (area === 'groups' && name) return html`<${Group} key=${name} name=${name} cluster=${cluster} />`;
   return html`<${Groups} cluster=${cluster} />`;
 }
@@ -73,7 +78,7 @@ function App({ first }) {
   return html`
     <header class="top">
       <a class="brand" href="#/" aria-label="Tidemark"><svg viewBox="0 0 16 16" aria-hidden="true"><path d="M1 6q3.5-4 7 0t7 0M1 11q3.5-4 7 0t7 0" /></svg><span>Tidemark</span></a>
-      <nav>${link('', 'Cluster')} ${link('topics', 'Topics')} ${link('groups', 'Groups')}</nav>
+      <nav>${link('', 'Cluster')} ${[...AREAS].map(([to, text]) => link(to, text))}</nav>
       <div class="status">
         ${cluster?.user && html`<span class="user" title="Logged in as ${cluster.user}">${cluster.user}</span>`}
         ${cluster?.is_healthy != null && html`<a href="#/" class="health"><span class="pill ${health}">${cluster.is_healthy ? 'healthy' : 'degraded'}</span></a>`}

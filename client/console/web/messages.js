@@ -1,10 +1,12 @@
 // A topic: its messages, newest first, and its partitions and settings.
 
 import { useEffect, useRef, useState } from './hooks.mjs';
+import { TopicAccess } from './access.js';
 import { ago, count, counted, csvRow, escaped, setting, span, time } from './format.js';
 import { State } from './groups.js';
 import { Command, Dialog, Problem, api, html, query, useApi } from './parts.js';
 import { Whole, WriteDialog, plain } from './record.js';
+import { SubjectList } from './schemas.js';
 
 const PAGE = 50;
 /** Rows that a live list keeps. */
@@ -268,11 +270,15 @@ export function Topic({ name, place, fields, cluster }) {
   const { data: figures } = useApi(`topics/figures?${query({ topics: name })}`, 5000);
   const [first, offset] = place;
   const known = figures?.[name];
-  const tab = (to, text) => html`<a href="${address}${to}" aria-current=${(first === 'details' ? first : '') === to.slice(1) ? 'page' : null}>${text}</a>`;
+  const tab = (to, text) => html`<a href="${address}${to}" aria-current=${(['details', 'schemas', 'access'].includes(first) ? first : '') === to.slice(1) ? 'page' : null}>${text}</a>`;
   const hidesRecords = cluster?.access === 'overview';
   let view = html`<${Messages} topic=${name} fields=${fields} cluster=${cluster} />`;
   if (first === 'details') {
     view = html`<${Details} name=${name} cluster=${cluster} />`;
+  } else if (first === 'schemas') {
+    view = html`<${SubjectList} topic=${name} cluster=${cluster} />`;
+  } else if (first === 'access') {
+    view = html`<${TopicAccess} topic=${name} cluster=${cluster} />`;
   } else if (!cluster) {
     view = null;
   } else if (hidesRecords) {
@@ -285,6 +291,6 @@ export function Topic({ name, place, fields, cluster }) {
   return html`
     <h1><a href="#/topics">Topics</a> / ${name}</h1>
     <p class="about">${known ? html`${counted(known.records, 'record')}, latest ${ago(known.newest_ms)}` : ' '}</p>
-    <nav class="tabs">${tab('', 'Messages')} ${tab('/details', 'Partitions and settings')}</nav>
+    <nav class="tabs">${tab('', 'Messages')} ${tab('/details', 'Partitions and settings')} ${tab('/schemas', 'Schemas')} ${tab('/access', 'Access')}</nav>
     ${view}`;
 }

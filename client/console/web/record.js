@@ -62,7 +62,7 @@ function dump(hex) {
   return lines.join('\n');
 }
 
-function Value({ name, text }) {
+function Value({ topic, name, text }) {
   if (text == null) return html`<p><em>no ${name}</em></p>`;
   const value = text.text != null && /^\s*[[{]/.test(text.text) && !text.is_cut ? parseExactly(text.text) : undefined;
   const shown = value === undefined
@@ -70,7 +70,7 @@ function Value({ name, text }) {
       ${!isPrintable(text.text ?? '') && html`<p><em>unprintable characters are escaped</em></p>`}`
     : html`<div class="tree"><${Json} value=${value} /></div>`;
   return html`${shown}${text.is_cut && html`<p><em>truncated: the full ${name} is ${bytes(text.size)}</em></p>`}
-    ${text.schema_id != null && html`<p><em>decoded with schema ${text.schema_id}</em></p>`}
+    ${text.schema_id != null && html`<p><em>decoded with <a href="#/schemas?${query({ id: text.schema_id, near: `${topic}-${name}` })}">schema ${text.schema_id}</a></em></p>`}
     ${text.undecoded && html`<p><em>not decoded: ${escaped(text.undecoded)}</em></p>`}`;
 }
 
@@ -90,11 +90,11 @@ export function Whole({ topic, listed, place, canWrite, isAlone }) {
     <dl>
       <dt>Position</dt><dd>partition ${partition}, offset ${offset}</dd>
       <dt>Timestamp</dt><dd>${time(record.timestamp_ms, true)}</dd>
-      <dt>Key</dt><dd><${Value} name="key" text=${record.key} /></dd>
+      <dt>Key</dt><dd><${Value} topic=${topic} name="key" text=${record.key} /></dd>
       ${record.headers.length > 0 && html`<dt>Headers</dt><dd><dl class="pairs">
         ${record.headers.map(([name, value], at) => html`<dt key=${`${at}n`}>${escaped(name)}</dt><dd key=${at}>${value ? escaped(plain(value)) : html`<em>null</em>`}</dd>`)}
       </dl></dd>`}
-      <dt>Value</dt><dd>${record.value ? html`<${Value} name="value" text=${record.value} />` : html`<em>null (a tombstone, which deletes the key in compacted topics)</em>`}</dd>
+      <dt>Value</dt><dd>${record.value ? html`<${Value} topic=${topic} name="value" text=${record.value} />` : html`<em>null (a tombstone, which deletes the key in compacted topics)</em>`}</dd>
     </dl>
     <${Problem} text=${error} />
     ${isSending && html`<${WriteDialog} topic=${topic} original=${{ topic, partition, offset }} record=${record} onClose=${() => setSending(false)} />`}

@@ -3,3 +3,5 @@
 export { Topics } from './topics.js';
 export { Topic } from './messages.js';
 export { Group, Groups } from './groups.js';
+export { Subject, Subjects } from './schemas.js';
+export { Access } from './access.js';

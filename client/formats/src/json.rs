@@ -8,6 +8,8 @@ mod read;
 mod write;
 
 pub use self::{
-    read::{InputRecord, Literal, compact, explain, from_base64, one_line, parse, string_or_json},
+    read::{
+        InputRecord, Literal, compact, explain, from_base64, one_line, parse, scan, string_or_json,
+    },
     write::{Content, OutputRecord},
 };
