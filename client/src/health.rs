@@ -143,6 +143,9 @@ fn cluster_problems(metadata: &MetadataResponse) -> Vec<String> {
             quorum::LOST_MAJORITY_CURE
         ));
     }
+    if metadata.brokers.is_empty() {
+        problems.push("no broker has registered yet, so no topic can be created".to_owned());
+    }
     for broker in metadata.brokers.iter().filter(|broker| broker.fenced) {
         problems.push(format!("broker {} is fenced and serves no requests", broker.id));
     }
@@ -335,6 +338,13 @@ mod tests {
     fn a_healthy_cluster_has_no_problems() {
         assert!(cluster_problems(&metadata(vec![1, 2], Some(1))).is_empty());
         assert!(broker_problems(&broker(&[]), &[directory("ok", 50)]).is_empty());
+    }
+
+    #[test]
+    fn a_cluster_without_brokers_is_not_healthy() {
+        let mut metadata = metadata(vec![], Some(1));
+        (metadata.brokers, metadata.topics) = (Vec::new(), Vec::new());
+        assert!(cluster_problems(&metadata)[0].starts_with("no broker has registered"));
     }
 
     #[test]

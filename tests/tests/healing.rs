@@ -79,6 +79,25 @@ fn a_single_node_that_grows_to_three_can_then_be_lost() -> Result<()> {
 }
 
 #[test]
+fn new_controllers_join_before_the_old_one_has_the_new_list() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut configs = three_nodes(dir.path())?;
+    for (_, list) in configs[0].flags.iter_mut().filter(|(name, _)| name == "controllers") {
+        list.truncate(list.find(',').unwrap_or(list.len()));
+    }
+    let first = configs[0].clone().start()?;
+    let cli = Cli::new(&first);
+    let _second = configs[1].clone().start()?;
+    let health = cli.run(&["cluster", "health"]);
+    let problem = "controller 3 is configured but has no vote";
+    ensure!(health.exits(6).text().contains(problem), "{}", health.text());
+    let _third = configs[2].clone().start()?;
+    cli.done(&["cluster", "health", "--wait", "40s"]);
+    assert_eq!(cli.done(&["cluster", "quorum", "-o", "name"]).text(), "1\n2\n3\n");
+    Ok(())
+}
+
+#[test]
 fn the_replicas_of_a_dead_broker_move_to_a_new_one() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3).flag("dead-broker-timeout", "2s"), |cluster| {
         let workload = begin(cluster, 3)?;

@@ -4,13 +4,17 @@
 //! majority. A node that is no member is added only if it has never been in the quorum, so a
 //! controller that an operator has removed stays out. See `docs/design/voters.md`.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
-use tidemark_controller::{QuorumStatus, VoterChange};
+use tidemark_controller::{IncarnationId, QuorumStatus, VoterChange};
 use tidemark_protocol::{
     NodeId,
-    messages::{QuorumHelloRequest, VoterId},
+    messages::{QuorumHelloRequest, QuorumHelloResponse, VoterId},
 };
 use tokio::time::sleep;
 
@@ -29,6 +33,7 @@ pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
 async fn repair(node: &Node, local: &ControllerHandle) {
     // Members whose old directory was removed. They may be missing from the configuration.
     let mut replaced = BTreeSet::new();
+    let mut ruled_out = BTreeMap::new();
     let mut leader = node.control.leader_changes();
     while leader.wait_for(|leader| *leader == Some(node.id)).await.is_ok() {
         sleep(CHECK_INTERVAL).await;
@@ -41,10 +46,16 @@ async fn repair(node: &Node, local: &ControllerHandle) {
         absent.retain(|id| status.is_leader && !is_alive(id));
         let has_seat = |id| replaced.contains(&id) || members().any(|it| it.id.node == id);
         let newcomers = absent.into_iter().map(|id| newcomer(node, id, has_seat(id)));
-        let newcomers = join_all(newcomers).await;
+        let is_unlisted =
+            |id| status.is_leader && !has_seat(id) && !node.config.controllers.contains_key(&id);
+        let (newcomers, unlisted) = tokio::join!(
+            join_all(newcomers),
+            unlisted_newcomers(node, is_unlisted, &mut ruled_out)
+        );
+        let mut newcomers = newcomers.into_iter().flatten().chain(unlisted);
         // The questions took time.
         let Ok(status) = local.status().await else { continue };
-        let Some(change) = newcomers.into_iter().flatten().find_map(|it| step(&status, it)) else {
+        let Some(change) = newcomers.find_map(|it| step(&status, it)) else {
             continue;
         };
         match change {
@@ -68,6 +79,42 @@ async fn repair(node: &Node, local: &ControllerHandle) {
 /// was just a member, and may return with any directory: for example with its own volume, after it
 /// has run on the empty mount point.
 async fn newcomer(node: &Node, id: NodeId, has_seat: bool) -> Option<VoterId> {
+    let hello = hello(node, id).await?;
+    (hello.voters?.is_empty() || has_seat)
+        .then_some(VoterId { node: id, directory: hello.directory })
+}
+
+/// The brokers that are in their own `controllers` and have never been in the quorum. When the
+/// quorum grows, they have the new list before this node is restarted with it.
+///
+/// A setting changes only with a restart, so the processes in `ruled_out` are not asked again.
+async fn unlisted_newcomers(
+    node: &Node,
+    is_unlisted: impl Fn(NodeId) -> bool,
+    ruled_out: &mut BTreeMap<NodeId, IncarnationId>,
+) -> Vec<VoterId> {
+    let asked: Vec<_> = node
+        .image()
+        .brokers()
+        .filter(|it| !it.fenced && is_unlisted(it.id))
+        .map(|it| (it.id, it.incarnation))
+        .filter(|(id, incarnation)| ruled_out.get(id) != Some(incarnation))
+        .collect();
+    let hellos = join_all(asked.iter().map(|(id, _)| hello(node, *id))).await;
+    let mut newcomers = Vec::new();
+    for ((id, incarnation), hello) in asked.into_iter().zip(hellos) {
+        let Some(hello) = hello else { continue };
+        if hello.controllers.contains(&id) && hello.voters.is_some_and(|it| it.is_empty()) {
+            newcomers.push(VoterId { node: id, directory: hello.directory });
+        } else {
+            ruled_out.insert(id, incarnation);
+        }
+    }
+    newcomers
+}
+
+/// The response of node `id`, if it is reachable and belongs to this cluster.
+async fn hello(node: &Node, id: NodeId) -> Option<QuorumHelloResponse> {
     let (peer, _pushes) = node.connect_to(id).await.ok()?;
     let request = QuorumHelloRequest {
         node: node.id,
@@ -76,9 +123,7 @@ async fn newcomer(node: &Node, id: NodeId, has_seat: bool) -> Option<VoterId> {
         controllers: node.config.controllers.keys().copied().collect(),
     };
     let (hello, _payload) = peer.ask(&request, HELLO_TIMEOUT).await.ok()?;
-    let is_ours = hello.node == id && hello.cluster_id == node.cluster_id;
-    (is_ours && (hello.voters?.is_empty() || has_seat))
-        .then_some(VoterId { node: id, directory: hello.directory })
+    (hello.node == id && hello.cluster_id == node.cluster_id).then_some(hello)
 }
 
 /// The next change that brings `newcomer` into the quorum.

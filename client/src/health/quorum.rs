@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tidemark_protocol::{
-    ErrorCode, NodeId,
+    BrokerId, ErrorCode, NodeId,
     messages::{DescribeQuorumResponse, MetadataResponse},
 };
 
@@ -21,7 +22,7 @@ pub(super) async fn problems(admin: &Admin, metadata: &MetadataResponse) -> Vec<
         return Vec::new();
     }
     let step = admin.begin_step(QUORUM_TIMEOUT);
-    let (quorum, configured) = tokio::join!(step.describe_quorum(), configured(&step));
+    let (quorum, configured) = tokio::join!(step.describe_quorum(), longest_list(&step, metadata));
     match quorum {
         Ok(quorum) => {
             let is_running = |node| metadata.brokers.iter().any(|it| it.id == node && !it.fenced);
@@ -33,9 +34,18 @@ pub(super) async fn problems(admin: &Admin, metadata: &MetadataResponse) -> Vec<
     }
 }
 
+/// The longest `controllers` setting of any running node. While the quorum grows, only the nodes
+/// that have started since have the new list.
+async fn longest_list(admin: &Admin, metadata: &MetadataResponse) -> Vec<(NodeId, String)> {
+    let running = metadata.brokers.iter().filter(|it| !it.fenced).map(|it| Some(it.id));
+    // The node that the client is connected to may be only a controller.
+    let lists = join_all(running.chain([None]).map(|broker| configured(admin, broker))).await;
+    lists.into_iter().max_by_key(Vec::len).unwrap_or_default()
+}
+
 /// A broker's `controllers` setting. Empty for a user who may not read settings.
-async fn configured(admin: &Admin) -> Vec<(NodeId, String)> {
-    let settings = admin.describe_broker(None, true).await.map(|it| it.settings);
+async fn configured(admin: &Admin, broker: Option<BrokerId>) -> Vec<(NodeId, String)> {
+    let settings = admin.describe_broker(broker, true).await.map(|it| it.settings);
     let setting = settings.into_iter().flatten().find(|it| it.name == "controllers");
     let parse = |entry: &str| {
         let (node, address) = entry.trim().split_once('@')?;
@@ -76,7 +86,7 @@ fn judge(
                 "controller {node} is configured but has no vote, so the quorum has {all} of {} \
                  voters; a new node joins when it starts, and one that was removed needs \
                  `tidemark cluster add-controller {node} {address}` or must be taken out of \
-                 `controllers`",
+                 `controllers` on every node",
                 configured.len()
             )
         }));
