@@ -13,6 +13,8 @@ use crate::{
 };
 
 /// Delete a user and its ACLs
+///
+/// Also deletes the ACLs of a user that has no password here, as after a restore.
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "rm",
@@ -52,13 +54,16 @@ impl Report for Deleted {
 pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, CliError> {
     let DeleteArgs { name, consent } = args;
     let admin = session.admin().await?;
-    if admin.describe_access(Some(&name)).await?.users.is_empty() {
+    let access = admin.describe_access(Some(&name)).await?;
+    if access.users.is_empty() && access.rules.iter().all(|rule| rule.user != name) {
         return Err(no_user(&name));
     }
     if !consent.dry_run {
-        consent.obtain(&format!(
-            "Delete user {name}? Its clients will no longer be able to authenticate."
-        ))?;
+        consent.obtain(&if access.users.is_empty() {
+            format!("Delete the ACLs of user {name}, which has no password?")
+        } else {
+            format!("Delete user {name}? Its clients will no longer be able to authenticate.")
+        })?;
         let remove_users = vec![name.clone()];
         let changes = AccessChanges { remove_users, ..AccessChanges::default() };
         for outcome in admin.change_access(changes).await? {
