@@ -18,3 +18,4 @@ pub(crate) mod registration;
 pub(crate) mod repair;
 pub(crate) mod roles;
 pub(crate) mod scrubber;
+pub(crate) mod topic_defaults;

@@ -13,6 +13,7 @@ mod memory_limit;
 pub mod settings;
 #[cfg(test)]
 mod tests;
+mod topic_defaults;
 pub mod value;
 
 use std::{
@@ -29,6 +30,7 @@ pub use self::{
     bucket::{AutoSwitch, OptionalFilePath},
     command::{Invocation, UsageError, command},
     listeners::NamedAddresses,
+    topic_defaults::TopicValues,
 };
 use self::{
     settings::{AddedValues, SETTINGS, Setting, Values},

@@ -18,6 +18,8 @@ macro_rules! states {
 states! {
     /// Before the records, or a producer could register a schema under an id that they use.
     Schemas,
+    /// Before the topics, so that they can inherit them.
+    TopicDefaults,
     ProducerIds,
     TopicSettings,
     LogStarts,

@@ -27,6 +27,7 @@ mod replicate;
 mod reply;
 mod starting;
 mod subscribe;
+mod topic_defaults;
 
 use std::{collections::HashMap, future::Future, ops::RangeInclusive, sync::Arc, time::Instant};
 
@@ -275,6 +276,7 @@ impl NativeHandler {
             Some(AddedApi::DescribeNode) => cluster::describe_node(self, frame),
             Some(AddedApi::DescribeHistory) => history::begin(self, frame),
             Some(AddedApi::RaiseLevel) => levels::raise(self, frame),
+            Some(AddedApi::TopicDefaults) => topic_defaults::begin(self, frame),
             Some(AddedApi::DescribeDamage) => damage::describe(self, frame),
             Some(AddedApi::ReadReplica) => repair::begin(self, frame),
             Some(AddedApi::Registry) => registry::begin(self, frame),

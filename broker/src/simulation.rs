@@ -19,7 +19,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tidemark_controller::{Feature, Image, VoterChange};
+use tidemark_controller::{ChangeTopicDefaults, Feature, Image, Submission, VoterChange};
 use tidemark_protocol::{TimestampMs, TopicPartition};
 use tokio::sync::{mpsc, watch};
 
@@ -186,6 +186,19 @@ impl SimBroker {
             (Arc::clone(&self.broker.node), self.broker.tasks.shutdown().clone());
         self.broker.tasks.spawn("operator", async move {
             shutdown.or_stop(node.require_feature(&feature, timeout_ms)).await;
+        });
+    }
+
+    /// Submits a change of the topic defaults. The outcome shows in the metadata.
+    #[doc(hidden)]
+    pub fn change_topic_defaults(&mut self, change: ChangeTopicDefaults, timeout_ms: u32) {
+        let (node, shutdown) =
+            (Arc::clone(&self.broker.node), self.broker.tasks.shutdown().clone());
+        self.broker.tasks.spawn("operator", async move {
+            let submission = Submission::ChangeTopicDefaults(change.clone());
+            let is_done = (node.images.clone(), |image: &Image| image.has_defaults_change(&change));
+            let wait = Duration::from_millis(timeout_ms.into());
+            shutdown.or_stop(node.control.submit_until(&submission, is_done, wait)).await;
         });
     }
 

@@ -72,6 +72,7 @@ fn the_table_of_kafkas_apis_is_what_is_served() {
 #[test]
 fn the_table_of_kafkas_topic_settings_is_the_controllers() {
     let effective = topics::SETTINGS.iter().chain(topics::BUCKET).filter(|it| !it.kafka.is_empty());
+    let effective = effective.chain(topics::find(ACCEPTS_DEAD_LETTERS));
     let rows = effective.map(|it| format!("| `{}` | `{}` | `{}` |", it.kafka, it.name, it.default));
     let ignored = topics::WITHOUT_EFFECT.iter().filter(|it| it.kafka != ACCEPTS_DEAD_LETTERS);
     let ignored = ignored.map(|it| format!("| `{}` | no effect | |", it.kafka));

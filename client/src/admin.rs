@@ -14,6 +14,7 @@ mod paged;
 mod queues;
 mod redrive;
 mod registry;
+mod topic_defaults;
 mod transactions;
 
 use std::{
@@ -50,6 +51,7 @@ pub use self::{
     groups::GroupList,
     operations::Reassignment,
     redrive::{Redrive, RedriveError, Redriven},
+    topic_defaults::DefaultsMode,
     transactions::{OpenTransactions, TransactionList},
 };
 

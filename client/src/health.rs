@@ -7,6 +7,7 @@ pub(crate) mod levels;
 mod mirror;
 mod nodes;
 mod quorum;
+mod topic_defaults;
 
 use futures_util::future::join_all;
 use tidemark_protocol::{
@@ -73,7 +74,13 @@ impl Admin {
             call.backup_of(&metadata, DescribeBucketRequest::default()),
         );
         let copies = call.copies_of(&metadata);
-        let inactive = levels::notes(call, &metadata);
+        let inactive = Box::pin(async {
+            let (levels, defaults) = tokio::join!(
+                levels::notes(call, &metadata),
+                topic_defaults::notes(call, &metadata)
+            );
+            [levels, defaults].concat()
+        });
         // A broker responds in order, so the requests that may wait for a controller come last.
         let (brokers, backup, copies, quorum, mirrors, inactive) =
             tokio::join!(brokers, backup, copies, quorum, call.mirrors_of(&metadata), inactive);

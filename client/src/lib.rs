@@ -71,8 +71,8 @@ mod tasks;
 pub mod testing;
 
 pub use admin::{
-    AccessChanges, Admin, Backup, GroupList, NewTopic, OpenTransactions, Reassignment, Redrive,
-    RedriveError, Redriven, TopicChanges, TransactionList,
+    AccessChanges, Admin, Backup, DefaultsMode, GroupList, NewTopic, OpenTransactions,
+    Reassignment, Redrive, RedriveError, Redriven, TopicChanges, TransactionList,
 };
 pub use client::Client;
 pub use config::ClientConfig;

@@ -34,8 +34,8 @@ use tidemark_protocol::{
         RaiseLevelRequest, RaiseLogStartsRequest, ReadReplicaRequest, ReassignPartitionsRequest,
         RecordTrimsRequest, RegistryRequest, RegistryStoreRequest, RelayRequest,
         RemoveMemberRequest, ReplicateRequest, RestoreQueueRequest, RestoreRequest,
-        SeekGroupRequest, SeekHistoryRequest, UndoSeekRequest, VerifyMirrorRequest,
-        WriteMarkersRequest, WriteQueuesRequest,
+        SeekGroupRequest, SeekHistoryRequest, TopicDefaultsRequest, UndoSeekRequest,
+        VerifyMirrorRequest, WriteMarkersRequest, WriteQueuesRequest,
     },
     quantity::{parse_bytes, parse_duration_ms},
 };
@@ -186,6 +186,7 @@ fn read_of_queues(api: AddedApi, kind: FrameKind, header: &[u8]) {
         AddedApi::QueueHeartbeat => added_request_or_response::<QueueHeartbeatRequest>,
         AddedApi::QueueFetch => added_request_or_response::<QueueFetchRequest>,
         AddedApi::QueueAcknowledge => added_request_or_response::<QueueAcknowledgeRequest>,
+        AddedApi::TopicDefaults => added_request_or_response::<TopicDefaultsRequest>,
         AddedApi::QueueSettings => added_request_or_response::<QueueSettingsRequest>,
         AddedApi::DescribeQueue => added_request_or_response::<DescribeQueueRequest>,
         AddedApi::ListQueueRecords => added_request_or_response::<ListQueueRecordsRequest>,

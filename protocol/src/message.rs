@@ -247,6 +247,8 @@ apis! {
     ExportQueues = 137, "export_queues";
     /// Store a source's progress of a share group: [`crate::messages::MirrorQueuesRequest`].
     MirrorQueues = 138, "mirror_queues";
+    /// Read or change the defaults of topic settings: [`crate::messages::TopicDefaultsRequest`].
+    TopicDefaults = 142, "topic_defaults";
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ mod repair;
 mod replica;
 mod schemas;
 mod standby;
+mod topic_defaults;
 mod transactions;
 
 pub use access::*;
@@ -59,4 +60,5 @@ pub use repair::*;
 pub use replica::*;
 pub use schemas::*;
 pub use standby::*;
+pub use topic_defaults::*;
 pub use transactions::*;

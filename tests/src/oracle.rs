@@ -49,6 +49,7 @@ pub mod rights;
 mod scan;
 mod single_leader;
 mod stable_offset;
+mod topic_defaults;
 mod unclean_election;
 mod unclean_exclusion;
 mod verified;

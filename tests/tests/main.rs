@@ -32,6 +32,7 @@ mod simulator;
 mod standby;
 mod storage;
 mod tidy;
+mod topic_defaults;
 mod tour;
 mod transactions;
 mod up;

@@ -72,12 +72,7 @@ impl Image {
         match record {
             Record::BrokerRegistered { .. } => self.apply_registration(index, record),
             Record::BrokerChanged { .. } => self.apply_broker(index, record)?,
-            Record::BrokerUnregistered { broker_id } => {
-                let removed = Arc::make_mut(&mut self.brokers).remove(broker_id);
-                removed.ok_or_else(|| unknown_broker(index, *broker_id))?;
-                Arc::make_mut(&mut self.listeners).remove(broker_id);
-                self.set_short_of_space(*broker_id, false);
-            }
+            Record::BrokerUnregistered { broker_id } => self.apply_removal(index, *broker_id)?,
             Record::TopicCreated { id, name, settings, given } => {
                 self.apply_topic(index, *id, name, (settings, given.as_ref()))?;
             }
@@ -130,7 +125,22 @@ impl Image {
             Record::GroupSettingsChanged { group, settings } => {
                 self.set_group_settings(group, settings.clone());
             }
+            Record::TopicDefaultsChanged(defaults) => {
+                self.set_topic_defaults(defaults.clone()).map_err(rejected(index))?;
+            }
+            Record::InheritedAtSource { topic_id, names } => {
+                self.mirrored(*topic_id).ok_or_else(|| unknown(index, *topic_id))?;
+                self.set_inherited_at_source(*topic_id, names.clone());
+            }
         }
+        Ok(())
+    }
+
+    fn apply_removal(&mut self, index: u64, id: BrokerId) -> Result<(), ApplyError> {
+        Arc::make_mut(&mut self.brokers).remove(&id).ok_or_else(|| unknown_broker(index, id))?;
+        Arc::make_mut(&mut self.listeners).remove(&id);
+        self.set_short_of_space(id, false);
+        self.forget_configured_defaults(id);
         Ok(())
     }
 
@@ -214,6 +224,9 @@ impl Image {
         };
         self.topics.insert(id, Arc::new(topic));
         self.names.insert(name, id);
+        if !self.topic_defaults.is_empty() {
+            self.update_config(id).map_err(rejected(index))?;
+        }
         Ok(())
     }
 
@@ -230,9 +243,7 @@ impl Image {
         topic.config = parse(index, settings, &given)?;
         topic.settings.clone_from(settings);
         topic.given = given;
-        let config = topic.config;
-        self.topic_mut(index, id)?.config = self.config_in_force(id, config);
-        Ok(())
+        self.update_config(id).map_err(rejected(index))
     }
 
     fn apply_deletion(&mut self, index: u64, id: TopicId) -> Result<(), ApplyError> {
@@ -325,7 +336,11 @@ fn parse(
     settings: &TopicSettings,
     given: &TopicSettings,
 ) -> Result<TopicConfig, ApplyError> {
-    TopicConfig::new(settings, given).map_err(|failure| ApplyError::Settings { index, failure })
+    TopicConfig::new(settings, given).map_err(rejected(index))
+}
+
+fn rejected(index: u64) -> impl FnOnce(Failure) -> ApplyError {
+    move |failure| ApplyError::Settings { index, failure }
 }
 
 fn contradiction(index: u64, problem: String) -> ApplyError {

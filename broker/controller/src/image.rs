@@ -29,6 +29,7 @@ use crate::{
     settings::TopicConfig,
     shared_map::SharedMap,
     tiering::Tiering,
+    topic_defaults::TopicDefaults,
 };
 
 /// Most brokers that an error message lists.
@@ -72,7 +73,7 @@ pub struct Topic {
     pub settings: TopicSettings,
     /// What the topic's owner has set, in canonical form. See [`crate::settings`].
     pub given: TopicSettings,
-    /// Both, parsed, with the defaults of all others.
+    /// Both, parsed, with the cluster's or the built-in defaults of all others.
     pub config: TopicConfig,
     /// By index, without gaps.
     pub partitions: Vec<Arc<Partition>>,
@@ -132,6 +133,9 @@ pub struct Image {
     pub(crate) loss_epochs: SharedMap<TopicPartition, LeaderEpoch>,
     pub(crate) founding_level: Option<FeatureLevel>,
     pub(crate) has_promoted: bool,
+    pub(crate) topic_defaults: Arc<TopicDefaults>,
+    /// For a mirror's copy, the settings that its source inherits and that have a default here.
+    pub(crate) inherited_at_source: SharedMap<TopicId, BTreeSet<String>>,
 }
 
 impl Image {

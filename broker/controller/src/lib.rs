@@ -36,6 +36,7 @@ pub mod settings;
 mod shared_map;
 pub mod snapshot;
 mod tiering;
+mod topic_defaults;
 
 pub use access::{Access, AccessChange, User};
 pub use apply::ApplyError;
@@ -59,7 +60,7 @@ pub use machine::{
     refusal::{leader_hint, not_controller},
 };
 #[doc(hidden)]
-pub use mirror::{AccessPlan, Fences, SourceSetting, settings_of_copy};
+pub use mirror::{AccessPlan, Fences, SourceSetting, defaults_of_source, settings_of_copy};
 pub use mirror::{
     COPIED_USERS, ChangeMirror, CopiedAccess, FollowTopic, Mirror, MirrorPhase, MirroredTopic,
     is_mirrored_setting,
@@ -78,6 +79,10 @@ pub use recovery::Survival;
 pub use settings::{BucketConfig, CleanupPolicy, TopicConfig, TopicDurability};
 pub use snapshot::SnapshotError;
 pub use tiering::{ChangeTiering, Tiering};
+#[doc(hidden)]
+pub use topic_defaults::{
+    ChangeTopicDefaults, DataRisk, DefaultSource, EffectiveSettings, TOPIC_DEFAULTS, TopicDefaults,
+};
 
 // Names of the first release.
 #[doc(hidden)]

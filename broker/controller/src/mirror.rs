@@ -23,7 +23,7 @@ pub(crate) use self::users::CopiedUsers;
 pub use self::{
     access::{AccessPlan, Fences},
     decide::{ChangeMirror, FollowTopic},
-    settings::{SourceSetting, is_mirrored_setting, settings_of_copy},
+    settings::{SourceSetting, defaults_of_source, is_mirrored_setting, settings_of_copy},
 };
 use crate::{
     access::AccessChange,
@@ -290,16 +290,12 @@ impl Image {
             self.forget_mirroring(&topic);
         }
         self.mirrors.topics.insert(id, state);
-        let config =
-            self.config_in_force(id, TopicConfig::new(&topic.settings, &topic.given).ok()?);
-        if config != topic.config {
-            Arc::make_mut(self.topics.get_mut(&id)?).config = config;
-        }
-        Some(())
+        self.update_config(id).ok()
     }
 
     pub(crate) fn forget_mirroring(&mut self, topic: &Topic) {
         if self.mirrors.topics.remove(&topic.id).is_some() {
+            self.set_inherited_at_source(topic.id, BTreeSet::new());
             for partition in 0..topic.partition_count() {
                 self.mirrors.halted.remove(&TopicPartition { topic_id: topic.id, partition });
             }

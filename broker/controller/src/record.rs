@@ -14,6 +14,8 @@ pub(crate) mod released;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     BrokerEpoch, BrokerId, DirectoryId, PartitionIndex, TopicId, messagepack::MessageError,
@@ -26,7 +28,7 @@ pub use self::released::{MetadataRecord, decode_entry, encode_entry};
 pub use crate::definitions::IncarnationId;
 use crate::{
     access::AccessChange, command::Answer, feature_level::FeatureLevel, image::Partition,
-    listeners::Listeners, mirror::MirrorRecord, tiering::Tiering,
+    listeners::Listeners, mirror::MirrorRecord, tiering::Tiering, topic_defaults::TopicDefaults,
 };
 
 /// Records to commit together, and the response to send afterwards. Without records nothing changes.
@@ -111,6 +113,10 @@ pub(crate) enum Record {
     Founded { level: FeatureLevel },
     /// See [`crate::Image::has_promoted`].
     FirstPromotion,
+    /// All cluster-wide topic defaults, after a change.
+    TopicDefaultsChanged(TopicDefaults),
+    /// The settings that the source of a mirror's copy inherits, after a change.
+    InheritedAtSource { topic_id: TopicId, names: BTreeSet<String> },
 }
 
 impl Record {

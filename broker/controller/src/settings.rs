@@ -320,6 +320,12 @@ impl Setting {
         self.kind.value_type()
     }
 
+    /// Its name as a cluster-wide default: Kafka's name of the broker setting, or else Tidemark's.
+    #[doc(hidden)]
+    pub fn broker_name(&self) -> &'static str {
+        if self.server.is_empty() { self.name } else { self.server }
+    }
+
     /// The values that it takes, in words.
     pub fn bounds(&self) -> String {
         self.kind.to_string()
@@ -331,7 +337,7 @@ impl Setting {
     }
 
     /// The same with `name` in an error: the one that the writer of the value knows.
-    fn canonical_as(&self, name: &str, value: &str) -> Result<String, Failure> {
+    pub(crate) fn canonical_as(&self, name: &str, value: &str) -> Result<String, Failure> {
         self.kind.canonical(value.trim()).ok_or_else(|| {
             refusal(format!("{name} cannot be {}; expected {}", quote(value), self.kind))
         })

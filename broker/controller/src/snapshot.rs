@@ -7,7 +7,11 @@
 
 mod positional;
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
@@ -27,6 +31,7 @@ use crate::{
     mirror::{CopiedUsers, History, SnapshotMirrors},
     settings::{self, TopicConfig},
     tiering::Tiering,
+    topic_defaults::TopicDefaults,
 };
 
 const MAGIC: [u8; 4] = *b"TDMI";
@@ -81,6 +86,8 @@ enum Section<'a> {
     MirrorHistory(Cow<'a, BTreeMap<String, History>>),
     HasPromoted(bool),
     CopiedUsers(Cow<'a, CopiedUsers>),
+    TopicDefaults(Cow<'a, TopicDefaults>),
+    InheritedAtSource(Vec<(TopicId, BTreeSet<String>)>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -138,6 +145,8 @@ impl Image {
             loss_epochs,
             founding_level,
             has_promoted,
+            topic_defaults,
+            inherited_at_source,
         } = self;
         let groups = self.configured_groups().map(|(name, it)| (name.into(), Cow::Borrowed(it)));
         let mut sections = vec![
@@ -160,6 +169,11 @@ impl Image {
         sections.extend(has_promoted.then_some(Section::HasPromoted(true)));
         let users = Some(&*mirrors.users).filter(|it| !it.is_empty());
         sections.extend(users.map(|it| Section::CopiedUsers(Cow::Borrowed(it))));
+        if **topic_defaults != TopicDefaults::default() {
+            sections.push(Section::TopicDefaults(Cow::Borrowed(topic_defaults)));
+        }
+        let copies: Vec<_> = inherited_at_source.iter().map(|(id, it)| (*id, it.clone())).collect();
+        sections.extend((!copies.is_empty()).then_some(Section::InheritedAtSource(copies)));
         sections
     }
 
@@ -195,6 +209,17 @@ impl Image {
             Section::CopiedUsers(users) => self.mirrors.users = Arc::new(users.into_owned()),
             Section::FoundingLevel(level) => self.founding_level = Some(level),
             Section::MirrorHistory(all) => self.mirrors.history = Arc::new(all.into_owned()),
+            Section::TopicDefaults(defaults) => {
+                let applied = self.set_topic_defaults(defaults.into_owned());
+                let topic = TopicId::ZERO;
+                applied.map_err(|failure| SnapshotError::Settings { topic, failure })?;
+            }
+            Section::InheritedAtSource(copies) => {
+                for (id, names) in copies {
+                    self.mirrored(id).ok_or_else(|| refuse(id, "is not a mirror's copy"))?;
+                    self.set_inherited_at_source(id, names);
+                }
+            }
             Section::LossEpochs(partitions) => {
                 for (id, epoch) in partitions {
                     let problem = "has an accepted loss in a partition that does not exist";

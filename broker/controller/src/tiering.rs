@@ -149,7 +149,7 @@ impl Image {
         let mut records = match *change {
             ChangeTiering::Offload { partition, leader_epoch, floor: (floor, floor_epoch) } => {
                 let (topic, before) = self.tiering_for_leader(partition, leader_epoch)?;
-                if !BucketConfig::of(&topic.given).may_offload || before.is_importing {
+                if !self.effective_settings(topic).bucket().may_offload || before.is_importing {
                     let message = format!("{} must stay on local disks", topic.name);
                     return Err(Failure::new(ErrorCode::InvalidConfig, message));
                 }

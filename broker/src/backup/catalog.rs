@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use tidemark_bucket::{BucketError, Catalog, CatalogTopic, CatalogWriter};
-use tidemark_controller::{Image, Topic};
+use tidemark_controller::{DefaultSource, Image, Topic};
 use tidemark_protocol::{TimestampMs, messagepack};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -185,6 +185,11 @@ fn catalog_of(
             | State::QueueProgress
             | State::Schemas => {}
             State::TopicSettings => next.topics = topics_of(context, image, before, now_ms),
+            State::TopicDefaults => {
+                let dynamic = image.topic_defaults().set_in(DefaultSource::Dynamic);
+                next.topic_defaults = image.topic_defaults().effective();
+                next.dynamic_topic_defaults = dynamic.keys().cloned().collect();
+            }
             State::GroupSettings => {
                 let groups = image.configured_groups();
                 next.group_settings =
@@ -234,8 +239,11 @@ fn topics_of(
     let times = (wall_ms, wall_ms.saturating_sub(kept_ms).min(handle.state().cut_ms));
     let listed = |topic: &Topic| {
         let counts = (topic.partition_count(), topic.replication_factor());
-        CatalogTopic::new(topic.id, topic.name.to_string(), counts, topic.given.clone())
-            .following(live.get(&topic.id).copied(), times)
+        let effective = image.effective_settings(topic);
+        let mut listed =
+            CatalogTopic::new(topic.id, topic.name.to_string(), counts, effective.given);
+        listed.inherited = effective.inherited;
+        listed.following(live.get(&topic.id).copied(), times)
     };
     topics.extend(image.topics().filter(|it| is_copyable(&it.name)).map(|it| listed(it)));
     topics

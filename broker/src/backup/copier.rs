@@ -206,7 +206,7 @@ impl Copier {
             None => self.load(context).await?,
         };
         let deadline = Instant::now() + context.handle.timing.commit.max(Duration::from_secs(1));
-        let mut config = BucketConfig::of(&topic.given);
+        let mut config = image.effective_settings(topic).bucket();
         // A coordinator replays only its local log, whatever the topic's cleanup policy is.
         config.may_offload &= !is_internal_topic(&topic.name);
         let (copier, image) = (&mut *self, &*image);

@@ -13,6 +13,7 @@ pub(crate) mod queues;
 mod report;
 mod schemas;
 mod source;
+mod topic_defaults;
 mod topics;
 
 use tidemark_bucket::{Bucket, Catalog, CatalogTopic, Cut};
@@ -97,6 +98,8 @@ impl Restore<'_> {
             }
             RestoreStep::Access => Box::pin(self.metadata(&mut response)).await?,
             RestoreStep::Schemas => {
+                // This is the step before the topics, and only a cluster's restore has it.
+                Box::pin(topic_defaults::restore(self)).await?;
                 let restored = Box::pin(schemas::restore(self)).await;
                 response.restored = self.report.tolerate("the schemas", restored)?.unwrap_or(0);
             }
@@ -117,6 +120,7 @@ impl Restore<'_> {
             match state {
                 // The steps `Schemas`, `Topics` and `Groups` restore these.
                 State::Schemas
+                | State::TopicDefaults
                 | State::ProducerIds
                 | State::TopicSettings
                 | State::LogStarts

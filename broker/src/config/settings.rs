@@ -7,6 +7,7 @@
 
 use super::bucket::{AutoSwitch, OptionalFilePath};
 use super::listeners::NamedAddresses;
+use super::topic_defaults::TopicValues;
 use super::value::{
     Address, Bytes, ConsoleAccess, Controllers, Count, DerivedBytes, DirPath, Hosts, Kind, Level,
     LogFormat, LogLevel, Memory, OptionalAddress, OptionalBucket, OptionalDirPath, OptionalText,
@@ -291,6 +292,10 @@ settings! {
         /// keep a downgrade possible. Use the same value on all controllers. It has no effect on an
         /// existing cluster.
         initial_feature_level: Level = "latest";
+        /// Cluster-wide defaults of topic settings: `retention_ms=3d,max_batch_bytes=16MiB`. A value takes
+        /// effect once all brokers have started with it, also for existing topics that do not set it
+        /// themselves. `tidemark cluster defaults` shows and overrides the values.
+        topic_defaults: TopicValues = "";
         /// Object storage to which all topics, group offsets and metadata are copied continuously:
         /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or `file:///DIRECTORY`.
         /// Use the same value on all nodes, controllers included. Credentials come from the cloud's

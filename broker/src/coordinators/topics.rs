@@ -112,7 +112,7 @@ async fn brokers_registered(
 
 /// As many as there are brokers to hold them, alive or not: one that is away for a moment must not
 /// cost a replica for good.
-fn replicas(image: &Image) -> usize {
+pub(crate) fn replicas(image: &Image) -> usize {
     image.brokers().filter(|node| !node.draining).count().clamp(1, REPLICAS)
 }
 

@@ -4,6 +4,7 @@ pub(super) mod broker_configs;
 pub(super) mod cluster;
 pub(super) mod configs;
 pub(super) mod create_topics;
+mod default_configs;
 pub(super) mod elections;
 pub(super) mod features;
 pub(super) mod log_dirs;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use tidemark_controller::names::check_topic_name;
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TopicId, is_internal_topic,
     kafka::{
@@ -152,8 +153,11 @@ async fn create(context: &Context, name: &StrBytes) -> Result<(), Failure> {
     }
 }
 
+/// Clients wait for an unknown topic to appear, but give up on an invalid name.
 fn unknown(name: &str) -> Failure {
-    Failure::new(ErrorCode::UnknownTopicOrPartition, format!("there is no topic {name:?}"))
+    check_topic_name(name).err().unwrap_or_else(|| {
+        Failure::new(ErrorCode::UnknownTopicOrPartition, format!("there is no topic {name:?}"))
+    })
 }
 
 fn broker(broker: &messages::BrokerMetadata) -> MetadataResponseBroker {

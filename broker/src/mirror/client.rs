@@ -236,7 +236,7 @@ impl Client {
     }
 
     /// One that is connected, if possible. The metadata may still list a broker that is down.
-    fn any_broker(&self) -> i32 {
+    pub(super) fn any_broker(&self) -> i32 {
         let all = || self.cluster.brokers.iter();
         let connected: Vec<_> = all().filter(|it| self.connections.contains_key(it.1)).collect();
         let brokers = if connected.is_empty() { all().collect() } else { connected };

@@ -17,6 +17,7 @@ pub(super) fn is_copied(state: State, config: &MirrorConfig) -> bool {
     match state {
         State::Records
         | State::LogStarts
+        | State::TopicDefaults
         | State::TopicSettings
         | State::GroupOffsets
         | State::Schemas
@@ -31,6 +32,7 @@ pub(super) fn label(state: State) -> &'static str {
     match state {
         State::Schemas => "schemas",
         State::ProducerIds => "transactional ids",
+        State::TopicDefaults => "topic defaults",
         State::TopicSettings => "topic settings",
         State::LogStarts => "log starts",
         State::Records => "records",
@@ -85,6 +87,7 @@ async fn inspect(
     Ok(match state {
         State::Records
         | State::LogStarts
+        | State::TopicDefaults
         | State::TopicSettings
         | State::GroupOffsets
         | State::Schemas

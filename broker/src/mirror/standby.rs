@@ -1,5 +1,5 @@
 //! Copies what a standby needs besides records, offsets and ACLs: schemas, the settings and the progress
-//! of share groups, and users. See `docs/design/standby-state.md`.
+//! of share groups, topic defaults, and users. See `docs/design/standby-state.md`.
 
 mod queue_source;
 pub(crate) mod queue_store;
@@ -8,6 +8,7 @@ mod remote_registry;
 mod schema_source;
 mod schemas;
 pub(crate) mod settings;
+mod topic_defaults;
 mod users;
 
 use std::{
@@ -50,6 +51,7 @@ struct Definitions {
     users: users::Memory,
     settings: settings::Memory,
     schemas: schemas::Memory,
+    topic_defaults: topic_defaults::Memory,
 }
 
 impl Standby {
@@ -160,6 +162,8 @@ impl<'a> Round<'a> {
         self.note(State::GroupSettings, outcome);
         let outcome = Box::pin(schemas::copy(self, &mut memory.schemas)).await;
         self.note(State::Schemas, outcome);
+        let outcome = Box::pin(topic_defaults::copy(self, &mut memory.topic_defaults)).await;
+        self.note(State::TopicDefaults, outcome);
     }
 
     async fn copy_queues(&mut self, memory: &mut queues::Memory) {

@@ -7,7 +7,8 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use tidemark_controller::{
-    ChangeMirror, CreateTopic, FollowTopic, Image, MirrorPhase, settings, settings_of_copy,
+    ChangeMirror, CreateTopic, FollowTopic, Image, MirrorPhase, SourceSetting, settings,
+    settings_of_copy,
 };
 use tidemark_mirror::kafka::{Config, DescribeConfigs, SourceCluster, SourceTopic, code};
 use tidemark_protocol::{
@@ -89,6 +90,24 @@ pub(super) async fn describe(
     Ok(described)
 }
 
+pub(super) fn source_settings(configs: &[Config]) -> Vec<SourceSetting<'_>> {
+    let known = configs.iter().filter_map(|it| Some((it, it.value.as_deref()?)));
+    known.map(|(it, value)| (it.name.as_str(), value, it.is_default)).collect()
+}
+
+/// The settings that a source's topic inherits and that have a default here. The list is empty in a
+/// cluster without defaults, whose controller may be of an earlier release.
+fn inherited(image: &Image, configs: &[Config]) -> Vec<String> {
+    let configs = configs.iter().filter(|it| it.is_inherited || it.is_default);
+    let mut names = Vec::new();
+    if !image.topic_defaults().is_empty() {
+        let known = configs.filter_map(|it| Some(settings::find(&it.name).ok()?.name));
+        names
+            .extend(known.filter(|it| image.topic_defaults().get(it).is_some()).map(str::to_owned));
+    }
+    names
+}
+
 /// The settings for the copy of a topic, or why it cannot be copied.
 pub(super) fn mirrored_settings(
     mirrors: &Mirrors,
@@ -96,10 +115,7 @@ pub(super) fn mirrored_settings(
     name: &str,
     configs: &[Config],
 ) -> Result<TopicSettings, String> {
-    let source: Vec<_> = configs
-        .iter()
-        .filter_map(|it| Some((it.name.as_str(), it.value.as_deref()?, it.is_default)))
-        .collect();
+    let source = source_settings(configs);
     if source.iter().any(|(name, value, _)| *name == COPY_OF && *value == mirrors.node.cluster_id) {
         let why =
             "the source still mirrors it from this cluster; promote it there first, or exclude it";
@@ -187,6 +203,7 @@ pub(super) async fn follow(
     let mut findings = Findings::default();
     for (name, source) in topics {
         let Some(configs) = described.remove(&**name) else { continue };
+        let inherited = inherited(&image, configs.as_deref().unwrap_or_default());
         let given = configs.and_then(|it| mirrored_settings(mirrors, &image, name, &it));
         let Ok(given) = given.map_err(|why| failed.entry(why).or_default().push(Arc::clone(name)))
         else {
@@ -206,8 +223,9 @@ pub(super) async fn follow(
             given: Some(given),
             replicas: Vec::new(),
         };
-        let follow =
+        let mut follow =
             FollowTopic::new(mirror.to_owned(), (topic, source_id), adopts, node.clock.wall_ms());
+        follow.inherited = inherited;
         let change = ChangeMirror::Follow(follow);
         match image.has_mirror_change(&change) {
             Ok(true) => {}

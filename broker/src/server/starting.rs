@@ -17,7 +17,7 @@ use crate::{
         maintenance::{self, Maintenance},
         quorum_repair, readiness,
         registration::RegistrationTask,
-        repair, scrubber,
+        repair, scrubber, topic_defaults,
     },
     backup,
     config::listeners::split_address,
@@ -84,6 +84,7 @@ impl Server {
         if is_broker {
             broker.health.raise(Reason::Joining, "registering with the active controller");
             self.become_current().await;
+            topic_defaults::published(broker).await;
             self.joined().await;
         } else {
             broker.health.raise(Reason::Joining, "waiting for an active controller");
@@ -145,6 +146,7 @@ impl Server {
             tasks.spawn("journal", journal::run(node(), committer, data_dir, shutdown()));
         }
         tasks.spawn("listeners", listeners::run(node(), shutdown()));
+        tasks.spawn("topic-defaults", topic_defaults::run(node(), shutdown()));
         tasks.spawn("mirrors", mirror::run(Arc::clone(&broker.mirrors), shutdown()));
         let (queues, producer) =
             (|| Arc::clone(&broker.queues), letters::producer(Arc::clone(broker)));

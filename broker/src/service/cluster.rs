@@ -15,3 +15,4 @@ pub(crate) mod quorum;
 pub(crate) mod raise_level;
 pub(crate) mod read_replica;
 pub(crate) mod reassign_partitions;
+pub(crate) mod topic_defaults;

@@ -41,6 +41,9 @@ pub(crate) fn metadata(broker: &Guarded, request: &MetadataRequest) -> MetadataR
 /// The topic as the caller may see it.
 pub(super) fn shown(broker: &Guarded, image: &Image, topic: &Topic) -> TopicMetadata {
     let mut shown = topic.metadata();
+    if !image.topic_defaults().is_empty() {
+        shown.settings = image.effective_settings(topic).settings;
+    }
     broker.hide_settings(image, &topic.name, &mut shown.settings);
     shown
 }

@@ -209,7 +209,8 @@ pub struct SettingValue {
     pub name: String,
     pub value: String,
     pub default: String,
-    /// `default`, `file`, `environment`, `flag` or `topic`.
+    /// `default`, `file`, `environment`, `flag`, `topic`, `cluster` for an inherited topic default, or
+    /// `replicas` for a value that follows from the replication factor.
     pub source: String,
     pub doc: String,
 }

@@ -18,6 +18,7 @@ pub(crate) fn operations(all: &mut Vec<Sample>) {
     bucket(all);
     mirrors(all);
     registry(all);
+    topic_defaults(all);
     let elect = ElectLeadersRequest {
         election: Election::Transfer,
         partitions: vec![PARTITION],
@@ -354,4 +355,17 @@ fn mirrors(all: &mut Vec<Sample>) {
     );
     let listing = ListMirrorOffsetsRequest::new(name(), Some(("billing".to_owned(), partition)));
     added_api(all, &listing, ListMirrorOffsetsResponse::default());
+}
+
+fn topic_defaults(all: &mut Vec<Sample>) {
+    let mut request = TopicDefaultsRequest::default();
+    request.changes.insert("retention_ms".to_owned(), Some("3d".to_owned()));
+    let mut default = TopicDefault::default();
+    default.overrides.push(("default".to_owned(), "604800000".to_owned()));
+    let topic = TopicAtRisk::new("orders".to_owned(), vec!["records are deleted".to_owned()]);
+    part(all, &default);
+    part(all, &topic);
+    let mut response = TopicDefaultsResponse::default();
+    (response.defaults, response.at_risk) = (vec![default], vec![topic]);
+    added_api(all, &request, response);
 }

@@ -1,6 +1,6 @@
 //! The catalog: what a restore needs of a cluster's metadata. Credentials are encrypted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
@@ -55,6 +55,14 @@ pub struct Catalog {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub credentials: Option<String>,
+    /// The cluster-wide topic defaults in effect.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub topic_defaults: TopicSettings,
+    /// The names of those that were set dynamically.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub dynamic_topic_defaults: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +73,12 @@ pub struct CatalogTopic {
     pub name: String,
     pub partitions: u32,
     pub replication_factor: u16,
+    /// Its own settings, and those that it inherits from the cluster's defaults.
     pub settings: TopicSettings,
+    /// The names of the inherited ones.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub inherited: BTreeSet<String>,
     /// By the store's clock.
     pub deleted_ms: Option<TimestampMs>,
     /// Whether it has been deleted for so long that its objects are being deleted.
@@ -98,6 +111,7 @@ impl CatalogTopic {
             partitions,
             replication_factor,
             settings,
+            inherited: BTreeSet::new(),
             deleted_ms: None,
             is_expired: false,
             since_ms: 0,

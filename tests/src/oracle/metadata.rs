@@ -78,6 +78,7 @@ impl Ghost {
         self.metadata.image = Arc::clone(&after);
         let changed = isr_cas::check((&before, &after), &entry.records, &self.unclean, figures)?;
         self.levels.check((&before, &after), &self.loss, figures)?;
+        super::topic_defaults::check((&before, &after), figures)?;
         figures.check("metadata entries");
         self.check_isr(&after, &changed, figures);
         self.draw_conclusions(&before, &after, entry, &changed)

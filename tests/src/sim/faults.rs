@@ -9,6 +9,7 @@ mod page_cache;
 mod promises;
 mod quorum;
 mod rules;
+mod topic_defaults;
 
 use tidemark_controller::{
     AlterTopic, Command, DeleteTopic, ElectLeaders, Election, QuorumStatus, Reassign,
@@ -104,6 +105,7 @@ impl World {
             }
             FaultClass::LateChange => self.fall_behind(Ambush::LateChange),
             FaultClass::Release => self.change_release(id),
+            FaultClass::TopicDefaults => self.change_defaults(id),
             FaultClass::Rules => self.change_rules(),
             FaultClass::PowerLossAtVote => self.lose_power_at_vote(),
             FaultClass::PowerLossAtCommit => self.lose_power_at_commit(),

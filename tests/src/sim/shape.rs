@@ -92,6 +92,8 @@ pub enum FaultClass {
     AddressChange,
     /// A node is killed in the middle of its next journal commit or segment fsync.
     TornFlush,
+    /// The cluster-wide topic defaults change, and nodes restart with other `topic_defaults`.
+    TopicDefaults,
 }
 
 impl FaultClass {
@@ -145,6 +147,7 @@ impl FaultClass {
             Self::LateAnswer => "late answer of a leader",
             Self::Release => "release changed",
             Self::Rules => "rules changed",
+            Self::TopicDefaults => "topic defaults",
             Self::PowerLossAtVote => "power loss at a vote",
             Self::PowerLossAtCommit => "power loss at a commit",
             Self::Seesaw => "leaders in turns",
@@ -384,6 +387,9 @@ impl Shape {
         if apart.one_in(3) || (is_upgraded && !apart.one_in(4)) {
             self.initial_level =
                 *apart.pick(&[FeatureLevel::V1, FeatureLevel::V2, FeatureLevel::V3]);
+        }
+        if apart.one_in(4) {
+            self.faults.push(FaultClass::TopicDefaults);
         }
     }
 

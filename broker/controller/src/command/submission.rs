@@ -15,6 +15,7 @@ use crate::{
     listeners::{LISTENERS, SetListeners},
     mirror::{ChangeMirror, MIRRORS},
     tiering::{ChangeTiering, TIERING},
+    topic_defaults::{ChangeTopicDefaults, TOPIC_DEFAULTS},
 };
 
 /// A request to the active controller. Requests that are new in level 3 or later are variants here.
@@ -36,6 +37,9 @@ pub enum Submission {
     /// feature level, but controllers of earlier releases cannot decode it.
     #[doc(hidden)]
     ElectCompared(ElectCompared),
+    /// See [`ControllerMachine::change_topic_defaults`](crate::ControllerMachine::change_topic_defaults).
+    #[doc(hidden)]
+    ChangeTopicDefaults(ChangeTopicDefaults),
 }
 
 /// A submission that needs level 3 or later, on the wire. Controllers of lower levels cannot decode it.
@@ -57,6 +61,7 @@ impl Submission {
             Self::ChangeTiering(_) => Some(TIERING),
             Self::ChangeMirror(_) => Some(MIRRORS),
             Self::ChangeGroupSettings(_) => Some(SHARE_GROUPS),
+            Self::ChangeTopicDefaults(_) => Some(TOPIC_DEFAULTS),
             Self::ElectCompared(_) => None,
         }
     }

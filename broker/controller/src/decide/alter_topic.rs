@@ -25,17 +25,17 @@ pub(super) fn decide(image: &Image, command: &AlterTopic) -> Result<Decision, Fa
     let mut given = topic.given.clone();
     given.retain(|name, _| !is_unset(name));
     given.extend(changes.into_iter().filter_map(|(name, value)| Some((name, value?))));
-    settings::check_together(&given)?;
-    image.check_tiering(topic, &given)?;
     let settings = settings::in_force(&given, minimum);
-    let answer = AlterTopicResponse { settings: settings::shown(&settings, &given) };
+    let effective = image.with_inherited((topic.id, &topic.name), &settings, &given);
+    effective.check_together()?;
+    image.check_tiering(topic, &effective.given)?;
+    let answer = AlterTopicResponse { settings: effective.shown() };
     let mut records = Vec::new();
     let is_changed = (&settings, &given) != (&topic.settings, &topic.given);
     if is_changed && !command.validate_only {
-        let config = TopicConfig::new(&settings, &given)?;
         let (topic_id, given) = (topic.id, Some(given));
         records.push(Record::TopicSettingsChanged { topic_id, settings, given });
-        records.extend(partition_changes(image, topic, &config).into_records());
+        records.extend(partition_records(image, topic, &effective.config()?));
     }
     Ok((records, Answer::TopicAltered(answer)))
 }
@@ -54,7 +54,11 @@ pub(crate) fn changes(command: &AlterTopic) -> Result<SettingChanges, Failure> {
 ///
 /// Another `min_insync_replicas` changes which records are committed. In-sync changes that a leader
 /// made under the old minimum must be refused, so every partition gets a new partition epoch.
-fn partition_changes(image: &Image, topic: &Topic, config: &TopicConfig) -> Changes {
+pub(crate) fn partition_records(
+    image: &Image,
+    topic: &Topic,
+    config: &TopicConfig,
+) -> impl Iterator<Item = Record> + use<> {
     let mut changes = Changes::default();
     let is_more_unclean = config.unclean_leader_election && !topic.config.unclean_leader_election;
     for (index, partition) in (0..).zip(&topic.partitions) {
@@ -65,5 +69,5 @@ fn partition_changes(image: &Image, topic: &Topic, config: &TopicConfig) -> Chan
             changes.add(topic.id, index, change.build());
         }
     }
-    changes
+    changes.into_records()
 }

@@ -10,7 +10,7 @@ use crate::{
     image::{Image, Topic},
     names::check_topic_name,
     record::{Decision, Record},
-    settings::{self, TopicConfig},
+    settings,
 };
 
 pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, Failure> {
@@ -18,7 +18,7 @@ pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, F
     check_topic_name(name)?;
     if let Some(topic) = image.topic(name) {
         if topic.id == *id {
-            return Ok((Vec::new(), created_before(topic)));
+            return Ok((Vec::new(), created_before(image, topic)));
         }
         let message =
             format!("topic {name:?} already exists; choose another name, or delete it first");
@@ -43,20 +43,21 @@ pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, F
         command.replicas.clone()
     };
     let given = settings::canonical(command.given.as_ref().unwrap_or(&command.settings))?;
-    settings::check_together(&given)?;
     let minimum = settings::default_minimum((*replication_factor).into());
     let settings = settings::in_force(&given, minimum);
+    let effective = image.with_inherited((*id, name), &settings, &given);
+    effective.check_together()?;
     let mut response = CreateTopicResponse {
         id: TopicId::ZERO,
         partitions: *partitions,
         replication_factor: *replication_factor,
-        settings: settings::shown(&settings, &given),
+        settings: effective.shown(),
     };
     if command.validate_only {
         return Ok((Vec::new(), Answer::TopicCreated(response)));
     }
     response.id = *id;
-    let config = TopicConfig::new(&settings, &given)?;
+    let config = effective.config()?;
     let (name, given) = (name.clone(), Some(given));
     let mut records = vec![Record::TopicCreated { id: *id, name, settings, given }];
     records.extend(new_partitions(image, (*id, &config), 0, replicas));
@@ -65,13 +66,13 @@ pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, F
 
 /// Topic ids are never reused: a command with the id of the existing topic is a repetition whose
 /// first answer was lost.
-fn created_before(topic: &Topic) -> Answer {
+fn created_before(image: &Image, topic: &Topic) -> Answer {
     let replicas = topic.partitions.iter().map(|it| it.target_replicas().count()).max();
     Answer::TopicCreated(CreateTopicResponse {
         id: topic.id,
         partitions: u32::try_from(topic.partitions.len()).expect("bounded when it was created"),
         replication_factor: u16::try_from(replicas.unwrap_or(0))
             .expect("bounded when replicas are assigned"),
-        settings: settings::shown(&topic.settings, &topic.given),
+        settings: image.effective_settings(topic).shown(),
     })
 }

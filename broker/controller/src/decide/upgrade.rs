@@ -14,6 +14,7 @@ use crate::{
     record::Record,
     settings,
     tiering::TIERING,
+    topic_defaults::TOPIC_DEFAULTS,
 };
 
 const ACCESS_CONTROL: Feature = Feature::new(FeatureLevel::V2, "users, ACLs and quotas");
@@ -85,6 +86,7 @@ impl Record {
             Self::TieringChanged { .. } | Self::DiskSpaceChanged { .. } => TIERING.level(),
             Self::MirrorChanged(record) => record.required_level(),
             Self::Founded { .. } | Self::FirstPromotion => FeatureLevel::V4,
+            Self::TopicDefaultsChanged(_) | Self::InheritedAtSource { .. } => TOPIC_DEFAULTS.level(),
             Self::GroupSettingsChanged { .. } => SHARE_GROUPS.level(),
             Self::BrokerRegistered { .. }
             | Self::BrokerChanged { .. }

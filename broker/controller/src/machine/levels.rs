@@ -20,6 +20,7 @@ use crate::{
     quorum::{Quorum, VoterStatus},
     record::Record,
     tiering::{ChangeTiering, TIERING},
+    topic_defaults::ChangeTopicDefaults,
 };
 
 /// Most controllers whose reports are kept. Senders that are not members report, too.
@@ -194,6 +195,21 @@ impl<Q: Quorum> ControllerMachine<Q> {
         let records = self.require_active()?.image.decide_group_settings(change)?;
         if !records.is_empty() {
             self.check_support(now_ms, &SHARE_GROUPS)?;
+            self.propose(records)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::set_listeners`], for the cluster-wide topic defaults. It never raises the level.
+    #[doc(hidden)]
+    pub fn change_topic_defaults(
+        &mut self,
+        now_ms: u64,
+        change: &ChangeTopicDefaults,
+    ) -> Result<(), Failure> {
+        self.extend_sessions_after_stall(now_ms);
+        let records = self.require_active()?.image.decide_topic_defaults(change)?;
+        if !records.is_empty() {
             self.propose(records)?;
         }
         Ok(())

@@ -108,6 +108,10 @@ pub struct FollowTopic {
     /// Whether an ordinary topic of this name becomes the copy.
     pub adopts: bool,
     pub now_ms: TimestampMs,
+    /// The settings that the source's topic inherits from its cluster. Only sent from level 4 on.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inherited: Vec<String>,
 }
 
 impl FollowTopic {
@@ -117,7 +121,7 @@ impl FollowTopic {
         adopts: bool,
         now_ms: TimestampMs,
     ) -> Self {
-        Self { mirror, topic, source_id, adopts, now_ms }
+        Self { mirror, topic, source_id, adopts, now_ms, inherited: Vec::new() }
     }
 }
 
@@ -255,7 +259,7 @@ impl Image {
     }
 
     fn follow_topic(&self, follow: &FollowTopic) -> Decided {
-        let FollowTopic { mirror, topic: wanted, source_id, adopts, now_ms } = follow;
+        let FollowTopic { mirror, topic: wanted, source_id, adopts, now_ms, inherited } = follow;
         let known = self.require_mirror(mirror)?;
         let is_copy = self.topic(&wanted.name).is_some_and(|it| self.mirrored(it.id).is_some());
         // The request may be older than a deletion that has excluded the topic.
@@ -280,8 +284,10 @@ impl Image {
             complete_ms,
         };
         let Some(topic) = self.topic(&wanted.name) else {
-            let (mut records, _) = self.dispatch(&Command::CreateTopic(wanted.clone()))?;
+            let create = Command::CreateTopic(wanted.clone());
+            let (mut records, _) = self.with_defaults_of_copies().dispatch(&create)?;
             records.push(topic_record(wanted.id, new_state(Some(*now_ms))));
+            records.extend(self.note_inherited(wanted.id, inherited));
             records.extend(forgotten);
             return Ok(records);
         };
@@ -296,13 +302,18 @@ impl Image {
                      and `tidemark mirror resync {mirror} {name}` replaces it"
                 )))
             }
-            Some(state) if state.mirror == *mirror => self.make_like(topic, wanted),
+            Some(state) if state.mirror == *mirror => {
+                let mut records = self.make_like(topic, wanted)?;
+                records.extend(self.note_inherited(topic.id, inherited));
+                Ok(records)
+            }
             Some(MirroredTopic { mirror: other, .. }) => {
                 Err(refusal(format!("topic {name} belongs to mirror {other}; exclude it")))
             }
             None if *adopts => {
                 let mut records = self.make_like(topic, wanted)?;
                 records.push(topic_record(topic.id, new_state(None)));
+                records.extend(self.note_inherited(topic.id, inherited));
                 records.extend(forgotten);
                 Ok(records)
             }
@@ -332,7 +343,7 @@ impl Image {
         if !changes.is_empty() {
             let (name, set, unset) = (name.clone(), settings::understood(&given), Vec::new());
             let alter = AlterTopic { name, set, unset, validate_only: false, given: Some(changes) };
-            records = self.dispatch(&Command::AlterTopic(alter))?.0;
+            records = self.with_defaults_of_copies().dispatch(&Command::AlterTopic(alter))?.0;
         }
         if wanted.partitions > topic.partition_count() {
             let (partitions, seed, replicas) = (wanted.partitions, wanted.seed, Vec::new());
@@ -412,6 +423,7 @@ impl Image {
         Ok(is_first
             .then_some(Record::FirstPromotion)
             .into_iter()
+            .chain(self.preserve_settings_of_copy(topic))
             .chain([topic_record(id, promoted)])
             .collect())
     }
@@ -423,6 +435,7 @@ impl Image {
         let topics = self.topics_of_mirror(name);
         let deleted = topics.map(|(topic, _)| Record::TopicDeleted { topic_id: topic.id });
         deleted
+            .chain(self.forget_copied_defaults(name))
             .chain([Record::MirrorChanged(MirrorRecord::Mirror(name.to_owned(), None))])
             .collect()
     }

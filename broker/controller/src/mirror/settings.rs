@@ -9,6 +9,14 @@ const TIMESTAMP_DIFFERENCE: &str = "message.timestamp.difference.max.ms";
 const TIMESTAMP_BOUNDS: [&str; 2] =
     ["message.timestamp.before.max.ms", "message.timestamp.after.max.ms"];
 
+/// Kafka's broker settings in other units, in order of precedence, with the setting in milliseconds that
+/// overrides them.
+const IN_OTHER_UNITS: [(&str, i64, &str); 3] = [
+    ("log.retention.minutes", 60_000, "log.retention.ms"),
+    ("log.retention.hours", 3_600_000, "log.retention.ms"),
+    ("log.roll.hours", 3_600_000, "log.roll.ms"),
+];
+
 /// A setting as the source describes it: Kafka's name, the value, and whether that is the default.
 pub type SourceSetting<'a> = (&'a str, &'a str, bool);
 
@@ -68,6 +76,28 @@ pub fn settings_of_copy(
     Ok(given)
 }
 
+/// The topic defaults that a source's broker sets, as far as copies follow them and they differ from the
+/// built-in ones here.
+pub fn defaults_of_source(broker: &[SourceSetting<'_>]) -> Result<TopicSettings, Failure> {
+    let set = |wanted: &str| {
+        let found = broker.iter().find(|(name, _, is_default)| *name == wanted && !is_default);
+        found.map(|(_, value, _)| *value)
+    };
+    let mut defaults = TopicSettings::new();
+    for setting in SETTINGS.iter().filter(|it| is_mirrored_setting(it.name)) {
+        let mut others = IN_OTHER_UNITS.iter().filter(|(.., name)| *name == setting.server);
+        let converted = others.find_map(|(name, unit_ms, _)| {
+            Some(set(name)?.parse::<i64>().ok()?.saturating_mul(*unit_ms).max(-1).to_string())
+        });
+        let Some(value) = set(setting.server).or(converted.as_deref()) else { continue };
+        let value = setting.canonical(if value.is_empty() { NONE } else { value })?;
+        if value != setting.default {
+            defaults.insert(setting.name.to_owned(), value);
+        }
+    }
+    Ok(defaults)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,6 +121,18 @@ mod tests {
         let all = [minute, (before, UNBOUNDED, true), (after, "5", false)];
         assert_eq!(copy(&all), of(&[(BEFORE, "60000"), (AFTER, "5")]));
         assert_eq!(copy(&[(before, UNBOUNDED, true), (after, "3600000", true)]), of(&[]));
+    }
+
+    #[test]
+    fn a_source_has_the_defaults_that_its_brokers_set_in_any_unit() {
+        let defaults = |broker: &[SourceSetting<'_>]| defaults_of_source(broker).unwrap();
+        let (hours, minutes) = ("log.retention.hours", "log.retention.minutes");
+        assert_eq!(defaults(&[(hours, "168", false), ("log.segment.bytes", "1", true)]), of(&[]));
+        assert_eq!(defaults(&[(hours, "-1", false)]), of(&[("retention_ms", "unlimited")]));
+        let both = [(hours, "1", false), (minutes, "2", false)];
+        assert_eq!(defaults(&both), of(&[("retention_ms", "120000")]));
+        let all = [both[0], ("log.retention.ms", "5", false), ("min.insync.replicas", "3", false)];
+        assert_eq!(defaults(&all), of(&[("retention_ms", "5")]));
     }
 
     #[test]

@@ -61,6 +61,8 @@ impl<'a> From<Snapshot<'a>> for Positional<'a> {
                 Section::FoundingLevel(_)
                 | Section::MirrorHistory(_)
                 | Section::HasPromoted(_)
+                | Section::TopicDefaults(_)
+                | Section::InheritedAtSource(_)
                 | Section::CopiedUsers(_) => {
                     unreachable!("it needs level 4")
                 }

@@ -240,6 +240,9 @@ pub struct Config {
     pub value: Option<String>,
     /// Whether it is set nowhere.
     pub is_default: bool,
+    /// Whether a topic takes it from the settings of its broker or cluster.
+    #[doc(hidden)]
+    pub is_inherited: bool,
 }
 
 impl Call for DescribeConfigs<'_> {
@@ -266,6 +269,7 @@ impl Call for DescribeConfigs<'_> {
     }
 
     fn read(&self, response: &mut Reader) -> Result<Self::Response, ResponseError> {
+        const OF_BROKERS: RangeInclusive<u8> = 2..=4;
         const DEFAULT_CONFIG: u8 = 5;
         response.throttle()?;
         response.array(|resource| {
@@ -279,7 +283,8 @@ impl Call for DescribeConfigs<'_> {
                 let _type_and_documentation = config.since(3, |it| Ok((it.u8()?, it.string()?)))?;
                 // Version 0 has a flag in the place of the source.
                 let is_default = source == if config.version == 0 { 1 } else { DEFAULT_CONFIG };
-                Ok(Config { name, value, is_default })
+                let is_inherited = OF_BROKERS.contains(&source);
+                Ok(Config { name, value, is_default, is_inherited })
             })?;
             Ok((name, if error == 0 { Ok(configs) } else { Err(error) }))
         })

@@ -15,8 +15,11 @@ use tidemark_protocol::{
 use super::{
     PARTITIONS_IN_FLIGHT, Restore, TOPICS_MAX,
     partition::{self, Outline},
+    topic_defaults,
 };
-use crate::service::{refuse_internal, require_disk, timeout};
+use crate::service::{
+    cluster::topic_defaults::latest_image, refuse_internal, require_disk, timeout,
+};
 
 /// The source may have allocated producer ids after its last catalog. Its producers may still be
 /// running, and must not share an id with a new one.
@@ -85,6 +88,8 @@ pub(super) async fn create_all(
     restore: &Restore<'_>,
     topics: &[(TopicId, String)],
 ) -> Result<Vec<BackupTopic>, Failure> {
+    // Their own settings depend on the current defaults.
+    latest_image(restore.broker, restore.request.timeout_ms).await?;
     let created = for_all(restore, topics, true).await?;
     let index = restore.broker.image().metadata_index();
     // An error means that the broker is stopping, and the topics exist all the same.
@@ -159,6 +164,8 @@ async fn one(
         shown.suspended = suspend_retention(restore, &shown, &mut given)?;
     }
     if let Some(id) = new_id {
+        let of = (source, shown.replication_factors.1);
+        topic_defaults::preserve(broker.image().topic_defaults(), of, &mut given);
         let tiering = |it: &Outline| {
             Tiering::restored(source.id, (it.offsets.start, it.offsets.end), is_imported)
         };

@@ -371,6 +371,9 @@ impl Runner {
             Submission::ChangeGroupSettings(change) => {
                 self.machine.change_group_settings(now_ms, change)
             }
+            Submission::ChangeTopicDefaults(change) => {
+                self.machine.change_topic_defaults(now_ms, change)
+            }
             Submission::ElectCompared(command) => self.machine.elect_compared(now_ms, command),
             other => {
                 let message = format!("the controller does not handle {other:?}");

@@ -1,30 +1,36 @@
 //! Broker configs for Kafka clients: Tidemark's own settings, and the effective values under
-//! Kafka's names. They are read at startup; only the reassignment throttle can be changed at run
-//! time.
+//! Kafka's names. They are read at startup; only the topic defaults and the reassignment throttle
+//! can be changed at run time.
 
 use std::time::Duration;
 
-use tidemark_controller::settings::{BUCKET, SETTINGS, ValueType, WITHOUT_EFFECT};
+use tidemark_controller::{TopicDefaults, names::quote, settings::ValueType};
+use tidemark_coordinator::GroupConfig;
 use tidemark_protocol::{
     ErrorCode, Failure, kafka::messages::incremental_alter_configs_request::AlterableConfig,
-    messages::ReassignPartitionsRequest,
+    limits::BATCH_BYTES_MAX, messages::ReassignPartitionsRequest,
 };
 use tracing::level_filters::LevelFilter;
 
 use super::{
-    configs::{BY_DEFAULT, CHANGED_ON_BROKER, Entry, OF_BROKER, OF_LOGGER},
-    topic_configs::{DELETE, SET, to_kafka},
+    configs::{BY_DEFAULT, CHANGED_ON_BROKER, Entry, OF_BROKER, OF_CLUSTER, OF_LOGGER},
+    default_configs,
+    topic_configs::{DELETE, SET},
 };
 use crate::{
     broker::Broker,
     config::{Config, value},
+    coordinators::topics::{self, GROUPS, TRANSACTIONS},
     kafka::TIMEOUT_MS,
-    service::cluster::reassign_partitions::begin_moves,
+    service::{Guarded, cluster::reassign_partitions::begin_moves},
 };
 
 /// Kafka throttles both ends of a copy, each by itself. Here one bound holds for both.
 const THROTTLES: [&str; 2] =
     ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
+
+/// Tools offer their ACL functions if a broker names an authorizer.
+const AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
 /// Kafka's name, the setting here that decides, if there is one, and the value in force.
 type Row = (&'static str, &'static str, fn(&Config) -> String);
@@ -47,6 +53,9 @@ const NAMES: &[Row] = &[
     }),
     ("group.consumer.session.timeout.ms", "group_session_timeout", |it| {
         ms(it.group_session_timeout)
+    }),
+    ("group.max.session.timeout.ms", "", |_| {
+        GroupConfig::default().classic_session_timeout_ms.1.to_string()
     }),
     ("group.max.size", "group_members_max", |it| it.group_members_max.to_string()),
     ("group.min.session.timeout.ms", "group_session_timeout_min", |it| {
@@ -74,6 +83,8 @@ const NAMES: &[Row] = &[
         }
         .to_owned()
     }),
+    // Followers take a batch of any size.
+    ("replica.fetch.max.bytes", "", |_| BATCH_BYTES_MAX.to_string()),
     ("replica.lag.time.max.ms", "replica_lag_timeout", |it| ms(it.replica_lag_timeout)),
     ("socket.request.max.bytes", "max_kafka_request_bytes", |it| {
         it.max_kafka_request_bytes.to_string()
@@ -91,7 +102,7 @@ fn ms(time: Duration) -> String {
 /// All settings of this broker: its own, those by Kafka's names, and the defaults of topics.
 pub(in crate::kafka) fn entries(broker: &Broker) -> Vec<Entry> {
     let own = broker.config.settings();
-    let mut entries = changed(broker);
+    let mut entries = throttles(broker);
     for (name, ours, value) in NAMES {
         let decides = own.iter().find(|setting| setting.name == *ours);
         let source = decides.map_or(BY_DEFAULT, |setting| source(&setting.source));
@@ -102,22 +113,32 @@ pub(in crate::kafka) fn entries(broker: &Broker) -> Vec<Entry> {
         }
         entries.push(entry);
     }
-    let defaults =
-        SETTINGS.iter().chain(BUCKET).chain(WITHOUT_EFFECT).filter(|it| !it.server.is_empty());
-    entries.extend(defaults.map(|setting| Entry {
-        value_type: setting.value_type(),
-        ..fixed_entry(
-            setting.server.to_owned(),
-            to_kafka(setting.default).to_owned(),
-            BY_DEFAULT,
-            format!("Default for topics. {}", setting.doc),
-        )
-    }));
+    entries.extend(from_metadata(broker));
+    entries.extend(default_configs::entries(broker));
     entries.extend(own.into_iter().map(|setting| {
         let source = source(&setting.source);
         fixed_entry(setting.name, setting.value, source, setting.doc)
     }));
     entries
+}
+
+/// Kafka's settings for what the cluster's state decides here.
+fn from_metadata(broker: &Broker) -> [Entry; 3] {
+    let image = broker.image();
+    let replicas = |name: &str, topic: &str| {
+        let existing = image.topic(topic).map(|topic| usize::from(topic.replication_factor()));
+        let count = existing.unwrap_or_else(|| topics::replicas(&image));
+        let doc = format!("The replication factor of {topic}. It grows with the cluster, up to 3.");
+        let entry = fixed_entry(name.to_owned(), count.to_string(), BY_DEFAULT, doc);
+        Entry { value_type: ValueType::Int, ..entry }
+    };
+    let authorizer = if image.access().enforced { AUTHORIZER } else { "" }.to_owned();
+    let doc = "Kafka's authorizer while ACLs are enforced, and otherwise empty.".to_owned();
+    [
+        replicas("offsets.topic.replication.factor", GROUPS),
+        replicas("transaction.state.log.replication.factor", TRANSACTIONS),
+        fixed_entry("authorizer.class.name".to_owned(), authorizer, BY_DEFAULT, doc),
+    ]
 }
 
 fn source(name: &str) -> i8 {
@@ -136,8 +157,15 @@ fn fixed_entry(name: String, value: String, source: i8, doc: String) -> Entry {
     Entry { name, value, source, is_read_only: true, value_type, doc, synonyms }
 }
 
-/// What was changed while the brokers run.
-pub(in crate::kafka) fn changed(broker: &Broker) -> Vec<Entry> {
+/// The default resource of all brokers: what was changed while they run.
+pub(in crate::kafka) fn of_cluster(broker: &Broker) -> Vec<Entry> {
+    let mut entries = default_configs::entries(broker);
+    entries.retain(|entry| entry.source == OF_CLUSTER);
+    entries.extend(throttles(broker));
+    entries
+}
+
+fn throttles(broker: &Broker) -> Vec<Entry> {
     let Some(bound) = broker.image().replication_throttle() else { return Vec::new() };
     let doc = "Replication throttle for reassignments, in bytes per second.";
     let throttle = |name: &&str| Entry {
@@ -179,19 +207,24 @@ pub(in crate::kafka) fn of_client_metrics() -> Vec<Entry> {
     .into()
 }
 
-/// Sets or removes the throttle. Everything else can be deleted, which changes nothing, but not
-/// set.
+/// Changes the throttle, and with `is_default` the topic defaults. Everything else can be deleted, which
+/// changes nothing, but not set. With `replaces`, what the resource has and the request lacks is removed.
 pub(in crate::kafka) async fn alter(
-    broker: &Broker,
+    broker: &Guarded,
+    is_default: bool,
     configs: &[AlterableConfig],
-    validate_only: bool,
+    (replaces, validate_only): (bool, bool),
 ) -> Result<(), Failure> {
-    let mut bound = None;
+    // 0 removes the throttle. It is described as a setting of each broker.
+    let (mut bound, mut defaults) = ((replaces && !is_default).then_some(0), Vec::new());
     for one in configs {
         let name = one.name.as_str();
+        if let Some(setting) = default_configs::find(name).filter(|_| is_default) {
+            defaults.push((setting, one));
+            continue;
+        }
         let is_throttle = THROTTLES.contains(&name);
         match (one.config_operation, one.value.as_deref()) {
-            // 0 removes the throttle.
             (DELETE, _) if is_throttle => bound = bound.or(Some(0)),
             (DELETE, _) => {}
             (SET, Some(value)) if is_throttle => {
@@ -202,9 +235,10 @@ pub(in crate::kafka) async fn alter(
                 })?;
                 bound = Some(rate);
             }
-            _ => return Err(fixed(name)),
+            _ => return Err(not_dynamic(broker, name)),
         }
     }
+    default_configs::alter(broker, &defaults, (replaces && is_default, validate_only)).await?;
     let now = broker.image().replication_throttle().unwrap_or(0);
     let Some(bound) = bound.filter(|bound| *bound != now && !validate_only) else { return Ok(()) };
     let request = ReassignPartitionsRequest {
@@ -216,9 +250,28 @@ pub(in crate::kafka) async fn alter(
     begin_moves(broker, request, false).await.map(drop)
 }
 
+/// The error for a setting that this resource cannot change, with what to do instead.
+fn not_dynamic(broker: &Broker, name: &str) -> Failure {
+    let ours = NAMES.iter().find(|row| row.0 == name).map_or(name, |row| row.1);
+    let in_ms = name.replace(".hours", ".ms").replace(".minutes", ".ms");
+    let cure = if let Ok(setting) = TopicDefaults::find(&in_ms) {
+        let name = setting.broker_name();
+        format!("set {name} for all brokers, with `--entity-type brokers --entity-default`")
+    } else if broker.config.settings().iter().any(|setting| setting.name == ours) {
+        format!("set `{ours}` in the configuration, which brokers read at startup")
+    } else {
+        "Tidemark has no such setting".to_owned()
+    };
+    let message = format!("{} cannot be changed dynamically in this way: {cure}", quote(name));
+    Failure::new(ErrorCode::InvalidConfig, message)
+}
+
+/// The error for a setting of a group, a logger or client metrics that cannot be set.
 pub(in crate::kafka) fn fixed(name: &str) -> Failure {
     let message = format!(
-        "{name:?} cannot be changed dynamically: brokers read their configuration at startup"
+        "{} cannot be changed dynamically: it is either unsupported, or follows from the \
+         configuration that brokers read at startup",
+        quote(name)
     );
     Failure::new(ErrorCode::InvalidConfig, message)
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_controller::settings::ValueType;
+use tidemark_controller::{names::check_topic_name, settings::ValueType};
 use tidemark_protocol::{
     ErrorCode, Failure,
     kafka::{
@@ -45,6 +45,7 @@ const GROUP: i8 = 32;
 /// `ConfigSource`.
 pub(in crate::kafka) const OF_TOPIC: i8 = 1;
 pub(in crate::kafka) const CHANGED_ON_BROKER: i8 = 2;
+pub(in crate::kafka) const OF_CLUSTER: i8 = 3;
 pub(in crate::kafka) const OF_BROKER: i8 = 4;
 pub(in crate::kafka) const BY_DEFAULT: i8 = 5;
 pub(in crate::kafka) const OF_LOGGER: i8 = 6;
@@ -107,19 +108,17 @@ fn entries(context: &Context, resource: &DescribeConfigsResource) -> Result<Vec<
     let name = resource.resource_name.as_str();
     may_configure(context, Operation::DescribeConfigs, (resource.resource_type, name))?;
     match resource.resource_type {
-        TOPIC if name.is_empty() => {
-            Err(Failure::new(ErrorCode::InvalidTopicName, "the topic name must not be empty"))
-        }
         TOPIC => {
+            check_topic_name(name)?;
             let image = context.broker.image();
             let topic = context.broker.find_topic(&image, name)?;
-            let mut entries = Owned::by(topic).entries();
+            let mut entries = Owned::by(topic).entries(&image);
             let mirror = image.mirrored(topic.id).and_then(|state| image.mirror(&state.mirror));
             entries.extend(mirror.map(|mirror| topic_configs::copy_of(&mirror.cluster_id)));
             Ok(entries)
         }
         // The default of all brokers: what was changed while they run.
-        BROKER if name.is_empty() => Ok(broker_configs::changed(&context.broker)),
+        BROKER if name.is_empty() => Ok(broker_configs::of_cluster(&context.broker)),
         BROKER => {
             check_broker(context, name)?;
             Ok(broker_configs::entries(&context.broker))
@@ -241,18 +240,14 @@ async fn alter(
     may_configure(context, Operation::AlterConfigs, (resource_type, name))?;
     if resource_type == TOPIC {
         let image = context.broker.image();
-        let changes = Changes::of(configs, &context.broker.find_topic(&image, name)?.given)?;
+        let topic = context.broker.find_topic(&image, name)?;
+        let changes = Changes::of(configs, &image.effective_settings(topic).given)?;
         return alter_one_topic(context, name, changes, validate_only).await;
     }
     // Tools delete what they may have set before: there is nothing to do.
     let set = configs.iter().filter(|one| one.config_operation != DELETE);
     match resource_type {
-        BROKER => {
-            if !name.is_empty() {
-                check_broker(context, name)?;
-            }
-            broker_configs::alter(&context.broker, configs, validate_only).await
-        }
+        BROKER => alter_broker(context, name, configs, (false, validate_only)).await,
         GROUP => share::configs::alter(context, name, configs, (false, validate_only)).await,
         BROKER_LOGGER | CLIENT_METRICS => match set.clone().next() {
             None => Ok(()),
@@ -260,6 +255,19 @@ async fn alter(
         },
         other => Err(unknown_type(other)),
     }
+}
+
+/// Without a name, the resource is the default of all brokers.
+async fn alter_broker(
+    context: &Context,
+    name: &str,
+    configs: &[AlterableConfig],
+    options: (bool, bool),
+) -> Result<(), Failure> {
+    if !name.is_empty() {
+        check_broker(context, name)?;
+    }
+    Box::pin(broker_configs::alter(&context.broker, name.is_empty(), configs, options)).await
 }
 
 /// The older API: settings that the request does not name return to their defaults.
@@ -303,7 +311,8 @@ async fn replace(
         let named = configs.iter().map(|one| (one.name.as_str(), one.value.as_deref()));
         let set = topic_configs::settings(named, ErrorCode::InvalidRequest)?;
         let image = context.broker.image();
-        let changes = Changes::replacing(set, &context.broker.find_topic(&image, name)?.given);
+        let changes =
+            Changes::replacing(set, &Owned::by(context.broker.find_topic(&image, name)?), &image);
         return alter_one_topic(context, name, changes, validate_only).await;
     }
     let set = configs.iter().map(|one| {
@@ -311,10 +320,11 @@ async fn replace(
         set.with_name(one.name.clone()).with_value(one.value.clone())
     });
     let set: Vec<_> = set.collect();
-    if resource_type == GROUP {
-        return share::configs::alter(context, name, &set, (true, validate_only)).await;
+    match resource_type {
+        GROUP => share::configs::alter(context, name, &set, (true, validate_only)).await,
+        BROKER => alter_broker(context, name, &set, (true, validate_only)).await,
+        _ => alter(context, (resource_type, name), &set, validate_only).await,
     }
-    alter(context, (resource_type, name), &set, validate_only).await
 }
 
 /// What is there more than once.

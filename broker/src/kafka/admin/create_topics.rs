@@ -189,11 +189,12 @@ fn show(
     }
     let minimum = created.settings.get(settings::MIN_INSYNC_REPLICAS);
     let owned = Owned {
+        topic: (created.id, &topic.name),
         given: &given(topic).and_then(|given| settings::canonical(&given)).unwrap_or_default(),
         min_insync_replicas: minimum.and_then(|text| text.parse().ok()).unwrap_or(1),
         replication_factor: created.replication_factor,
     };
-    let configs = owned.entries().into_iter().map(|entry| {
+    let configs = owned.entries(&image).into_iter().map(|entry| {
         CreatableTopicConfigs::default()
             .with_name(StrBytes::from_string(entry.name))
             .with_value(Some(StrBytes::from_string(entry.value)))

@@ -2,18 +2,21 @@
 //! them. The names are in [`tidemark_controller::settings`].
 
 use tidemark_controller::{
-    Topic,
+    Image, Topic,
     settings::{
         self, BUCKET, FORMER, MIN_INSYNC_REPLICAS, NONE, SCHEMAS, SETTINGS, Setting, UNLIMITED,
         ValueType, WITHOUT_EFFECT,
     },
 };
 use tidemark_protocol::{
-    ErrorCode, Failure, kafka::messages::incremental_alter_configs_request::AlterableConfig,
-    messages::TopicSettings,
+    ErrorCode, Failure, TopicId,
+    kafka::messages::incremental_alter_configs_request::AlterableConfig, messages::TopicSettings,
 };
 
-use super::configs::{BY_DEFAULT, Entry, OF_TOPIC};
+use super::{
+    configs::{BY_DEFAULT, Entry, OF_TOPIC},
+    default_configs,
+};
 
 /// `AlterConfigOp.OpType`.
 pub(in crate::kafka) const SET: i8 = 0;
@@ -21,8 +24,9 @@ pub(in crate::kafka) const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// What a topic's settings depend on.
+/// What a topic's settings depend on, besides the cluster's defaults.
 pub(in crate::kafka) struct Owned<'a> {
+    pub(in crate::kafka) topic: (TopicId, &'a str),
     /// See [`Topic::given`].
     pub(in crate::kafka) given: &'a TopicSettings,
     pub(in crate::kafka) min_insync_replicas: u16,
@@ -32,6 +36,7 @@ pub(in crate::kafka) struct Owned<'a> {
 impl<'a> Owned<'a> {
     pub(in crate::kafka) fn by(topic: &'a Topic) -> Self {
         Self {
+            topic: (topic.id, &topic.name),
             given: &topic.given,
             min_insync_replicas: topic.config.min_insync_replicas,
             replication_factor: topic.replication_factor(),
@@ -39,36 +44,42 @@ impl<'a> Owned<'a> {
     }
 
     /// All settings; those that Kafka 4 does not have only if the topic has them.
-    pub(in crate::kafka) fn entries(&self) -> Vec<Entry> {
-        let former =
-            FORMER.iter().chain(SCHEMAS).filter(|setting| self.given.contains_key(setting.name));
-        let all = SETTINGS.iter().chain(BUCKET).chain(WITHOUT_EFFECT).chain(former);
-        all.map(|setting| self.entry(setting)).collect()
+    pub(in crate::kafka) fn entries(&self, image: &Image) -> Vec<Entry> {
+        self.settings().map(|setting| self.entry(image, setting)).collect()
     }
 
-    fn entry(&self, setting: &Setting) -> Entry {
+    fn settings(&self) -> impl Iterator<Item = &'static Setting> {
+        let former =
+            FORMER.iter().chain(SCHEMAS).filter(|setting| self.given.contains_key(setting.name));
+        SETTINGS.iter().chain(BUCKET).chain(WITHOUT_EFFECT).chain(former)
+    }
+
+    fn entry(&self, image: &Image, setting: &Setting) -> Entry {
+        let mut synonyms = default_configs::synonyms(image.topic_defaults(), setting);
+        synonyms.retain(|_| image.inherits(self.topic, setting.name));
         let mut default = to_kafka(setting.default).to_owned();
         let mut own = self.given.get(setting.name).map(|value| to_kafka(value).to_owned());
         if setting.name == MIN_INSYNC_REPLICAS {
             let minimum = settings::min_insync_replicas_for(self.replication_factor.into());
             default = minimum.to_string();
-            // The first release wrote it for a new topic, also where the request did not give it.
+            // A topic keeps the minimum that it was created with when its replication factor changes.
             let in_force = self.min_insync_replicas.to_string();
-            own = own.or((in_force != default).then_some(in_force));
+            own = own.or((synonyms.is_empty() && in_force != default).then_some(in_force));
         }
         let is_kafkas = !setting.kafka.is_empty();
         let name = if is_kafkas { setting.kafka } else { setting.name };
-        let mut synonyms = Vec::new();
-        if let Some(own) = &own {
-            synonyms.push((name.to_owned(), own.clone(), OF_TOPIC));
+        if let Some(own) = own {
+            synonyms.insert(0, (name.to_owned(), own, OF_TOPIC));
         }
+        let strongest = synonyms.first().map(|(_, value, source)| (value.clone(), *source));
+        let (value, source) = strongest.unwrap_or_else(|| (default.clone(), BY_DEFAULT));
         if !setting.server.is_empty() {
-            synonyms.push((setting.server.to_owned(), default.clone(), BY_DEFAULT));
+            synonyms.push((setting.server.to_owned(), default, BY_DEFAULT));
         }
         Entry {
             name: name.to_owned(),
-            source: if own.is_some() { OF_TOPIC } else { BY_DEFAULT },
-            value: own.unwrap_or(default),
+            source,
+            value,
             // So that tools leave it out when they copy a topic to Kafka.
             is_read_only: !is_kafkas,
             value_type: setting.value_type(),
@@ -118,7 +129,7 @@ fn without_value(name: &str, code: ErrorCode) -> Failure {
 }
 
 fn from_kafka<'a>(name: &str, value: &'a str) -> &'a str {
-    if name == "cleanup.policy" && value.is_empty() { NONE } else { value }
+    if name.ends_with("cleanup.policy") && value.is_empty() { NONE } else { value }
 }
 
 /// Settings of a topic to set, and settings to reset to their defaults.
@@ -137,43 +148,53 @@ impl Changes {
         let mut changes = Self::default();
         for one in configs {
             let name = one.name.as_str();
-            let value = match (one.config_operation, one.value.as_deref()) {
-                (SET, Some(value)) => from_kafka(name, value).to_owned(),
-                (DELETE, _) => {
-                    let known = settings::find(name).ok().map(|setting| setting.name.to_owned());
-                    changes.unset.extend(known);
-                    continue;
-                }
-                (APPEND | SUBTRACT, Some(value)) => {
-                    let setting = settings::find(name)?;
-                    if setting.value_type() != ValueType::List {
-                        let message = format!("{name} is not a list: set the whole value");
-                        return Err(Failure::new(ErrorCode::InvalidConfig, message));
-                    }
-                    let now = now.get(setting.name).map_or(setting.default, String::as_str);
-                    let list = edited(to_kafka(now), value, one.config_operation == APPEND);
-                    from_kafka(name, &list).to_owned()
-                }
-                (SET | APPEND | SUBTRACT, None) => {
-                    return Err(without_value(name, ErrorCode::InvalidRequest));
-                }
-                (operation, _) => {
-                    let message = format!("{name}: unknown operation {operation}");
-                    return Err(Failure::new(ErrorCode::InvalidRequest, message));
-                }
+            let current = || {
+                let setting = settings::find(name)?;
+                Ok((setting, now.get(setting.name).map_or(setting.default, String::as_str)))
             };
-            changes.set.insert(name.to_owned(), value);
+            match new_value(one, current)? {
+                Some(value) => drop(changes.set.insert(name.to_owned(), value)),
+                None => changes.unset.extend(settings::find(name).map(|it| it.name.to_owned())),
+            }
         }
         Ok(changes)
     }
 
-    /// Those of the older request: Kafka's settings that it does not name return to their defaults.
-    pub(in crate::kafka) fn replacing(set: TopicSettings, now: &TopicSettings) -> Self {
+    /// Those of the older request: whatever is described as the topic's own, and is not named, returns
+    /// to its default.
+    pub(in crate::kafka) fn replacing(set: TopicSettings, now: &Owned<'_>, image: &Image) -> Self {
         let named =
             |name: &str| set.keys().any(|set| settings::find(set).is_ok_and(|it| it.name == name));
-        let is_kafkas = |name: &str| settings::find(name).is_ok_and(|it| !it.kafka.is_empty());
-        let unset = now.keys().filter(|name| is_kafkas(name) && !named(name)).cloned().collect();
+        let own = now.settings().filter(|setting| now.entry(image, setting).source == OF_TOPIC);
+        let unset = own.filter(|it| !named(it.name)).map(|it| it.name.to_owned()).collect();
         Self { set, unset }
+    }
+}
+
+/// The value that an operation gives a setting. `None`: it is deleted. `current` finds the setting and
+/// its effective value.
+pub(super) fn new_value<'a>(
+    config: &AlterableConfig,
+    current: impl FnOnce() -> Result<(&'static Setting, &'a str), Failure>,
+) -> Result<Option<String>, Failure> {
+    let name = config.name.as_str();
+    match (config.config_operation, config.value.as_deref()) {
+        (SET, Some(value)) => Ok(Some(from_kafka(name, value).to_owned())),
+        (DELETE, _) => Ok(None),
+        (APPEND | SUBTRACT, Some(value)) => {
+            let (setting, now) = current()?;
+            if setting.value_type() != ValueType::List {
+                let message = format!("{name} is not a list: set the whole value");
+                return Err(Failure::new(ErrorCode::InvalidConfig, message));
+            }
+            let list = edited(to_kafka(now), value, config.config_operation == APPEND);
+            Ok(Some(from_kafka(name, &list).to_owned()))
+        }
+        (SET | APPEND | SUBTRACT, None) => Err(without_value(name, ErrorCode::InvalidRequest)),
+        (operation, _) => {
+            let message = format!("{name}: unknown operation {operation}");
+            Err(Failure::new(ErrorCode::InvalidRequest, message))
+        }
     }
 }
 

@@ -48,6 +48,11 @@ pub(in crate::kafka) fn shown(client_id: &str) -> &str {
     &client_id[..client_id.floor_char_boundary(NAME_BYTES_MAX)]
 }
 
+/// Kafka accepts an empty `group.instance.id` in the classic protocol. Such a member is not static here.
+pub(in crate::kafka) fn instance_id(instance: Option<&str>) -> Option<String> {
+    instance.filter(|instance| !instance.is_empty()).map(str::to_owned)
+}
+
 /// The coordinator's error for a long name would blame the group's.
 pub(in crate::kafka) fn check_instance(instance: Option<&str>) -> Result<(), Failure> {
     let bytes = instance.map_or(0, str::len);
@@ -77,7 +82,9 @@ pub(in crate::kafka) async fn join_group(
         let refused = refused_join(version).with_error_code(code).with_member_id(request.member_id);
         return ready(refused).boxed();
     }
-    let rebalance_timeout_ms = if version >= WITH_REBALANCE_TIMEOUT {
+    // Kafka accepts a timeout of 0 or less, within which no member could rejoin.
+    let has_timeout = version >= WITH_REBALANCE_TIMEOUT && request.rebalance_timeout_ms > 0;
+    let rebalance_timeout_ms = if has_timeout {
         unsigned(request.rebalance_timeout_ms).min(REBALANCE_TIMEOUT_MS_MAX)
     } else {
         session_timeout_ms
@@ -89,7 +96,8 @@ pub(in crate::kafka) async fn join_group(
         return ready(refused).boxed();
     }
     let client_id = shown(context.client_id.as_deref().unwrap_or_default());
-    let name = request.group_instance_id.as_deref().unwrap_or(client_id);
+    let instance = instance_id(request.group_instance_id.as_deref());
+    let name = instance.as_deref().unwrap_or(client_id);
     let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX - ID_BYTES)];
     let protocols = request.protocols.into_iter();
     let join = JoinGroup {
@@ -97,7 +105,7 @@ pub(in crate::kafka) async fn join_group(
         member: request.member_id.to_string(),
         new_member: format!("{name}-{}", context.broker.tasks.random_id()),
         require_known_member: version >= JOINS_TWICE,
-        instance: request.group_instance_id.as_ref().map(ToString::to_string),
+        instance,
         client_id: client_id.to_owned(),
         host: context.broker.caller().peer_ip.to_string(),
         session_timeout_ms,
@@ -159,7 +167,7 @@ pub(in crate::kafka) async fn sync_group(
     let sync = SyncGroup {
         group: request.group_id.to_string(),
         member: request.member_id.to_string(),
-        instance: request.group_instance_id.as_ref().map(ToString::to_string),
+        instance: instance_id(request.group_instance_id.as_deref()),
         generation: request.generation_id,
         protocol_type: request.protocol_type.as_ref().map(ToString::to_string),
         protocol: request.protocol_name.as_ref().map(ToString::to_string),
@@ -197,7 +205,7 @@ pub(in crate::kafka) async fn heartbeat(
     let beat = ClassicHeartbeat {
         group: request.group_id.to_string(),
         member: request.member_id.to_string(),
-        instance: request.group_instance_id.as_ref().map(ToString::to_string),
+        instance: instance_id(request.group_instance_id.as_deref()),
         generation: request.generation_id,
     };
     let heard = classic::heartbeat(&context.broker, beat).await;
@@ -223,7 +231,7 @@ pub(in crate::kafka) async fn leave_group(
     };
     let leaving = members.iter().map(|(member, instance)| LeavingMember {
         member: member.to_string(),
-        instance: instance.as_ref().map(ToString::to_string),
+        instance: instance_id(instance.as_deref()),
     });
     let leave = LeaveGroup { group: request.group_id.to_string(), members: leaving.collect() };
     let left = classic::leave_group(&context.broker, leave).await;

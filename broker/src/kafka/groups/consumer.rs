@@ -14,6 +14,7 @@ use tidemark_protocol::{
             consumer_group_heartbeat_response::{Assignment, TopicPartitions},
         },
     },
+    limits::TOPIC_NAME_BYTES_MAX,
 };
 use uuid::Uuid;
 
@@ -100,8 +101,13 @@ fn wanted(context: &Context, request: &ConsumerGroupHeartbeatRequest, member: St
     let text = |text: &Option<StrBytes>| text.as_ref().map(ToString::to_string);
     let names = request.subscribed_topic_names.as_ref();
     let regex = text(&request.subscribed_topic_regex);
-    let subscription = (names.is_some() || regex.is_some()).then(|| Subscription {
-        topics: names.into_iter().flatten().map(|name| name.to_string()).collect(),
+    // What a leaving member says about itself must not keep it in the group.
+    let stays = request.member_epoch >= JOIN_EPOCH;
+    // Kafka accepts names that no topic can have.
+    let topics =
+        names.into_iter().flatten().filter(|it| (1..=TOPIC_NAME_BYTES_MAX).contains(&it.len()));
+    let subscription = (stays && (names.is_some() || regex.is_some())).then(|| Subscription {
+        topics: topics.map(|name| name.to_string()).collect(),
         regex: regex.filter(|regex| !regex.is_empty()),
     });
     let assignor = text(&request.server_assignor);
@@ -114,9 +120,9 @@ fn wanted(context: &Context, request: &ConsumerGroupHeartbeatRequest, member: St
         });
         partitions.collect::<BTreeSet<_>>()
     });
-    // -1: unchanged.
+    // -1: unchanged. Kafka accepts 0.
     let rebalance_timeout_ms = (request.rebalance_timeout_ms >= 0)
-        .then(|| unsigned(request.rebalance_timeout_ms).min(REBALANCE_TIMEOUT_MS_MAX));
+        .then(|| unsigned(request.rebalance_timeout_ms).clamp(1, REBALANCE_TIMEOUT_MS_MAX));
     Heartbeat {
         group: request.group_id.to_string(),
         member,

@@ -146,7 +146,7 @@ pub(in crate::kafka) fn member(
     is_member.then(|| GroupMember {
         member: member.to_owned(),
         epoch,
-        instance: instance.map(ToOwned::to_owned),
+        instance: super::classic::instance_id(instance),
     })
 }
 

@@ -237,7 +237,7 @@ async fn brokers_answer_to_kafkas_names_and_take_a_throttle() {
     assert_eq!(value(&described, "num.partitions"), ("3".to_owned(), 4));
     assert_eq!(value(&described, "log.retention.ms"), ("604800000".to_owned(), 5));
     assert_eq!(value(&described, "default_partitions"), ("3".to_owned(), 4), "its own name");
-    assert!(described.values().all(|setting| setting.read_only));
+    assert!(described["num.partitions"].read_only && !described["log.retention.ms"].read_only);
 
     let names = ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
     let clear = [names[0], names[1], "replica.alter.log.dirs.io.max.bytes.per.second"];

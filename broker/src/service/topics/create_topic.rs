@@ -108,7 +108,7 @@ pub(crate) async fn keep_placed(
 
 /// The configured number of replicas, but at most one for each registered broker. Brokers that are
 /// down count, so that a short outage does not cost a topic a replica for good.
-fn default_replicas(broker: &Broker) -> u16 {
+pub(crate) fn default_replicas(broker: &Broker) -> u16 {
     let brokers = broker.image().brokers().filter(|broker| !broker.draining).count();
     let configured = broker.config.default_replication_factor as usize;
     u16::try_from(configured.min(brokers).max(1)).expect("its setting is bounded")

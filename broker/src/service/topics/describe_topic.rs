@@ -1,6 +1,5 @@
 //! Describes a topic: its metadata, its settings, and the logs that this broker holds.
 
-use tidemark_controller::settings;
 use tidemark_protocol::{
     Failure, TopicPartition,
     messages::{
@@ -36,7 +35,7 @@ pub(crate) fn describe_topic(
         logs.extend(log);
     }
     let may_see_settings = broker.may(&image, Operation::DescribeConfigs, named(&topic.name));
-    let settings = settings::describe(&settings::shown(&topic.settings, &topic.given));
+    let settings = image.effective_settings(topic).describe();
     let settings = if may_see_settings { settings } else { Vec::new() };
     let response = DescribeTopicResponse { topic: described, settings, logs };
     let page = request.from_partition.map(|_| PageEnd::new(broker.id, next));

@@ -1,6 +1,7 @@
 //! `tidemark cluster`: the cluster's nodes, health and controllers. One file per subject.
 
 pub(crate) mod access;
+mod defaults;
 mod health;
 mod info;
 mod quorum;
@@ -28,6 +29,7 @@ enum Verb {
     Quorum(quorum::QuorumArgs),
     AddController(quorum::AddArgs),
     RemoveController(quorum::RemoveArgs),
+    Defaults(defaults::DefaultsArgs),
     Upgrade(upgrade::UpgradeArgs),
     Restore(restore::ClusterArgs),
     Secure(secure::SecureArgs),
@@ -42,6 +44,7 @@ pub(crate) async fn run(session: &Session, args: ClusterArgs) -> Result<Exit, Cl
         Verb::Quorum(args) => quorum::run(session, &args).await,
         Verb::AddController(args) => quorum::add(session, args).await,
         Verb::RemoveController(args) => quorum::remove(session, args).await,
+        Verb::Defaults(args) => defaults::run(session, &args).await,
         Verb::Upgrade(args) => upgrade::run(session, &args).await,
         Verb::Restore(args) => restore::cluster(session, args).await,
         Verb::Secure(args) => secure::run(session, &args),

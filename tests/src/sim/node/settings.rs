@@ -4,7 +4,10 @@ use tidemark_broker::{config::Config, simulation::Limits};
 use tidemark_coordinator::{GroupConfig, TransactionConfig};
 
 use super::{Io, Node, ROOT};
-use crate::sim::{client::rack_name, shape::Shape};
+use crate::sim::{
+    client::rack_name,
+    shape::{FaultClass, Shape},
+};
 
 pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
     let shape = io.shape;
@@ -20,6 +23,7 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         ("leader_balance_interval", &format!("{}ms", io.core.draw(1_000, 20_000))),
         ("dead_broker_timeout", &format!("{}ms", shape.dead_broker_ms)),
         ("initial_feature_level", &shape.initial_level.to_string()),
+        ("topic_defaults", topic_defaults(io)),
         ("rack", &rack_name(node.id)),
         ("network_threads", "1"),
         ("shard_threads", &shape.shards.to_string()),
@@ -43,6 +47,16 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
     let of_bucket = of_bucket.iter().flatten().map(|(name, value)| (*name, value.as_str()));
     let settings: Vec<_> = settings.into_iter().chain(of_bucket).collect();
     Config::with(&settings).expect("a shape keeps within the bounds of the settings")
+}
+
+/// Each start may bring another value, so brokers often disagree.
+fn topic_defaults(io: &mut Io<'_>) -> &'static str {
+    const VALUES: [&str; 5] =
+        ["retention_ms=8d", "retention_ms=8d", "retention_ms=8d", "retention_ms=2d", ""];
+    if !io.shape.faults.contains(&FaultClass::TopicDefaults) {
+        return "";
+    }
+    VALUES[usize::try_from(io.core.draw(0, 4)).expect("a few")]
 }
 
 /// So small that everything in a transaction's life happens within a minute.

@@ -20,6 +20,9 @@ use crate::{
     stop::Stop,
 };
 
+/// Beginnings of the later settings for timestamps and compaction.
+const ADDED_SETTINGS: [&str; 3] = ["message_timestamp_", "max_compaction_lag", "min_cleanable"];
+
 /// Copy a topic with its settings, partitions, keys, headers and timestamps
 ///
 /// Copies the records currently in FROM to a new topic TO. If the copy is interrupted, run the same
@@ -116,18 +119,24 @@ pub(super) async fn describe(client: &Client, name: &str) -> Result<Described, C
     let admin = client.admin();
     let topic = session::topic(&admin, name).await?;
     // There are some for each topic, but only for those who may see them.
-    if admin.describe_topic(name).await?.settings.is_empty() {
+    let described = admin.describe_topic(name).await?.settings;
+    if described.is_empty() {
         output::note(format!(
             "not authorized to read the settings of `{name}`, so the copy uses the defaults; an \
              administrator can allow it with `tidemark user grant USER --allow 'describe-configs \
              topic {name}'`"
         ));
     }
+    // The metadata has only the settings of the first release.
+    let mut settings = topic.settings;
+    let is_added = |name: &str| ADDED_SETTINGS.iter().any(|beginning| name.starts_with(beginning));
+    let added = described.into_iter().filter(|it| is_added(&it.name) && it.source != "default");
+    settings.extend(added.map(|it| (it.name, it.value)));
     let partitions: Vec<_> = (0..).take(topic.partitions.len()).collect();
     let extents = extents(&admin, name, &partitions, Range::default()).await?;
     Ok(Described {
         id: format!("{}/{}", client.cluster_id(), topic.id),
-        settings: topic.settings,
+        settings,
         partitions: extents.iter().map(|extent| (extent.start, extent.end)).collect(),
     })
 }

@@ -24,6 +24,10 @@ use crate::{
 ///
 /// ELIGIBLE: replicas outside the ISR that have every committed record; one of them can become
 /// leader if the ISR is empty. Consumers can read up to the HIGH WATERMARK.
+///
+/// SOURCE: `topic` for the topic's own setting, `cluster` for one that it inherits from `tidemark
+/// cluster defaults`, `replicas` for a majority of its original replicas, and `default` for the
+/// built-in DEFAULT.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -146,7 +150,7 @@ impl DescribedTopic {
             .description
             .settings
             .into_iter()
-            .filter(|setting| all || setting.value != setting.default)
+            .filter(|setting| all || setting.source != "default")
             .map(Setting::from);
         Self {
             healthy: problems.is_empty(),
@@ -203,16 +207,18 @@ impl DescribedTopic {
         if self.settings.is_empty() {
             page.line("none; --all shows every setting", Tone::Plain);
         } else if all {
-            let mut rows = Rows::new(&["SETTING", "VALUE", "DEFAULT", "MEANING"]);
+            let mut rows = Rows::new(&["SETTING", "VALUE", "DEFAULT", "SOURCE", "MEANING"]);
             for it in &self.settings {
-                let row = [&it.name, &it.value, &it.default, &it.doc];
+                let row = [&it.name, &it.value, &it.default, &it.source, &it.doc];
                 rows.push(row.map(String::clone).to_vec());
             }
             page.table(&rows);
         } else {
-            let mut rows = Rows::new(&["SETTING", "VALUE", "DEFAULT"]);
+            let mut rows = Rows::new(&["SETTING", "VALUE", "DEFAULT", "SOURCE"]);
             for it in &self.settings {
-                rows.push([&it.name, &it.value, &it.default].map(String::clone).to_vec());
+                rows.push(
+                    [&it.name, &it.value, &it.default, &it.source].map(String::clone).to_vec(),
+                );
             }
             page.table(&rows);
         }

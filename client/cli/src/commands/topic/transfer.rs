@@ -5,6 +5,7 @@
 //! [`archive`] implements the file format, and [`fill`] writes to a new topic.
 
 pub(super) mod archive;
+mod defaults;
 pub(super) mod fill;
 pub(super) mod origin;
 pub(super) mod stored;

@@ -23,7 +23,7 @@ use tidemark_protocol::{
     messages::{OffsetToCommit, TopicMetadata, TopicSettings},
 };
 
-use super::Portion;
+use super::{Portion, defaults::override_inherited};
 use crate::{
     commands::produce,
     exit::{CliError, Exit},
@@ -57,7 +57,7 @@ pub(in crate::commands::topic) struct Plan {
     pub(in crate::commands::topic) origin: String,
     /// For each partition its first offset, and the offset after its last one.
     pub(in crate::commands::topic) partitions: Vec<(Offset, Offset)>,
-    /// Settings of the origin that differ from the defaults.
+    /// Settings of the origin that differ from the built-in defaults.
     pub(in crate::commands::topic) settings: TopicSettings,
     /// Settings that the user wants instead.
     pub(in crate::commands::topic) chosen: TopicSettings,
@@ -131,6 +131,7 @@ impl Filler {
             Some(known) => filler.resume(&known).await?,
             None => filler.save().await?,
         }
+        override_inherited(&filler.admin, &mut filler.plan).await?;
         Ok(filler)
     }
 
@@ -402,7 +403,7 @@ async fn create(admin: &Admin, plan: &Plan) -> Result<TopicId, CliError> {
     Ok(admin.create_topic(topic).await?.id)
 }
 
-fn is_postponed(setting: &str) -> bool {
+pub(super) fn is_postponed(setting: &str) -> bool {
     POSTPONED.iter().any(|beginning| setting.starts_with(beginning))
 }
 

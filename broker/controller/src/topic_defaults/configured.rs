@@ -1,0 +1,110 @@
+//! Combines the `topic_defaults` settings of the brokers into one set of defaults.
+//!
+//! A value changes only when all registered brokers agree on it, so one node with a wrong file changes
+//! nothing. Brokers that are down count, or the first node to return from an outage would decide alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidemark_protocol::{BrokerId, messages::TopicSettings};
+
+use super::{DataRisk, TopicDefaults};
+use crate::{
+    image::Image,
+    settings::{self, TopicConfig},
+};
+
+/// Most brokers that a warning lists for one value.
+const BROKERS_NAMED_MAX: usize = 10;
+
+/// The brokers by their value of one setting.
+type Votes<'a> = BTreeMap<Option<&'a String>, Vec<BrokerId>>;
+
+impl TopicDefaults {
+    /// The settings that a broker's configuration has, or had.
+    fn configured_names(&self) -> BTreeSet<&String> {
+        self.by_broker.values().chain([&self.configured]).flat_map(BTreeMap::keys).collect()
+    }
+
+    fn votes(&self, image: &Image, name: &str) -> Votes<'_> {
+        let mut votes = Votes::new();
+        for broker in image.brokers() {
+            let value = self.by_broker.get(&broker.id).and_then(|it| it.get(name));
+            votes.entry(value).or_default().push(broker.id);
+        }
+        votes
+    }
+
+    /// These defaults with the values on which the brokers of the image agree.
+    pub(super) fn agreed(&self, image: &Image) -> Self {
+        let mut agreed = self.clone();
+        for name in self.configured_names() {
+            match self.votes(image, name).into_keys().collect::<Vec<_>>()[..] {
+                [Some(value)] => drop(agreed.configured.insert(name.clone(), value.clone())),
+                [None] if !self.is_retained(name) => drop(agreed.configured.remove(name)),
+                _ => {}
+            }
+        }
+        agreed
+    }
+
+    /// Whether a configured value stays after all brokers have dropped it, because the built-in default
+    /// deletes more. A missing file or variable must not delete records.
+    fn is_retained(&self, name: &str) -> bool {
+        let config = |value: Option<&String>| {
+            let mut given = TopicSettings::new();
+            if name != "cleanup_policy" {
+                // Every limit applies under this policy.
+                given.insert("cleanup_policy".to_owned(), "compact,delete".to_owned());
+            }
+            given.extend(value.map(|value| (name.to_owned(), value.clone())));
+            TopicConfig::new(&settings::understood(&given), &given)
+                .expect("stored values are valid")
+        };
+        !DataRisk::between(&config(self.configured.get(name)), &config(None)).is_empty()
+    }
+}
+
+impl Image {
+    /// Whether the metadata has this configuration of a broker, and every value on which the brokers
+    /// agree. It does not look at topics.
+    #[doc(hidden)]
+    pub fn has_configured_defaults(&self, broker: BrokerId, configured: &TopicSettings) -> bool {
+        let defaults = self.topic_defaults();
+        defaults.by_broker.get(&broker).map_or(configured.is_empty(), |known| known == configured)
+            && defaults.agreed(self) == *defaults
+    }
+
+    /// Why the configured defaults in effect are not those of every broker, in one sentence each.
+    #[doc(hidden)]
+    pub fn configured_defaults_warnings(&self) -> Vec<String> {
+        let (defaults, mut warnings) = (self.topic_defaults(), Vec::new());
+        for name in defaults.configured_names() {
+            let votes = defaults.votes(self, name);
+            let current =
+                defaults.configured.get(name).map_or("the built-in default", String::as_str);
+            if votes.len() > 1 {
+                let votes = votes.into_iter().map(describe_vote).collect::<Vec<_>>().join(", ");
+                warnings.push(format!(
+                    "the brokers' `topic_defaults` differ in {name} ({votes}), so it stays at \
+                     {current}; restart all brokers with the same value"
+                ));
+            } else if votes.contains_key(&None) && defaults.is_retained(name) {
+                warnings.push(format!(
+                    "no broker has {name} in `topic_defaults` any more, but it stays at {current}, \
+                     because the built-in default deletes more; configure it again, or run `tidemark \
+                     cluster defaults --unset {name}`"
+                ));
+            }
+        }
+        if let Err(failure) = self.with_topic_defaults(defaults.agreed(self)) {
+            let why = failure.message;
+            warnings.push(format!("the brokers' new `topic_defaults` are not in effect: {why}"));
+        }
+        warnings
+    }
+}
+
+fn describe_vote((value, brokers): (Option<&String>, Vec<BrokerId>)) -> String {
+    let named = &brokers[..brokers.len().min(BROKERS_NAMED_MAX)];
+    format!("{} on {named:?}", value.map_or("unset", String::as_str))
+}

@@ -1,0 +1,73 @@
+//! Restores the cluster-wide topic defaults, and keeps this cluster's from changing a restored topic.
+
+use tidemark_bucket::CatalogTopic;
+use tidemark_controller::{
+    ChangeTopicDefaults, DefaultSource, TopicDefaults,
+    settings::{self, MIN_INSYNC_REPLICAS},
+};
+use tidemark_protocol::{ErrorCode, Failure, messages::TopicSettings};
+
+use super::Restore;
+use crate::service::cluster::topic_defaults::{commit, latest_image};
+
+/// Sets the source's defaults as dynamic ones. A value that this cluster has from the same or a stronger
+/// source is kept, and so are the records of its topics.
+pub(super) async fn restore(restore: &Restore<'_>) -> Result<(), Failure> {
+    let Restore { broker, catalog, request, report, .. } = restore;
+    if restore.is_own_backup() || catalog.topic_defaults.is_empty() {
+        return Ok(());
+    }
+    let image = latest_image(broker, request.timeout_ms).await?;
+    let (mut changes, here) = (settings::SettingChanges::new(), image.topic_defaults());
+    for (name, value) in &catalog.topic_defaults {
+        let was_dynamic = catalog.dynamic_topic_defaults.contains(name);
+        match here.values(name).next() {
+            Some((_, ours)) if ours == value => {}
+            Some((source, ours)) if source == DefaultSource::Dynamic || !was_dynamic => {
+                report.warn(format!(
+                    "this cluster keeps its topic default {name}={ours}; the source's was {value}, \
+                     and restored topics keep their values"
+                ));
+            }
+            _ => drop(changes.insert(name.clone(), Some(value.clone()))),
+        }
+    }
+    let change = ChangeTopicDefaults::Alter { changes, may_delete: false };
+    match commit(broker, &change, request.timeout_ms).await {
+        Err(failure)
+            if matches!(failure.code, ErrorCode::InvalidConfig | ErrorCode::InvalidRequest) =>
+        {
+            let all = catalog.topic_defaults.iter().map(|(name, it)| format!(" --set {name}={it}"));
+            report.warn(format!(
+                "the topic defaults were not restored, but restored topics keep their values ({}); \
+                 `tidemark cluster defaults{}` sets them",
+                failure.message,
+                all.collect::<String>()
+            ));
+            Ok(())
+        }
+        outcome => outcome,
+    }
+}
+
+/// Turns the effective settings that a topic is restored with into its own settings.
+pub(super) fn preserve(
+    defaults: &TopicDefaults,
+    (source, replication_factor): (&CatalogTopic, u16),
+    given: &mut TopicSettings,
+) {
+    let majority = settings::min_insync_replicas_for(replication_factor.into());
+    if defaults
+        .get(MIN_INSYNC_REPLICAS)
+        .is_some_and(|it| it.parse().is_ok_and(|min| majority > min))
+    {
+        given.entry(MIN_INSYNC_REPLICAS.to_owned()).or_insert_with(|| majority.to_string());
+    }
+    // The catalog tells only of the latest values whether they were inherited.
+    let mut inherited = source.inherited.clone();
+    inherited.retain(|name| source.settings.get(name) == given.get(name));
+    let has_effect = |name: &str| TopicDefaults::settings_with_effect().any(|it| it.name == name);
+    let settings =
+        TopicDefaults::settings().filter(|it| has_effect(it.name) || inherited.contains(it.name));
+    defaults.preserve(given, settings, |name| inherited.contains(name));
+}

@@ -1,0 +1,42 @@
+//! S41, topic defaults: a topic has its own value of a setting, or else the cluster's, and a node that
+//! starts from a snapshot derives the same. With S14, all nodes therefore agree on effective settings.
+
+use tidemark_controller::{DefaultSource, Image};
+use tidemark_protocol::is_internal_topic;
+
+use super::{Verdict, require};
+use crate::sim::figures::Figures;
+
+/// Checks one committed entry, given the images before and after it.
+pub(super) fn check((before, after): (&Image, &Image), figures: &mut Figures) -> Verdict {
+    let defaults = after.topic_defaults();
+    if defaults.effective() != before.topic_defaults().effective() {
+        figures.happened("topic defaults changed");
+        let restored = Image::from_snapshot(&after.to_snapshot());
+        require(restored.is_ok_and(|restored| restored == *after), "S41", || {
+            format!("a snapshot with the defaults {defaults:?} gives other metadata")
+        })?;
+    } else if defaults.is_empty() {
+        return Ok(());
+    }
+    for topic in after.topics() {
+        let config = topic.config;
+        let effective = [
+            ("min_insync_replicas", Some(config.min_insync_replicas.into())),
+            ("retention_ms", config.retention_ms),
+            ("delete_retention_ms", Some(config.delete_retention_ms)),
+        ];
+        for (name, effective) in effective {
+            let sources = [DefaultSource::Dynamic, DefaultSource::Configuration];
+            let default = sources.into_iter().find_map(|it| defaults.set_in(it).get(name));
+            let default = default.filter(|_| !is_internal_topic(&topic.name));
+            let expected = topic.given.get(name).or(default).or(topic.settings.get(name));
+            let built_in = tidemark_controller::settings::find(name).map_or("", |it| it.default);
+            let expected = expected.map_or(built_in, String::as_str);
+            require(expected.parse().ok() == effective, "S41", || {
+                format!("{name} of topic {} is {effective:?} instead of {expected}", topic.name)
+            })?;
+        }
+    }
+    Ok(())
+}
