@@ -36,6 +36,16 @@ fn records_are_encoded_decoded_and_validated_by_schema() -> Result<()> {
 }
 
 #[test]
+fn what_connectors_and_other_registries_send_is_understood_or_refused() -> Result<()> {
+    run(&["cases", "proxy"])
+}
+
+#[test]
+fn writers_and_readers_agree_on_generated_protobuf_schemas() -> Result<()> {
+    run(&["generated"])
+}
+
+#[test]
 fn serializers_work_on_a_secured_cluster_while_a_node_dies() -> Result<()> {
     run(&["python"])
 }

@@ -7,7 +7,7 @@ mod settings;
 
 use axum::{
     body::Body,
-    http::{HeaderValue, Method, Response, header, request::Parts},
+    http::{HeaderValue, Response, header, request::Parts},
 };
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -26,6 +26,8 @@ use crate::service::{Guarded, registry};
 /// How long a request waits for the registry's coordinator. It covers a failover, since some clients do not
 /// retry.
 const TIMEOUT_MS: u32 = 10_000;
+/// Confluent's clients send their language and version, as in `python/2.12.0`.
+const CLIENT_HEADER: &str = "confluent-client-version";
 
 type Outcome = Result<Response<Body>, Error>;
 
@@ -33,6 +35,7 @@ type Outcome = Result<Response<Body>, Error>;
 struct Exchange<'a> {
     broker: &'a Guarded,
     lists: &'a Semaphore,
+    parts: &'a Parts,
     target: Target,
     body: Bytes,
     /// From a path that begins with `/contexts/.NAME`.
@@ -58,18 +61,19 @@ pub(super) async fn serve(
             }
             all => (String::new(), all),
         };
-        let takes_new_fields = [ACCEPTS_UNKNOWN_HEADER, "confluent-client-version"]
+        let takes_new_fields = [ACCEPTS_UNKNOWN_HEADER, CLIENT_HEADER]
             .iter()
             .any(|it| parts.headers.contains_key(*it));
-        let mut exchange = Exchange { broker, lists, target, body, context, takes_new_fields };
-        Box::pin(exchange.route(&parts.method, segments)).await
+        let mut exchange =
+            Exchange { broker, lists, parts: &parts, target, body, context, takes_new_fields };
+        Box::pin(exchange.route(parts.method.as_str(), segments)).await
     };
     serving.await.unwrap_or_else(Error::into_response)
 }
 
 impl Exchange<'_> {
-    async fn route(&mut self, method: &Method, segments: &[&str]) -> Outcome {
-        match (method.as_str(), segments) {
+    async fn route(&mut self, method: &str, segments: &[&str]) -> Outcome {
+        match (method, segments) {
             ("GET" | "HEAD" | "POST", []) => Ok(json(&serde_json::Map::new())),
             ("GET", ["schemas", "types"]) => {
                 Ok(json(&SchemaType::ALL.iter().map(|it| it.name()).collect::<Vec<_>>()))
@@ -84,6 +88,7 @@ impl Exchange<'_> {
             ("GET", ["subjects"]) => self.list_subjects().await,
             ("POST", ["subjects", name]) => self.look_up(name).await,
             ("DELETE", ["subjects", name]) => self.delete(name, None).await,
+            ("GET", ["subjects", name, "metadata"]) => self.latest_with_metadata(name).await,
             ("GET", ["subjects", name, "versions"]) => self.list_versions(name).await,
             ("POST", ["subjects", name, "versions"]) => self.register(name).await,
             ("GET", ["subjects", name, "versions", version]) => {
@@ -104,13 +109,13 @@ impl Exchange<'_> {
             ("POST", ["compatibility", "subjects", name, "versions", version]) => {
                 self.check(name, Some(version)).await
             }
-            (method, ["config", scope @ ..]) if scope.len() <= 1 => {
+            ("GET" | "PUT" | "DELETE", ["config", scope @ ..]) if scope.len() <= 1 => {
                 self.config(method, &scope.concat()).await
             }
-            (method, ["mode", scope @ ..]) if scope.len() <= 1 => {
+            ("GET" | "PUT" | "DELETE", ["mode", scope @ ..]) if scope.len() <= 1 => {
                 self.mode(method, &scope.concat()).await
             }
-            _ => Err(Error::no_route()),
+            _ => wrong_method(segments).ok_or_else(Error::no_route),
         }
     }
 
@@ -129,6 +134,30 @@ impl Exchange<'_> {
             Error::new(code, format!("the body is not the expected JSON: {error}"))
         })
     }
+}
+
+/// The response to a method that the path does not take; `None` if it takes none.
+fn wrong_method(segments: &[&str]) -> Option<Response<Body>> {
+    let allowed = match segments {
+        [] => "GET, HEAD, POST",
+        ["schemas" | "contexts" | "subjects"]
+        | ["schemas", "types"]
+        | ["schemas", "guids" | "ids", _]
+        | ["schemas", "ids", _, "schema" | "subjects" | "versions"]
+        | ["subjects", _, "metadata"]
+        | ["subjects", _, "versions", _, "schema" | "referencedby"] => "GET",
+        ["subjects", _] => "POST, DELETE",
+        ["subjects", _, "versions"] => "GET, POST",
+        ["subjects", _, "versions", _] => "GET, DELETE",
+        ["compatibility", "subjects", _, "versions"]
+        | ["compatibility", "subjects", _, "versions", _] => "POST",
+        ["config" | "mode"] | ["config" | "mode", _] => "GET, PUT, DELETE",
+        _ => return None,
+    };
+    let message = format!("HTTP 405 Method Not Allowed: this path takes {allowed}");
+    let mut response = Error::new(405, message).into_response();
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
+    Some(response)
 }
 
 fn text(body: impl Into<Body>) -> Response<Body> {

@@ -33,8 +33,19 @@ use crate::{
 /// The protocols that TLS offers, the preferred one first.
 pub(crate) const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 /// What a connection of HTTP/2 begins with, and then the methods of HTTP/1.1.
-const BEGINNINGS: [&[u8]; 8] =
-    [b"PRI ", b"GET ", b"POST ", b"PUT ", b"DELETE ", b"PATCH ", b"HEAD ", b"OPTIONS "];
+const BEGINNINGS: [&[u8]; 11] = [
+    b"PRI ",
+    b"GET ",
+    b"POST ",
+    b"PUT ",
+    b"DELETE ",
+    b"PATCH ",
+    b"HEAD ",
+    b"OPTIONS ",
+    b"TRACE ",
+    b"QUERY ",
+    b"CONNECT ",
+];
 
 /// Also closes idle connections of HTTP/1.1, later than load balancers do.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(75);
@@ -57,8 +68,10 @@ pub(crate) enum Version {
 impl Version {
     /// By the first bytes of a connection, however few have arrived.
     pub(crate) fn detect(first: &[u8]) -> Option<Self> {
-        let matches =
-            |it: &&[u8]| !first.is_empty() && (first.starts_with(it) || it.starts_with(first));
+        // The native protocol's preface begins with `T` too.
+        let matches = |it: &&[u8]| {
+            !matches!(first, [] | [b'T']) && (first.starts_with(it) || it.starts_with(first))
+        };
         let found = BEGINNINGS.iter().rposition(matches)?;
         Some(if found == 0 { Self::Http2 } else { Self::Http1 })
     }

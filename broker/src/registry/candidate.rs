@@ -106,6 +106,7 @@ impl Candidate {
     /// Replaces the text with the form that is stored, if it could be parsed.
     pub(crate) fn use_text(&mut self, normalize: bool) {
         if let Ok(Parsed { schema, normalized, .. }) = &self.parsed {
+            let normalize = normalize && !schema.needs_placeholders();
             self.definition.text = if normalize { normalized } else { schema.text() }.to_owned();
         }
     }

@@ -1,6 +1,7 @@
 //! Requests to the schema registry, of any protocol.
 
 mod compatibility;
+mod equivalent;
 mod register;
 pub(super) mod rights;
 
@@ -38,15 +39,19 @@ pub(crate) async fn serve(
     Box::pin(Call { broker, deadline }.serve(request.call)).await
 }
 
-/// A Protobuf schema as a descriptor in base64; `None` for other types.
-pub(crate) async fn serialized(
+/// A schema in another of Confluent's formats: Protobuf as a descriptor in base64, and Avro with its
+/// references inline. `None` for JSON Schema.
+pub(crate) async fn reformatted(
     broker: &Guarded,
     stored: StoredSchema,
     timeout_ms: u32,
 ) -> Result<Option<String>, Failure> {
     let schema =
         broker.registry.parsed(Arc::new(stored), Instant::now() + timeout(timeout_ms)).await?;
-    Ok(schema.serialized())
+    let printing =
+        move || schema.serialized().map_or_else(|| schema.resolved_text(), |it| Ok(Some(it)));
+    let printed = broker.registry.compute(printing).await?;
+    printed.map_err(|error| Failure::new(ErrorCode::SchemaTooLarge, error.to_string()))
 }
 
 impl Call<'_> {

@@ -18,7 +18,10 @@ pub fn request(input: &[u8]) -> bool {
     let (text, flag) = (|| String::from_utf8_lossy(bytes), choice & 0x80 != 0);
     match choice % 8 {
         0 => write::parse_records(bytes, Literal { key: flag, value: flag }).is_ok(),
-        1 => rest_proxy::parse_records(bytes, flag).is_ok(),
+        1 => {
+            let formats = rest_proxy::FORMATS;
+            rest_proxy::parse(bytes, formats[usize::from(choice / 8) % formats.len()].1).is_ok()
+        }
         2 => decode::<ProduceRequest>(Bytes::copy_from_slice(bytes)).is_ok_and(|request| {
             let headers: usize = request.records.iter().map(|record| record.headers.len()).sum();
             assert!(request.records.len() <= RECORDS_MAX && headers <= HEADERS_MAX);
@@ -43,9 +46,10 @@ pub fn request(input: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    const SEEDS: [&[u8]; 8] = [
+    const SEEDS: [&[u8]; 9] = [
         b"\x00[{\"key\":{\"a\":1},\"value\":\"v\",\"headers\":[{\"key\":\"h\",\"value_base64\":\"/w==\"}]}]",
-        b"\x81{\"records\":[{\"key\":\"YQ==\",\"value\":null,\"partition\":1}]}",
+        b"\x09{\"records\":[{\"key\":\"YQ==\",\"partition\":1,\"timestamp\":5,\"headers\":[{\"key\":\"h\",\"value\":\"YQ==\"}]}]}",
+        b"\x19{\"key_schema_id\":1,\"value_schema\":\"\\\"int\\\"\",\"records\":[{\"key\":\"k\",\"value\":1}]}",
         b"\x02\x0a\x01t\x12\x0a\x12\x01v\x1a\x03\x0a\x01h\x20\x01",
         b"\x03\x0a\x06\x0a\x01t\x2a\x01g",
         b"\x04\x01\x95\x91\x93\xa1t\xc4\x100123456789abcdef\x81\x00\x05\xc2\xa1g\xc0\x09",
@@ -79,6 +83,7 @@ mod tests {
             repeated(b"\x00{\"value\":1,\"key\":[", b"1,", b"1]}"),
             repeated(b"\x00", b"[", b""),
             repeated(b"\x01{\"records\":[", b"{},", b"{}]}"),
+            repeated(b"\x01{\"records\":[{\"headers\":[", b"{\"key\":\"\"},", b"{}]}]}"),
             repeated(b"\x02", b"\x12\x00", b""),
             headers,
         ] {

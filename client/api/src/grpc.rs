@@ -244,16 +244,27 @@ impl From<ProduceRequest> for Write {
         };
         let (records, idempotency_key) =
             (records.into_iter().map(record).collect(), idempotency_key.into());
-        Self { topic, records, idempotency_key, schema, key_schema, has_bare_keys: true }
+        Self {
+            topic,
+            records,
+            idempotency_key,
+            schema,
+            key_schema,
+            has_bare_keys: true,
+            standard: None,
+        }
     }
 }
 
 impl From<Delivered> for Record {
     fn from(Delivered { topic, partition, record, decoded: [key, value] }: Delivered) -> Self {
         let part = |bytes: Option<Bytes>, decoded| match decoded {
-            Decoded::Json { schema_id, json } => (Some(json.into()), Some(schema_id)),
+            Decoded::Json { schema_id, json } | Decoded::Ambiguous { schema_id, json, .. } => {
+                (Some(json.into()), Some(schema_id))
+            }
             _ => (bytes, None),
         };
+        let warning = value.warning().or(key.warning()).unwrap_or_default().to_owned();
         let ((key, key_schema_id), (value, value_schema_id)) =
             (part(record.key, key), part(record.value, value));
         Self {
@@ -270,6 +281,7 @@ impl From<Delivered> for Record {
             value,
             key_schema_id,
             value_schema_id,
+            warning,
         }
     }
 }

@@ -48,7 +48,10 @@ async fn route(call: Call, request: Request<Body>) -> Outcome {
             read::records(&call, topic(name), target, &parts).await
         }
         (&Method::POST, ["topics", name]) => {
-            Ok(rest_proxy::produce(&call, topic(name), &parts, body).await)
+            Ok(rest_proxy::produce(&call, (name, None), target, &parts, body).await)
+        }
+        (&Method::POST, ["topics", name, "partitions", partition]) => {
+            Ok(rest_proxy::produce(&call, (name, Some(partition)), target, &parts, body).await)
         }
         _ => {
             target.finish()?;
@@ -112,14 +115,30 @@ async fn manage(call: Call, parts: &Parts, segments: &[&str], body: Body) -> Out
         (&Method::GET, ["v1", "tidemark.proto"]) => {
             Ok(response(StatusCode::OK, "text/plain; charset=utf-8", crate::grpc::PROTO))
         }
-        (method, _) => {
-            let message = format!(
-                "there is no route {method} {}; /v1/openapi.json lists them",
-                parts.uri.path()
-            );
-            Err(ApiError::new(ErrorCode::UnsupportedApi, message))
-        }
+        _ => Ok(no_route(parts, segments)),
     }
+}
+
+/// Status 405 if the path takes other methods, and otherwise 404.
+fn no_route(parts: &Parts, segments: &[&str]) -> Response<Body> {
+    let (method, path) = (&parts.method, parts.uri.path());
+    let message = format!("there is no route {method} {path}; /v1/openapi.json lists them");
+    let mut response = ApiError::new(ErrorCode::UnsupportedApi, message).into_http();
+    let allowed = match segments {
+        ["v1", "topics"] | ["v1", "topics", _, "records"] => "GET, POST",
+        ["v1", "topics", _] => "GET, POST, PATCH, DELETE",
+        ["v1", "groups" | "openapi.json" | "tidemark.proto"] => "GET",
+        ["v1", "groups", _] => "GET, DELETE",
+        ["v1", "commit"]
+        | ["v1", "groups", _, "seek"]
+        | ["v1", "queues", _, "receive" | "acknowledge"]
+        | ["topics", _]
+        | ["topics", _, "partitions", _] => "POST",
+        _ => return response,
+    };
+    *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
+    response
 }
 
 /// Reads a whole body. One that declares more than `bytes_max` is refused unread.

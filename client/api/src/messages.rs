@@ -36,6 +36,8 @@ pub(crate) struct Record {
     pub key_schema_id: Option<u32>,
     #[prost(uint32, optional)]
     pub value_schema_id: Option<u32>,
+    #[prost(string)]
+    pub warning: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -10,7 +10,7 @@ use tidemark_client::{Delivered, ProduceError, ProducerRecord};
 use tidemark_formats::json::InputRecord;
 use tidemark_protocol::{
     ErrorCode,
-    messages::{Operation, ResourceKind},
+    messages::{Operation, ResourceKind, SchemaType},
 };
 
 pub(crate) use self::stream::produce_stream;
@@ -34,6 +34,8 @@ pub(crate) struct Write {
     pub(crate) key_schema: String,
     /// Whether a key that is a string may lack its quotation marks.
     pub(crate) has_bare_keys: bool,
+    /// If set, the schemas must have this type, and records are in the JSON of its specification.
+    pub(crate) standard: Option<SchemaType>,
 }
 
 /// A write that is authorized and encoded.

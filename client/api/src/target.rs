@@ -30,6 +30,13 @@ impl Target {
         std::mem::take(&mut self.segments)
     }
 
+    /// All values of a parameter that can be repeated.
+    #[doc(hidden)]
+    pub fn repeated(uri: &Uri, name: &str) -> Vec<String> {
+        let query = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+        query.filter(|(its, _)| its == name).map(|(_, value)| value.into_owned()).collect()
+    }
+
     /// The value of a parameter; empty if it is missing.
     pub fn text(&mut self, name: &str) -> String {
         self.parameters.remove(name).unwrap_or_default()
@@ -58,6 +65,14 @@ impl Target {
     pub(crate) fn numbers<N: FromStr>(&mut self, name: &str) -> Result<Vec<N>, ApiError> {
         let text = self.text(name);
         text.split(',').filter(|it| !it.is_empty()).map(|it| parse_number(name, it)).collect()
+    }
+
+    /// Refuses parameters that the route takes only for another kind of request.
+    pub(crate) fn refuse(&self, names: &[&str], kind: &str) -> Result<(), ApiError> {
+        let given = names.iter().find(|name| self.parameters.contains_key(**name));
+        given.map_or(Ok(()), |name| {
+            Err(ApiError::invalid(format!("`{name}` applies only to {kind}")))
+        })
     }
 
     /// Refuses parameters that have not been taken: a misspelt one would silently change the request.

@@ -32,6 +32,9 @@ pub(crate) struct TextView {
     /// Why it was not decoded, although it seems to name a schema.
     #[serde(skip_serializing_if = "Option::is_none")]
     undecoded: Option<String>,
+    /// Why the decoded text may be wrong.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 impl TextView {
@@ -52,14 +55,23 @@ impl TextView {
             (None, Some(hex(shown)), shown.len())
         };
         let is_cut = shown < bytes.len();
-        Self { text, hex, size: bytes.len(), is_cut, schema_id: None, undecoded: None }
+        Self {
+            text,
+            hex,
+            size: bytes.len(),
+            is_cut,
+            schema_id: None,
+            undecoded: None,
+            warning: None,
+        }
     }
 
     /// Shows the JSON that `bytes` were decoded to, if they were.
     pub(crate) fn decoded(bytes: &[u8], decoded: &Decoded, extent: Extent) -> Self {
         match decoded {
-            Decoded::Json { schema_id, json } => {
-                Self { schema_id: Some(*schema_id), ..Self::new(json.as_bytes(), extent) }
+            Decoded::Json { schema_id, json } | Decoded::Ambiguous { schema_id, json, .. } => {
+                let warning = decoded.warning().map(str::to_owned);
+                Self { schema_id: Some(*schema_id), warning, ..Self::new(json.as_bytes(), extent) }
             }
             Decoded::Failed(reason) => {
                 Self { undecoded: Some(reason.clone()), ..Self::new(bytes, extent) }

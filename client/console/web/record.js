@@ -71,6 +71,7 @@ function Value({ topic, name, text }) {
     : html`<div class="tree"><${Json} value=${value} /></div>`;
   return html`${shown}${text.is_cut && html`<p><em>truncated: the full ${name} is ${bytes(text.size)}</em></p>`}
     ${text.schema_id != null && html`<p><em>decoded with <a href="#/schemas?${query({ id: text.schema_id, near: `${topic}-${name}` })}">schema ${text.schema_id}</a></em></p>`}
+    ${text.warning && html`<p><em>warning: ${escaped(text.warning)}</em></p>`}
     ${text.undecoded && html`<p><em>not decoded: ${escaped(text.undecoded)}</em></p>`}`;
 }
 

@@ -1,11 +1,13 @@
 //! The JSON bodies of Confluent's Schema Registry API.
 //!
-//! Readers ignore nulls and unknown fields, because clients keep adding them. Writers leave out empty
-//! fields, because old clients refuse any that they do not know.
+//! Readers ignore nulls, and unknown fields beside a schema, because clients keep adding them. Writers
+//! leave out empty fields, because old clients refuse any that they do not know.
 
 mod remote;
 
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
 use tidemark_protocol::{
     ErrorCode, Failure,
@@ -51,6 +53,10 @@ pub struct SchemaBody {
     pub max_id: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deleted: Option<bool>,
+    #[serde(skip_serializing)]
+    schema_tags_to_add: Option<Vec<IgnoredAny>>,
+    #[serde(skip_serializing)]
+    schema_tags_to_remove: Option<Vec<IgnoredAny>>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -100,6 +106,10 @@ impl SchemaBody {
 
     /// Takes the schema out of the body.
     pub fn take_definition(&mut self) -> Result<SchemaDefinition, Failure> {
+        let mut tags = self.schema_tags_to_add.iter().chain(&self.schema_tags_to_remove);
+        if tags.any(|it| !it.is_empty()) {
+            return Err(invalid("changing tags is not supported; write them into the schema"));
+        }
         let name = self.schema_type.take().filter(|name| !name.is_empty());
         let schema_type = name.map_or(Some(SchemaType::Avro), |name| SchemaType::from_name(&name));
         let schema_type =
@@ -160,6 +170,8 @@ pub struct ConfigBody {
     compatibility_policy: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     normalize: Option<bool>,
+    #[serde(flatten, skip_serializing)]
+    others: BTreeMap<String, Value>,
 }
 
 impl ConfigBody {
@@ -170,7 +182,23 @@ impl ConfigBody {
             compatibility_level: settings.compatibility.map(|it| it.name().to_owned()),
             compatibility_policy: settings.is_lenient.map(policy),
             normalize: settings.normalize,
+            others: BTreeMap::new(),
         }
+    }
+
+    /// The fields that ask for something that [`Self::settings`] leaves out.
+    #[doc(hidden)]
+    pub fn unsupported(&self) -> impl Iterator<Item = &str> {
+        fn is_off(value: &Value) -> bool {
+            match value {
+                Value::Null | Value::Bool(false) => true,
+                Value::String(text) => text.is_empty(),
+                Value::Array(items) => items.is_empty(),
+                Value::Object(fields) => fields.values().all(is_off),
+                Value::Bool(true) | Value::Number(_) => false,
+            }
+        }
+        self.others.iter().filter(|(_, value)| !is_off(value)).map(|(name, _)| name.as_str())
     }
 
     pub fn settings(&self) -> Result<RegistrySettings, String> {

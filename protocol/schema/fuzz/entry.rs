@@ -1,7 +1,7 @@
 //! What the fuzz targets run.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use tidemark_schema::{Format, Policy, Schema, wire};
+use tidemark_schema::{Format, Policy, Schema, wire, with_map_entries_last};
 
 /// The text of a schema with most features of its format.
 pub fn sample_text(format: Format) -> &'static str {
@@ -20,14 +20,27 @@ pub fn sample(format: Format) -> Schema {
 pub fn schema(format: Format, data: &[u8]) {
     let parse = |text: &str| Schema::parse(format, text, &[]);
     let Ok(schema) = parse(&String::from_utf8_lossy(data)) else { return };
-    for served in [schema.text().to_owned()].into_iter().chain(schema.serialized()) {
-        let again = parse(&served).unwrap_or_else(|error| panic!("{error}: {schema:?}"));
-        assert_eq!(again.text(), schema.text());
-        assert_eq!(again.fingerprint(), schema.fingerprint(), "{schema:?}");
+    let parse_again =
+        |text: &str| parse(text).unwrap_or_else(|error| panic!("{error}: {schema:?}"));
+    let again = parse_again(schema.text());
+    assert_eq!((again.text(), again.fingerprint()), (schema.text(), schema.fingerprint()));
+    // A file with undeclared options is stored as it is, and its descriptor lacks them.
+    let is_printed = !data.ends_with(schema.text().as_bytes()) && str::from_utf8(data).is_ok();
+    for served in [schema.serialized(), again.serialized()].into_iter().flatten() {
+        let served = parse_again(&served);
+        assert!(served.matches(&again, true), "{schema:?}");
+        if is_printed {
+            assert_eq!(
+                (served.text(), served.fingerprint()),
+                (schema.text(), schema.fingerprint())
+            );
+        }
     }
-    let normalized = parse(&schema.normalized_text());
-    let normalized = normalized.unwrap_or_else(|error| panic!("{error}: {schema:?}"));
-    assert_eq!(normalized.normalized_text(), normalized.text());
+    if let Ok(Some(resolved)) = schema.resolved_text() {
+        assert_eq!(resolved, schema.text());
+    }
+    let normalized = parse_again(&schema.normalized_text());
+    assert_eq!(normalized.normalized_text(), schema.normalized_text());
     drop((normalized.reads(&schema, Policy::Strict), schema.check_defaults()));
     for data in [&b"{}"[..], &[0; 12], br#"{"id":1,"note":"a","lines":[1,{"a":2}]}"#] {
         payload(&schema, data);
@@ -36,7 +49,11 @@ pub fn schema(format: Format, data: &[u8]) {
 
 /// Reads the bytes as a `FileDescriptorProto`.
 pub fn descriptor(data: &[u8]) {
-    schema(Format::Protobuf, BASE64_STANDARD.encode(data).as_bytes());
+    let text = BASE64_STANDARD.encode(data);
+    schema(Format::Protobuf, text.as_bytes());
+    if let Some(sorted) = with_map_entries_last(&text) {
+        schema(Format::Protobuf, sorted.as_bytes());
+    }
 }
 
 /// Reads the bytes as a payload, and as JSON. What is encoded is valid, and what is valid decodes.
@@ -48,7 +65,9 @@ pub fn payload(schema: &Schema, data: &[u8]) {
         decoded.ok()
     });
     for json in decoded.chain([String::from_utf8_lossy(data).into_owned()]) {
-        if let Ok(payload) = schema.encode(&json, None) {
+        for payload in
+            [schema.encode(&json, None), schema.encode_standard(&json, None)].into_iter().flatten()
+        {
             assert_eq!(schema.validate(&payload), Ok(()), "{json}");
         }
     }

@@ -9,6 +9,7 @@ mod print;
 
 use std::collections::BTreeMap;
 
+pub(crate) use self::encode::Source;
 use self::logical::Logical;
 use crate::json::Json;
 

@@ -30,6 +30,7 @@ impl Json {
 
     /// Comments are allowed, as in Java's Avro. `values_left` is shared by a schema's documents.
     pub(crate) fn parse_schema(text: &str, values_left: &mut usize) -> Result<Self, SchemaError> {
+        let text = text.trim_start_matches('\u{feff}');
         let parsed = Parser { text, at: 0, values_left, has_comments: true }.parse();
         parsed.map_err(|error| error.with_kind(ErrorKind::InvalidSchema))
     }

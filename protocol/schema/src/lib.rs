@@ -19,10 +19,16 @@ use std::fmt;
 
 use sha2::{Digest, Sha256};
 
-use crate::{avro::Avro, compatibility::Report, json_schema::JsonSchema, protobuf::Protobuf};
+use crate::{
+    avro::{Avro, Source},
+    compatibility::Report,
+    json_schema::JsonSchema,
+    protobuf::Protobuf,
+};
 pub use crate::{
     compatibility::{Incompatibility, Policy},
     error::{ErrorKind, SchemaError},
+    protobuf::with_map_entries_last,
 };
 
 /// A schema language.
@@ -141,6 +147,37 @@ impl Schema {
         }
     }
 
+    /// Whether a registry must store [`text`](Self::text) even if it normalizes, so that readers agree
+    /// with the schema's writer on Protobuf's message indexes.
+    #[doc(hidden)]
+    pub fn needs_placeholders(&self) -> bool {
+        matches!(&self.model, Model::Protobuf(protobuf) if protobuf.needs_placeholders())
+    }
+
+    /// For Avro, the text with the types of its references inline.
+    #[doc(hidden)]
+    pub fn resolved_text(&self) -> Result<Option<String>, SchemaError> {
+        match &self.model {
+            Model::Avro(avro) => avro.resolved_text().map(Some),
+            Model::Protobuf(_) | Model::Json(_) => Ok(None),
+        }
+    }
+
+    /// Whether `stored`, which has the same references, is this schema as another client or registry
+    /// prints it. A look-up accepts more than a registration, whose changes must not be lost.
+    #[doc(hidden)]
+    pub fn matches(&self, stored: &Self, is_look_up: bool) -> bool {
+        match (&self.model, &stored.model) {
+            _ if self.fingerprint == stored.fingerprint => true,
+            (Model::Protobuf(own), Model::Protobuf(its)) => own.matches(its, is_look_up),
+            // Karapace stores its keys sorted.
+            (Model::Json(own), Model::Json(its)) => {
+                own.normalized_text == *if is_look_up { &its.normalized_text } else { &stored.text }
+            }
+            _ => false,
+        }
+    }
+
     /// Equal for schemas that count as the same version of a subject. It covers the content of
     /// dependencies. The registry stores it: after a change, equivalent schemas would get new versions.
     pub fn fingerprint(&self) -> [u8; 16] {
@@ -195,22 +232,54 @@ impl Schema {
 
     /// A payload as JSON on one line. `payload` is what [`wire::split`] returns.
     pub fn decode(&self, payload: &[u8]) -> Result<String, SchemaError> {
+        self.decode_with_warning(payload).map(|(json, _)| json)
+    }
+
+    /// Like [`decode`](Self::decode), with a warning if the payload may be another Protobuf message.
+    #[doc(hidden)]
+    pub fn decode_with_warning(
+        &self,
+        payload: &[u8],
+    ) -> Result<(String, Option<String>), SchemaError> {
         match &self.model {
-            Model::Avro(avro) => avro.decode(payload),
+            Model::Avro(avro) => Ok((avro.decode(payload)?, None)),
             Model::Protobuf(protobuf) => protobuf.decode(payload),
-            Model::Json(_) => json_schema::minify(payload),
+            Model::Json(_) => Ok((json_schema::minify(payload)?, None)),
+        }
+    }
+
+    /// Like [`encode`](Self::encode), but Avro is in the JSON encoding of its specification: bytes are
+    /// Latin-1, and logical types have no special form.
+    #[doc(hidden)]
+    pub fn encode_standard(
+        &self,
+        json: &str,
+        message: Option<&str>,
+    ) -> Result<Vec<u8>, SchemaError> {
+        match &self.model {
+            Model::Avro(avro) => avro.encode(json, Source::Standard),
+            Model::Protobuf(_) | Model::Json(_) => self.encode(json, message),
         }
     }
 
     /// JSON as a valid payload. `message` names a Protobuf message; the default is the first.
     pub fn encode(&self, json: &str, message: Option<&str>) -> Result<Vec<u8>, SchemaError> {
         match &self.model {
-            Model::Avro(avro) => avro.encode(json),
+            Model::Avro(avro) => avro.encode(json, Source::Input),
             Model::Protobuf(protobuf) => protobuf.encode(json, message),
             Model::Json(schema) => {
                 let payload = json_schema::minify(json.as_bytes())?.into_bytes();
                 schema.validate(&payload).map(|()| payload)
             }
+        }
+    }
+
+    /// Why some readers would not recognize this Protobuf message in what `encode` returns.
+    #[doc(hidden)]
+    pub fn encoding_warning(&self, message: Option<&str>) -> Option<String> {
+        match &self.model {
+            Model::Protobuf(protobuf) => protobuf.encoding_warning(message),
+            Model::Avro(_) | Model::Json(_) => None,
         }
     }
 

@@ -8,6 +8,8 @@ mod compare;
 mod decode;
 mod encode;
 mod guard;
+mod indexes;
+mod lenient;
 mod load;
 mod options;
 mod print;
@@ -18,6 +20,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 
+pub use self::indexes::with_map_entries_last;
 use self::table::{Message, MessageId, Table};
 use crate::{
     SchemaError,
@@ -33,9 +36,44 @@ pub(crate) struct Protobuf {
     /// The top-level messages, in the order that message indexes count them.
     roots: Vec<MessageId>,
     by_name: BTreeMap<String, MessageId>,
+    /// Of the text in [`print::Style::Loose`].
+    loose_digest: [u8; 32],
+    counting: Counting,
+    /// Whether custom options or imports were skipped.
+    is_partial: bool,
+}
+
+/// What the form in which a schema was given says about its writers' message [`indexes`].
+#[derive(Clone, Copy, PartialEq)]
+enum Counting {
+    /// No map precedes a nested message.
+    Immaterial,
+    /// They count map entries: it is a descriptor, or has placeholders.
+    Entries,
+    /// It declares its entries, as Java prints a descriptor. Java counts them unless it normalizes.
+    DeclaredEntries,
+    /// It has `map<K, V>`, which every kind of writer may use.
+    Unknown,
 }
 
 impl Protobuf {
+    /// Whether its indexes would change in the normalized text, which has no placeholders.
+    pub(crate) fn needs_placeholders(&self) -> bool {
+        self.counting == Counting::Entries
+    }
+
+    /// See [`crate::Schema::matches`].
+    pub(crate) fn matches(&self, stored: &Self, is_look_up: bool) -> bool {
+        let both = [self, stored];
+        let may_skip = |it: &&Self| matches!(it.counting, Counting::Immaterial | Counting::Unknown);
+        self.loose_digest == stored.loose_digest
+            && if is_look_up {
+                self.has_indexes_of(stored) || both.iter().all(may_skip)
+            } else {
+                self.has_indexes_of(stored) && !both.iter().any(|it| it.is_partial)
+            }
+    }
+
     pub(crate) fn serialized(&self) -> String {
         BASE64.encode(&self.descriptor)
     }

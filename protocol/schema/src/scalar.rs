@@ -6,7 +6,7 @@ use base64::{
     Engine, alphabet,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
-use jiff::Timestamp;
+use jiff::{SignedDuration, civil::DateTime, fmt::temporal::Pieces};
 
 use crate::{
     SchemaError,
@@ -16,6 +16,7 @@ use crate::{
 };
 
 pub(crate) const NANOS_PER_SECOND: i128 = 1_000_000_000;
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// Writes padding, and reads with or without it.
 pub(crate) const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -105,11 +106,18 @@ pub(crate) fn bytes(value: &Json) -> Result<Vec<u8>, SchemaError> {
     decoded.ok_or_else(|| value.mismatch("bytes in base64"))
 }
 
-/// `None` outside the years 1 to 9999.
-pub(crate) fn timestamp(nanos: i128) -> Option<Timestamp> {
+/// The time in UTC; `None` outside the years 1 to 9999. A `jiff::Timestamp` would end a day earlier.
+pub(crate) fn datetime(nanos: i128) -> Option<DateTime> {
     let seconds = i64::try_from(nanos.div_euclid(NANOS_PER_SECOND)).ok()?;
     let fraction = i32::try_from(nanos.rem_euclid(NANOS_PER_SECOND)).ok()?;
-    Timestamp::new(seconds, fraction).ok().filter(|_| seconds >= -62_135_596_800)
+    EPOCH.checked_add(SignedDuration::new(seconds, fraction)).ok().filter(|it| it.year() >= 1)
+}
+
+/// RFC 3339 to nanoseconds since 1970.
+pub(crate) fn parse_instant(text: &str) -> Option<i128> {
+    let pieces = Pieces::parse(text).ok()?;
+    let local = pieces.date().to_datetime(pieces.time()?).duration_since(EPOCH);
+    Some(local.as_nanos() - i128::from(pieces.to_numeric_offset()?.seconds()) * NANOS_PER_SECOND)
 }
 
 /// JSON text of bounded size.

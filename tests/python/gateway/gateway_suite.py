@@ -12,17 +12,21 @@ import tempfile
 import time
 from pathlib import Path
 
+from generated import generated, generated_widely, upgraded
 from guards import limits, rights
 from lost_leader import failover
 from nodes import Site
 from pages import browser
 from record_routes import grpcurl, records
+from registry_cases import cases
 from registry_routes import readable, routes
+from rest_proxy import proxy
 from serializers import others, python
 
 DEADLINE_S = 600
 LOG_LINES_SHOWN = 25
 SCENARIOS = {it.__name__: it for it in (routes, readable, records, rights, limits, browser, failover, python, others, grpcurl)}
+SCENARIOS |= {it.__name__: it for it in (cases, proxy, generated, generated_widely, upgraded)}
 
 
 def main() -> None:
@@ -30,13 +34,16 @@ def main() -> None:
     parser.add_argument("programs", type=Path, help="the directory with tidemark and tidemarkd")
     parser.add_argument("scenarios", choices=SCENARIOS, nargs="+")
     parser.add_argument("--jars", default="", help="for `others`: the class path of tests/java/registry")
+    parser.add_argument("--seeds", type=int, default=40, help="for `generated_widely` and `upgraded`: how many schemas")
+    parser.add_argument("--previous", type=Path, help="for `upgraded`: the programs of f786c966")
     arguments = parser.parse_args()
     for scenario in arguments.scenarios:
         faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
         began = time.monotonic()
         with tempfile.TemporaryDirectory() as directory:
             try:
-                SCENARIOS[scenario](Site(arguments.programs.resolve(), Path(directory), arguments.jars))
+                site = Site(arguments.programs.resolve(), Path(directory), arguments.jars, arguments.seeds, arguments.previous)
+                SCENARIOS[scenario](site)
             except BaseException:
                 for log in sorted(Path(directory).glob("*.log")):
                     print(f"--- {log.name}", *log.read_text().splitlines()[-LOG_LINES_SHOWN:], sep="\n", file=sys.stderr)

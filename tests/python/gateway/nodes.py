@@ -7,7 +7,8 @@ import json
 import re
 import ssl
 import subprocess
-from collections.abc import Iterator, Mapping
+import traceback
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -25,6 +26,10 @@ class Site:
     directory: Path
     # The class path of Confluent's Java client.
     jars: str
+    # How many schemas the slow scenarios generate.
+    seeds: int = 0
+    # The programs of the previous release.
+    previous: Path | None = None
 
     @contextlib.contextmanager
     def nodes(self, name: str, count: int = 1, is_secured: bool = False, **flags: str) -> Iterator["Nodes"]:
@@ -158,6 +163,18 @@ class Nodes:
         """A field of `/proc/PID/status`."""
         lines = Path(f"/proc/{self.processes[node].pid}/status").read_text().splitlines()
         return next(int(line.split()[1]) for line in lines if line.startswith(field)) / 1024
+
+
+def check_all(nodes: Nodes, *checks: Callable[[Nodes], None]) -> None:
+    """Runs independent checks on the same nodes, and names all that fail."""
+    failed = []
+    for check in checks:
+        try:
+            check(nodes)
+        except Exception:
+            traceback.print_exc()
+            failed.append(check.__name__)
+    assert not failed, failed
 
 
 def events(response: http.client.HTTPResponse) -> Iterator[dict[str, str]]:

@@ -37,6 +37,10 @@ impl Error {
         )
     }
 
+    pub(super) fn is_not_found(&self) -> bool {
+        self.error_code / 100 == 404
+    }
+
     /// A deletion of one version has codes of its own.
     pub(super) fn of_version(mut self) -> Self {
         if matches!(self.error_code, 40404 | 40405) {

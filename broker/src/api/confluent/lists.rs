@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
+use serde_json::Value;
+use tidemark_api::Target;
 use tidemark_protocol::{
     messages::{RegistryCall, SchemaKey, SchemaVersion, VersionFilter},
     subject::{self, DEFAULT_CONTEXT, context_of},
@@ -10,7 +12,7 @@ use tidemark_protocol::{
 
 use super::{
     Error, Exchange, Outcome,
-    error::TOO_LARGE,
+    error::{SCHEMA_NOT_FOUND, TOO_LARGE},
     json,
     schemas::{parse_id, parse_version},
 };
@@ -77,6 +79,29 @@ impl Exchange<'_> {
         }
         let versions = self.list(VersionFilter::Subject(subject), usize::MAX, |_| true).await?;
         Ok(json(&versions.iter().map(|it| it.version).collect::<Vec<_>>()))
+    }
+
+    /// The newest version whose metadata has all the properties that `key` and `value` list.
+    pub(super) async fn latest_with_metadata(&mut self, name: &str) -> Outcome {
+        let [keys, values] = ["key", "value"].map(|it| Target::repeated(&self.parts.uri, it));
+        if keys.len() != values.len() {
+            return Err(Error::new(400, "each `key` needs a `value`"));
+        }
+        let has_all = |metadata: &str| {
+            let metadata: Value = serde_json::from_str(metadata).unwrap_or_default();
+            keys.iter().zip(&values).all(|(key, value)| metadata["properties"][key] == *value)
+        };
+        let subject = self.subject(name);
+        let versions =
+            self.list(VersionFilter::Subject(subject.clone()), usize::MAX, |_| true).await?;
+        for version in versions.into_iter().rev() {
+            let stored =
+                self.stored(SchemaKey::Id(version.id), context_of(&subject).to_owned()).await?;
+            if stored.definition.metadata.as_deref().is_some_and(has_all) {
+                return Ok(json(&self.describe(Some(version), stored).await?));
+            }
+        }
+        Err(Error::new(SCHEMA_NOT_FOUND, format!("no version of {subject:?} has this metadata")))
     }
 
     /// The subjects that have a schema, or their versions.

@@ -6,9 +6,10 @@ use tidemark_protocol::messages::{
     RegistryCall, RegistryResponse, SchemaDefinition, SchemaImport, SchemaKey, SchemaType,
     SchemaVersion, StoredSchema, Versions,
 };
+use tidemark_schema::with_map_entries_last;
 
 use super::{
-    Error, Exchange, Outcome, TIMEOUT_MS,
+    CLIENT_HEADER, Error, Exchange, Outcome, TIMEOUT_MS,
     error::{INVALID_SCHEMA, INVALID_VERSION, SCHEMA_NOT_FOUND},
     json, text,
 };
@@ -85,9 +86,59 @@ impl Exchange<'_> {
     pub(super) async fn look_up(&mut self, name: &str) -> Outcome {
         let (subject, (definition, _)) = (self.subject(name), self.definition()?);
         let (normalize, deleted) = (self.target.flag("normalize")?, self.target.flag("deleted")?);
-        let response =
-            self.call(RegistryCall::LookUp { subject, definition, normalize, deleted }).await?;
+        let mut found = None;
+        if let Some(meant) = self.as_meant(&definition) {
+            found = self.find((&subject, meant), normalize, deleted).await?;
+        }
+        let response = match found {
+            Some(found) => found,
+            None => {
+                self.call(RegistryCall::LookUp { subject, definition, normalize, deleted }).await?
+            }
+        };
         Ok(json(&self.describe_version(response).await?))
+    }
+
+    /// Confluent's JavaScript client skips map entries in its message indexes, although its descriptor
+    /// has them. Returns the schema that its indexes do refer to, if that is another.
+    fn as_meant(&self, definition: &SchemaDefinition) -> Option<SchemaDefinition> {
+        let client = self.parts.headers.get(CLIENT_HEADER)?.as_bytes();
+        if !client.starts_with(b"javascript/") || definition.schema_type != SchemaType::Protobuf {
+            return None;
+        }
+        let (text, mut meant) = (with_map_entries_last(&definition.text)?, definition.clone());
+        meant.text = text;
+        Some(meant)
+    }
+
+    async fn find(
+        &self,
+        (subject, definition): (&str, SchemaDefinition),
+        normalize: bool,
+        deleted: bool,
+    ) -> Result<Option<RegistryResponse>, Error> {
+        let call =
+            RegistryCall::LookUp { subject: subject.to_owned(), definition, normalize, deleted };
+        match self.call(call).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            outcome => outcome.map(Some),
+        }
+    }
+
+    async fn add(
+        &mut self,
+        subject: String,
+        definition: SchemaDefinition,
+    ) -> Result<RegistryResponse, Error> {
+        let (normalize, meant) = (self.target.flag("normalize")?, self.as_meant(&definition));
+        // Only a look-up finds what an earlier release has stored for this client.
+        if let Some(meant) = meant.clone()
+            && let Some(found) = self.find((&subject, meant), normalize, false).await?
+        {
+            return Ok(found);
+        }
+        let definition = meant.unwrap_or(definition);
+        self.call(RegistryCall::Register { subject, definition, normalize }).await
     }
 
     pub(super) async fn register(&mut self, name: &str) -> Outcome {
@@ -96,18 +147,13 @@ impl Exchange<'_> {
         let number = |value: Option<i64>| {
             value.filter(|it| *it > 0).map(|it| it.try_into().unwrap_or(u32::MAX))
         };
-        let call = match number(body.id) {
+        let response = match number(body.id) {
             Some(id) => {
                 let import = SchemaImport::in_import_mode(id, number(body.version));
-                RegistryCall::Import { subject, definition, import }
+                self.call(RegistryCall::Import { subject, definition, import }).await?
             }
-            None => RegistryCall::Register {
-                subject,
-                definition,
-                normalize: self.target.flag("normalize")?,
-            },
+            None => Box::pin(self.add(subject, definition)).await?,
         };
-        let response = self.call(call).await?;
         if self.takes_new_fields {
             return Ok(json(&self.describe_version(response).await?));
         }
@@ -159,11 +205,10 @@ impl Exchange<'_> {
         version: Option<SchemaVersion>,
         mut stored: StoredSchema,
     ) -> Result<SchemaBody, Error> {
-        if stored.definition.schema_type == SchemaType::Protobuf
-            && self.target.peek("format") == "serialized"
-        {
-            let serialized = registry::serialized(self.broker, stored.clone(), TIMEOUT_MS).await?;
-            stored.definition.text = serialized.unwrap_or(stored.definition.text);
+        let asked = (stored.definition.schema_type, self.target.peek("format"));
+        if matches!(asked, (SchemaType::Protobuf, "serialized") | (SchemaType::Avro, "resolved")) {
+            let text = registry::reformatted(self.broker, stored.clone(), TIMEOUT_MS).await?;
+            stored.definition.text = text.unwrap_or(stored.definition.text);
         }
         let mut body = SchemaBody::of(stored.definition);
         body.guid = self.takes_new_fields.then(|| format_guid(&stored.guid));

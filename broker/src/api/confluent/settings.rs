@@ -13,6 +13,11 @@ use super::{
     json,
 };
 
+/// Unsupported settings are parsed into a tree, which takes far more memory than their text.
+const BODY_BYTES_MAX: usize = 64 << 10;
+/// In Confluent's registry, all contexts inherit the settings of this one.
+const GLOBAL_CONTEXT: &str = ":.__GLOBAL:";
+
 #[derive(Serialize, Deserialize)]
 struct ModeBody {
     mode: String,
@@ -22,7 +27,15 @@ impl Exchange<'_> {
     pub(super) async fn config(&mut self, method: &str, name: &str) -> Outcome {
         let scope = self.subject(name);
         if method == "PUT" {
+            self.check_change(&scope, INVALID_LEVEL)?;
             let mut body: ConfigBody = self.body(INVALID_LEVEL)?;
+            if let Some(name) = body.unsupported().next() {
+                let message = format!(
+                    "the setting {name:?} is not supported; the settings are compatibility, \
+                     compatibilityPolicy and normalize"
+                );
+                return Err(Error::new(INVALID_LEVEL, message));
+            }
             let settings = body.settings().map_err(|why| Error::new(INVALID_LEVEL, why))?;
             self.call(RegistryCall::Configure { scope, change: SettingsChange::Set(settings) })
                 .await?;
@@ -42,6 +55,7 @@ impl Exchange<'_> {
     pub(super) async fn mode(&mut self, method: &str, name: &str) -> Outcome {
         let scope = self.subject(name);
         let mode = if method == "PUT" {
+            self.check_change(&scope, INVALID_MODE)?;
             let mode = RegistryMode::from_name(&self.body::<ModeBody>(INVALID_MODE)?.mode)
                 .ok_or_else(|| {
                     Error::new(
@@ -62,6 +76,19 @@ impl Exchange<'_> {
         Ok(json(&ModeBody { mode: mode.name().to_owned() }))
     }
 
+    fn check_change(&self, scope: &str, code: u32) -> Result<(), Error> {
+        if self.body.len() > BODY_BYTES_MAX {
+            return Err(Error::new(code, format!("settings can have {BODY_BYTES_MAX} bytes")));
+        }
+        if scope == GLOBAL_CONTEXT {
+            let message = format!(
+                "{scope} is not supported; leave it out to change the settings of all contexts"
+            );
+            return Err(Error::new(code, message));
+        }
+        Ok(())
+    }
+
     /// Serves GET and DELETE, and returns the effective settings from before. `missing` is the error for a
     /// subject without settings of its own.
     async fn read_or_unset(
@@ -71,9 +98,6 @@ impl Exchange<'_> {
         has_own: impl Fn(RegistrySettings) -> bool,
         (unset, missing): (SettingsChange, u32),
     ) -> Result<RegistrySettings, Error> {
-        if !["GET", "DELETE"].contains(&method) {
-            return Err(Error::no_route());
-        }
         let before = self.call(RegistryCall::Settings { scope: scope.clone() }).await?;
         let may_inherit =
             subject::split(&scope) == ("", "") || self.target.flag("defaultToGlobal")?;

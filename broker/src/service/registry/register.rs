@@ -25,6 +25,7 @@ impl Call<'_> {
         let mut candidate = self.candidate(&subject, definition, true).await?;
         candidate.use_text(false);
         let mut found = self.inspect(&subject, &candidate, normalize, deleted).await?;
+        self.find_equivalent(&subject, &candidate, &mut found, true).await?;
         if found.schema.is_some() {
             found.live.clear();
             return Ok(found);
@@ -79,6 +80,7 @@ impl Call<'_> {
         if state.schema.is_none() && self.inherit(subject, &mut candidate, &state).await? {
             state = self.inspect(subject, &candidate, normalize, false).await?;
         }
+        self.find_equivalent(subject, &candidate, &mut state, false).await?;
         let (live, effective) = (std::mem::take(&mut state.live), state.effective);
         if state.schema.is_some() {
             return Ok(state);
@@ -144,7 +146,12 @@ impl Call<'_> {
             candidate.use_text(false);
         }
         let guid = import.guid.filter(|_| !import.needs_mode);
-        self.add(&subject, candidate, guid, AddBasis::Imported(import)).await
+        let warning = candidate.parsed.as_ref().err().map(|Failure { message, .. }| {
+            format!("it is served, but cannot be used to decode, validate or check compatibility: {message}")
+        });
+        let mut response = self.add(&subject, candidate, guid, AddBasis::Imported(import)).await?;
+        response.reasons.extend(warning);
+        Ok(response)
     }
 
     async fn add(

@@ -28,8 +28,16 @@ const CHUNK_EVENTS_MAX: usize = 16;
 const RETRY: &[u8] = b"retry: 1000\n\n";
 
 #[derive(Serialize)]
+struct Shown<'a> {
+    #[serde(flatten)]
+    record: OutputRecord<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'a str>,
+}
+
+#[derive(Serialize)]
 struct RecordList<'a> {
-    records: Vec<OutputRecord<'a>>,
+    records: Vec<Shown<'a>>,
     cursor: &'a str,
 }
 
@@ -40,7 +48,7 @@ struct JobList<'a> {
 
 #[derive(Serialize)]
 struct Job<'a> {
-    record: OutputRecord<'a>,
+    record: Shown<'a>,
     receipt: &'a str,
     delivery_count: u32,
     lock_ms: u32,
@@ -69,6 +77,7 @@ pub(super) async fn records(
         let max_records = target.number("max_records")?.unwrap_or(0);
         let (max_bytes, wait_ms) =
             (target.number("max_bytes")?.unwrap_or(0), wait_ms(&target.text("wait"))?);
+        target.refuse(&["instance"], "streams; send `Accept: text/event-stream`")?;
         target.finish()?;
         let request = FetchRequest {
             topic,
@@ -96,6 +105,7 @@ pub(super) async fn records(
         return Err(ApiError::new(ErrorCode::NotAuthorized, message));
     }
     let (instance, last_id) = (target.text("instance"), text("last-event-id"));
+    target.refuse(&["max_records", "max_bytes", "wait"], "polls, not to streams")?;
     target.finish()?;
     let cursor = if last_id.is_empty() { cursor } else { last_id.to_owned() };
     let request = SubscribeRequest {
@@ -138,10 +148,8 @@ fn wait_ms(text: &str) -> Result<u32, ApiError> {
     Ok(ms.try_into().unwrap_or(u32::MAX))
 }
 
-fn output(
-    Delivered { topic, partition, record, decoded: [key, value] }: &Delivered,
-) -> OutputRecord<'_> {
-    OutputRecord {
+fn output(Delivered { topic, partition, record, decoded: [key, value] }: &Delivered) -> Shown<'_> {
+    let record = OutputRecord {
         topic,
         partition: *partition,
         offset: record.offset,
@@ -149,7 +157,8 @@ fn output(
         key: key.content(record.key.as_deref()),
         value: value.content(record.value.as_deref()),
         headers: &record.headers,
-    }
+    };
+    Shown { record, warning: value.warning().or(key.warning()) }
 }
 
 fn encode(event: Result<&(Event, String), &ApiError>) -> Vec<u8> {

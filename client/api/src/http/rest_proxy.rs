@@ -1,14 +1,22 @@
-//! The produce route of Confluent's REST Proxy, version 2, which log shippers and scripts depend on.
+//! The produce routes of Confluent's REST Proxy, version 2, which log shippers and scripts depend on.
 
 use axum::{
     body::Body,
     http::{HeaderValue, Response, StatusCode, header, request::Parts},
 };
 use bytes::Bytes;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{json, value::RawValue};
-use tidemark_formats::json::{InputRecord, compact, from_base64};
-use tidemark_protocol::ErrorCode;
+use tidemark_formats::{
+    json::{InputRecord, compact, explain, from_base64},
+    schemas::Part,
+};
+use tidemark_protocol::{
+    ErrorCode,
+    batch::RecordHeader,
+    limits::RECORD_HEADERS_MAX,
+    messages::{Operation, ResourceKind, SchemaDefinition, SchemaType},
+};
 
 use super::{
     json_response, json_text, read_body,
@@ -16,48 +24,112 @@ use super::{
 };
 use crate::{
     ApiError, Call, REQUEST_BYTES_MAX, Target,
-    messages::ProduceResponse,
-    produce::{RECORDS_MAX, too_many},
+    produce::{self, HEADERS_MAX},
 };
 
-const JSON: &str = "application/vnd.kafka.json.v2+json";
-const BINARY: &str = "application/vnd.kafka.binary.v2+json";
+/// Fluent Bit sends a chunk of 2 MB as one request, and discards it if it is refused.
+const RECORDS_MAX: usize = 100_000;
+/// The memory of a record besides its bytes, which is reserved for those beyond the usual limit.
+const RECORD_BYTES: usize = 384;
 
-#[derive(Deserialize)]
-struct Envelope<'a> {
-    #[serde(borrow)]
-    records: Bounded<'a>,
+/// How keys and values are written.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Format {
+    Json,
+    Binary,
+    Schema(SchemaType),
 }
 
+pub(crate) const FORMATS: [(&str, Format); 6] = [
+    ("application/vnd.kafka.json.v2+json", Format::Json),
+    ("application/vnd.kafka.binary.v2+json", Format::Binary),
+    ("application/vnd.kafka.v2+json", Format::Binary),
+    ("application/vnd.kafka.avro.v2+json", Format::Schema(SchemaType::Avro)),
+    ("application/vnd.kafka.protobuf.v2+json", Format::Schema(SchemaType::Protobuf)),
+    ("application/vnd.kafka.jsonschema.v2+json", Format::Schema(SchemaType::Json)),
+];
+
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with `records`")]
+struct Envelope<'a> {
+    #[serde(borrow)]
+    records: Bounded<'a, RECORDS_MAX>,
+    key_schema: Option<String>,
+    key_schema_id: Option<u32>,
+    value_schema: Option<String>,
+    value_schema_id: Option<u32>,
+}
+
+/// Headers and timestamps are the Strimzi bridge's additions to this route.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with `key` and `value`")]
 struct Record<'a> {
     #[serde(borrow)]
     key: Option<&'a RawValue>,
     #[serde(borrow)]
     value: Option<&'a RawValue>,
     partition: Option<u32>,
+    #[serde(borrow)]
+    headers: Option<Bounded<'a, RECORD_HEADERS_MAX>>,
+    timestamp: Option<i64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a header with `key` and `value`")]
+struct Header<'a> {
+    key: String,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+}
+
+/// A request's body.
+pub(crate) struct Parsed {
+    records: Vec<InputRecord>,
+    key_schema: Option<Schema>,
+    value_schema: Option<Schema>,
+}
+
+enum Schema {
+    Id(u32),
+    /// It is registered for the topic.
+    Given(SchemaDefinition),
+}
+
+#[derive(Serialize)]
+struct Written {
+    key_schema_id: Option<u32>,
+    value_schema_id: Option<u32>,
+    offsets: Vec<Placed>,
+}
+
+/// Clients expect the fields for errors, which are always null.
+#[derive(Serialize)]
+struct Placed {
+    partition: Option<u32>,
+    offset: Option<u64>,
+    error_code: (),
+    error: (),
 }
 
 /// Unlike Confluent's, the status is 200 only if all records were written: clients check nothing else.
 pub(super) async fn produce(
     call: &Call,
-    topic: String,
+    place: (&str, Option<&str>),
+    target: Target,
     parts: &Parts,
     body: Body,
 ) -> Response<Body> {
-    let mut response = match write(call, topic, parts, body).await {
-        Ok(ProduceResponse { results }) => {
-            let offsets = results.iter().map(|it| {
-                json!({ "partition": it.partition, "offset": it.offset, "error_code": null, "error": null })
-            });
-            let offsets: Vec<_> = offsets.collect();
-            json_response(
-                StatusCode::OK,
-                &json!({ "key_schema_id": null, "value_schema_id": null, "offsets": offsets }),
-            )
-        }
+    let mut response = match Box::pin(write(call, place, target, parts, body)).await {
+        Ok(written) => json_response(StatusCode::OK, &written),
         Err(error) => {
-            let (status, failure) = (error.statuses().0, error.failure());
+            let failure = error.failure();
+            let status = match failure.code {
+                ErrorCode::InvalidBatch | ErrorCode::InvalidSchema => {
+                    StatusCode::UNPROCESSABLE_ENTITY
+                }
+                ErrorCode::IncompatibleSchema => StatusCode::CONFLICT,
+                _ => error.statuses().0,
+            };
             let error_code = u32::from(status.as_u16()) * 100 + 1;
             json_response(status, &json!({ "error_code": error_code, "message": failure.message }))
         }
@@ -70,53 +142,178 @@ pub(super) async fn produce(
 
 async fn write(
     call: &Call,
-    topic: String,
+    (topic, partition): (&str, Option<&str>),
+    mut target: Target,
     parts: &Parts,
     body: Body,
-) -> Result<ProduceResponse, ApiError> {
-    let content_type = parts.headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok());
-    let is_binary = match content_type.and_then(|it| it.split(';').next()).map(str::trim) {
-        Some(JSON) => false,
-        Some(BINARY | "application/vnd.kafka.v2+json") => true,
-        _ => {
-            let message =
-                format!("the content type must be {JSON} or {BINARY}; for schemas, use /v1/topics");
-            return Err(ApiError::new(ErrorCode::InvalidRequest, message));
-        }
-    };
-    let mut write = write_of(topic, &mut Target::parse(&parts.uri)?, parts)?;
+) -> Result<Written, ApiError> {
+    let (format, mut write) = (format_of(parts)?, write_of(topic.to_owned(), &mut target, parts)?);
+    // The Strimzi bridge would respond before the records are written.
+    target.flag("async")?;
+    target.finish()?;
+    call.caller.require(Operation::Write, ResourceKind::Topic, topic)?;
     let body = read_body(body, REQUEST_BYTES_MAX).await?;
     let _memory = call.caller.take_upload();
-    write.records = parse_records(&body, is_binary)?;
-    call.produce(write).await
+    let Parsed { mut records, key_schema, value_schema } = parse(&body, format)?;
+    drop(body);
+    let beyond = records.len().checked_sub(produce::RECORDS_MAX);
+    let _more = beyond.map(|count| call.reserve(count * RECORD_BYTES)).transpose()?;
+    partition.map_or(Ok(()), |partition| assign(&mut records, partition))?;
+
+    let key_schema_id = schema_id(call, (topic, Part::Key), key_schema).await?;
+    let value_schema_id = schema_id(call, (topic, Part::Value), value_schema).await?;
+    if let Format::Schema(schema_type) = format {
+        let choice = |id: Option<u32>| id.map(|id| id.to_string()).unwrap_or_default();
+        if !write.schema.is_empty() || !write.key_schema.is_empty() {
+            return Err(ApiError::invalid("name the schemas in the body, not in the query"));
+        }
+        (write.key_schema, write.schema) = (choice(key_schema_id), choice(value_schema_id));
+        write.standard = Some(schema_type);
+    }
+    write.records = records;
+    let results = call.produce(write).await?.results.into_iter();
+    let offsets = results.map(|it| Placed {
+        partition: it.partition,
+        offset: it.offset,
+        error_code: (),
+        error: (),
+    });
+    Ok(Written { key_schema_id, value_schema_id, offsets: offsets.collect() })
 }
 
-pub(crate) fn parse_records(body: &[u8], is_binary: bool) -> Result<Vec<InputRecord>, ApiError> {
-    let malformed =
-        |error| ApiError::invalid(format!("the body is not an object with `records`: {error}"));
-    let Envelope { records: Bounded(records) } =
-        serde_json::from_str(json_text(body)?).map_err(malformed)?;
-    if records.len() > RECORDS_MAX {
+fn format_of(parts: &Parts) -> Result<Format, ApiError> {
+    let content_type = parts.headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok());
+    let content_type = content_type.and_then(|it| it.split(';').next()).unwrap_or_default().trim();
+    let found = FORMATS.iter().find(|(name, _)| name.eq_ignore_ascii_case(content_type));
+    found.map(|(_, format)| *format).ok_or_else(|| {
+        ApiError::invalid(
+            "the content type must be application/vnd.kafka.FORMAT.v2+json, where FORMAT is json, \
+             binary, avro, protobuf or jsonschema",
+        )
+    })
+}
+
+/// Sends all records to the partition of the path.
+fn assign(records: &mut [InputRecord], partition: &str) -> Result<(), ApiError> {
+    let partition =
+        partition.parse().map_err(|_| ApiError::invalid("the partition must be a number"))?;
+    for (index, record) in records.iter_mut().enumerate() {
+        if record.partition.replace(partition).is_some_and(|own| own != partition) {
+            return Err(unprocessable(format!(
+                "record {index} names another partition than the path"
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn schema_id(
+    call: &Call,
+    (topic, part): (&str, Part),
+    schema: Option<Schema>,
+) -> Result<Option<u32>, ApiError> {
+    Ok(match schema {
+        None => None,
+        Some(Schema::Id(id)) => Some(id),
+        Some(Schema::Given(definition)) => {
+            let admin = call.session().await?.admin();
+            Some(admin.register_schema(&part.subject(topic), definition).await?.id)
+        }
+    })
+}
+
+fn unprocessable(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::InvalidBatch, message)
+}
+
+pub(crate) fn parse(body: &[u8], format: Format) -> Result<Parsed, ApiError> {
+    let too_many = || {
+        let message =
+            format!("a request can have {RECORDS_MAX} records and {HEADERS_MAX} headers; split it");
+        ApiError::new(ErrorCode::TooLarge, message)
+    };
+    let envelope: Envelope<'_> = serde_json::from_str(json_text(body)?).map_err(|error| {
+        let code =
+            if error.is_data() { ErrorCode::InvalidBatch } else { ErrorCode::InvalidRequest };
+        ApiError::new(code, format!("the body is not the expected JSON: {error}"))
+    })?;
+    let Bounded(objects) = envelope.records;
+    if objects.len() > RECORDS_MAX {
         return Err(too_many());
     }
-    let bytes = |json: Option<&RawValue>| -> Result<Option<Bytes>, ApiError> {
-        let Some(json) = json else { return Ok(None) };
-        if !is_binary {
-            return Ok(Some(compact(json.get().as_bytes()).into()));
+    let (mut records, mut headers) = (Vec::new(), 0);
+    for (index, object) in objects.into_iter().enumerate() {
+        let record = parse_record(object, format);
+        let record = record.map_err(|why| unprocessable(format!("record {index}: {why}")))?;
+        headers += record.headers.len();
+        if headers > HEADERS_MAX {
+            return Err(too_many());
         }
-        let decoded =
-            serde_json::from_str::<String>(json.get()).ok().and_then(|it| from_base64(&it));
-        Ok(Some(decoded.ok_or_else(|| ApiError::invalid("keys and values must be base64"))?.into()))
+        records.push(record);
+    }
+    let [has_keys, has_values] = [
+        records.iter().any(|record| record.key.is_some()),
+        records.iter().any(|record| record.value.is_some()),
+    ];
+    let key = (envelope.key_schema, envelope.key_schema_id);
+    let value = (envelope.value_schema, envelope.value_schema_id);
+    Ok(Parsed {
+        key_schema: parse_schema(format, Part::Key, key, has_keys)?,
+        value_schema: parse_schema(format, Part::Value, value, has_values)?,
+        records,
+    })
+}
+
+fn parse_schema(
+    format: Format,
+    part: Part,
+    (text, id): (Option<String>, Option<u32>),
+    is_needed: bool,
+) -> Result<Option<Schema>, ApiError> {
+    let part = part.name();
+    match (format, text, id) {
+        (Format::Schema(_), None, Some(id)) => Ok(Some(Schema::Id(id))),
+        (Format::Schema(schema_type), Some(text), None) => {
+            Ok(Some(Schema::Given(SchemaDefinition::new(schema_type, text))))
+        }
+        (Format::Schema(_), text, _) if is_needed || text.is_some() => {
+            Err(unprocessable(format!("give either `{part}_schema` or `{part}_schema_id`")))
+        }
+        (_, None, None) => Ok(None),
+        _ => Err(unprocessable(format!(
+            "a {part} schema needs the content type of avro, protobuf or jsonschema"
+        ))),
+    }
+}
+
+fn parse_record(json: &RawValue, format: Format) -> Result<InputRecord, String> {
+    let Record { key, value, partition, headers, timestamp } =
+        serde_json::from_str(json.get()).map_err(|error| explain(&error))?;
+    let headers = headers.map(|Bounded(headers)| headers).unwrap_or_default();
+    if headers.len() > RECORD_HEADERS_MAX {
+        return Err(format!("a record can have at most {RECORD_HEADERS_MAX} headers"));
+    }
+    if timestamp.is_some_and(|ms| ms < 0) {
+        return Err("`timestamp` must be milliseconds since 1970".to_owned());
+    }
+    let header = |json: &RawValue| {
+        let Header { key, value } = serde_json::from_str(json.get()).map_err(|it| explain(&it))?;
+        Ok(RecordHeader { key, value: bytes(value, Format::Binary, "the value of a header")? })
     };
-    let record = |json: &RawValue| {
-        let Record { key, value, partition } =
-            serde_json::from_str(json.get()).map_err(malformed)?;
-        Ok(InputRecord {
-            key: bytes(key)?,
-            value: bytes(value)?,
-            partition,
-            ..InputRecord::default()
-        })
-    };
-    records.into_iter().map(record).collect()
+    Ok(InputRecord {
+        key: bytes(key, format, "the key")?,
+        value: bytes(value, format, "the value")?,
+        headers: headers.into_iter().map(header).collect::<Result<_, String>>()?,
+        timestamp_ms: timestamp,
+        partition,
+    })
+}
+
+fn bytes(json: Option<&RawValue>, format: Format, what: &str) -> Result<Option<Bytes>, String> {
+    let Some(json) = json else { return Ok(None) };
+    if format != Format::Binary {
+        return Ok(Some(compact(json.get().as_bytes()).into()));
+    }
+    let decoded = serde_json::from_str::<String>(json.get()).ok().and_then(|it| from_base64(&it));
+    Ok(Some(decoded.ok_or_else(|| format!("{what} must be base64"))?.into()))
 }

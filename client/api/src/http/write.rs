@@ -99,7 +99,7 @@ pub(super) async fn records(
 pub(crate) fn parse_records(body: &[u8], literal: Literal) -> Result<Vec<InputRecord>, ApiError> {
     let text = json_text(body)?;
     let objects = if text.trim_start().starts_with('[') {
-        serde_json::from_str(text).map(|Bounded(objects)| objects)
+        serde_json::from_str(text).map(|Bounded::<RECORDS_MAX>(objects)| objects)
     } else {
         let objects = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
         objects.take(RECORDS_MAX + 1).collect()
@@ -119,12 +119,12 @@ pub(crate) fn parse_records(body: &[u8], literal: Literal) -> Result<Vec<InputRe
     Ok(records)
 }
 
-/// The elements of a JSON array, up to one more than a request may have.
-pub(super) struct Bounded<'a>(pub(super) Vec<&'a RawValue>);
+/// The elements of a JSON array, up to one more than `MAX`.
+pub(super) struct Bounded<'a, const MAX: usize>(pub(super) Vec<&'a RawValue>);
 
-impl<'de: 'a, 'a> Deserialize<'de> for Bounded<'a> {
+impl<'de: 'a, 'a, const MAX: usize> Deserialize<'de> for Bounded<'a, MAX> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Elements;
+        struct Elements(usize);
         impl<'de> Visitor<'de> for Elements {
             type Value = Vec<&'de RawValue>;
 
@@ -134,7 +134,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Bounded<'a> {
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Self::Value, A::Error> {
                 let mut elements = Vec::new();
-                while elements.len() <= RECORDS_MAX {
+                while elements.len() <= self.0 {
                     let Some(element) = array.next_element()? else { return Ok(elements) };
                     elements.push(element);
                 }
@@ -142,6 +142,6 @@ impl<'de: 'a, 'a> Deserialize<'de> for Bounded<'a> {
                 Ok(elements)
             }
         }
-        from.deserialize_seq(Elements).map(Bounded)
+        from.deserialize_seq(Elements(MAX)).map(Bounded)
     }
 }

@@ -43,6 +43,11 @@ impl Call {
             self.encoder(session, (&write.topic, Part::Key), &write.key_schema, max_age).await?;
         let value =
             self.encoder(session, (&write.topic, Part::Value), &write.schema, max_age).await?;
+        let [key, value] = [key, value].map(|encoder| match (encoder, write.standard) {
+            (Some(encoder), Some(schema_type)) => encoder.standard(schema_type).map(Some),
+            (encoder, _) => Ok(encoder),
+        });
+        let (key, value) = (key.map_err(ApiError::invalid)?, value.map_err(ApiError::invalid)?);
         let (records, has_bare_keys) = (write.records.clone(), write.has_bare_keys);
         let _turn = self.shared.encodings.acquire().await;
         let encoding = move || encode_all(records, key.as_ref(), value.as_ref(), has_bare_keys);

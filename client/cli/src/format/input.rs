@@ -2,8 +2,8 @@
 //! record.
 //!
 //! Values are slices of the input. Nothing is trimmed, decoded or added, so `consume` with the same
-//! delimiter prints the same bytes; only the text forms (keys, JSON, CSV) lose a byte-order mark.
-//! Memory is bounded by [`CHUNK_BYTES`] and the largest record.
+//! delimiter prints the same bytes; only the text forms (keys, JSON, CSV, values for a
+//! schema) lose a byte-order mark. Memory is bounded by [`CHUNK_BYTES`] and the largest record.
 
 mod binary;
 mod charset;
@@ -119,7 +119,9 @@ pub(crate) fn read_records(
     options: &InputOptions,
     mut emit: impl FnMut(Chunk) -> bool,
 ) -> Result<(), InputError> {
-    let is_plain = matches!(options.shape, Shape::Delimited(_)) && options.key_delimiter.is_none();
+    let is_plain = matches!(options.shape, Shape::Delimited(_))
+        && options.key_delimiter.is_none()
+        && !options.literal.value;
     let mut reader = if options.verbatim || options.shape == Shape::Whole {
         TextReader::verbatim(reader)
     } else {
@@ -141,7 +143,10 @@ pub(crate) fn read_records(
         if is_first && splitter.records > 0 && is_lines && !options.verbatim {
             // Keys lose a byte-order mark.
             let mark = if is_plain { reader.mark() } else { Mark::None };
-            chunk.remarks = remarks(mark, &chunk.records);
+            // A value that a schema encodes is JSON, in which a carriage return means nothing.
+            if !options.literal.value {
+                chunk.remarks = remarks(mark, &chunk.records);
+            }
             chunk.remarks.extend(binary::format(&splitter.head).map(Remark::Binary));
         }
         // Records before a bad one are valid.

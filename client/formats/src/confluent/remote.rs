@@ -16,7 +16,7 @@ use reqwest::{
     redirect::Policy,
 };
 use serde::{Deserialize, de::DeserializeOwned};
-use tidemark_protocol::subject::context_of;
+use tidemark_protocol::subject::{context_of, split};
 
 use super::{ACCEPTS_UNKNOWN_HEADER, CONTENT_TYPE, ConfigBody, SchemaBody};
 
@@ -51,6 +51,8 @@ pub struct RemoteContents {
     /// By subject or context; the registry's under the empty name.
     pub settings: BTreeMap<String, ConfigBody>,
     pub versions: Vec<SchemaBody>,
+    /// The subjects that it lists, but has no versions for.
+    pub empty_subjects: Vec<String>,
 }
 
 #[doc(hidden)]
@@ -128,6 +130,7 @@ impl Remote {
                 let max_id = body.and_then(|it| it.max_id).unwrap_or(0);
                 contents.max_ids.insert(context.to_owned(), max_id);
             }
+            contents.empty_subjects.extend(versions.is_empty().then(|| subject.clone()));
             contents.settings.extend(config.map(|config| (subject, config)));
             contents.versions.extend(versions);
         }
@@ -195,6 +198,14 @@ impl Remote {
                 let why = format!("the source lists {subject} version {number}, but lacks it");
                 RemoteError::Changed(why)
             })?;
+            if let Some(other) =
+                body.subject.as_deref().filter(|it| split(it).1 != split(subject).1)
+            {
+                return Err(RemoteError::Other(format!(
+                    "the source responds with subject {other:?} when it is asked for {subject:?}; \
+                     check how it and its proxies decode paths"
+                )));
+            }
             (body.subject, body.deleted) =
                 (Some(subject.to_owned()), Some(!live.contains(&number)));
             bodies.push(body);
@@ -210,6 +221,8 @@ impl Remote {
     ) -> Result<Option<T>, RemoteError> {
         let mut url = self.base.clone();
         url.path_segments_mut().expect("an HTTP URL has a path").pop_if_empty().extend(path);
+        // Karapace reads `+` as a space, and Jetty ends a name at `;`.
+        url.set_path(&url.path().replace('+', "%2B").replace(';', "%3B"));
         url.query_pairs_mut().extend_pairs(query);
         let failed = |why: String| RemoteError::Other(format!("GET {url}: {why}"));
         let mut attempt = 0;

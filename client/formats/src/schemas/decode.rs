@@ -27,21 +27,35 @@ pub enum Decoded {
     },
     /// It seems to name a schema, but cannot be decoded, for this reason.
     Failed(String),
+    /// Like `Json`, but it may be another Protobuf message. Show the warning with it.
+    #[non_exhaustive]
+    Ambiguous {
+        schema_id: u32,
+        json: String,
+        warning: String,
+    },
 }
 
 impl Decoded {
     /// The JSON, or else `bytes`, which it was decoded from.
     pub fn content<'a>(&'a self, bytes: Option<&'a [u8]>) -> Content<'a> {
         match self {
-            Self::Json { schema_id, json } => Content::Decoded { schema_id: *schema_id, json },
+            Self::Json { schema_id, json } | Self::Ambiguous { schema_id, json, .. } => {
+                Content::Decoded { schema_id: *schema_id, json }
+            }
             Self::Plain | Self::Failed(_) => Content::Bytes(bytes),
         }
+    }
+
+    /// Why the JSON may be wrong.
+    pub fn warning(&self) -> Option<&str> {
+        if let Self::Ambiguous { warning, .. } = self { Some(warning) } else { None }
     }
 
     /// Like [`Self::content`], as bytes.
     pub fn bytes<'a>(&'a self, bytes: Option<&'a [u8]>) -> Option<&'a [u8]> {
         match self {
-            Self::Json { json, .. } => Some(json.as_bytes()),
+            Self::Json { json, .. } | Self::Ambiguous { json, .. } => Some(json.as_bytes()),
             Self::Plain | Self::Failed(_) => bytes,
         }
     }
@@ -100,8 +114,11 @@ impl Decoder {
             self.known.insert(place.clone(), found);
         }
         Ok(match &self.known[&place] {
-            Ok((schema_id, schema)) => match schema.decode(&payload(bytes, header)) {
-                Ok(json) => Decoded::Json { schema_id: *schema_id, json },
+            Ok((schema_id, schema)) => match schema.decode_with_warning(&payload(bytes, header)) {
+                Ok((json, None)) => Decoded::Json { schema_id: *schema_id, json },
+                Ok((json, Some(warning))) => {
+                    Decoded::Ambiguous { schema_id: *schema_id, json, warning }
+                }
                 Err(error) => {
                     Decoded::Failed(format!("it does not match schema {schema_id}: {error}"))
                 }

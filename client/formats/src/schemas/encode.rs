@@ -4,7 +4,7 @@ use std::{str::FromStr, sync::Arc};
 
 use bytes::Bytes;
 use tidemark_client::{Admin, AdminError};
-use tidemark_protocol::messages::SchemaKey;
+use tidemark_protocol::messages::{SchemaKey, SchemaType};
 use tidemark_schema::{Schema, wire};
 
 use super::{Part, Schemas};
@@ -48,6 +48,7 @@ pub struct Encoder {
     id: u32,
     schema: Arc<Schema>,
     message: Option<String>,
+    is_standard: bool,
 }
 
 impl Schemas {
@@ -64,16 +65,43 @@ impl Schemas {
             Source::Id(id) => admin.schema(SchemaKey::Id(*id), &own).await?,
         };
         let (id, message) = (stored.id.id, choice.message.clone());
-        Ok(Encoder { part, id, schema: self.parsed(admin, stored).await?, message })
+        Ok(Encoder {
+            part,
+            id,
+            schema: self.parsed(admin, stored).await?,
+            message,
+            is_standard: false,
+        })
     }
 }
 
 impl Encoder {
+    /// Takes the JSON that the specification of this type defines, as Confluent's REST Proxy does.
+    /// Fails if the schema has another type.
+    #[doc(hidden)]
+    pub fn standard(self, schema_type: SchemaType) -> Result<Self, String> {
+        let (found, wanted) = (self.schema.format().name(), schema_type.name());
+        if found != wanted {
+            return Err(format!(
+                "schema {} is {found}, not {wanted}; use its content type",
+                self.id
+            ));
+        }
+        Ok(Self { is_standard: true, ..self })
+    }
+
+    /// Why some consumers would misread its records.
+    #[doc(hidden)]
+    pub fn warning(&self) -> Option<String> {
+        self.schema.encoding_warning(self.message.as_deref())
+    }
+
     /// The error says what is wrong with the JSON.
     pub fn encode(&self, json: &[u8]) -> Result<Bytes, String> {
         let (part, id) = (self.part.name(), self.id);
         let json = std::str::from_utf8(json).map_err(|_| format!("the {part} is not JSON text"))?;
-        let payload = self.schema.encode(json, self.message.as_deref());
+        let encode = if self.is_standard { Schema::encode_standard } else { Schema::encode };
+        let payload = encode(&self.schema, json, self.message.as_deref());
         let payload =
             payload.map_err(|error| format!("the {part} does not match schema {id}: {error}"))?;
         Ok(wire::frame(id, &payload).into())

@@ -1,13 +1,16 @@
 //! Avro's binary encoding to JSON. Validation is the same walk without output.
 
-use super::{Avro, Kind, Type, TypeId};
+use super::{Avro, Kind, Type, TypeId, encode::Encoder, split_name};
 use crate::{
     SchemaError,
     budget::Budget,
     error::invalid_data,
+    json::Quoted,
     limits,
     scalar::{Output, take, take_array, take_zigzag, utf8},
 };
+
+const SCANNED_BRANCHES_MAX: usize = 16;
 
 impl Avro {
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, SchemaError> {
@@ -24,6 +27,7 @@ impl Avro {
             input: payload,
             output: Output::for_payload(payload.len()),
             budget: Budget::for_payload(payload.len()),
+            encoder: Encoder::new(&self.types, payload.len().saturating_mul(8), true),
         };
         let root = &self.types[self.root];
         // Serializers write top-level bytes without a length.
@@ -46,6 +50,8 @@ struct Decoder<'a, const PRINTS: bool> {
     input: &'a [u8],
     output: Output,
     budget: Budget,
+    /// Tells which unions need the name of their branch.
+    encoder: Encoder<'a>,
 }
 
 impl<const PRINTS: bool> Decoder<'_, PRINTS> {
@@ -55,8 +61,10 @@ impl<const PRINTS: bool> Decoder<'_, PRINTS> {
         let definition = &self.types[id];
         match &definition.kind {
             Kind::Union(branches) => {
-                let branch = self.choice(branches, "union branch")?;
-                self.value(*branch, depth)
+                let (index, start) =
+                    (self.choice(branches, "union branch")?, self.output.text.len());
+                self.value(branches[index], depth)?;
+                if PRINTS { self.name_branch(branches, index, start) } else { Ok(()) }
             }
             Kind::Array(items) => self.blocks(*items, false, depth),
             Kind::Map(values) => self.blocks(*values, true, depth),
@@ -73,6 +81,39 @@ impl<const PRINTS: bool> Decoder<'_, PRINTS> {
             }
             _ => self.scalar(definition),
         }
+    }
+
+    /// Wraps the value that was printed from `start` on as `{"BRANCH": value}`, if it would otherwise
+    /// be encoded as another branch, or be refused as ambiguous.
+    fn name_branch(
+        &mut self,
+        branches: &[TypeId],
+        index: usize,
+        start: usize,
+    ) -> Result<(), SchemaError> {
+        let (types, json) = (self.types, &self.output.text[start..]);
+        let first_key = json.strip_prefix("{\"").and_then(|rest| rest.split('"').next());
+        let is_rival = |(other, id): (usize, &TypeId)| {
+            let name = types[*id].name();
+            let could_take = match types[*id].kind {
+                Kind::Null | Kind::Boolean | Kind::Array(_) => false,
+                Kind::Record { .. } | Kind::Map(_) => json.starts_with('{'),
+                _ => !json.starts_with(['{', '[', 'n', 't', 'f']),
+            };
+            could_take && other != index
+                || first_key.is_some_and(|key| key == name || key == split_name(name).1)
+        };
+        // Looking through a wide union for each value would take too long.
+        let has_rival = branches.len() > SCANNED_BRANCHES_MAX && json != "null"
+            || branches.iter().take(SCANNED_BRANCHES_MAX).enumerate().any(is_rival);
+        if !has_rival || self.encoder.implies_branch(branches, index, json) {
+            return Ok(());
+        }
+        let opening = format!("{{{}:", Quoted(types[branches[index]].name()));
+        self.output.check_room(opening.len())?;
+        self.output.text.insert_str(start, &opening);
+        self.output.text.push('}');
+        Ok(())
     }
 
     fn scalar(&mut self, definition: &Type) -> Result<(), SchemaError> {
@@ -113,7 +154,7 @@ impl<const PRINTS: bool> Decoder<'_, PRINTS> {
                 }
             }
             Kind::Enum { symbols, .. } => {
-                let symbol = self.choice(symbols, "enum symbol")?;
+                let symbol = &symbols[self.choice(symbols, "enum symbol")?];
                 self.print(|output| output.plain(format_args!("\"{symbol}\"")));
             }
             _ => self.print(|output| output.plain("null")),
@@ -167,9 +208,9 @@ impl<const PRINTS: bool> Decoder<'_, PRINTS> {
         Ok(())
     }
 
-    fn choice<'t, T>(&mut self, choices: &'t [T], what: &str) -> Result<&'t T, SchemaError> {
+    fn choice<T>(&mut self, choices: &[T], what: &str) -> Result<usize, SchemaError> {
         let index = take_zigzag(&mut self.input)?;
-        usize::try_from(index).ok().and_then(|index| choices.get(index)).ok_or_else(|| {
+        usize::try_from(index).ok().filter(|index| *index < choices.len()).ok_or_else(|| {
             invalid_data!("there is no {what} {index}; check that it was written with this schema")
         })
     }

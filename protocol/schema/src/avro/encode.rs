@@ -16,9 +16,9 @@ use crate::{
 const STEPS_PER_FAILURE: usize = 8;
 
 impl Avro {
-    pub(crate) fn encode(&self, json: &str) -> Result<Vec<u8>, SchemaError> {
-        let mut encoder = Encoder::new(self, json.len(), true);
-        encoder.value(self.root, &Json::parse_data(json)?, Source::Input, 0)?;
+    pub(crate) fn encode(&self, json: &str, source: Source) -> Result<Vec<u8>, SchemaError> {
+        let mut encoder = Encoder::new(&self.types, json.len(), true);
+        encoder.value(self.root, &Json::parse_data(json)?, source, 0)?;
         let mut payload = encoder.output.as_slice();
         // Serializers write top-level bytes without a length.
         if matches!(self.types[self.root].kind, Kind::Bytes) {
@@ -28,7 +28,7 @@ impl Avro {
     }
 
     pub(crate) fn check_defaults(&self) -> Result<(), SchemaError> {
-        let mut encoder = Encoder::new(self, self.memory_bytes / 32, false);
+        let mut encoder = Encoder::new(&self.types, self.memory_bytes / 32, false);
         for definition in &self.types[self.first_own..] {
             let Kind::Record { fields, .. } = &definition.kind else { continue };
             for field in fields {
@@ -45,13 +45,15 @@ impl Avro {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Source {
+pub(crate) enum Source {
     Input,
     /// In Avro's own JSON: bytes are Latin-1, and logical types have no special form.
+    Standard,
+    /// Like `Standard`, but a union is not wrapped, and mistakes are tolerated as in Java.
     Default,
 }
 
-struct Encoder<'a> {
+pub(super) struct Encoder<'a> {
     types: &'a [Type],
     output: Vec<u8>,
     bytes_max: usize,
@@ -64,15 +66,24 @@ struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    fn new(avro: &'a Avro, input_bytes: usize, is_writing: bool) -> Self {
+    pub(super) fn new(types: &'a [Type], input_bytes: usize, is_writing: bool) -> Self {
         Self {
-            types: &avro.types,
+            types,
             output: Vec::new(),
             bytes_max: limits::output_bytes(input_bytes),
             budget: Budget::for_encoding(input_bytes),
             is_writing,
             ambiguities: 0,
         }
+    }
+
+    /// Whether the JSON of a union's value would be encoded as the branch with this index, without
+    /// naming it. It says no once the budget is spent, because naming the branch is always right.
+    pub(super) fn implies_branch(&mut self, branches: &[TypeId], index: usize, json: &str) -> bool {
+        self.output.clear();
+        let value = self.budget.spend(json.len() / 8).and_then(|()| Json::parse_data(json));
+        let chosen = value.and_then(|value| self.union(branches, &value, Source::Input, 0));
+        chosen.is_ok_and(|(rank, chosen)| chosen == index && rank >= Rank::Natural)
     }
 
     fn value(
@@ -87,7 +98,9 @@ impl<'a> Encoder<'a> {
         limits::check_output(self.output.len(), self.bytes_max)?;
         let definition = &self.types[id];
         match (&definition.kind, value) {
-            (Kind::Union(branches), _) => return self.union(branches, value, source, depth),
+            (Kind::Union(branches), _) => {
+                return self.union(branches, value, source, depth).map(drop);
+            }
             (Kind::Record { fields, index, .. }, Json::Object(members)) => {
                 return self.record(fields, index, members, source, depth);
             }
@@ -150,6 +163,12 @@ impl<'a> Encoder<'a> {
                 let bytes = match (logical, source) {
                     (Some(logical), _) => logical.parse_bytes(value, size)?,
                     (None, Source::Input) => scalar::bytes(value)?,
+                    (None, Source::Standard) => {
+                        let bytes = value.as_str().and_then(|text| {
+                            text.chars().map(|it| u8::try_from(it).ok()).collect()
+                        });
+                        bytes.ok_or_else(|| value.mismatch("bytes as characters up to \\u00ff"))?
+                    }
                     (None, Source::Default) => latin1(value.as_str().ok_or_else(mismatch)?),
                 };
                 self.budget.spend(logical.map_or(0, |_| bytes.len()))?;
@@ -204,7 +223,7 @@ impl<'a> Encoder<'a> {
         value: &Json,
         source: Source,
         depth: usize,
-    ) -> Result<(), SchemaError> {
+    ) -> Result<(Rank, usize), SchemaError> {
         self.budget.spend(branches.len())?;
         let types = self.types;
         let mut candidates = candidates(types, branches, value, source);
@@ -238,7 +257,7 @@ impl<'a> Encoder<'a> {
                 }
             }
         }
-        let Some((.., bytes)) = chosen else {
+        let Some((rank, index, bytes)) = chosen else {
             let names = fmt::from_fn(|formatter| {
                 let names = branches.iter().map(|id| types[*id].name());
                 formatter.debug_list().entries(names.take(16)).finish()
@@ -246,7 +265,7 @@ impl<'a> Encoder<'a> {
             return Err(failure.unwrap_or_else(|| value.mismatch(format_args!("one of {names}"))));
         };
         self.output.extend(bytes);
-        Ok(())
+        Ok((rank, index))
     }
 
     fn begin_block(&mut self, count: usize) {
@@ -283,15 +302,15 @@ fn candidates<'v>(
 ) -> Vec<(Rank, usize, &'v Json)> {
     let mut candidates = Vec::new();
     for (index, branch) in branches.iter().map(|id| &types[*id]).enumerate() {
-        if let ([(key, inner)], Source::Input) = (value.members(), source) {
+        if let ([(key, inner)], Source::Input | Source::Standard) = (value.members(), source) {
             if key == branch.name() {
                 candidates.push((Rank::WrappedInFullName, index, inner));
             } else if key == split_name(branch.name()).1 {
                 candidates.push((Rank::WrappedInSimpleName, index, inner));
             }
         }
-        let rank =
-            rank(branch, value).map(|it| if source == Source::Input { it } else { Rank::Natural });
+        let rank = rank(branch, value)
+            .map(|it| if source == Source::Default { Rank::Natural } else { it });
         candidates.extend(rank.map(|rank| (rank, index, value)));
     }
     candidates

@@ -1,7 +1,5 @@
 //! Avro's logical types as readable strings, and back.
 
-use jiff::{Timestamp, tz::Offset};
-
 use super::Kind;
 use crate::{
     SchemaError,
@@ -69,12 +67,11 @@ impl Logical {
     pub(super) fn format_count(self, count: i64) -> Option<String> {
         let Self::Temporal { form, unit } = self else { return None };
         let nanos = i128::from(count) * unit;
-        let instant = scalar::timestamp(nanos)?;
-        let local = Offset::UTC.to_datetime(instant);
+        let local = scalar::datetime(nanos)?;
         match form {
             Form::Date => Some(local.date().to_string()),
             Form::Time => (0..NANOS_PER_DAY).contains(&nanos).then(|| local.time().to_string()),
-            Form::Instant => Some(instant.to_string()),
+            Form::Instant => Some(format!("{local}Z")),
             Form::Local => Some(local.to_string()),
         }
     }
@@ -89,9 +86,9 @@ impl Logical {
             Form::Instant => (text.clone(), "2026-01-31T12:30:00Z"),
             Form::Local => (format!("{text}Z"), "2026-01-31T12:30:00"),
         };
-        let nanos = instant.parse().map(Timestamp::as_nanosecond);
+        let nanos = scalar::parse_instant(&instant);
         let nanos =
-            nanos.map_err(|_| value.mismatch(format_args!("a value like \"{example}\"")))?;
+            nanos.ok_or_else(|| value.mismatch(format_args!("a value like \"{example}\"")))?;
         let count = i64::try_from(nanos / unit).ok().filter(|_| nanos % unit == 0);
         count.ok_or_else(|| invalid_data!("{value} is too precise or too distant for its type"))
     }

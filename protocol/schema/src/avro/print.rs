@@ -1,7 +1,11 @@
 //! The table of types to JSON, as Java's `Schema.toString` prints it.
 
 use super::{Avro, Field, Kind, Named, Properties, Type, TypeId, split_name};
-use crate::json::{Json, Quoted, put};
+use crate::{
+    SchemaError,
+    json::{Json, Quoted, put},
+    limits::{self, NESTING_MAX},
+};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Style {
@@ -10,6 +14,14 @@ enum Style {
     Normalized,
     /// With sorted properties, and each named type on its own, wherever it was defined.
     Identity,
+    /// Like `Stored`, with the definitions of the types that dependencies provide.
+    Resolved,
+}
+
+impl Style {
+    fn is_sorted(self) -> bool {
+        matches!(self, Self::Normalized | Self::Identity)
+    }
 }
 
 impl Avro {
@@ -25,15 +37,31 @@ impl Avro {
         self.print(Style::Identity)
     }
 
+    pub(crate) fn resolved_text(&self) -> Result<String, SchemaError> {
+        let printer = self.printer(Style::Resolved);
+        limits::check_nesting(printer.deepest).map(|()| printer.text)
+    }
+
     fn print(&self, style: Style) -> String {
+        self.printer(style).text
+    }
+
+    fn printer(&self, style: Style) -> Printer<'_> {
         let is_seen = vec![false; self.types.len()];
-        let mut printer =
-            Printer { avro: self, style, text: String::new(), is_seen, pending: Vec::new() };
+        let mut printer = Printer {
+            avro: self,
+            style,
+            text: String::new(),
+            is_seen,
+            pending: Vec::new(),
+            depth: 0,
+            deepest: 0,
+        };
         printer.reference(self.root, "");
         while let Some(id) = printer.pending.pop() {
             printer.definition(&self.types[id], "");
         }
-        printer.text
+        printer
     }
 }
 
@@ -43,17 +71,29 @@ struct Printer<'a> {
     text: String,
     is_seen: Vec<bool>,
     pending: Vec<TypeId>,
+    depth: usize,
+    deepest: usize,
 }
 
 impl Printer<'_> {
     fn reference(&mut self, id: TypeId, space: &str) {
+        self.deepest = self.deepest.max(self.depth);
+        // Inline references can nest deeper than any one document.
+        if self.style != Style::Resolved || self.depth <= NESTING_MAX {
+            self.depth += 1;
+            self.name_or_definition(id, space);
+            self.depth -= 1;
+        }
+    }
+
+    fn name_or_definition(&mut self, id: TypeId, space: &str) {
         let definition = &self.avro.types[id];
         let Some(named) = &definition.named else { return self.definition(definition, space) };
         let is_new = !std::mem::replace(&mut self.is_seen[id], true);
         if self.style == Style::Identity {
             self.pending.extend(is_new.then_some(id));
             put!(self.text, "{}", Quoted(&named.full_name));
-        } else if is_new && id >= self.avro.first_own {
+        } else if is_new && (id >= self.avro.first_own || self.style == Style::Resolved) {
             self.definition(definition, space);
         } else {
             put!(self.text, "{}", Quoted(relative_name(&named.full_name, space)));
@@ -125,7 +165,7 @@ impl Printer<'_> {
 
     fn aliases(&mut self, aliases: impl Iterator<Item = String>) {
         let mut aliases: Vec<_> = aliases.collect();
-        if self.style != Style::Stored {
+        if self.style.is_sorted() {
             aliases.sort();
         }
         if !aliases.is_empty() {
@@ -136,7 +176,7 @@ impl Printer<'_> {
 
     fn properties(&mut self, properties: &Properties) {
         let mut properties: Vec<_> = properties.iter().collect();
-        if self.style != Style::Stored {
+        if self.style.is_sorted() {
             properties.sort_by_key(|(key, _)| key);
         }
         for (key, value) in properties {
@@ -146,7 +186,7 @@ impl Printer<'_> {
 
     fn member(&mut self, key: &str, value: &Json) {
         let mut value = value.clone();
-        if self.style != Style::Stored {
+        if self.style.is_sorted() {
             value.sort_keys();
         }
         put!(self.text, ",{}:{value}", Quoted(key));

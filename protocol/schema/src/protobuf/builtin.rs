@@ -84,6 +84,52 @@ const META: &str = r#"import "google/protobuf/descriptor.proto";
 const DECIMAL: &str = "message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }";
 const VARIANT: &str = "message Variant { bytes metadata = 1; bytes value = 2; }";
 
+/// The files of `google/protobuf/`, each with the types that schemas use.
+const WELL_KNOWN: &[(&str, &str)] = &[
+    ("any", "Any"),
+    ("api", "Api Method Mixin"),
+    (
+        "descriptor",
+        "FileOptions MessageOptions FieldOptions OneofOptions EnumOptions EnumValueOptions
+         ServiceOptions MethodOptions FileDescriptorSet FileDescriptorProto DescriptorProto",
+    ),
+    ("duration", "Duration"),
+    ("empty", "Empty"),
+    ("field_mask", "FieldMask"),
+    ("source_context", "SourceContext"),
+    ("struct", "Struct Value ListValue NullValue"),
+    ("timestamp", "Timestamp"),
+    ("type", "Type Field Enum EnumValue Option Syntax"),
+    (
+        "wrappers",
+        "DoubleValue FloatValue Int64Value UInt64Value Int32Value UInt32Value BoolValue
+         StringValue BytesValue",
+    ),
+];
+
+pub(super) fn exists(path: &str) -> bool {
+    path.starts_with("google/protobuf/") || source(path).is_some()
+}
+
+/// The built-in file that declares a type or an option.
+pub(super) fn declaring(full_name: &str) -> Option<String> {
+    let (package, name) = full_name.rsplit_once('.')?;
+    let (file, _) = match (package, name) {
+        ("confluent", _) if name.ends_with("_meta") => &("meta", META),
+        ("confluent.type", "Decimal") => &("decimal", DECIMAL),
+        ("confluent.type", "Variant") => &("variant", VARIANT),
+        ("google.protobuf", _) => {
+            WELL_KNOWN.iter().find(|(_, names)| names.split_whitespace().any(|it| it == name))?
+        }
+        ("google.type", _) => {
+            let declaration = format!(" {name} {{");
+            GOOGLE_TYPES.iter().find(|(_, text)| text.contains(&declaration))?
+        }
+        _ => return None,
+    };
+    Some(format!("{}/{file}.proto", package.replace('.', "/")))
+}
+
 pub(super) fn source(path: &str) -> Option<String> {
     let (package, declarations) = match path {
         "confluent/meta.proto" => ("confluent", META),

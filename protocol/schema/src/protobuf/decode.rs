@@ -7,6 +7,7 @@ use prost_reflect::prost_types::field_descriptor_proto::Type;
 
 use super::{
     Protobuf,
+    indexes::Located,
     table::{Field, Form, Message, Table},
     validate::{take_tag, take_value},
 };
@@ -20,11 +21,25 @@ use crate::{
 const OCCURRENCES_MAX: usize = 1_000_000;
 
 impl Protobuf {
-    pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, SchemaError> {
-        let (message, bytes) = self.locate(payload)?;
+    /// The JSON, and a warning if the record may be another message with other JSON.
+    pub(crate) fn decode(&self, payload: &[u8]) -> Result<(String, Option<String>), SchemaError> {
+        let Located { message, bytes, rival } = self.locate(payload)?;
+        let json = self.to_json(message, bytes)?;
+        let rival = rival.filter(|it| self.to_json(it, bytes).is_ok_and(|other| other != json));
+        let warning = rival.map(|rival| {
+            format!(
+                "it is shown as `{}`, but is `{}` if its writer does not count map entries in \
+                 message indexes; declare nested messages before map fields",
+                message.name, rival.name
+            )
+        });
+        Ok((json, warning))
+    }
+
+    fn to_json(&self, message: &Message, bytes: &[u8]) -> Result<String, SchemaError> {
         let mut decoder = Decoder {
             table: &self.table,
-            output: Output::for_payload(payload.len()),
+            output: Output::for_payload(bytes.len()),
             budget: Budget::new(OCCURRENCES_MAX, "the payload has too many fields to display"),
         };
         decoder.message(message, &[Occurrence { number: 0, is_packed: false, bytes }])?;
@@ -204,7 +219,7 @@ fn format_time(form: Form, found: &[Occurrence<'_>]) -> Option<String> {
     let total = seconds * NANOS_PER_SECOND + nanos;
     if form == Form::Timestamp {
         let is_valid = (0..NANOS_PER_SECOND).contains(&nanos);
-        return scalar::timestamp(total).filter(|_| is_valid).map(|instant| instant.to_string());
+        return scalar::datetime(total).filter(|_| is_valid).map(|utc| format!("{utc}Z"));
     }
     (total % NANOS_PER_SECOND == nanos).then(|| {
         let sign = if total < 0 { "-" } else { "" };

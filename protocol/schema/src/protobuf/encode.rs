@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
 use prost::encoding::{WireType, encode_key};
 use prost_reflect::prost_types::field_descriptor_proto::Type;
 
 use super::{
     Protobuf,
+    indexes::encode_indexes,
     table::{Field, Form, Message, Table},
 };
 use crate::{
@@ -15,19 +15,15 @@ use crate::{
     error::invalid_data,
     json::Json,
     limits,
-    scalar::{self, NANOS_PER_SECOND, integer, put_count, put_varint, put_zigzag},
+    scalar::{self, NANOS_PER_SECOND, integer, put_varint, put_zigzag},
 };
 
 type Encoded = Result<Vec<u8>, SchemaError>;
 
 impl Protobuf {
     pub(crate) fn encode(&self, json: &str, message: Option<&str>) -> Encoded {
-        let (message, mut payload) = (self.find_message(message)?, Vec::new());
-        let indexes = if message.indexes == [0] { &[][..] } else { &message.indexes };
-        put_count(&mut payload, indexes.len());
-        for index in indexes {
-            put_count(&mut payload, *index);
-        }
+        let message = self.find_message(message)?;
+        let mut payload = encode_indexes(message);
         payload.extend(self.table.encode_message(message, &Json::parse_data(json)?, 0)?);
         Ok(payload)
     }
@@ -209,7 +205,7 @@ fn put_tagged(output: &mut Vec<u8>, field: &Field, wire_type: WireType, bytes: &
 /// Seconds and nanoseconds.
 fn parse_time(form: Form, text: &str) -> Option<[i64; 2]> {
     let parts = if form == Form::Timestamp {
-        let nanos = text.parse::<Timestamp>().ok()?.as_nanosecond();
+        let nanos = scalar::parse_instant(text)?;
         [nanos.div_euclid(NANOS_PER_SECOND), nanos.rem_euclid(NANOS_PER_SECOND)]
     } else {
         let number = text.strip_suffix('s').filter(|number| !number.is_empty())?;

@@ -21,6 +21,8 @@ const RANGES_MAX: usize = 1000;
 /// Counts tokens and nesting, outside strings and comments.
 pub(super) fn check_text(text: &str, tokens: &mut Budget) -> Result<(), SchemaError> {
     let (mut rest, mut closers, mut dots) = (text.as_bytes(), Vec::new(), 0);
+    // The last byte that began a token, other than a comment.
+    let mut previous = b';';
     let is_word = |byte: &&u8| byte.is_ascii_alphanumeric() || **byte == b'_';
     while let Some(first) = rest.first() {
         let length = match rest {
@@ -42,7 +44,12 @@ pub(super) fn check_text(text: &str, tokens: &mut Budget) -> Result<(), SchemaEr
             }
             b'.' => dots += 1,
             b'=' | b';' | b',' | b':' => dots = 0,
+            // A word begins a new name, unless it continues one as in `a.b` or `a.(b)`.
+            _ if is_word(&first) && !b".(".contains(&previous) => dots = 0,
             _ => {}
+        }
+        if !first.is_ascii_whitespace() && !b"/#".contains(first) {
+            previous = *first;
         }
         if dots > NAME_PARTS_MAX {
             return Err(too_large!("a name has more than {NAME_PARTS_MAX} parts; shorten it"));

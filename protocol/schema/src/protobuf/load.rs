@@ -5,14 +5,18 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use prost::Message;
 use prost_reflect::{
-    DescriptorPool, FileDescriptor, ReflectMessage, prost_types::FileDescriptorProto,
+    DescriptorPool, FileDescriptor, MessageDescriptor, ReflectMessage,
+    prost_types::FileDescriptorProto,
 };
 use protox::file::{File, FileResolver, GoogleFileResolver};
+use sha2::{Digest, Sha256};
 
 use super::{
-    Protobuf, builtin,
+    Counting, Protobuf, builtin,
     guard::{self, Guard},
-    print::print,
+    indexes::stands_for,
+    lenient::{self, Leniency},
+    print::{Style, print},
     table::Table,
     validate::{Validator, take_tag, take_value},
 };
@@ -35,52 +39,78 @@ impl Protobuf {
         text: &str,
         dependencies: &[Dependency<'_>],
     ) -> Result<Parsed<Self>, SchemaError> {
-        let mut loader = Loader {
-            pool: DescriptorPool::new(),
-            tokens: Budget::new(TOKENS_MAX, TOO_MUCH),
-            elements: Budget::for_elements(),
-            public_paths: BTreeMap::new(),
+        let load = |leniency| Self::load(text, dependencies, leniency);
+        let retry = |error: SchemaError, leniency| match error.kind() {
+            ErrorKind::InvalidSchema => load(leniency),
+            _ => Err(error),
         };
-        let mut imports = BTreeMap::new();
-        // Clients upload whichever release of the well-known types they have.
-        let is_own = |it: &&Dependency<'_>| well_known(it.name).is_none();
-        for Dependency { name, text } in dependencies.iter().filter(is_own) {
-            let printed = loader.add(name, text).and_then(|file| print(&file, false));
-            imports.insert(name, printed.map_err(|error| error.in_dependency(name))?);
+        load(Leniency::Strict)
+            .or_else(|error| retry(error, Leniency::ImpliedImports))
+            .or_else(|error| retry(error.clone(), Leniency::NoCustomOptions).or(Err(error)))
+    }
+
+    fn load(
+        text: &str,
+        dependencies: &[Dependency<'_>],
+        leniency: Leniency,
+    ) -> Result<Parsed<Self>, SchemaError> {
+        let mut loader = Loader::new(leniency);
+        let imports = loader.add_dependencies(dependencies)?;
+        let file = loader.root(text)?;
+        let has_placeholders = file.messages().any(|it| has_placeholder(&it));
+        let in_place = print(&file, Style::InPlace)?;
+        // Placeholders can take a schema that is stored already over a limit.
+        let is_valid = |it: &String| *it == in_place || loader.add(ROOT_NAME, it).is_ok();
+        let stored = print(&file, Style::Stored).ok().filter(is_valid);
+        let mut stored = stored.unwrap_or_else(|| in_place.clone());
+        let is_shifted = stored != in_place;
+        let mut normalized_text = print(&file, Style::Normalized)?;
+        let mut identity = in_place;
+        // Printing would lose what was skipped.
+        let is_partial = leniency == Leniency::NoCustomOptions && descriptor_bytes(text).is_none();
+        if is_partial {
+            text.trim_start_matches('\u{feff}').clone_into(&mut stored);
+            normalized_text.clone_from(&stored);
+            identity.clone_from(&stored);
         }
-        if imports.contains_key(&ROOT_NAME) {
-            return Err(invalid_schema!("a reference cannot be named `{ROOT_NAME}`; rename it"));
-        }
-        let mut given = loader.clone();
-        let mut file = given.add(ROOT_NAME, text)?;
-        let printed = print(&file, false)?;
-        // The schema is what its stored text says, so that every node builds the same one.
-        if printed != text {
-            drop((file, given));
-            file = loader.add(ROOT_NAME, &printed)?;
-            if print(&file, false)? != printed {
-                return Err(invalid_schema!("the descriptor has no equivalent as a `.proto` file"));
-            }
-        }
-        let mut identity = printed.clone();
-        for (name, text) in imports {
-            put!(identity, "\0{name}\0{text}");
-        }
+        identity.push_str(&imports);
+        let counting = if !is_shifted {
+            Counting::Immaterial
+        } else if has_placeholders || descriptor_bytes(text).is_some() {
+            Counting::Entries
+        } else if text.contains("map_entry") {
+            Counting::DeclaredEntries
+        } else {
+            Counting::Unknown
+        };
         let (table, by_name) = Table::new(file.messages());
         let model = Self {
-            normalized_text: print(&file, true)?,
+            normalized_text,
             descriptor: file.encode_to_vec(),
             package: file.package_name().to_owned(),
             roots: (0..file.messages().len()).collect(),
             table,
             by_name,
+            loose_digest: Sha256::digest(print(&file, Style::Loose)?).into(),
+            counting,
+            is_partial,
         };
-        Ok(Parsed { model, text: printed, identity })
+        Ok(Parsed { model, text: stored, identity })
     }
+}
+
+/// Text that declares anything has a `;` or a brace, so it is not base64.
+fn descriptor_bytes(text: &str) -> Option<Vec<u8>> {
+    BASE64.decode(text.trim()).ok().filter(|bytes| !bytes.is_empty())
+}
+
+fn has_placeholder(message: &MessageDescriptor) -> bool {
+    stands_for(message).is_some() || message.child_messages().any(|it| has_placeholder(&it))
 }
 
 #[derive(Clone)]
 struct Loader {
+    leniency: Leniency,
     pool: DescriptorPool,
     tokens: Budget,
     elements: Budget,
@@ -89,16 +119,77 @@ struct Loader {
 }
 
 impl Loader {
+    fn new(leniency: Leniency) -> Self {
+        Self {
+            leniency,
+            pool: DescriptorPool::new(),
+            tokens: Budget::new(TOKENS_MAX, TOO_MUCH),
+            elements: Budget::for_elements(),
+            public_paths: BTreeMap::new(),
+        }
+    }
+
+    /// Returns their part of the schema's identity.
+    fn add_dependencies(&mut self, dependencies: &[Dependency<'_>]) -> Result<String, SchemaError> {
+        let mut imports = BTreeMap::new();
+        // Clients upload whichever release of the well-known types they have.
+        let is_own = |it: &&Dependency<'_>| well_known(it.name).is_none();
+        for Dependency { name, text } in dependencies.iter().filter(is_own) {
+            let printed = self.add(name, text).and_then(|file| print(&file, Style::InPlace));
+            imports.insert(name, printed.map_err(|error| error.in_dependency(name))?);
+        }
+        if imports.contains_key(&ROOT_NAME) {
+            return Err(invalid_schema!("a reference cannot be named `{ROOT_NAME}`; rename it"));
+        }
+        let mut identity = String::new();
+        for (name, text) in imports {
+            put!(identity, "\0{name}\0{text}");
+        }
+        Ok(identity)
+    }
+
+    /// The schema as its printed text says, so that every node builds the same one. It gets no
+    /// placeholders unless it has some: the records of a stored schema depend on its indexes.
+    fn root(&self, text: &str) -> Result<FileDescriptor, SchemaError> {
+        let file = self.clone().add(ROOT_NAME, text)?;
+        let has_placeholders = file.messages().any(|it| has_placeholder(&it));
+        let style = if has_placeholders { Style::Stored } else { Style::InPlace };
+        let printed = print(&file, style)?;
+        if printed == text {
+            return Ok(file);
+        }
+        drop(file);
+        let file = self.clone().add(ROOT_NAME, &printed)?;
+        if print(&file, style)? != printed {
+            return Err(invalid_schema!("the descriptor has no equivalent as a `.proto` file"));
+        }
+        Ok(file)
+    }
+
     fn add(&mut self, name: &str, text: &str) -> Result<FileDescriptor, SchemaError> {
         limits::check_name(name.len())?;
-        // Text that declares anything has a `;` or a brace, so it is not base64.
-        let encoded = BASE64.decode(text.trim()).ok().filter(|bytes| !bytes.is_empty());
+        let encoded = descriptor_bytes(text);
         let mut file = match &encoded {
             Some(bytes) => self.decode(bytes)?,
             None => self.parse(name, text)?,
         };
         Guard { elements: &mut self.elements }.file(&file)?;
+        let leniency = if encoded.is_some() { Leniency::Strict } else { self.leniency };
+        if leniency == Leniency::NoCustomOptions {
+            lenient::strip_custom_options(&mut file);
+            let is_known =
+                |it: &str| builtin::exists(it) || self.pool.get_file_by_name(it).is_some();
+            lenient::retain_imports(&mut file, is_known);
+        }
         file.dependency.iter().try_for_each(|import| self.import(import))?;
+        if leniency >= Leniency::ImpliedImports {
+            for import in lenient::implied_imports(text, &self.pool) {
+                if import != name && !file.dependency.contains(&import) {
+                    self.import(&import)?;
+                    file.dependency.push(import);
+                }
+            }
+        }
         self.count_imports(name, &file)?;
         // Source locations are dropped: rewriting those of options takes quadratic time.
         let added = if let Some(bytes) = encoded {
@@ -154,7 +245,7 @@ impl Loader {
             table.messages[*id].required = vec![0];
         }
         let budget = Budget::new(self.tokens.left().min(2 * ELEMENTS_MAX), TOO_MUCH);
-        let mut validator = Validator { table: &table, budget };
+        let mut validator = Validator::new(&table, budget);
         let before = validator.budget.left();
         validator.payload(&table.messages[0], bytes).map_err(|error| match error.kind() {
             ErrorKind::TooLarge => error,

@@ -1,7 +1,7 @@
 //! A resolved file as `.proto` text.
 //!
 //! Type names are absolute, so that text and descriptors print alike. Messages keep their places,
-//! counting those that maps and groups imply, because records name them by index.
+//! counting those that maps and groups imply, because records name them by [index](super::indexes).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -10,14 +10,18 @@ use std::{
 
 use prost_reflect::{
     DynamicMessage, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, FileDescriptor, Kind,
-    MessageDescriptor, ServiceDescriptor, Syntax,
+    MessageDescriptor, OneofDescriptor, ServiceDescriptor, Syntax,
     prost_types::{
         FieldDescriptorProto,
         field_descriptor_proto::{Label, Type},
     },
 };
 
-use super::options::{assignments, quote};
+use super::{
+    builtin,
+    indexes::{PLACEHOLDER_SUFFIX, stands_for},
+    options::{assignments, quote},
+};
 use crate::{
     SchemaError,
     error::{invalid_schema, too_large},
@@ -29,21 +33,28 @@ const FIELD_NUMBER_MAX: i64 = (1 << 29) - 1;
 
 type Printed = Result<(), SchemaError>;
 
-/// Normalizing sorts imports, fields and enum values. Options are always sorted.
-pub(super) fn print(file: &FileDescriptor, is_normalized: bool) -> Result<String, SchemaError> {
+/// Options are sorted in every style.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Style {
+    /// Each map and group stands where its type belongs. Fingerprints depend on this text.
+    InPlace,
+    /// Like `InPlace`, with sorted imports, fields and enum values.
+    Normalized,
+    /// Like `InPlace`, with a placeholder for each implied type that precedes a declared one.
+    Stored,
+    /// Without what other printers change: built-in imports, and where oneofs and maps stand.
+    Loose,
+}
+
+pub(super) fn print(file: &FileDescriptor, style: Style) -> Result<String, SchemaError> {
     let is_proto3 = file.syntax() == Syntax::Proto3;
-    let mut printer = Printer {
-        package: file.package_name(),
-        text: String::new(),
-        depth: 0,
-        is_proto3,
-        is_normalized,
-    };
+    let mut printer =
+        Printer { package: file.package_name(), text: String::new(), depth: 0, is_proto3, style };
     printer.header(file)?;
     let extensions: Vec<_> = file.extensions().collect();
     let mut scope = Scope::new(file.messages(), &[], &extensions);
     printer.extensions(&extensions, &mut scope)?;
-    scope.pending.iter().flatten().try_for_each(|message| printer.message(message))?;
+    scope.declared().try_for_each(|message| printer.message(message))?;
     file.enums().try_for_each(|enumeration| printer.enumeration(&enumeration))?;
     file.services().try_for_each(|service| printer.service(&service))?;
     Ok(printer.text)
@@ -71,9 +82,16 @@ impl<'a> Member<'a> {
     }
 }
 
-/// The messages of a file or a message that are not printed yet. Implied ones are `None`.
+/// A message at its index.
+enum Slot {
+    Declared(MessageDescriptor),
+    /// By a map or a group.
+    Implied(MessageDescriptor),
+}
+
+/// The messages of a file or a message that are not printed yet.
 struct Scope {
-    pending: VecDeque<Option<MessageDescriptor>>,
+    pending: VecDeque<Slot>,
     /// Each is printed once. Otherwise, a descriptor could make a group contain itself.
     implied: BTreeSet<String>,
 }
@@ -88,13 +106,35 @@ impl Scope {
             fields.iter().map(Member::field).chain(extensions.iter().map(Member::extension));
         let used: BTreeSet<_> =
             members.filter_map(|member| Some(member.implied()?.full_name().to_owned())).collect();
+        let is_implied = |message: &MessageDescriptor| used.contains(message.full_name());
+        let messages: Vec<_> =
+            messages.map(|it| (stands_for(&it).filter(is_implied), it)).collect();
+        let placed: BTreeSet<_> =
+            messages.iter().filter_map(|(it, _)| Some(it.as_ref()?.name().to_owned())).collect();
         let mut scope = Self { pending: VecDeque::new(), implied: BTreeSet::new() };
-        for message in messages {
-            let is_implied = used.contains(message.full_name());
-            scope.implied.extend(is_implied.then(|| message.full_name().to_owned()));
-            scope.pending.push_back((!is_implied).then_some(message));
+        let mut last = Vec::new();
+        for (replaced, message) in messages {
+            if !is_implied(&message) {
+                scope.pending.push_back(replaced.map_or(Slot::Declared(message), Slot::Implied));
+                continue;
+            }
+            scope.implied.insert(message.full_name().to_owned());
+            // Beside placeholders, the position of a map means nothing: Java moves it to the front.
+            if placed.is_empty() {
+                scope.pending.push_back(Slot::Implied(message));
+            } else if !placed.contains(message.name()) {
+                last.push(Slot::Implied(message));
+            }
         }
+        scope.pending.extend(last);
         scope
+    }
+
+    fn declared(&self) -> impl Iterator<Item = &MessageDescriptor> {
+        self.pending.iter().filter_map(|slot| match slot {
+            Slot::Declared(message) => Some(message),
+            Slot::Implied(_) => None,
+        })
     }
 }
 
@@ -103,7 +143,7 @@ struct Printer<'a> {
     text: String,
     depth: usize,
     is_proto3: bool,
-    is_normalized: bool,
+    style: Style,
 }
 
 impl Printer<'_> {
@@ -116,7 +156,10 @@ impl Printer<'_> {
         let [public, weak] =
             [&proto.public_dependency, &proto.weak_dependency].map(BTreeSet::from_iter);
         let mut imports: Vec<_> = proto.dependency.iter().zip(0..).collect();
-        if self.is_normalized {
+        if self.style == Style::Loose {
+            imports.retain(|(name, _)| !builtin::exists(name));
+        }
+        if matches!(self.style, Style::Normalized | Style::Loose) {
             imports.sort();
         }
         if !imports.is_empty() {
@@ -153,22 +196,41 @@ impl Printer<'_> {
 
         let declared = proto.field.iter().filter_map(|it| message.get_field_by_name(it.name()));
         let mut fields: Vec<_> = declared.collect();
-        if self.is_normalized {
+        if self.style == Style::Normalized {
             fields.sort_by_key(FieldDescriptor::number);
+        }
+        if self.style == Style::Loose {
+            fields.sort_by_key(|field| real_oneof(field).is_some());
         }
         let extensions: Vec<_> = message.child_extensions().collect();
         let mut scope = Scope::new(message.child_messages(), &fields, &extensions);
+        if self.style == Style::Stored {
+            self.placeholders(&mut scope)?;
+        }
         self.fields(&fields, &mut scope)?;
         self.extensions(&extensions, &mut scope)?;
-        scope.pending.iter().flatten().try_for_each(|nested| self.message(nested))?;
+        scope.declared().try_for_each(|nested| self.message(nested))?;
         message.child_enums().try_for_each(|enumeration| self.enumeration(&enumeration))?;
         self.close()
     }
 
+    /// If an implied type precedes a declared one, prints all declared types ahead of the fields.
+    fn placeholders(&mut self, scope: &mut Scope) -> Printed {
+        let is_declared = |slot: &Slot| matches!(slot, Slot::Declared(_));
+        let count = scope.pending.iter().rposition(is_declared).map_or(0, |last| last + 1);
+        if scope.pending.iter().take(count).all(is_declared) {
+            return Ok(());
+        }
+        scope.pending.drain(..count).try_for_each(|slot| match slot {
+            Slot::Declared(message) => self.message(&message),
+            Slot::Implied(message) => {
+                self.line(format_args!("// Keeps the indexes of the messages below."))?;
+                self.line(format_args!("message {}{PLACEHOLDER_SUFFIX} {{}}", message.name()))
+            }
+        })
+    }
+
     fn fields(&mut self, fields: &[FieldDescriptor], scope: &mut Scope) -> Printed {
-        let real_oneof = |field: &FieldDescriptor| {
-            field.containing_oneof().filter(|_| !field.field_descriptor_proto().proto3_optional())
-        };
         let mut oneofs = BTreeMap::<_, Vec<_>>::new();
         for field in fields {
             if let Some(oneof) = real_oneof(field) {
@@ -211,7 +273,9 @@ impl Printer<'_> {
                 implied.full_name()
             ));
         }
-        while let Some(Some(message)) = scope.pending.pop_front() {
+        while self.style != Style::Loose
+            && let Some(Slot::Declared(message)) = scope.pending.pop_front()
+        {
             self.message(&message)?;
         }
         Ok(())
@@ -267,7 +331,7 @@ impl Printer<'_> {
         let declared = proto.value.iter().filter_map(|it| enumeration.get_value_by_name(it.name()));
         let mut values: Vec<_> = declared.collect();
         // The first value is the default, so it stays first.
-        if let (true, [_, rest @ ..]) = (self.is_normalized, &mut values[..]) {
+        if let (true, [_, rest @ ..]) = (self.style == Style::Normalized, &mut values[..]) {
             rest.sort_by_key(prost_reflect::EnumValueDescriptor::number);
         }
         for value in values {
@@ -303,7 +367,7 @@ impl Printer<'_> {
         max: i64,
     ) -> Printed {
         let mut ranges: Vec<_> = ranges.collect();
-        if self.is_normalized {
+        if self.style == Style::Normalized {
             ranges.sort_unstable();
         }
         ranges.into_iter().try_for_each(|(first, last)| match last {
@@ -315,7 +379,7 @@ impl Printer<'_> {
 
     fn reserved_names(&mut self, names: &[String]) -> Printed {
         let mut names: Vec<_> = names.iter().map(|name| quote(name.as_bytes())).collect();
-        if self.is_normalized {
+        if self.style == Style::Normalized {
             names.sort();
         }
         names.iter().try_for_each(|name| self.line(format_args!("reserved {name};")))
@@ -349,6 +413,10 @@ impl Printer<'_> {
         }
         Ok(())
     }
+}
+
+fn real_oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
+    field.containing_oneof().filter(|_| !field.field_descriptor_proto().proto3_optional())
 }
 
 fn bracketed(options: &[String]) -> String {

@@ -11,6 +11,8 @@ use prost_reflect::{
     },
 };
 
+use super::indexes::stands_for;
+
 pub(super) type MessageId = usize;
 
 #[derive(Default)]
@@ -38,6 +40,7 @@ pub(super) struct Message {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Form {
     Object,
+    /// Or its placeholder. Neither is the message of a record.
     MapEntry,
     Timestamp,
     Duration,
@@ -226,7 +229,7 @@ impl Builder {
 /// Goes by the file too: these are always the built-in ones, so their fields are known.
 fn form(message: &MessageDescriptor) -> Form {
     match (message.parent_file().name(), message.name()) {
-        _ if message.is_map_entry() => Form::MapEntry,
+        _ if message.is_map_entry() || stands_for(message).is_some() => Form::MapEntry,
         ("google/protobuf/timestamp.proto", _) => Form::Timestamp,
         ("google/protobuf/duration.proto", _) => Form::Duration,
         ("google/protobuf/struct.proto", "Value") => Form::Value,

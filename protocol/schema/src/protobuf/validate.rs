@@ -1,74 +1,37 @@
-//! Protobuf's wire format: message indexes, and a walk over a payload that keeps nothing.
+//! Protobuf's wire format: a walk over a payload that keeps nothing.
 
 use prost::encoding::WireType;
 use prost_reflect::prost_types::field_descriptor_proto::Type;
 
 use super::{
     Protobuf,
-    table::{Field, Form, Message, Table},
+    table::{Field, Message, Table},
 };
 use crate::{
-    ErrorKind, SchemaError,
+    SchemaError,
     budget::Budget,
     error::invalid_data,
-    limits::{self, NESTING_MAX},
-    scalar::{take, take_varint, take_zigzag, utf8},
+    limits,
+    scalar::{take, take_varint, utf8},
 };
 
 impl Protobuf {
     pub(crate) fn validate(&self, payload: &[u8]) -> Result<(), SchemaError> {
         self.locate(payload).map(drop)
     }
-
-    /// The message that a payload is valid for, and its bytes.
-    pub(super) fn locate<'a>(
-        &self,
-        payload: &'a [u8],
-    ) -> Result<(&Message, &'a [u8]), SchemaError> {
-        let budget = Budget::for_payload(payload.len());
-        let mut validator = Validator { table: &self.table, budget };
-        let mut check =
-            |(message, bytes)| validator.payload(message, bytes).map(|()| (message, bytes));
-        let first = self.find_message(None)?;
-        // Clients differ in whether indexes count map entries, and some write no indexes.
-        let error = match self.follow_indexes(payload, true).map(&mut check) {
-            Some(Err(error)) if error.kind() != ErrorKind::TooLarge => Some(error),
-            Some(result) => return result,
-            None => None,
-        };
-        if let Some(Ok(found)) = self.follow_indexes(payload, false).map(&mut check) {
-            return Ok(found);
-        }
-        check((first, payload)).map_err(|without_indexes| error.unwrap_or(without_indexes))
-    }
-
-    fn follow_indexes<'a>(
-        &self,
-        mut payload: &'a [u8],
-        counts_entries: bool,
-    ) -> Option<(&Message, &'a [u8])> {
-        let mut next = || usize::try_from(take_zigzag(&mut payload).ok()?).ok();
-        let count = next().filter(|count| *count <= NESTING_MAX + 1)?;
-        let first = if count == 0 { 0 } else { next()? };
-        let mut message = &self.table.messages[*self.roots.get(first)?];
-        for _ in 1..count {
-            let mut nested = message.nested.iter().map(|id| &self.table.messages[*id]);
-            message = if counts_entries {
-                nested.nth(next()?)?
-            } else {
-                nested.filter(|it| it.form != Form::MapEntry).nth(next()?)?
-            };
-        }
-        (message.form != Form::MapEntry).then_some((message, payload))
-    }
 }
 
 pub(super) struct Validator<'a> {
-    pub(super) table: &'a Table,
+    table: &'a Table,
     pub(super) budget: Budget,
+    pub(super) has_unknown_fields: bool,
 }
 
-impl Validator<'_> {
+impl<'a> Validator<'a> {
+    pub(super) fn new(table: &'a Table, budget: Budget) -> Self {
+        Self { table, budget, has_unknown_fields: false }
+    }
+
     pub(super) fn payload(
         &mut self,
         message: &Message,
@@ -97,6 +60,7 @@ impl Validator<'_> {
             if let Some(field) = message.field(number) {
                 self.field(field, wire_type, input, depth).map_err(|it| it.inside(&field.name))?;
             } else {
+                self.has_unknown_fields = true;
                 take_value(input, number, wire_type, depth)?;
             }
             if let Ok(position) = message.required.binary_search(&number) {

@@ -235,3 +235,62 @@ fn generated_data_round_trips_and_has_what_a_compatible_reader_needs() {
     }
     assert!(round_trips > 200 && resolved > 50, "{round_trips} and {resolved}");
 }
+
+#[test]
+fn a_union_names_its_branch_wherever_the_input_must() {
+    let event = |name: &str, field: &str| {
+        format!("{{'type':'record','name':'{name}','fields':[{{'name':'{field}','type':'int'}}]}}")
+    };
+    let events =
+        format!("[{},{},{}]", event("a.Opened", "id"), event("Closed", "id"), event("Moved", "to"));
+    for (union, values) in [
+        (&*events, &["{'a.Opened':{'id':1}}", "{'Closed':{'id':1}}", "{'to':1}"][..]),
+        ("['null','bytes','string']", &["{'string':'text'}", "{'bytes':'text'}", "'a b'", "null"]),
+        ("['null','double','string']", &["{'double':'NaN'}", "'NaN'", "1.5"]),
+        ("['int','long','float','double']", &["1", "{'long':1}", "4294967296", "{'float':1.5}"]),
+        ("['int',{'type':'map','values':'int'}]", &["{'map':{'int':1}}", "{'a':1}"]),
+    ] {
+        let schema = crate::parse(Format::Avro, union);
+        for json in values.iter().map(|it| quoted(it)) {
+            assert_eq!(schema.decode(&schema.encode(&json, None).unwrap()).unwrap(), json);
+        }
+    }
+}
+
+#[test]
+fn dates_reach_the_end_of_9999() {
+    for (kind, logical, text, count) in [
+        ("int", "date", "'9999-12-31'", "2932896"),
+        ("long", "timestamp-millis", "'9999-12-31T23:59:59Z'", "253402300799000"),
+        ("long", "local-timestamp-micros", "'9999-12-31T23:59:59.999999'", "253402300799999999"),
+    ] {
+        let schema =
+            crate::parse(Format::Avro, &format!("{{'type':'{kind}','logicalType':'{logical}'}}"));
+        let payload = schema.encode(count, None).unwrap();
+        assert_eq!(schema.decode(&payload).unwrap(), quoted(text));
+        assert_eq!(schema.encode(&quoted(text), None).unwrap(), payload);
+    }
+}
+
+#[test]
+fn the_standard_encoding_has_bytes_in_latin_1() {
+    let schema = crate::parse(Format::Avro, "\u{feff}['null','bytes']");
+    let encode = |json| schema.encode_standard(&quoted(json), None);
+    assert_eq!(encode("{'bytes':'abcÿ'}").unwrap(), b"\x02\x08abc\xff");
+    assert_refused(encode("{'bytes':'€'}"), "characters up to");
+}
+
+#[test]
+fn references_are_written_inline_to_a_bounded_depth() {
+    let link = |at: usize| {
+        let inner = at.checked_sub(1).map_or("int".to_owned(), |it| format!("R{it}"));
+        format!(r#"{{"type":"record","name":"R{at}","fields":[{{"name":"a","type":"{inner}"}}]}}"#)
+    };
+    let resolved = |count: usize| {
+        let chain = format!("[{}]", (0..count).map(link).collect::<Vec<_>>().join(","));
+        let schema = Schema::parse(Format::Avro, &link(count), &[Dependency::new("R", &chain)]);
+        schema.unwrap().resolved_text()
+    };
+    assert_eq!(resolved(1), Ok(Some(link(1).replace("\"R0\"", &link(0)))));
+    assert_refused(resolved(5000), "nested more than");
+}

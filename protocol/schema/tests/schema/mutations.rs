@@ -30,7 +30,9 @@ fn mutated_schemas_parse_or_are_refused() {
     for (format, rounds) in [(Format::Avro, 300), (Format::Protobuf, 40), (Format::Json, 100)] {
         mutate(entry::sample_text(format).as_bytes(), rounds, |data| entry::schema(format, data));
     }
-    mutate(LEGACY.as_bytes(), 15, |data| entry::schema(Format::Protobuf, data));
+    for text in [LEGACY, include_str!("../../fuzz/corpus/protobuf_schema/lenient")] {
+        mutate(text.as_bytes(), 15, |data| entry::schema(Format::Protobuf, data));
+    }
 }
 
 #[test]

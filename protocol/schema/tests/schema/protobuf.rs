@@ -1,6 +1,6 @@
 //! Protobuf: stored text, descriptors, imports, compatibility and records.
 
-use tidemark_schema::{Dependency, ErrorKind, Format, Policy, Schema};
+use tidemark_schema::{Dependency, ErrorKind, Format, Policy, Schema, with_map_entries_last};
 
 use crate::{assert_refused, assert_verdict, entry, quoted};
 
@@ -20,17 +20,22 @@ fn text_is_printed_from_the_descriptor() {
     let (map, oneof) = ("  map<string, .a.M.N> m = 3;\n", "  oneof o {\n    int32 c = 2;\n  }\n");
     let (first, optional) =
         ("  message N {\n  }\n", "  optional .a.E an_e = 1 [json_name = 'e'];\n");
-    let file = |body: [&str; 4], values| {
+    let file = |body: &[&str], values| {
         quoted(&format!(
-            "syntax = 'proto3';\npackage a;\n\nmessage M {{\n{}  message O {{\n  }}\n}}\n\n\
+            "syntax = 'proto3';\npackage a;\n\nmessage M {{\n{}}}\n\n\
              enum E {{\n  Z = 0;\n{values}}}\n",
             body.concat()
         ))
     };
-    assert_eq!(schema.text(), file([first, map, oneof, optional], "  B = 2;\n  A = -1;\n"));
+    let last = "  message O {\n  }\n";
+    let kept = "  // Keeps the indexes of the messages below.\n  message MEntry_Placeholder {}\n";
+    assert_eq!(
+        schema.text(),
+        file(&[first, kept, last, map, oneof, optional], "  B = 2;\n  A = -1;\n")
+    );
     assert_eq!(
         schema.normalized_text(),
-        file([optional, oneof, first, map], "  A = -1;\n  B = 2;\n")
+        file(&[optional, oneof, first, map, last], "  A = -1;\n  B = 2;\n")
     );
 }
 
@@ -169,4 +174,131 @@ fn groups_extensions_and_required_fields_work() {
     assert_eq!(schema.decode(&schema.encode(&json, Some("Old")).unwrap()).unwrap(), json);
     assert_refused(schema.encode("{}", Some("Old")), "required field `id`");
     assert_refused(schema.validate(&[2, 2]), "required field `id`");
+}
+
+#[test]
+fn the_parts_of_each_name_are_counted_on_their_own() {
+    let package = ["p"; 20].join(".");
+    let methods = ["A", "B", "C", "D", "E"].map(|it| format!("rpc {it}(M) returns (stream M);"));
+    let schema =
+        parse(&format!("package {package}; message M {{}} service S {{ {} }}", methods.concat()));
+    entry::schema(Format::Protobuf, schema.text().as_bytes());
+    for separator in [".", " . ", "./**/", ").("] {
+        let text = format!("option ({}) = 1;", ["a"; 30].join(separator));
+        assert_refused(Schema::parse(Format::Protobuf, &text, &[]), "more than 24 parts");
+    }
+}
+
+#[test]
+fn built_in_files_need_no_import() {
+    let schema = parse(
+        "message M { int32 a = 1 [(confluent.field_meta) = { params: [ { key: 'k', value: 'v' } ] }];
+           confluent.type.Decimal b = 2; .google.protobuf.Int32Value c = 3; google.type.Date d = 4; }",
+    );
+    for kept in ["import 'confluent/meta.proto';", "{ params: { key: 'k', value: 'v' } }"] {
+        assert!(schema.text().contains(&quoted(kept)), "{}", schema.text());
+    }
+    assert_eq!(schema.decode(&[0, 8, 3, 26, 2, 8, 1]).unwrap(), quoted("{'a':3,'c':1}"));
+    entry::schema(Format::Protobuf, schema.text().as_bytes());
+}
+
+#[test]
+fn a_file_with_undeclared_options_is_kept_as_it_is() {
+    let text = |length: u8| {
+        quoted(&format!(
+            "syntax = 'proto3'; import 'buf/validate/validate.proto'; option (own) = 1;
+             message M {{ repeated int32 a = 1 [deprecated = true, (buf.validate.field).min = {length}]; }}"
+        ))
+    };
+    let [one, two] = [1, 2].map(|it| crate::parse(Format::Protobuf, &text(it)));
+    assert_eq!((one.text(), one.normalized_text()), (&*text(1), text(1)));
+    assert_eq!(one.encode(&quoted("{'a':[1,2]}"), None).unwrap(), [0, 10, 2, 1, 2]);
+    assert!(!one.matches(&two, false), "a changed option is a new version");
+    entry::schema(Format::Protobuf, text(1).as_bytes());
+}
+
+const LABELS: &str = "map<string, string> labels = 1;";
+const EVENTS: &str =
+    "message Created { string id = 1; } message Cancelled { string why = 1; int32 code = 2; }";
+
+fn order(declarations: &[&str]) -> Schema {
+    parse(&format!("message Order {{ {} }}", declarations.concat()))
+}
+
+#[test]
+fn the_stored_text_declares_a_message_at_every_index() {
+    let more = "map<int32, int32> more = 2;";
+    let given = order(&[LABELS, EVENTS, more]);
+    let stored = crate::parse(Format::Protobuf, given.text());
+    let declared = stored.text().lines().filter_map(|it| it.trim().strip_prefix("message "));
+    let declared: Vec<_> = declared.filter_map(|it| it.split(' ').next()).collect();
+    assert_eq!(declared, ["Order", "LabelsEntry_Placeholder", "Created", "Cancelled"]);
+    // Java prints fields first.
+    let reprinted = order(&[LABELS, more, "message LabelsEntry_Placeholder {}", EVENTS]);
+    for schema in [&given, &stored, &reprinted] {
+        assert_eq!(schema.encode("{}", Some("Cancelled")).unwrap(), [4, 0, 4]);
+        assert_eq!((schema.text(), schema.fingerprint()), (given.text(), given.fingerprint()));
+        entry::schema(Format::Protobuf, schema.text().as_bytes());
+    }
+    assert!(given.encoding_warning(Some("Created")).unwrap().contains("Java"));
+    assert_eq!(
+        [given.encoding_warning(None), stored.encoding_warning(Some("Created"))],
+        [None, None]
+    );
+    assert_verdict(&order(&[EVENTS]), &stored, Policy::Strict, "");
+}
+
+#[test]
+fn fingerprints_are_those_of_earlier_releases() {
+    use sha2::{Digest, Sha256};
+    let stored = quoted(
+        "syntax = 'proto3';\n\nmessage M {\n  map<string, string> m = 1;\n  oneof o {\n    \
+         int32 a = 2;\n  }\n  int32 b = 3;\n  message N {\n  }\n}\n",
+    );
+    let schema = crate::parse(Format::Protobuf, &stored);
+    assert_eq!(schema.fingerprint(), Sha256::digest(format!("PROTOBUF{stored}"))[..16]);
+    assert_eq!(schema.normalized_text(), stored);
+}
+
+#[test]
+fn indexes_that_name_two_messages_are_decided_by_the_fields_or_reported() {
+    let given = order(&[LABELS, EVENTS]);
+    for schema in [&given, &crate::parse(Format::Protobuf, given.text())] {
+        let (json, warning) = schema.decode_with_warning(b"\x04\0\x02\x0a\x01x").unwrap();
+        assert_eq!(json, quoted("{'id':'x'}"));
+        assert!(warning.unwrap().contains("but is `Order.Cancelled` if"));
+        for (payload, json) in [
+            (&b"\x04\0\x02\x0a\x01x\x10\x01"[..], "{'why':'x','code':1}"),
+            (b"\x04\0\x04\x0a\x01x", "{'why':'x'}"),
+            (b"\x04\0\0\x0a\x01x", "{'id':'x'}"),
+            (b"\x04\0\x02", "{}"),
+        ] {
+            assert_eq!(schema.decode_with_warning(payload), Ok((quoted(json), None)));
+        }
+    }
+}
+
+#[test]
+fn a_schema_matches_other_prints_of_it_if_their_indexes_agree() {
+    let (first, oneof, last) = ("string id = 1;", "oneof o { int32 a = 2; }", "int64 cents = 4;");
+    let between = order(&[first, oneof, last]);
+    assert!(order(&[first, last, oneof]).matches(&between, false));
+    assert!(!order(&[last, first, oneof]).matches(&between, true));
+
+    let (shifted, plain) = (order(&[LABELS, EVENTS]), order(&[EVENTS, LABELS]));
+    assert!(shifted.matches(&plain, true) && !shifted.matches(&plain, false));
+    let descriptor = shifted.serialized().unwrap();
+    assert!(!crate::parse(Format::Protobuf, &descriptor).matches(&plain, true));
+    let sorted = with_map_entries_last(&descriptor).unwrap();
+    assert_eq!(crate::parse(Format::Protobuf, &sorted).text(), plain.text());
+    assert_eq!(with_map_entries_last(&sorted), None);
+}
+
+#[test]
+fn timestamps_reach_the_end_of_9999() {
+    let schema = parse("message M { google.protobuf.Timestamp at = 1; }");
+    for at in ["9999-12-31T23:59:59.999999999Z", "0001-01-01T00:00:00Z"] {
+        let json = quoted(&format!("{{'at':'{at}'}}"));
+        assert_eq!(schema.decode(&schema.encode(&json, None).unwrap()).unwrap(), json);
+    }
 }

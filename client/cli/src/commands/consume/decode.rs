@@ -15,6 +15,7 @@ use crate::{exit::CliError, format::output};
 const CACHE_BYTES: usize = 64 << 20;
 /// Records that cannot be decoded get a note each, up to this many.
 const NOTES_MAX: u32 = 3;
+const WARNINGS_MAX: usize = 100;
 
 #[derive(Debug, Args)]
 pub(super) struct DecodeArgs {
@@ -34,6 +35,7 @@ impl DecodeArgs {
             decoder: Some(Decoder::new(Schemas::new(CACHE_BYTES), client.admin())),
             is_required: self.decode,
             notes: 0,
+            warnings: Vec::new(),
         })
     }
 }
@@ -75,6 +77,8 @@ pub(super) struct Decoding {
     /// Whether that is an error.
     is_required: bool,
     notes: u32,
+    /// Those that were shown.
+    warnings: Vec<String>,
 }
 
 impl Decoding {
@@ -99,6 +103,17 @@ impl Decoding {
         let parts = [(Part::Key, key, &mut record.key), (Part::Value, value, &mut record.value)];
         let schema_ids = parts.map(|(part, decoded, bytes)| match decoded {
             Decoded::Json { schema_id, json } => {
+                *bytes = Some(json.into());
+                Some(schema_id)
+            }
+            Decoded::Ambiguous { schema_id, json, warning, .. } => {
+                if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&warning) {
+                    let (part, offset) = (part.name(), record.offset);
+                    output::note(format_args!(
+                        "warning: the {part} at {topic}/{partition} offset {offset}, and any like it: {warning}"
+                    ));
+                    self.warnings.push(warning);
+                }
                 *bytes = Some(json.into());
                 Some(schema_id)
             }

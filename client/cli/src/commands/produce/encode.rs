@@ -6,7 +6,10 @@ use tidemark_formats::schemas::{Encoder, Part, SchemaChoice, Schemas};
 
 use crate::{
     exit::CliError,
-    format::input::{InputRecord, Literal},
+    format::{
+        input::{InputRecord, Literal},
+        output,
+    },
     session::Session,
 };
 
@@ -33,7 +36,11 @@ impl SchemaArgs {
         let encoder = async |part, choice: &Option<SchemaChoice>| {
             let Some(choice) = choice else { return Ok::<_, CliError>(None) };
             let (admin, schemas) = (session.admin().await?, Schemas::new(0));
-            Ok(Some(schemas.encoder(&admin, (topic, part), choice).await?))
+            let encoder = schemas.encoder(&admin, (topic, part), choice).await?;
+            if let Some(warning) = encoder.warning() {
+                output::note(format_args!("warning: {warning}"));
+            }
+            Ok(Some(encoder))
         };
         let key = encoder(Part::Key, &self.key_schema).await?;
         Ok(Encoders { key, value: encoder(Part::Value, &self.schema).await?, is_json })

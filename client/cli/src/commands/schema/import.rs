@@ -10,7 +10,9 @@ use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use tidemark_client::{Admin, AdminError, ErrorCode};
 use tidemark_protocol::{
-    messages::{RegistryCall, SchemaImport, SchemaKey, SchemaVersion, SettingsChange},
+    messages::{
+        RegistryCall, RegistryResponse, SchemaImport, SchemaKey, SchemaVersion, SettingsChange,
+    },
     subject::{self, context_of, qualified},
 };
 
@@ -65,6 +67,7 @@ struct Imported {
     added_versions: u64,
     existing_versions: u64,
     problems: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Report for Imported {
@@ -78,6 +81,9 @@ impl Report for Imported {
             &format!("imported {added} of {subjects}; {existing} existed already"),
             Tone::Plain,
         );
+        for warning in &self.warnings {
+            page.line(&format!("warning: {warning}"), Tone::Plain);
+        }
         for problem in &self.problems {
             page.line(&format!("not imported: {problem}"), Tone::Bad);
         }
@@ -112,8 +118,8 @@ pub(super) async fn run(
 }
 
 async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Imported, CliError> {
+    let (mut report, mut left, status) = (omissions(&snapshot), Vec::new(), Status::new());
     let Snapshot { mut max_ids, settings, versions, .. } = snapshot;
-    let (mut report, mut left, status) = (Imported::default(), Vec::new(), Status::new());
     for body in versions {
         let mut entry = Entry::try_from(body).map_err(CliError::error)?;
         let max_id = max_ids.entry(context_of(&entry.version.subject).to_owned()).or_default();
@@ -137,12 +143,14 @@ async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Impo
             stream::iter(&stage).map(async |entry| (entry, import_one(admin, entry).await));
         let mut importing = importing.buffered(IMPORTS_IN_FLIGHT);
         while let Some((Entry { version, .. }, outcome)) = importing.next().await {
+            let describe = |why| format!("{} version {}: {why}", version.subject, version.version);
             match outcome? {
-                Ok(true) => report.added_versions += 1,
-                Ok(false) => report.existing_versions += 1,
-                Err(why) => report
-                    .problems
-                    .push(format!("{} version {}: {why}", version.subject, version.version)),
+                Ok(RegistryResponse { is_new, reasons, .. }) => {
+                    report.added_versions += u64::from(is_new);
+                    report.existing_versions += u64::from(!is_new);
+                    report.warnings.extend(reasons.into_iter().map(describe));
+                }
+                Err(why) => report.problems.push(describe(why)),
             }
             status.show(format!(
                 "importing: {} of {total}",
@@ -159,6 +167,25 @@ async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Impo
         }
     }
     Ok(report)
+}
+
+/// A report of what the source has, or claims to have, and an import cannot take.
+fn omissions(snapshot: &Snapshot) -> Imported {
+    let mut report = Imported::default();
+    for subject in &snapshot.empty_subjects {
+        // Karapace also lists the subjects that have only settings.
+        if snapshot.settings.contains_key(subject) {
+            report.warnings.push(format!("{subject} has settings at the source, but no versions"));
+        } else {
+            report.problems.push(format!("{subject}: the source lists it, but serves no versions"));
+        }
+    }
+    for (scope, config) in &snapshot.settings {
+        let scope = if scope.is_empty() { "the registry" } else { scope };
+        let describe = |name| format!("the setting {name} of {scope}: it is not supported");
+        report.problems.extend(config.unsupported().map(describe));
+    }
+    report
 }
 
 /// Records with an id that is taken would be decoded with the wrong schema, so nothing is imported then.
@@ -208,8 +235,11 @@ fn next_stage(left: &mut Vec<Entry>) -> Vec<Entry> {
     if stage.is_empty() { std::mem::take(left) } else { stage }
 }
 
-/// Whether the version is new here, or why it was not imported. Reads it back by its id.
-async fn import_one(admin: &Admin, entry: &Entry) -> Result<Result<bool, String>, AdminError> {
+/// The inner error says why the version was not imported. Reads it back by its id.
+async fn import_one(
+    admin: &Admin,
+    entry: &Entry,
+) -> Result<Result<RegistryResponse, String>, AdminError> {
     let Entry { version, definition, guid } = entry;
     let mut import = SchemaImport::of(version);
     import.guid = *guid;
@@ -223,7 +253,7 @@ async fn import_one(admin: &Admin, entry: &Entry) -> Result<Result<bool, String>
     let stored = admin.schema(SchemaKey::Id(version.id), context_of(&version.subject)).await?;
     let is_same = stored.definition.text == entry.definition.text;
     Ok(if is_same {
-        Ok(response.is_new)
+        Ok(response)
     } else {
         Err(format!("id {} reads back differently", version.id))
     })

@@ -35,7 +35,7 @@ pub(super) async fn read(url: &str, ca: Option<&Path>) -> Result<Snapshot, CliEr
     let show = |done, all| status.show(format!("reading subjects: {done} of {all}"));
     let (contents, mut snapshot) = (remote.read(show).await.map_err(explain)?, Snapshot::new());
     (snapshot.max_ids, snapshot.settings) = (contents.max_ids, contents.settings);
-    snapshot.versions = contents.versions;
+    (snapshot.versions, snapshot.empty_subjects) = (contents.versions, contents.empty_subjects);
     Ok(snapshot)
 }
 

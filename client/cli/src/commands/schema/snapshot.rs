@@ -16,6 +16,9 @@ pub(super) struct Snapshot {
     /// By subject or context; the registry's under the empty name.
     pub(super) settings: BTreeMap<String, ConfigBody>,
     pub(super) versions: Vec<SchemaBody>,
+    /// The subjects that another registry lists, but has no versions for.
+    #[serde(skip)]
+    pub(super) empty_subjects: Vec<String>,
 }
 
 /// A version with its schema.
