@@ -37,7 +37,7 @@ make_images() {
   mkdir -p "$root"/{usr/local/bin,bin,etc,tmp}
   install -d -o 10001 -g 10001 -m 0750 "$root/var/lib/tidemark"
   install "$1/tidemarkd" "$1/tidemark" "$root/usr/local/bin"
-  for program in sh bash sleep cat ls sed grep getent; do install "$(type -P "$program")" "$root/bin"; done
+  for program in sh bash sleep cat ls sed grep getent env sha256sum; do install "$(type -P "$program")" "$root/bin"; done
   for library in $(ldd "$root"/bin/* "$root"/usr/local/bin/* | grep -oP '\s\K/\S+' | sort -u); do install -D "$library" "$root$library"; done
   echo 'hosts: files dns' >"$root/etc/nsswitch.conf"
   tar -C "$root" -cf "$state/image/layer.tar" .
@@ -119,7 +119,7 @@ provisioner: kubernetes.io/no-provisioner
 volumeBindingMode: WaitForFirstConsumer
 END
   # The capacity is only a label, and a volume is not used again after its claim is deleted.
-  for number in $(seq 30); do
+  for number in $(seq 40); do
     mkdir -p "$state/volumes/$number"
     cat <<END
 ---

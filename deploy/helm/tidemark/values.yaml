@@ -12,7 +12,8 @@ imagePullSecrets: []
 
 # The number of brokers. Pod N has node ID N + 1. Drain a broker before you remove it.
 replicas: 3
-# How many of the first brokers are also controllers: 1, 3 or 5. `auto` is 3, or 1 with fewer than three brokers.
+# How many of the first brokers are also controllers: 1, 3 or 5. `auto` is 3, or 1 with fewer than three brokers. Before you
+# lower it, run `tidemark cluster remove-controller`.
 controllers: auto
 # Whether an upgrade starts `tidemark partition balance` if a broker has no replicas, as after scaling up.
 balanceNewBrokers: true
@@ -24,6 +25,16 @@ minReadySeconds: 30
 # Broker settings, such as `default_partitions: 6`. See docs/operations/settings.md. A change causes a rolling restart.
 settings:
   log_format: json
+
+# The settings that topics inherit unless they have their own, such as `retention_ms: 3d`. A change causes a rolling restart.
+topicDefaults: {}
+# An upgrade whose `topicDefaults` can delete records of existing topics is refused, and prints the code to put here.
+confirmTopicDefaults: ""
+
+# How long the audit topic keeps events, such as `365d`, and up to which size. Default: the brokers' own defaults.
+audit:
+  retention: ""
+  retentionBytes: ""
 
 # Kubernetes does not allow changing these after installation.
 storage:
@@ -92,6 +103,8 @@ mirrors:
   # A Secret with the files that describe the sources of mirrors, such as `kafka.properties` and its key stores. It becomes
   # `sources_dir`, and changes to it need no restart.
   existingSourcesSecret: ""
+  # Secrets with further files for that directory, such as the key stores that a Kafka operator renews. File names must be unique.
+  extraSecrets: []
 
 # Access from outside Kubernetes, through a Service for each broker and one for bootstrapping.
 external:
@@ -133,6 +146,10 @@ podSecurityContext:
   fsGroup: 10001
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+
+# `helm template` gives the Jobs random names, so that `kubectl apply` runs them again. For reproducible output, set this to
+# something that differs at each apply, such as a commit ID.
+jobNameSeed: ""
 
 podDisruptionBudget:
   enabled: true

@@ -4,26 +4,43 @@
 """
 
 import json
+import os
+import shutil
+import tempfile
 import unittest
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import yaml
-from commands import REPOSITORY, failure_of, helm, run
+from commands import CHART, REPOSITORY, failure_of, helm, released_chart, run
 
 ISSUER = {"certManager": {"issuerRef": {"name": "company", "kind": "ClusterIssuer"}}}
 MONITORING = {name: {"enabled": True} for name in ("serviceMonitor", "prometheusRule", "dashboard")}
 LOAD_BALANCERS = {"enabled": True, "type": "LoadBalancer", "domain": "kafka.example.com"}
+# For every process that sees a bucket's URL.
+NO_CLOUD = {"AWS_ACCESS_KEY_ID": "dummy", "AWS_SECRET_ACCESS_KEY": "dummy", "AWS_ENDPOINT_URL": "http://127.0.0.1:1"}
 
 
-def render(**values: Any) -> dict[str, Any]:
+def render(chart: Path = CHART, /, **values: Any) -> dict[str, Any]:
     """The resources, by kind and name."""
-    documents = yaml.safe_load_all(helm("template", "--namespace", "data", "shop", values=values))
+    documents = yaml.safe_load_all(helm("template", "--namespace", "data", "shop", values=values, chart=chart))
     return {f"{one['kind']}/{one['metadata']['name']}": one for one in documents if one}
 
 
 def pod(resources: dict[str, Any]) -> Any:
     return resources["StatefulSet/shop-tidemark"]["spec"]["template"]
+
+
+def jobs(resources: dict[str, Any]) -> dict[str, Any]:
+    return {one["metadata"]["name"]: one for one in resources.values() if one["kind"] == "Job"}
+
+
+def mounted_secrets(resources: dict[str, Any], path: str) -> list[str]:
+    spec = pod(resources)["spec"]
+    [name] = [one["name"] for one in spec["containers"][0]["volumeMounts"] if one["mountPath"] == path]
+    [volume] = [one for one in spec["volumes"] if one["name"] == name]
+    return [source["secret"]["name"] for source in volume["projected"]["sources"]]
 
 
 def started_with(resources: dict[str, Any], ordinal: int) -> dict[str, str]:
@@ -32,6 +49,7 @@ def started_with(resources: dict[str, Any], ordinal: int) -> dict[str, str]:
     variables = {one["name"]: one["value"] for one in container["env"] if "value" in one}
     variables |= {"POD_NAME": f"shop-tidemark-{ordinal}", "HOST_IP": "fd00::7"}
     script = container["command"][2].replace("$$", "$").replace('exec tidemarkd "$@" > /dev/null', "env")
+    variables |= NO_CLOUD
     output = run("env", "-i", *(f"{name}={value}" for name, value in variables.items()), "bash", "-c", script)
     return dict(line.split("=", 1) for line in output.splitlines())
 
@@ -55,6 +73,10 @@ class Chart(unittest.TestCase):
         arguments = pod(resources)["spec"]["containers"][0]["args"]
         self.assertEqual(arguments, ["--auto-create-topics=false", "--journal-bytes=536870912", "--log-format=json"])
 
+    def test_audit_settings(self) -> None:
+        arguments = pod(render(audit={"retention": "365d", "retentionBytes": 2**33}))["spec"]["containers"][0]["args"]
+        self.assertEqual(arguments, ["--log-format=json", "--audit-retention=365d", "--audit-retention-bytes=8589934592"])
+
     def test_the_bucket_reaches_only_the_brokers(self) -> None:
         bucket = {"url": "s3://acme/shop", "lag": "1m", "existingSecret": "keys", "env": {"AWS_ALLOW_HTTP": True}}
         resources = render(bucket=bucket, serviceAccountName="backup")
@@ -66,11 +88,9 @@ class Chart(unittest.TestCase):
         self.assertNotIn("TIDEMARK_BUCKET_LAG", started_with(render(), 0))
 
     def test_the_sources_of_mirrors_are_mounted_where_the_brokers_read_them(self) -> None:
-        resources = render(mirrors={"existingSourcesSecret": "kafka-client"})
-        spec = pod(resources)["spec"]
-        volume = next(one for one in spec["volumes"] if one.get("secret", {}).get("secretName") == "kafka-client")
-        mount = next(one for one in spec["containers"][0]["volumeMounts"] if one["name"] == volume["name"])
-        self.assertEqual(started_with(resources, 0)["TIDEMARK_SOURCES_DIR"], mount["mountPath"])
+        resources = render(mirrors={"existingSourcesSecret": "kafka-client", "extraSecrets": ["kafka-ca"]})
+        directory = started_with(resources, 0)["TIDEMARK_SOURCES_DIR"]
+        self.assertEqual(mounted_secrets(resources, directory), ["kafka-client", "kafka-ca"])
         self.assertNotIn("TIDEMARK_SOURCES_DIR", started_with(render(), 0))
 
     def test_the_bucket_key_is_mounted_where_the_brokers_read_it(self) -> None:
@@ -103,7 +123,41 @@ class Chart(unittest.TestCase):
 
     def test_existing_secrets_make_the_output_reproducible(self) -> None:
         values = {"tls": {"existingCaSecret": "ca"}, "users": {"app": {"admin": True, "existingSecret": "app"}}}
-        self.assertEqual(render(**values), render(**values))
+        self.assertEqual(render(**values, jobNameSeed="5e1f"), render(**values, jobNameSeed="5e1f"))
+
+    def test_each_apply_runs_new_jobs(self) -> None:
+        self.assertFalse(jobs(render()).keys() & jobs(render()).keys())
+        self.assertFalse(jobs(render(jobNameSeed=1)).keys() & jobs(render(jobNameSeed=2)).keys())
+        self.assertLessEqual(max(map(len, jobs(render(fullnameOverride="a" * 45)))), 63)
+
+    def test_no_revision_contains_a_password_or_the_ca(self) -> None:
+        resources = render(users={"app": {"admin": True}})
+        for name in ("Secret/shop-tidemark-user-app", "Secret/shop-tidemark-cluster-ca", "ConfigMap/shop-tidemark-ca"):
+            self.assertEqual(resources[name]["metadata"].get("annotations", {}).get("helm.sh/hook"), "pre-install,pre-upgrade")
+
+    def test_the_guard_checks_what_the_brokers_start_with(self) -> None:
+        defaults = {"cleanup_policy": "compact, delete", "segment_bytes": 2**30}
+        resources = render(settings={"default_partitions": 6}, topicDefaults=defaults)
+        flags = pod(resources)["spec"]["containers"][0]["args"]
+        self.assertIn("--topic-defaults=cleanup_policy=compact,delete,segment_bytes=1073741824", flags)
+        [guard] = [job for name, job in jobs(resources).items() if "guard" in name]
+        self.assertLessEqual(set(flags), set(guard["spec"]["template"]["spec"]["containers"][0]["args"]))
+
+    def test_the_brokers_accept_the_names_of_their_services(self) -> None:
+        resources = render(settings={"console_hosts": "a.example.com,b.example.com"}, external=LOAD_BALANCERS)
+        hosts = started_with(resources, 0).get("TIDEMARK_CONSOLE_HOSTS", "").split(",")
+        self.assertLessEqual({"shop-tidemark.data.svc", "shop-tidemark.kafka.example.com", "b.example.com"}, set(hosts))
+        self.assertEqual(pod(resources)["spec"]["containers"][0]["args"], ["--log-format=json"])
+
+    def test_the_values_of_the_released_chart_suffice(self) -> None:
+        """`helm upgrade --reuse-values` takes no defaults from the new chart."""
+        with released_chart() as old, tempfile.TemporaryDirectory() as directory:
+            chart = shutil.copytree(CHART, Path(directory, "tidemark"))
+            shutil.copy(old / "values.yaml", chart)
+            values = {"tls": {"existingCaSecret": "ca"}, "jobNameSeed": 1}
+            resources, expected = render(chart, **values), render(**values)
+        self.assertEqual(resources.keys(), expected.keys())
+        self.assertEqual(pod(resources), pod(expected))
 
     def test_required_anti_affinity(self) -> None:
         template = pod(render(antiAffinity="required"))
@@ -130,6 +184,9 @@ class Chart(unittest.TestCase):
             ({"controllers": 2}, "controllers"),
             ({"controllers": 5}, "`controllers` exceeds `replicas`"),
             ({"settings": {"node_id": 1}}, "remove `settings.node_id`"),
+            ({"settings": {"topic_defaults": "retention_ms=1h"}}, "move `settings.topic_defaults`"),
+            ({"audit": {"retention": "1d"}, "settings": {"audit_retention": "2d"}}, "either `audit.retention`"),
+            ({"mirrors": {"extraSecrets": ["kafka-ca"]}}, "without `mirrors.existingSourcesSecret`"),
             ({"bucket": {"url": "file:///tmp"}}, "url"),
             ({"bucket": {"existingSecret": "keys"}}, "without `bucket.url`"),
             ({"bucket": {"existingKeySecret": "key"}}, "without `bucket.url`"),
@@ -149,4 +206,5 @@ class Chart(unittest.TestCase):
 
 
 if __name__ == "__main__":
+    os.environ |= NO_CLOUD
     unittest.main()

@@ -2,8 +2,10 @@
 
 import json
 import subprocess
+import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -44,5 +46,14 @@ def wait_until(what: str, condition: Callable[[], object]) -> None:
     raise AssertionError(f"timed out waiting for {what}\n{reason}")
 
 
-def helm(*arguments: str, values: Mapping[str, Any]) -> str:
-    return run("helm", *arguments, CHART, "--values", "-", stdin=json.dumps(values))
+def helm(*arguments: str, values: Mapping[str, Any], chart: Path = CHART) -> str:
+    return run("helm", *arguments, chart, "--values", "-", stdin=json.dumps(values))
+
+
+@contextmanager
+def released_chart() -> Iterator[Path]:
+    """The chart of the release f786c966."""
+    with tempfile.TemporaryDirectory() as directory:
+        run("git", "-C", REPOSITORY, "archive", f"--output={directory}/deploy.tar", "f786c966", "deploy")
+        run("tar", "-C", directory, "-xf", f"{directory}/deploy.tar")
+        yield Path(directory, CHART.relative_to(REPOSITORY))

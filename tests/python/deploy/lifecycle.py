@@ -1,5 +1,6 @@
 """Installs the Helm chart on a real Kubernetes cluster, and keeps Kafka clients running inside and outside it through restarts,
-a lost volume and scaling. No record may be lost or duplicated. Also checks that deploy/kubernetes starts.
+a lost volume and scaling. No record may be lost or duplicated. Then runs the scenarios of operations.py, and checks that
+deploy/kubernetes starts.
 
     python3 tests/python/deploy/lifecycle.py target/release
 
@@ -7,63 +8,27 @@ a lost volume and scaling. No record may be lost or duplicated. Also checks that
 """
 
 import argparse
-import base64
-import contextlib
 import json
 import os
 import signal
 import subprocess
 import sys
 import time
+import traceback
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from commands import PATIENCE_S, REPOSITORY, CommandFailed, failure_of, helm, run, wait_until
+import operations
+from commands import CHART, REPOSITORY, CommandFailed, failure_of, run, wait_until
+from releases import DIRECTORY, LOGS, TIMEOUT, Release
 from traffic import PARTITIONS, Traffic
 
 KUBE_UP = REPOSITORY / "tests/kube-up.sh"
-DIRECTORY = REPOSITORY / "target/long/cluster"
-LOGS = DIRECTORY / "logs"
-NAMESPACE = "streaming"
 NODE_ADDRESS = "10.244.0.1"
 ZONE = "zone-a"
-TIMEOUT = f"--timeout={PATIENCE_S}s"
 WRITE_PAUSE_TARGET_S = 0.5
 PLACES = ("inside", "outside")
-
-
-def kubectl(*arguments: str, stdin: str = "") -> str:
-    return run("kubectl", "--namespace", NAMESPACE, *arguments, stdin=stdin)
-
-
-def get(*arguments: str) -> Any:
-    return json.loads(kubectl("get", *arguments, "-o", "json"))
-
-
-def tidemark(*arguments: str) -> Any:
-    return json.loads(kubectl("exec", "tidemark-0", "--", "tidemark", "-o", "json", *arguments) or "null")
-
-
-def brokers() -> dict[int, Any]:
-    return {broker["id"]: broker for broker in tidemark("broker", "list")["brokers"]}
-
-
-def pods() -> dict[str, str]:
-    """The UID of each broker's pod."""
-    listed = get("pods", "--selector", "app.kubernetes.io/component=broker")["items"]
-    return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in listed}
-
-
-def credentials(user: str) -> dict[str, str]:
-    password = base64.b64decode(get("secret", f"tidemark-user-{user}")["data"]["password"]).decode()
-    return {
-        "security.protocol": "SASL_SSL",
-        "ssl.ca.pem": get("configmap", "tidemark-ca")["data"]["ca.crt"],
-        "sasl.mechanism": "SCRAM-SHA-256",
-        "sasl.username": user,
-        "sasl.password": password,
-    }
 
 
 def inside(command: list[str]) -> None:
@@ -94,119 +59,101 @@ def outside(command: list[str]) -> None:
     subprocess.Popen(["ip", "netns", "exec", "outside", *command])
 
 
-class Release:
-    """The chart's release. Each public method is a step of the test."""
-
-    def __init__(self) -> None:
-        users: dict[str, Any] = {place: {"produce": [place], "consume": [place]} for place in PLACES}
-        self.values: dict[str, Any] = {
-            "replicas": 3,
-            "external": {"enabled": True},
-            "topics": {place: {"partitions": PARTITIONS} for place in PLACES} | {"audit": {"partitions": 1}},
-            "users": users | {"auditor": {"consume": ["audit", "inside"]}, "intern": {"admin": True}},
-        }
-
-    def _apply(self, **changes: Any) -> None:
-        helm("upgrade", "--install", "--namespace", NAMESPACE, TIMEOUT, "tidemark", values=self.values | changes)
-        self.values |= changes
-
-    def _await_health(self) -> None:
-        def is_rolled_out() -> bool:
-            pod_set = get("statefulset", "tidemark")
-            status = pod_set["status"]
-            counts = {status.get(name) for name in ("replicas", "updatedReplicas", "readyReplicas")}
-            return bool(status["observedGeneration"] == pod_set["metadata"]["generation"] and counts == {self.values["replicas"]})
-
-        wait_until("all pods to be ready", is_rolled_out)
-        tidemark("cluster", "health", "--wait", f"{PATIENCE_S}s")
-        quorum = tidemark("cluster", "quorum")
-        assert (quorum["voters"], quorum["voters_alive"]) == (3, 3), quorum
-
-    def _delete(self, pod: str) -> None:
-        before = pods()[pod]
-        kubectl("delete", "pod", pod)
-        wait_until("a new pod", lambda: pods().get(pod, before) != before)
-        kubectl("wait", "--for=condition=Ready", f"pod/{pod}", TIMEOUT)
-        self._await_health()
-
-    def install(self) -> None:
-        run("kubectl", "label", "node", "node", f"topology.kubernetes.io/zone={ZONE}")
-        run("kubectl", "create", "namespace", NAMESPACE)
-        run("kubectl", "label", "namespace", NAMESPACE, "pod-security.kubernetes.io/enforce=restricted")
-        self._apply()
-        self._await_health()
-        assert [broker["rack"] for broker in brokers().values()] == [ZONE] * 3
-        for line in kubectl("logs", "tidemark-0").splitlines():
-            assert "level" in json.loads(line), line
-        anonymous = ("exec", "tidemark-0", "--", "sh", "-c", "TIDEMARK_SECURITY_DIR= tidemark topic create intruder")
-        assert "authentication required" in failure_of(lambda: kubectl(*anonymous))
-
-    def restart_all_pods(self) -> None:
-        before = pods()
-        # The same pause that the rollout makes between its pods.
-        kubectl("wait", "--for=jsonpath={.status.availableReplicas}=3", "statefulset/tidemark", TIMEOUT)
-        kubectl("rollout", "restart", "statefulset/tidemark")
-        kubectl("rollout", "status", "statefulset/tidemark", TIMEOUT)
-        self._await_health()
-        assert not before.items() & pods().items(), "a pod was not restarted"
-
-    def delete_a_pod(self) -> None:
-        self._delete(f"tidemark-{tidemark('cluster', 'quorum')['leader'] - 1}")
-
-    def delete_a_volume(self) -> None:
-        before = get("pvc", "data-tidemark-1")["spec"]["volumeName"]
-        kubectl("delete", "pvc", "data-tidemark-1", "--wait=false")
-        self._delete("tidemark-1")
-        assert get("pvc", "data-tidemark-1")["spec"]["volumeName"] != before
-
-    def scale_to_four(self) -> None:
-        """Also changes users and topics."""
-        before, secrets = pods(), credentials("inside")
-        users = {name: user for name, user in self.values["users"].items() if name != "intern"}
-        topics = self.values["topics"] | {"audit": {"partitions": 2, "settings": {"retention_ms": 31536000000}}}
-        self._apply(replicas=4, users=users | {"auditor": {"consume": ["audit"]}}, topics=topics)
-        self._await_health()
-        wait_until("broker 4 to lead partitions", lambda: brokers()[4]["leaders"] > 0)
-        assert before.items() <= pods().items(), "scaling restarted a pod"
-        assert credentials("inside") == secrets, "the upgrade changed the CA or a password"
-        assert sorted(user["name"] for user in tidemark("user", "list")["users"]) == ["auditor", *PLACES]
-        tidemark("user", "can", "auditor", "read", "audit")
-        failure_of(lambda: tidemark("user", "can", "auditor", "read", "inside"))
-        assert len(tidemark("partition", "list", "audit")["partitions"]) == 2
-        assert "31536000000" in json.dumps(tidemark("topic", "describe", "audit"))
-
-    def scale_to_three(self) -> None:
-        before = pods()
-        refusal = failure_of(lambda: self._apply(replicas=3))
-        assert "tidemark broker drain 4 --yes" in refusal, refusal
-        assert pods() == before
-        tidemark("broker", "drain", "4", "--yes")
-        self._apply(replicas=3)
-        self._await_health()
-        assert list(brokers()) == [1, 2, 3]
+def delete_pod(release: Release, pod: str) -> None:
+    before = release.pods()[pod]
+    release.kubectl("delete", "pod", pod)
+    wait_until("a new pod", lambda: release.pods().get(pod, before) != before)
+    release.kubectl("wait", "--for=condition=Ready", f"pod/{pod}", TIMEOUT)
+    release.await_health(3)
 
 
-def check_chart() -> None:
-    release = Release()
-    release.install()
-    places = zip(PLACES, (inside, outside), (f"tidemark.{NAMESPACE}.svc:9092", f"{NODE_ADDRESS}:31090"), strict=True)
+def install(release: Release) -> None:
+    users: dict[str, Any] = {place: {"produce": [place], "consume": [place]} for place in PLACES}
+    release.values = {
+        "replicas": 3,
+        "external": {"enabled": True},
+        "topics": {place: {"partitions": PARTITIONS} for place in PLACES} | {"audit": {"partitions": 1}},
+        "users": users | {"auditor": {"consume": ["audit", "inside"]}, "intern": {"admin": True}},
+    }
+    run("kubectl", "label", "node", "node", f"topology.kubernetes.io/zone={ZONE}")
+    release.apply()
+    release.await_health(3)
+    assert [broker["rack"] for broker in release.brokers().values()] == [ZONE] * 3
+    for line in release.kubectl("logs", "tidemark-0").splitlines():
+        assert "level" in json.loads(line), line
+    anonymous = ("exec", "tidemark-0", "--", "sh", "-c", "TIDEMARK_SECURITY_DIR= tidemark topic create intruder")
+    assert "authentication required" in failure_of(lambda: release.kubectl(*anonymous))
+
+
+def restart_all_pods(release: Release) -> None:
+    before = release.pods()
+    # The same pause that the rollout makes between its pods.
+    release.kubectl("wait", "--for=jsonpath={.status.availableReplicas}=3", "statefulset/tidemark", TIMEOUT)
+    release.kubectl("rollout", "restart", "statefulset/tidemark")
+    release.kubectl("rollout", "status", "statefulset/tidemark", TIMEOUT)
+    release.await_health(3)
+    assert not before.items() & release.pods().items(), "a pod was not restarted"
+
+
+def delete_a_pod(release: Release) -> None:
+    delete_pod(release, f"tidemark-{release.tidemark('cluster', 'quorum')['leader'] - 1}")
+
+
+def delete_a_volume(release: Release) -> None:
+    before = release.get("pvc", "data-tidemark-1")["spec"]["volumeName"]
+    release.kubectl("delete", "pvc", "data-tidemark-1", "--wait=false")
+    delete_pod(release, "tidemark-1")
+    assert release.get("pvc", "data-tidemark-1")["spec"]["volumeName"] != before
+
+
+def scale_to_four(release: Release) -> None:
+    """Also changes users and topics."""
+    before, secrets = release.pods(), release.credentials("inside")
+    users = {name: user for name, user in release.values["users"].items() if name != "intern"}
+    topics = release.values["topics"] | {"audit": {"partitions": 2, "settings": {"retention_ms": 31536000000}}}
+    release.apply(replicas=4, users=users | {"auditor": {"consume": ["audit"]}}, topics=topics)
+    release.await_health(3)
+    wait_until("broker 4 to lead partitions", lambda: release.brokers()[4]["leaders"] > 0)
+    assert before.items() <= release.pods().items(), "scaling restarted a pod"
+    assert release.credentials("inside") == secrets, "the upgrade changed the CA or a password"
+    assert release.users() == ["auditor", *PLACES]
+    release.tidemark("user", "can", "auditor", "read", "audit")
+    failure_of(lambda: release.tidemark("user", "can", "auditor", "read", "inside"))
+    assert len(release.tidemark("partition", "list", "audit")["partitions"]) == 2
+    assert "31536000000" in json.dumps(release.tidemark("topic", "describe", "audit"))
+
+
+def scale_to_three(release: Release) -> None:
+    before = release.pods()
+    refusal = failure_of(lambda: release.apply(replicas=3))
+    assert "tidemark broker drain 4 --yes" in refusal, refusal
+    assert release.pods() == before
+    release.tidemark("broker", "drain", "4", "--yes")
+    release.apply(replicas=3)
+    release.await_health(3)
+    assert list(release.brokers()) == [1, 2, 3]
+
+
+def under_traffic(release: Release) -> None:
+    install(release)
+    places = zip(PLACES, (inside, outside), (f"tidemark.{release.namespace}.svc:9092", f"{NODE_ADDRESS}:31090"), strict=True)
     clients = {
-        place: Traffic(launch, place, credentials(place) | {"bootstrap.servers": bootstrap}, LOGS / place)
+        place: Traffic(launch, place, release.credentials(place) | {"bootstrap.servers": bootstrap}, LOGS / place)
         for place, launch, bootstrap in places
     }
-    steps: dict[str, Callable[[], None]] = {
-        "rolling restart": release.restart_all_pods,
-        "delete a pod": release.delete_a_pod,
-        "delete a volume": release.delete_a_volume,
-        "second rolling restart": release.restart_all_pods,
-        "scale to four": release.scale_to_four,
-        "drain, scale to three": release.scale_to_three,
+    steps: dict[str, Callable[[Release], None]] = {
+        "rolling restart": restart_all_pods,
+        "delete a pod": delete_a_pod,
+        "delete a volume": delete_a_volume,
+        "second rolling restart": restart_all_pods,
+        "scale to four": scale_to_four,
+        "drain, scale to three": scale_to_three,
     }
     periods = {}
     for name, step in steps.items():
         print(f"{time.strftime('%T')} {name}", flush=True)
         start = time.monotonic()
-        step()
+        step(release)
         periods[name] = (start, time.monotonic())
 
     histories = {place: traffic.finish() for place, traffic in clients.items()}
@@ -232,31 +179,38 @@ def check_manifests() -> None:
     print("deploy/kubernetes: ready")
 
 
-def save_logs() -> None:
-    (LOGS / "pods.log").write_text(kubectl("describe", "pods") + kubectl("get", "events"))
-    for pod in get("pods")["items"]:
-        name = pod["metadata"]["name"]
-        with contextlib.suppress(CommandFailed):
-            (LOGS / f"{name}.log").write_text(kubectl("logs", name))
+def on_node(names: list[str], chart: Path) -> None:
+    """Continues after a failure, because the scenarios are independent."""
+    failed = []
+    for name in names:
+        print(f"{time.strftime('%T')} === {name}", flush=True)
+        try:
+            if name == MANIFESTS:
+                check_manifests()
+            else:
+                with Release(name, chart) as release:
+                    CHART_SCENARIOS[name](release)
+        except (AssertionError, CommandFailed):
+            traceback.print_exc()
+            failed.append(name)
+    sys.exit(f"failed: {' '.join(failed)}" if failed else 0)
 
 
-def on_node() -> None:
-    try:
-        check_chart()
-    finally:
-        save_logs()
-    # Makes room on a small machine.
-    run("helm", "uninstall", "--namespace", NAMESPACE, "tidemark")
-    check_manifests()
+CHART_SCENARIOS = {"traffic": under_traffic} | operations.SCENARIOS
+MANIFESTS = "manifests"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, help="the directory with tidemarkd and tidemark")
     parser.add_argument("--on-node", action="store_true", help="run the checks; for use with `kube-up.sh run`")
+    names = [*CHART_SCENARIOS, MANIFESTS]
+    parser.add_argument("--only", nargs="+", choices=names, default=names, help="the scenarios to run")
+    parser.add_argument("--chart", type=Path, default=CHART, help="another chart, such as an earlier one")
     options = parser.parse_args()
     if options.on_node:
-        return on_node()
+        os.environ["PATH"] = f"{options.programs.resolve()}:{os.environ['PATH']}"
+        return on_node(options.only, options.chart)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     run(KUBE_UP, "start", DIRECTORY, options.programs)
     try:

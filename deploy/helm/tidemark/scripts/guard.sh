@@ -1,37 +1,86 @@
 #!/bin/bash
-# Fails if scaling down to $BROKER_COUNT brokers would remove a controller, or a broker that has replicas.
+# Fails if the new values would stop the brokers, lose their data or have no effect. The arguments are the brokers' settings.
+# An upgrade may be the cure for a cluster that is down, so a check needs the cluster only if the values that it checks have changed.
 set -euo pipefail
 
-# Kubernetes sets a variable for each existing Service. Without one for the first surplus pod, no broker is being removed,
-# and the upgrade must proceed even if the cluster is down.
-service=${NAME^^}_${BROKER_COUNT}_SERVICE_HOST
-if [[ ! -v ${service//-/_} ]]; then
-  echo "no broker is being removed"
-  exit
-fi
-
-if ! brokers=$(tidemark broker list -o csv --no-headers) || ! controllers=$(tidemark cluster quorum -o name); then
-  echo "cannot scale down: the cluster is unavailable, so its replicas cannot be checked"
-  exit 1
-fi
-
+# The ConfigMap of the revision that is being replaced. Empty at the first install.
+previous=/etc/tidemark/previous
 run="kubectl exec --namespace $NAMESPACE $NAME-0 -- tidemark"
-refused=0
-surplus=()
-while IFS=, read -r id _ _ _ _ _ _ replicas _; do
-  ((id > BROKER_COUNT)) || continue
-  surplus+=("$id")
-  if grep -qx "$id" <<< "$controllers"; then
-    echo "cannot scale down: broker $id is a controller; keep at least $id replicas"
-    refused=1
-  elif ((replicas > 0)); then
-    echo "cannot scale down: broker $id has $replicas replicas; run \`$run broker drain $id --yes\`, then try again"
-    refused=1
-  fi
-done <<< "$brokers"
-((refused == 0)) || exit 1
 
-# A draining broker gets no replicas of topics that are created before it stops.
-for id in "${surplus[@]}"; do
-  tidemark broker drain "$id" --yes
-done
+check_settings() {
+  # The variables that Kubernetes sets for Services would be reported as unknown settings.
+  if ! env -i PATH="$PATH" tidemarkd --check-config "$@" > /dev/null; then
+    echo "the brokers would not start; correct this setting in the values"
+    return 1
+  fi
+}
+
+check_topic_defaults() {
+  local old='' pairs pair changes=() code topics
+  [[ -f $previous/plan ]] || return 0
+  [[ ! -f $previous/topicDefaults ]] || old=$(< "$previous/topicDefaults")
+  read -r -a pairs <<< "$TOPIC_DEFAULTS"
+  for pair in "${pairs[@]}"; do
+    [[ " $old " == *" $pair "* || ! $pair =~ retention|cleanup|compaction|unclean ]] || changes+=("--set=$pair")
+  done
+  # The code confirms one change only, because `--reuse-values` and rollbacks repeat it.
+  code=$(sha256sum <<< "$old > $TOPIC_DEFAULTS")
+  code=delete-${code:0:8}
+  [[ ${#changes[@]} != 0 && $CONFIRMATION != "$code" ]] || return 0
+  if ! topics=$(tidemark cluster defaults "${changes[@]}" --dry-run -o name); then
+    echo "cannot check whether the new \`topicDefaults\` delete records"
+  elif [[ -n $topics ]]; then
+    tidemark cluster defaults "${changes[@]}" --dry-run
+    echo "the new \`topicDefaults\` can delete records of these topics; give them their own settings to keep the records"
+  else
+    return 0
+  fi
+  echo "to apply them anyway, install or upgrade with \`--set confirmTopicDefaults=$code\`"
+  return 1
+}
+
+refuse_controller() {
+  echo "cannot remove controller $1, which still votes; run \`$run cluster remove-controller $1 --yes\`, then try again"
+  refused=1
+}
+
+check_controllers() {
+  local old=0 voters id refused=0
+  [[ ! -f $previous/controllers ]] || old=$(< "$previous/controllers")
+  ((old > CONTROLLER_COUNT)) && voters=$(tidemark cluster quorum -o name) || return 0
+  for id in $voters; do
+    ((id <= CONTROLLER_COUNT || id > old)) || refuse_controller "$id"
+  done
+  return "$refused"
+}
+
+check_brokers() {
+  local brokers voters id replicas refused=0 surplus=()
+  # Kubernetes sets a variable for each existing Service. Without one for the first surplus pod, no broker is being removed.
+  local service=${NAME^^}_${BROKER_COUNT}_SERVICE_HOST
+  [[ -v ${service//-/_} ]] || return 0
+  if ! brokers=$(tidemark broker list -o csv --no-headers) || ! voters=$(tidemark cluster quorum -o name); then
+    echo "cannot scale down: the cluster is unavailable, so its replicas cannot be checked"
+    return 1
+  fi
+  while IFS=, read -r id _ _ _ _ _ _ replicas _; do
+    ((id > BROKER_COUNT)) || continue
+    surplus+=("$id")
+    if grep -qx "$id" <<< "$voters"; then
+      refuse_controller "$id"
+    elif ((replicas > 0)); then
+      echo "cannot scale down: broker $id has $replicas replicas; run \`$run broker drain $id --yes\`, then try again"
+      refused=1
+    fi
+  done <<< "$brokers"
+  ((refused == 0)) || return 1
+  # A draining broker gets no replicas of topics that are created before it stops.
+  for id in "${surplus[@]}"; do
+    tidemark broker drain "$id" --yes
+  done
+}
+
+check_settings "$@"
+check_topic_defaults
+check_controllers
+check_brokers

@@ -1,6 +1,30 @@
 #!/bin/bash
-# Brings brokers, topics and users in line with the chart's values. Every step can be repeated.
+# Brings controllers, brokers, topics and users in line with the chart's values. Every step can be repeated.
 set -euo pipefail
+
+provisioning=/etc/tidemark/provisioning
+
+# Whether the ConfigMap has the values that this Job was made for.
+is_current() {
+  [[ $(< "$provisioning/checksum") == "$CHECKSUM" ]]
+}
+
+# Repeats a command until it succeeds. Unlike Helm, `kubectl apply` does not stop the Job of the previous values.
+await() {
+  until "$@"; do
+    is_current || { echo "stopping, because newer values have been applied"; exit 1; }
+    sleep 1
+  done
+}
+
+# Succeeds once all controllers vote. New ones join by themselves, but not one that has been removed before.
+controllers_vote() {
+  local voters controller
+  voters=$(tidemark cluster quorum -o csv --no-headers | grep -v ",catching up,") || return
+  for controller in ${CONTROLLERS//,/ }; do
+    grep -q "^${controller%@*}," <<< "$voters" || tidemark cluster add-controller "${controller%@*}" "${controller#*@}" || return
+  done
+}
 
 # Succeeds once new brokers have started, so that topics get all their replicas, and surplus brokers have stopped.
 brokers_are_settled() {
@@ -61,7 +85,11 @@ password_is_current() {
 user() {
   local name=$1 password=/etc/tidemark/passwords/$1 acl acls
   shift
-  if ! grep -qxF "$name" <<< "$users"; then
+  listed[$name]=1
+  if [[ ! -f $password ]]; then
+    echo "the Secret of user $name has been deleted; run \`helm upgrade\` to generate a new password"
+    return 1
+  elif ! grep -qxF "$name" <<< "$users"; then
     tidemark user create "$name" --password < "$password"
   elif ! password_is_current "$name" "$password"; then
     # Only if it changed, because this disconnects the user's clients.
@@ -77,17 +105,26 @@ user() {
   done <<< "$acls"
 }
 
-former_user() {
-  if grep -qxF "$1" <<< "$users"; then
-    tidemark user delete "$1" --yes
-  fi
+delete_former_users() {
+  local name output managed=''
+  [[ ! -f $provisioning/managed ]] || managed=$(< "$provisioning/managed")
+  for name in $managed; do
+    [[ -z ${listed[$name]:-} ]] || continue
+    # Also without a password, since a restore can bring back its ACLs alone. Exit code 3: nothing is left of it.
+    output=$(tidemark user delete "$name" --yes 2>&1) || (($? == 3)) || { echo "$output"; return 1; }
+  done
 }
 
 shopt -s nullglob
+until is_current; do sleep 1; done
 echo "waiting for $BROKER_COUNT brokers"
-until brokers_are_settled; do sleep 1; done
+await brokers_are_settled
+echo "waiting for the votes of the controllers"
+await controllers_vote
 update_brokers
 users=$(tidemark user list -o name)
-# Calls of `topic`, `user` and `former_user`, rendered from the values.
+declare -A listed
+# Calls of `topic` and `user`, rendered from the values.
 # shellcheck source=/dev/null
-source /etc/tidemark/provisioning/plan
+source "$provisioning/plan"
+delete_former_users

@@ -44,6 +44,43 @@ labels:
 {{- if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end -}}
 {{- end -}}
 
+{{/* The value of the setting `topic_defaults`, with a space in place of the comma between two pairs. */}}
+{{- define "tidemark.topicDefaults" -}}
+{{- $pairs := list -}}
+{{- range $key, $value := .Values.topicDefaults -}}
+{{- $pairs = append $pairs (printf "%s=%s" $key (include "tidemark.value" $value | nospace)) -}}
+{{- end -}}
+{{- join " " $pairs -}}
+{{- end -}}
+
+{{/* The host names that a broker does not know by itself. `NAME.NAMESPACE` is left out, because it can be a public domain. */}}
+{{- define "tidemark.hosts" -}}
+{{- $name := include "tidemark.name" . -}}
+{{- $hosts := list (printf "%s.%s.svc" $name .Release.Namespace) -}}
+{{- if .Values.external.enabled -}}
+{{- with .Values.external.domain }}{{ $hosts = append $hosts (printf "%s.%s" $name .) }}{{ end -}}
+{{- range .Values.external.hosts }}{{ if not (regexMatch "[:*]" .) }}{{ $hosts = append $hosts . }}{{ end }}{{ end -}}
+{{- end -}}
+{{- append $hosts .Values.settings.console_hosts | compact | join "," -}}
+{{- end -}}
+
+{{/* The flags that pass `settings`, `topicDefaults` and `audit` to tidemarkd, as a JSON list. */}}
+{{- define "tidemark.flags" -}}
+{{- $flags := list -}}
+{{- range $key, $value := omit .Values.settings "console_hosts" -}}
+{{- $flags = append $flags (printf "--%s=%s" (replace "_" "-" $key) (include "tidemark.value" $value)) -}}
+{{- end -}}
+{{- range $key, $value := .Values.audit -}}
+{{- with and (not (kindIs "invalid" $value)) (include "tidemark.value" $value) -}}
+{{- $flags = append $flags (printf "--audit-%s=%s" (kebabcase $key) .) -}}
+{{- end -}}
+{{- end -}}
+{{- with include "tidemark.topicDefaults" . -}}
+{{- $flags = append $flags (printf "--topic-defaults=%s" (replace " " "," .)) -}}
+{{- end -}}
+{{- toJson $flags -}}
+{{- end -}}
+
 {{- define "tidemark.shellQuote" -}}
 '{{ replace "'" "'\\''" . }}'
 {{- end -}}
@@ -144,18 +181,61 @@ env:
 {{- toJson $users -}}
 {{- end -}}
 
+{{/*
+The metadata of an object that rollbacks and `helm uninstall` must leave alone. A hook creates such an object, so that
+no revision contains it. Takes the root context, the object's kind, and the suffix of its name.
+*/}}
+{{- define "tidemark.keptMetadata" -}}
+{{- $ := first . -}}
+{{ include "tidemark.metadata" . }}
+annotations:
+  helm.sh/resource-policy: keep
+  meta.helm.sh/release-name: {{ quote $.Release.Name }}
+  meta.helm.sh/release-namespace: {{ quote $.Release.Namespace }}
+  {{- if not (include "tidemark.isInRevision" .) }}
+  helm.sh/hook: pre-install,pre-upgrade
+  helm.sh/hook-delete-policy: before-hook-creation
+  {{- end }}
+{{- end -}}
+
+{{/*
+Not empty if this revision contains a kept object nevertheless. Revisions of chart 0.1.0 contain them all, and Helm deletes what
+leaves a release unless it is marked as kept. So an object stays for one more revision, which marks it. Takes the root context, the
+object's kind, and the suffix of its name.
+*/}}
+{{- define "tidemark.isInRevision" -}}
+{{- $ := first . -}}
+{{- $name := include "tidemark.name" $ -}}
+{{- $previous := (lookup "v1" "ConfigMap" $.Release.Namespace (printf "%s-provisioning" $name)).data | default dict -}}
+{{- $isOldChart := and $previous (not (hasKey $previous "keptInRevision")) -}}
+{{- if or $isOldChart (get $previous "keptInRevision" | splitList " " | has (last .)) -}}
+{{- with lookup "v1" (index . 1) $.Release.Namespace (print $name (last .)) -}}
+{{- if or $isOldChart (not (dig "metadata" "annotations" "helm.sh/resource-policy" "" .)) }}true{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Everything of a hook's Job up to its pod's `spec`, which the caller continues. Takes the root context, a name and the hooks. */}}
 {{- define "tidemark.job" -}}
 {{- $ := first . -}}
+{{- $suffix := printf "-%s" (index . 1) -}}
+{{- /* `helm template` renders an install. `kubectl apply` runs a Job only if its name is new, whereas Helm replaces it. */ -}}
+{{- if $.Release.IsInstall -}}
+{{- $suffix = printf "%s-%s" $suffix ($.Values.jobNameSeed | default (randAlphaNum 16) | toString | sha256sum | trunc 6) -}}
+{{- end -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "tidemark.metadata" (list $ (printf "-%s" (index . 1))) | nindent 2 }}
+  {{- include "tidemark.metadata" (list $ $suffix) | nindent 2 }}
+    app.kubernetes.io/component: {{ index . 1 }}
   annotations:
     helm.sh/hook: {{ last . }}
+    # Before the hooks that create Secrets, so that a refused upgrade changes nothing.
+    helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
+  ttlSecondsAfterFinished: 3600
   template:
     metadata:
       labels:

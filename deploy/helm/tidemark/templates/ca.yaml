@@ -1,6 +1,7 @@
 {{- if .Values.tls.enabled }}
 {{- $pem := lookup "v1" "Secret" .Release.Namespace (include "tidemark.caSecret" .) | dig "data" "cluster.pem" "" | b64dec }}
-{{- if not .Values.tls.existingCaSecret }}
+{{- $secret := list . "Secret" "-cluster-ca" }}
+{{- if and (not .Values.tls.existingCaSecret) (or (not $pem) (include "tidemark.isInRevision" $secret)) }}
 {{- if not $pem }}
 {{- /* Brokers accept a CA with this name. They need its P-256 key in PKCS #8, which is Helm's SEC 1 behind a fixed header. */}}
 {{- $ca := genCAWithKey (printf "Tidemark cluster %s" (randAlphaNum 8 | lower)) 3650 (genPrivateKey "ecdsa") }}
@@ -12,22 +13,24 @@
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "tidemark.metadata" (list . "-cluster-ca") | nindent 2 }}
-  annotations:
-    # Like the volumes, it outlives `helm uninstall`.
-    helm.sh/resource-policy: keep
+  {{- include "tidemark.keptMetadata" $secret | nindent 2 }}
 data:
   cluster.pem: {{ b64enc $pem }}
 {{- end }}
 {{- if and $pem (not (include "tidemark.certificateSecret" .)) }}
+{{- $certificates := regexFindAll "-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----" $pem -1 | join "\n" }}
+{{- $published := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-ca" (include "tidemark.name" .)) | dig "data" "ca.crt" "" }}
+{{- $configMap := list . "ConfigMap" "-ca" }}
+{{- if or (ne $certificates (trim $published)) (include "tidemark.isInRevision" $configMap) }}
 ---
 # The certificate that clients trust.
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- include "tidemark.metadata" (list . "-ca") | nindent 2 }}
+  {{- include "tidemark.keptMetadata" $configMap | nindent 2 }}
 data:
   ca.crt: |
-    {{- regexFindAll "-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----" $pem -1 | join "\n" | nindent 4 }}
+    {{- $certificates | nindent 4 }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -1,14 +1,21 @@
 {{- $name := include "tidemark.name" . -}}
 {{- $users := include "tidemark.users" . | fromJson -}}
-{{- $previous := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-provisioning" $name) | dig "data" "users" "" -}}
-{{- $managed := splitList " " $previous | concat (keys $users) | compact | uniq | sortAlpha -}}
+{{- $checksum := toJson .Values | sha256sum -}}
+{{- $kept := dict "-cluster-ca" "Secret" "-ca" "ConfigMap" -}}
+{{- range $users }}{{ if not .existingSecret }}{{ $_ := set $kept (trimPrefix $name .secret) "Secret" }}{{ end }}{{ end -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "tidemark.metadata" (list . "-provisioning") | nindent 2 }}
+  annotations:
+    # It describes the volumes, which outlive `helm uninstall` too.
+    helm.sh/resource-policy: keep
 data:
-  # Every user that this release has ever had, so that a failed upgrade does not forget to delete one.
-  users: {{ join " " $managed | quote }}
+  # The next upgrade or rollback compares its values with these.
+  controllers: {{ include "tidemark.controllerCount" . | quote }}
+  topicDefaults: {{ include "tidemark.topicDefaults" . | quote }}
+  keptInRevision: "{{ range $suffix, $kind := $kept }}{{ if include "tidemark.isInRevision" (list $ $kind $suffix) }}{{ $suffix }} {{ end }}{{ end }}"
+  checksum: {{ quote $checksum }}
   # Calls of the functions in scripts/provision.sh.
   plan: |
     {{- range $topicName, $topic := .Values.topics }}
@@ -26,11 +33,6 @@ data:
     {{- if $user.admin }}{{ $acls = concat $acls (list "all cluster" "all topic *" "all group *" "all transactional-id *") }}{{ end }}
     user {{ $userName }}{{ range uniq $acls }} {{ include "tidemark.shellQuote" . }}{{ end }}
     {{- end }}
-    {{- range $managed }}
-    {{- if not (hasKey $users .) }}
-    former_user {{ include "tidemark.shellQuote" . }}
-    {{- end }}
-    {{- end }}
 ---
 {{ include "tidemark.job" (list . "provision" "post-install,post-upgrade,post-rollback") }}
       enableServiceLinks: false
@@ -38,6 +40,8 @@ data:
         - name: provision
           {{- include "tidemark.container" . | nindent 10 }}
             - {name: BROKER_COUNT, value: "{{ int .Values.replicas }}"}
+            - {name: CONTROLLERS, value: {{ include "tidemark.controllers" . | quote }}}
+            - {name: CHECKSUM, value: {{ quote $checksum }}}
             - {name: BALANCE, value: {{ quote .Values.balanceNewBrokers }}}
           {{- include "tidemark.script" (list . "provision.sh") | nindent 10 }}
           resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 512Mi}}
@@ -49,14 +53,22 @@ data:
             {{- end }}
       volumes:
         {{- include "tidemark.volumes" (list . false) | nindent 8 }}
-        - {name: provisioning, configMap: {name: {{ $name }}-provisioning}}
+        - name: provisioning
+          projected:
+            sources:
+              - configMap: {name: {{ $name }}-provisioning}
+              - configMap: {name: {{ $name }}-users, optional: true}
         {{- if $users }}
         - name: passwords
           projected:
             defaultMode: 288
             sources:
               {{- range $userName, $user := $users }}
-              - secret: {name: {{ quote $user.secret }}, items: [{key: password, path: {{ quote $userName }}}]}
+              - secret:
+                  name: {{ quote $user.secret }}
+                  items: [{key: password, path: {{ quote $userName }}}]
+                  {{- /* Another program may still create an existing Secret, but none creates a generated one that was deleted. */}}
+                  optional: {{ not $user.existingSecret }}
               {{- end }}
         {{- end }}
   # A command can fail while a rolling restart is in progress.

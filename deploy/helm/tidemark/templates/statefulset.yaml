@@ -2,7 +2,8 @@
 {{- $selector := include "tidemark.selector" . | fromYaml -}}
 {{- $external := .Values.external -}}
 {{- /* `helm upgrade --reuse-values` from a chart without these values leaves them unset. */ -}}
-{{- $sources := (.Values.mirrors | default dict).existingSourcesSecret -}}
+{{- $mirrors := .Values.mirrors | default dict -}}
+{{- $sources := prepend ($mirrors.extraSecrets | default list) $mirrors.existingSourcesSecret | compact -}}
 {{- $bucket := .Values.bucket | default dict -}}
 {{- /* The pod template must not depend on `replicas` or the chart's version, or scaling would restart every broker. */ -}}
 apiVersion: apps/v1
@@ -55,6 +56,8 @@ spec:
               value: $(POD_NAME).{{ .Release.Namespace }}.svc:9092
             - name: TIDEMARK_CONTROLLERS
               value: {{ include "tidemark.controllers" . }}
+            # The schema registry and the HTTP API accept these names too.
+            - {name: TIDEMARK_CONSOLE_HOSTS, value: {{ include "tidemark.hosts" . | quote }}}
             {{- if $external.enabled }}
             - {name: TIDEMARK_LISTENERS, value: "external=0.0.0.0:9094"}
             - {name: EXTERNAL_TYPE, value: {{ $external.type }}}
@@ -88,12 +91,7 @@ spec:
           envFrom: [{secretRef: {name: {{ quote . }}}}]
           {{- end }}
           {{- include "tidemark.script" (list . "start.sh") | nindent 10 }}
-          {{- with .Values.settings }}
-          args:
-            {{- range $key, $value := . }}
-            - {{ printf "--%s=%s" (replace "_" "-" $key) (include "tidemark.value" $value) | quote }}
-            {{- end }}
-          {{- end }}
+          args: {{ include "tidemark.flags" . }}
           ports:
             - {name: data, containerPort: 9092}
             - {name: http, containerPort: 9644}
@@ -137,8 +135,13 @@ spec:
         {{- end }}
         {{- with $sources }}
         - name: sources
-          # Optional, so that brokers still start after the Secret of a finished migration is deleted.
-          secret: {secretName: {{ quote . }}, optional: true, defaultMode: 288}
+          projected:
+            defaultMode: 288
+            sources:
+              # Optional, so that brokers still start after the Secrets of a finished migration are deleted.
+              {{- range . }}
+              - secret: {name: {{ quote . }}, optional: true}
+              {{- end }}
         {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1

@@ -13,7 +13,21 @@
 {{- end -}}
 {{- end -}}
 
-{{- if and (.Values.mirrors | default dict).existingSourcesSecret (hasKey .Values.settings "sources_dir") -}}
+{{- if hasKey .Values.settings "topic_defaults" -}}
+{{- fail "move `settings.topic_defaults` to `topicDefaults`, whose changes are checked before they can delete records" -}}
+{{- end -}}
+
+{{- range $key, $value := .Values.audit -}}
+{{- if and $value (hasKey $.Values.settings (printf "audit_%s" (snakecase $key))) -}}
+{{- fail (printf "set either `audit.%s` or `settings.audit_%s`, not both" $key (snakecase $key)) -}}
+{{- end -}}
+{{- end -}}
+
+{{- $mirrors := .Values.mirrors | default dict -}}
+{{- if and $mirrors.extraSecrets (not $mirrors.existingSourcesSecret) -}}
+{{- fail "`mirrors.extraSecrets` has no effect without `mirrors.existingSourcesSecret`" -}}
+{{- end -}}
+{{- if and $mirrors.existingSourcesSecret (hasKey .Values.settings "sources_dir") -}}
 {{- fail "remove `settings.sources_dir`; the chart sets it for `mirrors.existingSourcesSecret`" -}}
 {{- end -}}
 
