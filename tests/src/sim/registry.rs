@@ -5,6 +5,8 @@ use tidemark_protocol::ids::REGISTRY_TOPIC;
 
 use super::{
     client::{Reach, registrar::Registrar},
+    core::{Event, Mend, SECOND},
+    node::Node,
     shape::GROUPS,
     world::{REGISTRAR, World},
 };
@@ -22,6 +24,28 @@ impl World {
             self.wish(command);
         }
         self.registrar = Some(Registrar::new(REGISTRAR, self.shape.nodes.clone(), &mut self.core));
+    }
+
+    /// Now and then cuts the registry's coordinator off from the other nodes, but not from its client.
+    /// It does not learn that it was replaced, and is asked for what its successor has registered.
+    pub(super) fn depose_registry(&mut self) {
+        let topic = self.ghost.metadata.image.topic(REGISTRY_TOPIC);
+        let partition = topic.and_then(|it| it.partition(0)).filter(|it| it.isr.len() > 2);
+        let Some(leader) = partition.and_then(|it| it.leader) else { return };
+        if !self.has_random_faults()
+            || !self.nodes.values().all(Node::is_up)
+            || !self.core.chance(50)
+        {
+            return;
+        }
+        let Some(registrar) = &mut self.registrar else { return };
+        self.core.figures.fault("registry's coordinator cut off");
+        let others = self.shape.nodes.iter().filter(|id| **id != leader);
+        let pairs: Vec<_> = others.flat_map(|id| [(leader, *id), (*id, leader)]).collect();
+        self.net.block(&pairs);
+        let cut_us = self.core.draw(4 * SECOND, 8 * SECOND);
+        registrar.read_only_from(leader, self.core.now_us() + cut_us);
+        self.core.after(cut_us, Event::Mend { mend: Mend::Unblock { pairs } });
     }
 
     pub(super) fn with_registrar(

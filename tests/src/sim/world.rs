@@ -459,6 +459,7 @@ impl World {
         self.tend_rules();
         self.tend_levels();
         self.miss_marker();
+        self.depose_registry();
         self.tend_failed()
     }
 

@@ -14,7 +14,7 @@ use crate::{
         registry::{Registrations, Sent},
     },
     sim::{
-        core::{Core, Event, MS},
+        core::{Core, Event, MS, Micros},
         network::Delivery,
         trace::Who,
     },
@@ -36,19 +36,34 @@ pub struct Registrar {
     soft_deleted: Option<(String, u32)>,
     /// Once the faults have ended: the subjects that each node has yet to list.
     audits: Option<Vec<(NodeId, RegistryCall)>>,
+    /// A node that is cut off from the others, and until when.
+    isolated: Option<(NodeId, Micros)>,
 }
 
 impl Registrar {
     pub fn new(id: ClientId, nodes: Vec<NodeId>, core: &mut Core) -> Self {
         core.after(1_000 * MS, Event::Client { client: id, timer: NEXT });
         let (known, asked) = Default::default();
-        Self { caller: Caller::new(id, nodes), known, asked, soft_deleted: None, audits: None }
+        Self {
+            caller: Caller::new(id, nodes),
+            known,
+            asked,
+            soft_deleted: None,
+            audits: None,
+            isolated: None,
+        }
     }
 
     /// Stops writing, and asks every node for every subject.
     pub fn audit(&mut self) {
         let nodes = self.caller.nodes.iter();
         self.audits = Some(nodes.flat_map(|node| SUBJECTS.map(|it| (*node, list(it)))).collect());
+    }
+
+    /// Until this time, sends all reads to the node and all writes to the others. A write that it cannot
+    /// commit would keep it from responding to any later read.
+    pub fn read_only_from(&mut self, node: NodeId, until_us: Micros) {
+        self.isolated = Some((node, until_us));
     }
 
     pub fn is_audited(&self) -> bool {
@@ -77,12 +92,23 @@ impl Registrar {
         let next = match &mut self.audits {
             _ if self.asked.len() >= IN_FLIGHT_MAX => None,
             Some(audits) => audits.pop(),
-            None => Some((*reach.core.random.pick(&self.caller.nodes), self.draw(reach.core))),
+            None => {
+                let call = self.draw(reach.core);
+                Some((self.node_for(&call, reach.core), call))
+            }
         };
         if let Some((node, call)) = next {
             let correlation = self.caller.ask(node, Request::Registry(call.clone()), reach);
             self.asked.insert(correlation, self.known.send(node, call));
         }
+    }
+
+    fn node_for(&self, call: &RegistryCall, core: &mut Core) -> NodeId {
+        let isolated = self.isolated.filter(|(_, until_us)| core.now_us() < *until_us);
+        let is_read = matches!(call, RegistryCall::Schema { .. } | RegistryCall::List { .. });
+        let mut nodes = self.caller.nodes.clone();
+        nodes.retain(|id| isolated.is_none_or(|(node, _)| (*id == node) == is_read));
+        *core.random.pick(&nodes)
     }
 
     fn draw(&mut self, core: &mut Core) -> RegistryCall {
