@@ -2,12 +2,16 @@
 //!
 //! Commit f786c966 wrote `tests/data/metadata-3.entries`, a log with every kind of record, and
 //! `metadata-3.snapshot`, its result. The files of level 4 hold the same history after a raise to
-//! that level, followed by an unclean election. Each entry is preceded by its length.
+//! that level, followed by an unclean election. The `metadata-4-mirror` files continue that history with
+//! what level 4 adds to mirrors. Each entry is preceded by its length.
 
 use std::{env, fs, path::PathBuf};
 
 use proptest::prelude::*;
-use tidemark_protocol::{TopicId, TopicPartition};
+use tidemark_protocol::{
+    TopicId, TopicPartition,
+    messages::{Operation, Pattern, Permission, ResourceKind, Rule},
+};
 
 use super::*;
 use crate::image::Image;
@@ -19,7 +23,11 @@ fn path(name: &str) -> PathBuf {
 }
 
 fn stored_entries(level: u8) -> Vec<Vec<u8>> {
-    let file = fs::read(path(&format!("metadata-{level}.entries"))).unwrap();
+    entries_of(&format!("metadata-{level}.entries"))
+}
+
+fn entries_of(name: &str) -> Vec<Vec<u8>> {
+    let file = fs::read(path(name)).unwrap();
     let (mut rest, mut entries) = (&file[..], Vec::new());
     while let Some((length, tail)) = rest.split_first_chunk() {
         let (entry, tail) = tail.split_at(u32::from_be_bytes(*length) as usize);
@@ -99,6 +107,40 @@ fn write_files_of_level_4() {
     append(&mut image, vec![Record::PartitionsChanged { topic_id: ORDERS.topic_id, changes }]);
     fs::write(path("metadata-4.entries"), file).unwrap();
     fs::write(path("metadata-4.snapshot"), image.to_snapshot()).unwrap();
+}
+
+#[test]
+fn level_4_keeps_the_history_and_the_users_of_mirrors() {
+    let rule = Rule {
+        resource: ResourceKind::Topic,
+        pattern: Pattern::Literal,
+        name: "copy".to_owned(),
+        user: "shop".to_owned(),
+        host: "*".to_owned(),
+        operation: Operation::Write,
+        permission: Permission::Allow,
+    };
+    let (mirror, topic) = (|| "east".to_owned(), "gone".to_owned());
+    let of_mirror = [
+        MirrorRecord::PromotedDeleted { mirror: mirror(), topic, is_deleted: true },
+        MirrorRecord::Fences(mirror(), vec![(rule, Some(1_000))]),
+        MirrorRecord::Users(mirror(), vec![("shop".to_owned(), Some(7))]),
+    ];
+    let records: Vec<_> =
+        of_mirror.map(Record::MirrorChanged).into_iter().chain([Record::FirstPromotion]).collect();
+    let mut image = replay(4);
+    let (entry, snapshot) = (commit(&mut image, records.clone()), image.to_snapshot());
+    if env::var_os("UPDATE_DOCS").is_some() && !path("metadata-4-mirror.entries").exists() {
+        let length = u32::try_from(entry.len()).unwrap().to_be_bytes();
+        fs::write(path("metadata-4-mirror.entries"), [&length[..], &entry].concat()).unwrap();
+        fs::write(path("metadata-4-mirror.snapshot"), &snapshot).unwrap();
+    }
+    let stored = entries_of("metadata-4-mirror.entries").remove(0);
+    assert_eq!(LogEntry::decode(&stored).unwrap().records, records);
+    let opened = Image::from_snapshot(&fs::read(path("metadata-4-mirror.snapshot")).unwrap());
+    assert_eq!(opened.unwrap(), image);
+    assert!(image.has_promoted() && image.is_deleted_after_promotion("east", "gone"));
+    assert_eq!(image.mirrors.users["shop"], (mirror(), 7));
 }
 
 #[test]

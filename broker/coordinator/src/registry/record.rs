@@ -109,3 +109,18 @@ impl Change {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_version_is_read_with_and_without_its_origin() {
+        let own = VersionValue::own(5, false);
+        let copied = VersionValue { origin: Some(9), ..own };
+        for (stored, value) in [(&[1, 0x92, 5, 0xc2][..], own), (&[1, 0x93, 5, 0xc2, 9], copied)] {
+            assert_eq!(decode_value::<VersionValue>(stored).unwrap(), value);
+            assert_eq!(encode(&value), stored);
+        }
+    }
+}

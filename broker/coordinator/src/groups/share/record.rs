@@ -124,3 +124,24 @@ impl ShareChange {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_head_is_read_with_and_without_its_origin() {
+        let fields = b"\x01\x02\x03\x04\x05\xc0\x96\0\0\0\0\0\0\x01";
+        let origins: [(&[u8], _); 4] = [
+            (b"", None),
+            (b"\xa7Started", Some(QueueOrigin::Started)),
+            (b"\x81\xa6Copied\x07", Some(QueueOrigin::Copied(7))),
+            (b"\x81\xa3Own\x08", Some(QueueOrigin::Own(8))),
+        ];
+        for (last, origin) in origins {
+            let stored = [&[1, 0x98 + u8::from(origin.is_some())], &fields[..], last].concat();
+            let head: Head = decode_value(&stored).unwrap();
+            assert_eq!((head.frontier, head.origin), (5, origin));
+        }
+    }
+}
