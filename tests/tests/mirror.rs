@@ -212,6 +212,16 @@ fn a_topic_without_an_id_that_is_created_again_is_not_appended_to_its_copy() -> 
 }
 
 #[test]
+fn a_topic_without_an_id_that_is_replaced_by_one_of_its_length_is_not_promoted() -> Result<()> {
+    through_relay("recreated_alike")
+}
+
+#[test]
+fn a_promotion_waits_for_the_trims_of_the_source() -> Result<()> {
+    through_relay("trimmed")
+}
+
+#[test]
 fn verify_waits_for_the_quota_of_the_source() -> Result<()> {
     through_relay("quota")
 }

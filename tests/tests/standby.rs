@@ -1,5 +1,7 @@
-//! A standby has the schemas, queues and users of its source. The scenarios are in
-//! `tests/python/mirror/standby_state.py`.
+//! A standby has the schemas, queues and users of its source, also after a fail-back. The scenarios are in
+//! `tests/python/mirror/standby_state.py` and `fail_back.py`.
+
+use std::{env, path::PathBuf};
 
 use anyhow::{Context as _, Result};
 use tidemark_tests::{
@@ -32,4 +34,32 @@ fn workers_continue_where_they_stopped_and_keep_the_progress_that_they_made_here
 #[test]
 fn users_are_copied_for_an_administrator_and_local_ones_stay() -> Result<()> {
     run("users")
+}
+
+fn fail_back(scenario: &str) -> Result<()> {
+    let mut script = python("mirror/fail_back.py", &["confluent-kafka==2.16.2"])?;
+    let installed = script.get_envs().filter_map(|(_, path)| path.map(PathBuf::from));
+    let paths = env::join_paths(installed.chain([root().join("tests/python/bucket")]))?;
+    let programs = program("tidemarkd").with_file_name("");
+    check_script(&script.env("PYTHONPATH", paths).arg(programs).arg(scenario).output()?)
+}
+
+#[test]
+fn an_adoption_stops_at_records_that_the_source_lacks_and_every_command_says_so() -> Result<()> {
+    fail_back("lost_records")
+}
+
+#[test]
+fn a_dry_run_lists_the_groups_and_schemas_that_only_the_former_primary_has() -> Result<()> {
+    fail_back("deleted_state")
+}
+
+#[test]
+fn a_forced_promotion_reports_the_problems_from_before_the_outage() -> Result<()> {
+    fail_back("known_problems")
+}
+
+#[test]
+fn users_and_acls_follow_the_source_again_after_an_adoption() -> Result<()> {
+    fail_back("users")
 }

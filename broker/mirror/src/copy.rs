@@ -11,42 +11,18 @@ use tidemark_protocol::{
     batch::{Batch, BatchError, BatchHeader, NO_PRODUCER_ID, fillers},
 };
 
-use crate::{compare::Comparison, kafka::Fetched};
+use crate::{Halt, compare::Comparison, kafka::Fetched};
 
 /// The widest gap that is filled. It takes 16,384 empty batches.
 const GAP_MAX: u64 = 1 << 45;
 /// An append ends after the batch that exceeds this.
 const APPEND_BYTES: usize = 16 << 20;
+/// A source that was not heard for this long may have had other settings meanwhile.
+const UNSEEN_MS: TimestampMs = 5_000;
 /// Messages of all formats have their version here, and may be shorter than a batch's header.
 pub(crate) const MAGIC_AT: usize = 16;
 /// The leader epoch of a batch that was converted from an old format.
 const NO_EPOCH: u32 = u32::MAX;
-
-/// Why a partition is not copied.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum Halt {
-    #[error("the source has diverged from the copy at or before offset {0}")]
-    Diverged(Offset),
-    #[error("the source no longer has offset {0}, so the existing topic cannot be matched with it")]
-    Unmatched(Offset),
-    #[error(
-        "the copy was behind for longer than delete.retention.ms, and may lack tombstones from \
-         offset {0} on"
-    )]
-    Stale(Offset),
-    #[error("the batch at offset {0} cannot be copied: {1}")]
-    Unsupported(Offset, BatchError),
-    #[error("the source continues at offset {0}, more than 2^45 after the copy")]
-    Gap(Offset),
-}
-
-impl Halt {
-    /// Whether only a new copy can continue. Other reasons may pass.
-    pub fn is_final(&self) -> bool {
-        matches!(self, Self::Diverged(_) | Self::Unmatched(_) | Self::Stale(_))
-    }
-}
 
 /// What the metadata says about the topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -109,6 +85,9 @@ pub enum Audit {
     Records(Option<Offset>),
     /// The copy may lack tombstones. It is not complete until [`PartitionCopy::keys_checked`].
     DeletedKeys,
+    /// It has missed tombstones only if the source kept them for less long during an interruption.
+    /// Only a key that is certainly deleted counts.
+    PurgedKeys,
 }
 
 /// The offset and the CRC of what the source has in the place of the last batch.
@@ -138,6 +117,11 @@ pub struct PartitionCopy {
     unchecked_to: Option<Offset>,
     /// Whether an end of the source has been committed here since that append.
     has_caught_up: bool,
+    /// When the source last responded, and its end after the last interruption.
+    heard_ms: Option<TimestampMs>,
+    unseen_to: Offset,
+    /// The end of the last append with a gap below `unseen_to`, until the keys are checked.
+    suspect_to: Option<Offset>,
     /// The last offset at which the source could not be compared with the copy.
     pub unverified_at: Option<Offset>,
     /// The last offsets that the source deleted before they were copied.
@@ -161,6 +145,9 @@ impl PartitionCopy {
             began_ms: None,
             unchecked_to: None,
             has_caught_up: false,
+            heard_ms: None,
+            unseen_to: 0,
+            suspect_to: None,
             unverified_at: None,
             missed: None,
         }
@@ -238,8 +225,17 @@ impl PartitionCopy {
             let from = self.last.map(|last| last.base_offset);
             return (high_watermark >= self.position).then_some(Audit::Records(from));
         }
-        let is_due = self.has_caught_up && self.unchecked_to.is_some_and(|to| to <= high_watermark);
-        is_due.then_some(Audit::DeletedKeys)
+        match self.unchecked_to {
+            Some(to) => (self.has_caught_up && to <= high_watermark).then_some(Audit::DeletedKeys),
+            None => (self.suspect_to?.max(self.unseen_to) <= high_watermark)
+                .then_some(Audit::PurgedKeys),
+        }
+    }
+
+    /// Whether [`Audit::PurgedKeys`] has yet to pass.
+    #[doc(hidden)]
+    pub fn is_suspect(&self) -> bool {
+        self.suspect_to.is_some()
     }
 
     /// Whether fetching waits for [`Audit::Records`].
@@ -269,10 +265,11 @@ impl PartitionCopy {
         Ok(())
     }
 
-    /// [`Audit::DeletedKeys`] has found none below this offset.
+    /// An audit of the keys has found no deleted one below this offset.
     #[doc(hidden)]
     pub fn keys_checked(&mut self, end: Offset) {
         self.unchecked_to = self.unchecked_to.filter(|to| *to > end);
+        self.suspect_to = self.suspect_to.filter(|to| *to > end);
     }
 
     /// The fetch offset was out of range, and afterwards the source's log began at `log_start`.
@@ -309,6 +306,10 @@ impl PartitionCopy {
         let Fetched { log_start, high_watermark, records } = fetched;
         let offset = self.fetch_offset(source_epoch);
         self.source_end = Some(high_watermark);
+        let was_unseen = self.heard_ms.replace(now_ms).is_none_or(|ms| now_ms - ms > UNSEEN_MS);
+        if was_unseen && self.last.is_some() && standing.tombstones_kept_ms.is_some() {
+            self.unseen_to = self.unseen_to.max(high_watermark);
+        }
         if offset > self.position && log_start < offset {
             // This leader still has records that the one before had deleted.
             self.source_start = log_start;
@@ -323,6 +324,9 @@ impl PartitionCopy {
         let batches = parse(records, offset)?;
         if !is_verified && !self.verify(&batches, log_start, standing)? {
             return Ok(None);
+        }
+        if !is_verified && standing.complete_ms.is_none() {
+            self.match_empty_end(&batches, log_start)?;
         }
         let is_stale = self.is_stale(now_ms, standing);
         let is_inherited =
@@ -406,6 +410,25 @@ impl PartitionCopy {
         Ok(true)
     }
 
+    /// An adopted log may end in offsets whose records were deleted here. They may have been other
+    /// records than the source's, which would never be copied.
+    fn match_empty_end(&self, batches: &[Batch], log_start: Offset) -> Result<(), Halt> {
+        let mut from = self.last.map_or(0, |last| last.next_offset()).max(log_start);
+        for Batch { header, .. } in batches.iter().filter(|_| self.last.is_some()) {
+            if header.next_offset() > from {
+                from = if header.record_count == 0 {
+                    header.next_offset()
+                } else {
+                    from.max(header.base_offset)
+                };
+                if header.record_count > 0 {
+                    break;
+                }
+            }
+        }
+        if from < self.position { Err(Halt::Emptied(from)) } else { Ok(()) }
+    }
+
     /// Whether a comparison of records has passed for this batch. If not, one becomes due.
     fn is_accepted(&mut self, substitute: Substitute) -> bool {
         self.doubted = Some(substitute).filter(|it| self.accepted != Some(*it));
@@ -460,7 +483,11 @@ impl PartitionCopy {
             if self.position == append.base_offset && self.position < self.source_start.min(start) {
                 self.skip(append, self.source_start.min(start))?;
             }
-            if is_stale && (start > self.position || is_thinned(&header)) {
+            let is_compacted = start > self.position || is_thinned(&header);
+            if is_compacted && self.position < self.unseen_to {
+                self.suspect_to = Some(header.next_offset());
+            }
+            if is_stale && is_compacted {
                 if !standing.is_first_copy || self.complete_ms.is_some() {
                     return Err(Halt::Stale(self.position));
                 }

@@ -6,13 +6,17 @@
 pub mod compare;
 mod convert;
 mod copy;
+mod halt;
 pub mod kafka;
 mod tombstones;
 
-pub use self::copy::{Append, Halt, PartitionCopy, Standing, parse};
 #[doc(hidden)]
 pub use self::{
     convert::{convert, has_old_format},
     copy::{Audit, Witness},
     tombstones::DeletedKeys,
+};
+pub use self::{
+    copy::{Append, PartitionCopy, Standing, parse},
+    halt::Halt,
 };

@@ -109,8 +109,10 @@ async fn write_marker(
     origin: MarkerOrigin,
 ) -> Result<(), Failure> {
     let view = coordinators.node.find_partition(id)?;
-    if coordinators.node.image().mirrored(id.topic_id).is_some() {
-        // The transaction could write nothing here, and a marker would take an offset of the source.
+    // A transaction can write nothing to a copy, and its marker would take an offset of the source. One
+    // that began just before an adoption has written, so its commit stands, and the copy stops as diverged.
+    let image = coordinators.node.image();
+    if image.mirrored(id.topic_id).is_some_and(|it| it.complete_ms.is_some() || !request.commit) {
         return Ok(());
     }
     let (reply, outcome) = oneshot::channel();

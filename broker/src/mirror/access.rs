@@ -111,9 +111,9 @@ pub(super) async fn inspect(
     mirror: &str,
 ) -> Result<Findings, String> {
     let source = read(client, image).await?;
-    let surprises = surprises(image, &source, &source.plan(image, mirror, client));
     let mut findings = source.findings.clone();
-    findings.warnings.extend(surprises);
+    findings.warnings.extend(surprises(image, &source));
+    findings.warnings.extend(only_here(&source.plan(image, mirror, client)));
     let denies_all = |it: &&Rule| {
         (it.permission, it.user.as_str(), it.resource)
             == (Permission::Deny, ANY, ResourceKind::Topic)
@@ -128,7 +128,7 @@ pub(super) async fn inspect(
 }
 
 /// How access to the promoted topics will differ from that at the source.
-fn surprises(image: &Image, source: &SourceAccess, plan: &AccessPlan) -> Vec<String> {
+fn surprises(image: &Image, source: &SourceAccess) -> Vec<String> {
     let mut warnings = Vec::new();
     if !source.rules.is_empty() && !image.access().enforced {
         warnings.push(
@@ -150,6 +150,12 @@ fn surprises(image: &Image, source: &SourceAccess, plan: &AccessPlan) -> Vec<Str
                 .to_owned(),
         );
     }
+    warnings
+}
+
+/// The ACLs and quotas that do not follow the source. `status` has them too, for a forced promotion.
+fn only_here(plan: &AccessPlan) -> Vec<String> {
+    let mut warnings = Vec::new();
     if !plan.local_rules.is_empty() {
         warnings.push(format!(
             "the source lacks these ACLs of this cluster, which stay in effect; remove any that \
@@ -185,6 +191,7 @@ pub(super) async fn copy(
         return Ok(Vec::new());
     }
     let plan = source.plan(&image, mirror, client);
+    findings.warnings.extend(only_here(&plan));
     if !plan.skipped.is_empty() {
         findings.warnings.push(format!(
             "these differences from the source are not copied, because applications that write \
@@ -207,7 +214,31 @@ pub(super) async fn copy(
         let failed = |failure| format!("cannot store the source's ACLs and quotas: {failure}");
         mirrors.submit(change).await.map_err(failed)?;
     }
-    Ok(surprises(&image, &source, &plan))
+    Ok(surprises(&image, &source))
+}
+
+/// Makes the ACLs and quotas that equal the source's follow it from now on. After a promotion both
+/// clusters have the same ones, and neither knows any more that they were copied.
+pub(super) async fn adopt(
+    mirrors: &Mirrors,
+    name: &str,
+    client: &mut Client,
+) -> Result<(), String> {
+    let image = mirrors.node.image();
+    if !image.has_mirror_history() || image.mirror(name).is_none_or(|it| !it.config.copies_access) {
+        return Ok(());
+    }
+    // Only the first copy takes the source's DENY ACLs for standing ones.
+    copy(mirrors, name, client, &mut Findings::default()).await?;
+    let SourceAccess { rules, quotas, .. } = read(client, &image).await?;
+    let quotas = quotas.into_iter().map(|(entity, quota)| AccessChange::SetQuota { entity, quota });
+    let all: Vec<_> = rules.into_iter().map(AccessChange::AddRule).chain(quotas).collect();
+    for some in all.chunks(CHANGES_MAX) {
+        let change = ChangeMirror::AdoptAccess { mirror: name.to_owned(), changes: some.to_vec() };
+        let failed = |failure| format!("cannot adopt the ACLs and quotas: {failure}");
+        mirrors.submit(change).await.map_err(failed)?;
+    }
+    Ok(())
 }
 
 /// Stops copying access, and removes what was copied. Returns a warning about what stays.

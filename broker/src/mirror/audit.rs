@@ -37,7 +37,8 @@ pub(super) async fn run(
     let mut sides = Sides::open(mirrors, view).await?;
     let verdict = match audit {
         Audit::Records(last) => records(&mut sides, last).await?,
-        _ => deleted_keys(&mut sides, rate).await?,
+        Audit::PurgedKeys => deleted_keys(&mut sides, DeletedKeys::proven(), rate).await?,
+        _ => deleted_keys(&mut sides, DeletedKeys::default(), rate).await?,
     };
     sides.close();
     Ok(verdict)
@@ -84,9 +85,13 @@ async fn records(sides: &mut Sides<'_>, last: Option<Offset>) -> Result<Verdict,
 }
 
 /// Reads the copy and its source once more, for keys whose tombstones the copy has missed.
-async fn deleted_keys(sides: &mut Sides<'_>, rate: Option<u64>) -> Result<Verdict, Failure> {
+async fn deleted_keys(
+    sides: &mut Sides<'_>,
+    mut keys: DeletedKeys,
+    rate: Option<u64>,
+) -> Result<Verdict, Failure> {
     let (mirrors, view) = (sides.mirrors, Arc::clone(&sides.view));
-    let (end, mut keys) = (view.latest_offset()?, DeletedKeys::default());
+    let end = view.latest_offset()?;
     let mut from = source_start(sides).await?.max(view.known_log_start_offset()?);
     let mut source_end = end;
     // The record that has replaced another at the source may be newer than the copy's end.

@@ -1,5 +1,6 @@
 //! Inspects a source before it is mirrored, and starts the mirror.
 
+mod adoption;
 mod options;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -28,7 +29,11 @@ use tokio::time::{Instant, timeout};
 use super::{
     Mirrors, access,
     client::{Client, Origin, wanted},
-    fetch, inventory, offsets, some_of, standby, topics,
+    fetch, inventory, offsets,
+    progress::{gather, halted},
+    some_of,
+    standby::{self, Part},
+    topics,
 };
 use crate::coordinators::topics::{GROUPS, ensure};
 
@@ -112,7 +117,12 @@ pub(crate) async fn check(
             })
             .await?;
         let followed = Box::pin(topics::follow(mirrors, name, &mut client, adopts)).await;
-        let problems = followed.map_or_else(|problem| vec![problem], |it| it.problems);
+        let mut problems = followed.map_or_else(|problem| vec![problem], |it| it.problems);
+        if adopts {
+            problems.extend(Box::pin(access::adopt(mirrors, name, &mut client)).await.err());
+            // So that users are marked as copies before the source changes one. Later rounds report failures.
+            drop(Box::pin(standby::follow(mirrors, name, &mut client, Part::Definitions)).await);
+        }
         if let Some(problem) = problems.first() {
             let message = format!("the mirror has started, but: {problem}; run the command again");
             return Err(Failure::new(ErrorCode::NotReady, message));
@@ -173,6 +183,9 @@ impl Check<'_> {
         }
         self.inspect_settings().await?;
         self.inspect_logs().await?;
+        if adopts {
+            Box::pin(self.inspect_adopted()).await?;
+        }
         self.inspect_sizes(config).await?;
         let chosen = (&self.partitions[..], &config.groups);
         let reading = offsets::read(self.mirrors, &mut self.client, chosen, false).await?;
@@ -191,7 +204,24 @@ impl Check<'_> {
         self.catalog = catalog;
         let left_behind = inventory::left_behind(&mut self.client, &self.image, config).await;
         self.response.warnings.extend(left_behind);
-        self.inspect_security(mirror, config.copies_access).await
+        self.inspect_security(mirror, config.copies_access).await?;
+        self.inspect_running(mirror, blocks).await;
+        Ok(())
+    }
+
+    /// Adds what a mirror that is running already has found, unless the check has found it too.
+    async fn inspect_running(&mut self, mirror: &str, blocks: impl Fn(String) -> String) {
+        if self.image.mirror(mirror).is_none() {
+            return;
+        }
+        let gathered = gather(self.mirrors, mirror).await;
+        let topics = self.image.topics_of_mirror(mirror).map(|(topic, _)| topic);
+        let problems = halted(&self.image, mirror, topics).into_iter().chain(gathered.problems);
+        for warning in problems.map(blocks).chain(gathered.warnings) {
+            if !self.response.warnings.contains(&warning) {
+                self.response.warnings.push(warning);
+            }
+        }
     }
 
     fn add_topic(&mut self, mirror: &str, (name, source): (&Arc<str>, &SourceTopic), adopts: bool) {

@@ -199,6 +199,7 @@ impl Copier<'_> {
                 continue;
             }
             needs_source = true;
+            copy.begin_rechecking();
             self.jobs.extend(copy.begin_reading(now).map(|it| jobs::read_end(node, it).boxed()));
             self.jobs.extend(copy.begin_trimming().map(|(it, to)| jobs::trim(it, to).boxed()));
             if self.audits < AUDITS_MAX

@@ -302,7 +302,11 @@ pub(super) async fn store(
     let local = local.map_err(|failure| format!("cannot store group offsets: {failure}"))?;
     let local: BTreeSet<_> = local.iter().flatten().map(|group| quote(group)).collect();
     Ok((!local.is_empty()).then(|| {
-        format!("these groups have committed here too, and keep those offsets: {}", some_of(local))
+        format!(
+            "these groups keep offsets that were committed here and differ from the source's; \
+             `tidemark group delete` replaces them with the source's: {}",
+            some_of(local)
+        )
     }))
 }
 

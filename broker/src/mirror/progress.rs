@@ -17,11 +17,15 @@ use tidemark_protocol::{
         MirrorStatus, MirrorTopic,
     },
 };
+use tokio::time::{Instant, sleep};
 
 use super::{Mirrors, State, lock, some_of, supervisor::supervisor};
 use crate::metrics::{Scrape, table};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often brokers are asked whether they have rechecked their copies, and for how long without progress.
+const RECHECK_PAUSE: Duration = Duration::from_millis(100);
+const RECHECK_PATIENCE: Duration = Duration::from_secs(5);
 /// Most problems, and most warnings, that a broker reports of a mirror.
 pub(super) const FINDINGS_MAX: usize = 20;
 
@@ -41,11 +45,15 @@ pub(crate) fn local(mirrors: &Mirrors, request: &MirrorProgressRequest) -> Mirro
     let Some(state) = lock(&mirrors.states).get(&request.name).cloned() else { return response };
     let (image, now_ms) = (mirrors.node.image(), mirrors.node.clock.wall_ms());
     let from = request.after.map_or(Bound::Unbounded, Bound::Excluded);
-    let copies = lock(&state.copies);
-    let page =
-        copies.range((from, Bound::Unbounded)).take(REQUEST_PARTITIONS_MAX).map(|(id, copy)| {
+    let mut copies = lock(&state.copies);
+    let page = copies.range_mut((from, Bound::Unbounded)).take(REQUEST_PARTITIONS_MAX).map(
+        |(id, copy)| {
+            if request.rechecks {
+                copy.recheck();
+            }
             (*id, copy.progress(image.mirrored(id.topic_id).and_then(|it| it.complete_ms), now_ms))
-        });
+        },
+    );
     response.partitions = page.collect();
     drop(copies);
     if request.after.is_none() {
@@ -89,11 +97,39 @@ fn add_findings(state: &State, response: &mut MirrorProgressResponse) {
 }
 
 pub(super) async fn gather(mirrors: &Mirrors, name: &str) -> Gathered {
+    ask_brokers(mirrors, name, false).await
+}
+
+/// Makes the copies of topics without ids compare their last batch with the source, and waits for these
+/// partitions for as long as they make progress. One that has not passed is not following.
+pub(super) async fn recheck(mirrors: &Mirrors, name: &str, ids: Vec<TopicPartition>) {
+    let mut gathered = ask_brokers(mirrors, name, true).await;
+    let (mut fewest, mut progressed_at) = (usize::MAX, Instant::now());
+    loop {
+        let image = mirrors.node.image();
+        let is_pending = |id: &&TopicPartition| {
+            image.halted(**id).is_none()
+                && gathered.partitions.get(id).is_some_and(|it| !it.is_following)
+        };
+        let pending = ids.iter().filter(is_pending).count();
+        if pending < fewest {
+            (fewest, progressed_at) = (pending, Instant::now());
+        }
+        if pending == 0 || progressed_at.elapsed() > RECHECK_PATIENCE {
+            return;
+        }
+        sleep(RECHECK_PAUSE).await;
+        gathered = gather(mirrors, name).await;
+    }
+}
+
+async fn ask_brokers(mirrors: &Mirrors, name: &str, rechecks: bool) -> Gathered {
     let node = &mirrors.node;
     let ask = async |broker: BrokerId| {
         let (mut pages, mut after) = (Vec::new(), None);
         loop {
-            let request = MirrorProgressRequest::new(name.to_owned(), after);
+            let mut request = MirrorProgressRequest::new(name.to_owned(), after);
+            request.rechecks = rechecks;
             let page = if broker == node.id {
                 Ok(local(mirrors, &request))
             } else {
@@ -123,24 +159,34 @@ pub(super) async fn gather(mirrors: &Mirrors, name: &str) -> Gathered {
     gathered
 }
 
+/// The names of those of these topics that have a halted partition, each with the reason.
+pub(super) fn stopped<'a>(
+    image: &'a Image,
+    topics: impl Iterator<Item = &'a Arc<Topic>>,
+) -> impl Iterator<Item = (&'a str, String)> {
+    let of_topic = |topic: &'a Arc<Topic>| {
+        let reason = |partition| {
+            let reason = image.halted(TopicPartition { topic_id: topic.id, partition })?;
+            Some((&*topic.name, format!("{}/{partition} has stopped: {reason}", topic.name)))
+        };
+        (0..topic.partition_count()).find_map(reason)
+    };
+    topics.filter_map(of_topic).take(FINDINGS_MAX)
+}
+
 /// Why partitions of these topics are halted, and what to do.
 pub(super) fn halted<'a>(
-    image: &Image,
+    image: &'a Image,
     mirror: &str,
     topics: impl Iterator<Item = &'a Arc<Topic>>,
 ) -> Vec<String> {
-    let of_topic = |topic: &Arc<Topic>| {
-        let reason = |partition| {
-            Some((partition, image.halted(TopicPartition { topic_id: topic.id, partition })?))
-        };
-        let ((partition, reason), name) =
-            ((0..topic.partition_count()).find_map(reason)?, &topic.name);
-        Some(format!(
-            "{name}/{partition} has stopped: {reason}; keep the copy with `tidemark mirror promote \
-             {mirror} --force --topics {name}`, or replace it with `tidemark mirror resync {mirror} {name}`"
-        ))
+    let with_cure = |(name, problem)| {
+        format!(
+            "{problem}; keep the copy with `tidemark mirror promote {mirror} --force --topics \
+             {name}`, or replace it with `tidemark mirror resync {mirror} {name}`"
+        )
     };
-    topics.filter_map(of_topic).take(FINDINGS_MAX).collect()
+    stopped(image, topics).map(with_cure).collect()
 }
 
 pub(super) fn summary(image: &Image, topic: &Topic, gathered: &Gathered) -> MirrorTopic {
@@ -155,6 +201,7 @@ pub(super) fn summary(image: &Image, topic: &Topic, gathered: &Gathered) -> Mirr
             .lag_records
             .zip(progress.and_then(lag_records))
             .map(|(sum, one)| sum.saturating_add(one));
+        summary.may_have_own_records |= progress.is_none_or(|it| !it.is_following);
         let Some(progress) = progress else { continue };
         summary.lag_ms = summary.lag_ms.max(progress.lag_ms);
         summary.undecided_partitions +=

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join;
 use tidemark_controller::{ChangeMirror, Image, MirrorPhase, MirroredTopic, Topic};
 use tidemark_mirror::kafka::{Limit, Wanted};
 use tidemark_protocol::{
@@ -20,7 +21,7 @@ use super::{
     client::{Client, Origin, copied_partitions, source_of},
     inventory,
     offsets::{self, Reading},
-    progress::{FINDINGS_MAX, Gathered, gather, halted, summary},
+    progress::{FINDINGS_MAX, Gathered, gather, halted, recheck, stopped, summary},
     some_of, standby,
     supervisor::own_epoch,
     topics,
@@ -127,19 +128,24 @@ impl Promotion<'_> {
         copies.filter(|(topic, state)| state.mirror == self.name && is_named(topic)).collect()
     }
 
+    /// Copies topics, settings and ACLs once more. Returns the blockers.
+    async fn follow(&mut self, client: &mut Client) -> Result<Vec<String>, String> {
+        client.refresh().await?;
+        let mut findings = topics::follow(self.mirrors, self.name, client, false).await?;
+        let surprises = access::copy(self.mirrors, self.name, client, &mut findings).await?;
+        self.response.warnings = [findings.warnings, surprises].concat();
+        if !self.patterns.is_empty() {
+            // They may be about other topics.
+            self.response.warnings.append(&mut findings.problems);
+        }
+        Ok(findings.problems)
+    }
+
     /// Stores the final offsets, or says why the source is not drained.
     async fn drain(&mut self, client: &mut Client, epoch: u32) -> Result<Drained, Vec<String>> {
         let (mirrors, name) = (self.mirrors, self.name);
         let one = |problem| vec![problem];
-        client.refresh().await.map_err(one)?;
-        let mut findings = topics::follow(mirrors, name, client, false).await.map_err(one)?;
-        let surprises = access::copy(mirrors, name, client, &mut findings).await.map_err(one)?;
-        self.response.warnings = [findings.warnings, surprises].concat();
-        let mut blockers = Vec::new();
-        // They may be about other topics.
-        let is_partial = !self.patterns.is_empty();
-        if is_partial { &mut self.response.warnings } else { &mut blockers }
-            .extend(findings.problems);
+        let mut blockers = self.follow(client).await.map_err(one)?;
         let (image, cluster) = (mirrors.node.image(), Arc::clone(&client.cluster));
         let config = &image.require_mirror(name).map_err(|it| one(it.message))?.config;
         let groups = &config.groups;
@@ -163,17 +169,20 @@ impl Promotion<'_> {
         }
         let names = chosen.iter().map(|(topic, _)| Arc::clone(&topic.name)).collect();
         let partitions = copied_partitions(&image, &cluster, chosen);
+        let starts = client.limits(&partitions, Limit::Start).await.map_err(one)?;
         let ends = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
         let before = offsets::read(mirrors, client, (&partitions, groups), true).await;
         let before = before.map_err(one)?;
         if blockers.is_empty() || self.is_dry {
-            sleep(QUIET).await;
+            // Equal ends do not show that a topic without an id is still the one that was copied.
+            join(sleep(QUIET), recheck(mirrors, name, ends.keys().copied().collect())).await;
         }
         let reading = offsets::read(mirrors, client, (&partitions, groups), true).await;
         let mut reading = reading.map_err(one)?;
         let later = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
         let gathered = gather(mirrors, name).await;
-        blockers.extend(undrained(&partitions, (&ends, &later), &gathered));
+        blockers.extend(undrained(&partitions, (&starts, &ends, &later), &gathered));
+        self.response.warnings.extend(shorter(&partitions, &starts, &gathered));
         blockers.extend(still_committing(&before, &reading));
         blockers.extend_from_slice(&reading.problems);
         if reading.problems.is_empty() {
@@ -192,10 +201,9 @@ impl Promotion<'_> {
         if !blockers.is_empty() {
             return Err(blockers);
         }
-        if !self.is_dry {
-            let stored = offsets::store(mirrors, (name, epoch), reading, &gathered.partitions);
-            self.response.warnings.extend(stored.await.map_err(one)?);
-        }
+        // The next round would store them too, so a dry run may.
+        let stored = offsets::store(mirrors, (name, epoch), reading, &gathered.partitions);
+        self.response.warnings.extend(stored.await.map_err(one)?);
         Ok(Drained { partitions, ends, deleted })
     }
 
@@ -233,7 +241,12 @@ impl Promotion<'_> {
             topic.map_or(is_forced, |topic| names.contains(&*topic.name))
         };
         warnings.extend(gathered.warnings.into_iter().filter(concerns));
-        warnings.extend(is_forced.then(|| LOST_TRANSACTIONS.to_owned()));
+        if is_forced {
+            let stopped = stopped(&image, chosen.iter().map(|(topic, _)| *topic));
+            let problems = stopped.map(|(_, problem)| problem).chain(gathered.problems);
+            warnings.extend(problems.map(|it| format!("the mirror had a problem: {it}")));
+            warnings.push(LOST_TRANSACTIONS.to_owned());
+        }
         if self.is_dry {
             return Ok(());
         }
@@ -273,10 +286,10 @@ impl Promotion<'_> {
     }
 }
 
-/// Why the copy does not end where the source does, given two readings of the source's ends.
+/// Why the copy does not have what the source has, given its log starts and two readings of its ends.
 fn undrained(
     partitions: &Partitions,
-    (ends, later): (&Ends, &Ends),
+    (starts, ends, later): (&Ends, &Ends, &Ends),
     gathered: &Gathered,
 ) -> Vec<String> {
     let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -287,7 +300,16 @@ fn undrained(
                 "the source writes it by itself; promote it first, with --force --topics"
             }
             (end, _) if *end != later[id] => "the source still gets records; stop its producers",
-            (Ok(end), Some(it)) if it.is_following && it.last_stable_offset == *end => continue,
+            (Ok(end), Some(it)) if it.is_following && it.last_stable_offset == *end => {
+                match &starts[id] {
+                    Err(why) => why.as_str(),
+                    Ok(start) if it.log_start.is_some_and(|ours| ours < *start) => {
+                        "the copy still has records that the source has deleted"
+                    }
+                    Ok(_) if it.is_suspect => "its keys are being compared after an interruption",
+                    Ok(_) => continue,
+                }
+            }
             (Ok(end), Some(it)) if it.is_following && it.high_watermark == *end => OPEN_TRANSACTION,
             _ => "the copy has not caught up",
         };
@@ -296,6 +318,22 @@ fn undrained(
     let causes = if by_reason.is_empty() { &[][..] } else { &gathered.problems };
     let reasons = by_reason.into_iter().map(|(why, names)| format!("{}: {why}", some_of(names)));
     reasons.chain(causes.iter().cloned()).collect()
+}
+
+/// Names the partitions that begin later than the source's, as adopted ones can.
+fn shorter(partitions: &Partitions, starts: &Ends, gathered: &Gathered) -> Option<String> {
+    let describe = |(id, _, wanted): &(TopicPartition, i32, Wanted)| {
+        let (theirs, ours) = (*starts[id].as_ref().ok()?, gathered.partitions.get(id)?.log_start?);
+        (theirs < ours).then(|| format!("{}/{} below offset {ours}", wanted.topic, id.partition))
+    };
+    let names: Vec<_> = partitions.iter().filter_map(describe).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the source still has records that were deleted here: {}; `tidemark mirror resync` \
+             copies them again",
+            some_of(names)
+        )
+    })
 }
 
 /// Names the groups whose offsets differ between two readings.

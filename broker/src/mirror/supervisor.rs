@@ -102,6 +102,8 @@ enum Kind {
 
 async fn repeat((mirrors, name, origin): (&Mirrors, &str, &Origin), kind: Kind) -> Infallible {
     let (mut client, mut failing_since) = (mirrors.client(name, origin.clone()).paced(), None);
+    // A forced promotion must still report these when the source is gone.
+    let mut last = Findings::default();
     let label = match kind {
         Kind::Topics => "topics",
         Kind::Offsets(_) => "offsets",
@@ -123,9 +125,16 @@ async fn repeat((mirrors, name, origin): (&Mirrors, &str, &Origin), kind: Kind) 
             ROUND_PAUSE
         };
         let findings = match outcome {
-            Ok(findings) => Some(findings),
+            Ok(findings) => {
+                last = findings.clone();
+                Some(findings)
+            }
             Err(_) if failing_since.is_some_and(|since| since.elapsed() < PATIENCE) => None,
-            Err(problem) => Some(Findings { problems: vec![problem], warnings: Vec::new() }),
+            Err(problem) => {
+                let mut findings = last.clone();
+                findings.problems.insert(0, problem);
+                Some(findings)
+            }
         };
         if let Some(findings) = findings {
             let before = lock(&state.report).findings.insert(label, findings.clone());

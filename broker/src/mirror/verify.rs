@@ -38,8 +38,12 @@ pub(crate) async fn verify(
     let view = mirrors.node.find_partition(request.partition)?;
     view.leader_epoch(None)?;
     let mut sides = Sides::open(mirrors, view).await?;
-    let response = Box::pin(verify_part(&mut sides, request.from, deadline)).await?;
+    let mut response = Box::pin(verify_part(&mut sides, request.from, deadline)).await?;
     sides.close();
+    // A halted copy may have equal records, and still keys that the source has deleted.
+    if response.next >= response.end && mirrors.node.image().halted(request.partition).is_some() {
+        response.difference.get_or_insert(response.end);
+    }
     Ok(response)
 }
 

@@ -138,6 +138,9 @@ pub struct MirrorTopic {
     /// Partitions with an open transaction.
     pub undecided_partitions: u32,
     pub is_promoting: bool,
+    /// Whether the source may lack some of its records: a partition is not known to follow it.
+    #[serde(default)]
+    pub may_have_own_records: bool,
 }
 
 /// Asks any broker about all mirrors.
@@ -233,11 +236,15 @@ pub struct MirrorProgressRequest {
     pub name: String,
     /// The last partition of the previous page.
     pub after: Option<TopicPartition>,
+    /// Makes the copies of topics without ids compare their last batch with the source again. They are
+    /// not following until they have.
+    #[serde(default)]
+    pub rechecks: bool,
 }
 
 impl MirrorProgressRequest {
     pub fn new(name: String, after: Option<TopicPartition>) -> Self {
-        Self { name, after }
+        Self { name, after, rechecks: false }
     }
 }
 
@@ -273,6 +280,12 @@ pub struct CopyProgress {
     pub is_following: bool,
     /// Whether the barrier of a promotion is committed.
     pub is_sealed: bool,
+    /// The copy has followed the source's log start up to here. `None` from an earlier release.
+    #[serde(default)]
+    pub log_start: Option<Offset>,
+    /// Whether its keys have yet to be compared with the source's after an interruption.
+    #[serde(default)]
+    pub is_suspect: bool,
 }
 
 /// A mirror's supervisor passes the source's group offsets to their coordinator.

@@ -103,6 +103,41 @@ def recreated(pair: Pair) -> None:
     copy.await_record("stays", "after")
 
 
+def recreated_alike(pair: Pair) -> None:
+    """The replacement ends at the same offset, so no response to a fetch shows it."""
+    source, copy, relay = pair.source, pair.copy, pair.relay
+    relay.highest |= {METADATA: 9, FETCH: 11}
+    source.cli("topic", "create", "anew", "stays")
+    source.produce("anew", "first")
+    source.produce("stays", "kept")
+    copy.cli("mirror", "start", "old")
+    copy.await_record("anew", "first")
+    relay.passes_fetches.clear()
+    assert relay.holds_fetch.wait(PATIENCE_S)
+    source.cli("topic", "delete", "anew", "--yes")
+    source.cli("topic", "create", "anew")
+    source.produce("anew", "second")
+    relay.passes_fetches.set()
+    assert "anew/0 has stopped" in copy.cli("mirror", "promote", "old", "--timeout", "5s", code=None)
+    copy.cli("mirror", "promote", "old", "--topics", "stays")
+
+
+def trimmed(pair: Pair) -> None:
+    """The copy has not heard of a trim when the promotion begins."""
+    source, copy, relay = pair.source, pair.copy, pair.relay
+    source.cli("topic", "create", "people")
+    source.produce("people", "deleted", "kept")
+    copy.cli("mirror", "start", "old")
+    copy.await_record("people", "kept")
+    relay.passes_fetches.clear()
+    assert relay.holds_fetch.wait(PATIENCE_S)
+    source.cli("topic", "trim", "people", "--before", "1", "--yes")
+    assert "the source has deleted" in copy.cli("mirror", "promote", "old", "--dry-run", code=4)
+    relay.passes_fetches.set()
+    copy.cli("mirror", "promote", "old")
+    assert copy.cli("consume", "people", "-e").startswith("kept\n")
+
+
 def quota(pair: Pair) -> None:
     """`verify` takes longer than the timeout of its requests."""
     source, copy = pair.source, pair.copy
@@ -177,7 +212,7 @@ def idle_topics(pair: Pair) -> None:
 
 
 def main() -> None:
-    scenario = {it.__name__: it for it in (oldest, recreated, quota, compacted, idle, idle_topics)}[sys.argv[2]]
+    scenario = {it.__name__: it for it in (oldest, recreated, recreated_alike, trimmed, quota, compacted, idle, idle_topics)}[sys.argv[2]]
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         scenario(Pair(Path(sys.argv[1]).resolve(), Path(directory), stack))
     print("ok")

@@ -39,6 +39,22 @@ class Cluster:
         path.touch(mode=0o600)
         path.write_text(f'bootstrap = ["{self.address}"]\n{more}')
 
+    def authority(self) -> str:
+        text = (self.security / "cluster.pem").read_text()
+        return text[text.index("-----BEGIN CERTIFICATE") : text.index("END CERTIFICATE-----")] + "END CERTIFICATE-----\n"
+
+    def describe_with_login(self) -> None:
+        login = 'sasl_mechanism = "SCRAM-SHA-512"\nuser = "mirror"\npassword = "password-of-the-mirror"'
+        (self.directory / f"{self.name}.pem").write_text(self.authority())
+        self.describe_as_source(f'ca = "{self.name}.pem"\n{login}')
+
+    def logs_in(self, user: str, password: str) -> bool:
+        login = self.directory / "login.toml"
+        login.touch(mode=0o600)
+        fields = {"brokers": [self.address], "user": user, "password": password, "ca": self.authority()}
+        login.write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in fields.items()))
+        return self.call("topic list", variables={"TIDEMARK_LOGIN": str(login)}).returncode == 0
+
     def start(self) -> None:
         log = self.directory / f"{self.name}.log"
         log.touch()
@@ -198,17 +214,7 @@ def queues(east: Cluster, west: Cluster) -> None:
 
 
 def users(east: Cluster, west: Cluster) -> None:
-    def authority(cluster: Cluster) -> str:
-        text = (cluster.security / "cluster.pem").read_text()
-        return text[text.index("-----BEGIN CERTIFICATE") : text.index("END CERTIFICATE-----")] + "END CERTIFICATE-----\n"
-
-    def logs_in(user: str, password: str) -> bool:
-        login = west.directory / "login.toml"
-        login.touch(mode=0o600)
-        fields = {"brokers": [west.address], "user": user, "password": password, "ca": authority(west)}
-        login.write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in fields.items()))
-        return west.call("topic list", variables={"TIDEMARK_LOGIN": str(login)}).returncode == 0
-
+    logs_in = west.logs_in
     east.run("topic create orders")
     rights = ["describe cluster", "describe-configs cluster", "read topic *", "describe-configs topic *", "describe group *"]
     east.run("user create mirror --password", "password-of-the-mirror")
@@ -216,9 +222,7 @@ def users(east: Cluster, west: Cluster) -> None:
     for user in ("shop", "former", "root"):
         east.run(f"user create {user} --password --produce orders", "password-of-the-east")
     west.run("user create root --password --admin", "password-of-the-west")
-    login = 'sasl_mechanism = "SCRAM-SHA-512"\nuser = "mirror"\npassword = "password-of-the-mirror"'
-    (east.directory / "east.pem").write_text(authority(east))
-    east.describe_as_source(f'ca = "east.pem"\n{login}')
+    east.describe_with_login()
     west.says("mirror start east --access", "only to a user with the ACL `alter cluster`")
     assert west.run("user list -o name").split() == ["root"]
 
@@ -232,18 +236,16 @@ def users(east: Cluster, west: Cluster) -> None:
     assert not logs_in("shop", "password-of-the-east") and not logs_in("former", "password-of-the-east")
 
 
-SCENARIOS: dict[str, Callable[[Cluster, Cluster], None]] = {it.__name__: it for it in (schemas, registry, queues, users)}
-
-
-def main() -> None:
+def main(*scenarios: Callable[[Cluster, Cluster], None]) -> None:
+    """The clusters of a scenario whose name ends in `users` are secured."""
     programs, scenario = Path(sys.argv[1]).resolve(), sys.argv[2]
     with tempfile.TemporaryDirectory() as name:
-        east, west = (Cluster(it, Path(name), programs, scenario == "users") for it in ("east", "west"))
+        east, west = (Cluster(it, Path(name), programs, scenario.endswith("users")) for it in ("east", "west"))
         with east.stack, west.stack:
             try:
                 east.start()
                 west.start()
-                SCENARIOS[scenario](east, west)
+                {it.__name__: it for it in scenarios}[scenario](east, west)
             except BaseException:
                 for log in sorted(Path(name).glob("*.log")):
                     print(f"--- {log.name}", *log.read_text().splitlines()[-LOG_LINES_SHOWN:], sep="\n", file=sys.stderr)
@@ -252,4 +254,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(schemas, registry, queues, users)

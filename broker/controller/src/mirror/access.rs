@@ -256,6 +256,29 @@ impl Image {
         self.change_copied_access(mirror, &changes, now_ms)
     }
 
+    pub(super) fn adopt_access(
+        &self,
+        mirror: &str,
+        changes: &[AccessChange],
+    ) -> Result<Vec<Record>, Failure> {
+        let (known, access) = (self.require_mirror(mirror)?, self.access());
+        let copies = || self.mirrors.access.values();
+        let is_own = |change: &&AccessChange| match change {
+            AccessChange::AddRule(rule) => {
+                access.rules.contains(rule) && !copies().any(|it| it.rules.contains(rule))
+            }
+            AccessChange::SetQuota { entity, quota } => {
+                access.quotas.get(entity) == Some(quota)
+                    && !copies().any(|it| it.quotas.contains(entity))
+            }
+            _ => false,
+        };
+        let adopted: Vec<_> = changes.iter().filter(is_own).cloned().collect();
+        let is_due = known.config.copies_access && !known.is_ending && !adopted.is_empty();
+        let note = is_due.then(|| MirrorRecord::Access(mirror.to_owned(), adopted));
+        Ok(note.map(Record::MirrorChanged).into_iter().collect())
+    }
+
     pub(super) fn revert_fences(
         &self,
         mirror: &str,

@@ -95,6 +95,13 @@ pub enum ChangeMirror {
         is_forced: bool,
         now_ms: TimestampMs,
     },
+    /// Makes the ACLs and quotas of these additions copies, where they exist here already. Only
+    /// controllers of level 4 decode it.
+    #[doc(hidden)]
+    AdoptAccess {
+        mirror: String,
+        changes: Vec<AccessChange>,
+    },
 }
 
 /// Makes a topic like its source: creates it, or changes its settings and adds partitions.
@@ -186,6 +193,7 @@ impl Image {
             ChangeMirror::Promote { mirror, topics, is_forced, now_ms } => {
                 self.promote(mirror, topics.as_deref(), *is_forced, *now_ms)?
             }
+            ChangeMirror::AdoptAccess { mirror, changes } => self.adopt_access(mirror, changes)?,
             ChangeMirror::Users { mirror, users } => self.copy_users(mirror, users)?,
             ChangeMirror::BeginPromotion { mirror, topics } => {
                 self.begin_promotion(mirror, topics.as_deref())

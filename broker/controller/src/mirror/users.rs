@@ -53,6 +53,14 @@ impl Image {
         }
     }
 
+    /// Whether a user with the source's credentials has yet to be marked as a copy. Equal salts show that
+    /// one cluster has copied them from the other, as before a fail-back.
+    #[doc(hidden)]
+    pub fn may_adopt_user(&self, (mirror, has_promoted): (&str, bool), user: &str) -> bool {
+        let is_free = self.mirrors.users.get(user).is_none_or(|(its, _)| its == mirror);
+        is_free && !has_promoted && !self.may_copy_user((mirror, false), user)
+    }
+
     pub(super) fn copy_users(
         &self,
         mirror: &str,
@@ -67,11 +75,14 @@ impl Image {
         }
         let (mut changes, mut notes, copier) =
             (Vec::new(), Vec::new(), (mirror, self.is_partly_promoted(mirror)));
-        for (user, wanted) in users.iter().filter(|(user, _)| self.may_copy_user(copier, user)) {
+        for (user, wanted) in users {
             let by_mechanism: BTreeMap<_, _> = wanted.iter().map(|it| (it.mechanism, it)).collect();
             let wanted: Vec<_> = by_mechanism.values().copied().cloned().collect();
             let present = self.access().users.get(user).map_or(&[][..], |it| &it.verifiers);
-            if present == wanted {
+            if present == wanted && self.may_adopt_user(copier, user) {
+                notes.push((user.clone(), Some(state_digest(&wanted))));
+            }
+            if present == wanted || !self.may_copy_user(copier, user) {
                 continue;
             }
             notes.push((user.clone(), (!wanted.is_empty()).then(|| state_digest(&wanted))));
@@ -82,12 +93,16 @@ impl Image {
             let set = |verifier| AccessChange::SetVerifier { user: user.clone(), verifier };
             changes.extend(wanted.into_iter().map(set).chain(dropped.map(remove)));
         }
-        if changes.is_empty() {
+        if notes.is_empty() {
             return Ok(Vec::new());
         }
-        let (mut records, answer) = self.dispatch(&Command::ChangeAccess { changes })?;
-        if let Answer::AccessChanged(outcomes) = answer {
-            outcomes.into_iter().collect::<Result<(), _>>()?;
+        let mut records = Vec::new();
+        if !changes.is_empty() {
+            let (decided, answer) = self.dispatch(&Command::ChangeAccess { changes })?;
+            if let Answer::AccessChanged(outcomes) = answer {
+                outcomes.into_iter().collect::<Result<(), _>>()?;
+            }
+            records = decided;
         }
         records.push(Record::MirrorChanged(MirrorRecord::Users(mirror.to_owned(), notes)));
         Ok(records)
@@ -158,6 +173,12 @@ mod tests {
         }
         copy(&mut image, "shop", None).unwrap();
         assert!(!image.access().users.contains_key("shop"));
+
+        set_here(&mut image, "returned", "same");
+        for password in ["same", "new"] {
+            copy(&mut image, "returned", Some(password)).unwrap();
+            assert!(has(&image, "returned", password));
+        }
 
         copy(&mut image, "shop", Some("three")).unwrap();
         set_here(&mut image, "shop", "own");

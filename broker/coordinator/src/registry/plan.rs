@@ -43,6 +43,8 @@ pub struct Plan {
     pub id_conflicts: Vec<SchemaVersion>,
     /// The source's versions whose number is another schema here.
     pub version_conflicts: Vec<SchemaVersion>,
+    /// The versions that were registered here in a subject that follows the source, which lacks them.
+    pub own_versions: Vec<SchemaVersion>,
     /// The scopes that keep other settings than the source has.
     pub own_settings: Vec<String>,
     /// The lowest id that is taken here, and that the source is about to assign or had for another schema.
@@ -88,6 +90,13 @@ impl Catalog {
         let remove = |(version, keeps_schema)| SchemaChange::Remove { version, keeps_schema };
         plan.changes.extend(removals.into_iter().map(remove));
         self.plan_settings(source, &reach, &mut plan);
+        let own = self.versions.iter().filter(|(key, it)| {
+            it.origin.is_none()
+                && !it.is_deleted
+                && !source.versions.contains_key(*key)
+                && reach(&key.0) != Reach::Additions
+        });
+        plan.own_versions = own.map(|(key, it)| version_of(key, *it)).collect();
         let max_id = |context: &str| source.max_ids.get(context).copied().unwrap_or(0);
         let is_threatened = |id: &&SchemaId| {
             let last = block_of(max_id("")).max(max_id(&id.context));

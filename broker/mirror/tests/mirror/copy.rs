@@ -191,3 +191,54 @@ fn a_record_that_the_source_has_removed_needs_a_later_one_with_its_key() {
     keys.add(&record(4, "replaced", Some(b"2")), None).unwrap();
     assert_eq!(keys.first(), Some(3));
 }
+
+#[test]
+fn an_adopted_log_that_ends_in_deleted_records_does_not_skip_those_of_the_source() {
+    let adopt = |last: Option<Bytes>, start, records: &[Bytes]| {
+        let last = last.map(|it| BatchHeader::parse(&it).unwrap());
+        let fetched = Fetched::new(start, 7, records.concat().into());
+        let planned =
+            PartitionCopy::new(6, last).fetched(1, fetched, (0, 0), Standing::new(None, None));
+        planned.map(|append| layout(&append.unwrap()))
+    };
+    let (first, next) = (batch(0, 1, "ab"), batch(6, 1, "g"));
+    assert_eq!(adopt(None, 0, std::slice::from_ref(&next)), Err(Halt::Emptied(0)));
+    assert_eq!(adopt(None, 6, std::slice::from_ref(&next)), Ok(vec![(6, 1)]));
+    let skipped = [first.clone(), batch(3, 1, "def"), next.clone()];
+    assert_eq!(adopt(Some(first.clone()), 0, &skipped), Err(Halt::Emptied(3)));
+    assert_eq!(adopt(Some(first.clone()), 0, &[first, next]), Ok(vec![(6, 1)]));
+}
+
+#[test]
+fn a_gap_that_arose_during_an_interruption_has_its_keys_checked() {
+    let standing = Standing::new(Some(0), Some(1_000_000));
+    for (now_ms, audit) in [(1_000, None), (60_000, Some(Audit::PurgedKeys))] {
+        let mut copy = PartitionCopy::new(0, None);
+        copy.fetched(1, Fetched::new(0, 1, batch(0, 1, "a")), (0, 0), standing).unwrap();
+        copy.fetched(1, Fetched::new(0, 6, batch(5, 1, "b")), (now_ms, now_ms), standing).unwrap();
+        assert_eq!((copy.audit(6), copy.is_audited()), (audit, true));
+        copy.keys_checked(6);
+        assert!(!copy.is_suspect());
+    }
+}
+
+#[test]
+fn a_removed_record_proves_a_deletion_only_if_its_transaction_has_committed() {
+    let build = |offset, key: &[u8], is_marker| {
+        let mut builder = BatchBuilder::new(Compression::None).with_producer(7, 0, 0);
+        builder.set_transactional();
+        let mut builder = if is_marker { builder.into_control() } else { builder };
+        builder.push(0, Some(key), Some(&[0; 6]), &[]);
+        let mut bytes = builder.build().unwrap().to_vec();
+        stamp(&mut bytes, offset, 0);
+        Batch::parse(&mut bytes.into()).unwrap()
+    };
+    for (kind, first) in [(0, None), (1, Some(0))] {
+        let mut keys = DeletedKeys::proven();
+        keys.add(&build(0, b"key", false), Some(&[])).unwrap();
+        keys.add(&build(1, &[0, 0, 0, kind], true), Some(&[])).unwrap();
+        assert_eq!(keys.first(), first);
+        keys.add(&build(2, b"key", false), None).unwrap();
+        assert_eq!(keys.first(), None);
+    }
+}

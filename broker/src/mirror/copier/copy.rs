@@ -52,6 +52,8 @@ pub(in crate::mirror) struct Copy {
     audit_problem: Option<(Instant, String)>,
     /// See [`Standing::is_anonymous`]. It is known after the first fetch.
     is_anonymous: bool,
+    /// Whether the next fetch begins with the last batch. One that is in progress does not count.
+    must_recheck: bool,
     /// When it last got records, in the order of responses.
     pub(super) served: u64,
     uncommitted_bytes: usize,
@@ -98,6 +100,7 @@ impl Copy {
             is_auditing: false,
             audit_problem: None,
             is_anonymous: false,
+            must_recheck: false,
             served: 0,
             uncommitted_bytes: 0,
             trimmed_to: 0,
@@ -201,6 +204,19 @@ impl Copy {
     pub(super) fn interrupted(&mut self) {
         if let Some(machine) = self.machine.as_mut().filter(|_| self.is_anonymous) {
             machine.distrust();
+        }
+    }
+
+    /// An idle copy cannot see that its source was replaced by a topic of the same length.
+    pub(in crate::mirror) fn recheck(&mut self) {
+        self.must_recheck = self.is_anonymous;
+    }
+
+    /// Starts the recheck that was asked for, once no fetch is in progress.
+    pub(super) fn begin_rechecking(&mut self) {
+        if !self.is_busy && std::mem::take(&mut self.must_recheck) {
+            self.followed_at = None;
+            self.interrupted();
         }
     }
 
@@ -357,8 +373,13 @@ impl Copy {
         let is_audited = self.machine.as_ref().is_none_or(PartitionCopy::is_audited);
         progress.complete_ms = self.complete_ms.filter(|_| is_audited);
         progress.is_sealed = self.is_sealed;
-        progress.is_following =
-            self.followed_at.is_some() && self.problem.is_none() && !self.is_halted && is_audited;
+        progress.log_start = Some(self.view.log_start_offset().max(self.trimmed_to));
+        progress.is_suspect = self.machine.as_ref().is_some_and(PartitionCopy::is_suspect);
+        progress.is_following = self.followed_at.is_some()
+            && !self.must_recheck
+            && self.problem.is_none()
+            && !self.is_halted
+            && is_audited;
         let is_current = is_audited
             && self.followed_at.is_some_and(|at| at.elapsed() < CURRENT_FOR)
             && progress.source_end.is_some_and(|end| end <= progress.high_watermark);

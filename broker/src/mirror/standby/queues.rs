@@ -219,6 +219,8 @@ impl Update {
                     Some(origin @ QueueOrigin::Copied(_)) if !has_started => {
                         update.removed.push((id, origin));
                     }
+                    // The source may have deleted it after a promotion, or may never have got it.
+                    Some(QueueOrigin::Own(_)) if !has_started => update.has_own_progress = true,
                     _ if !has_started => {}
                     Some(QueueOrigin::Copied(it)) if it == digest(&summary, Offset::MAX) => {}
                     Some(QueueOrigin::Own(at_ms)) if at_ms >= state.since_ms => {

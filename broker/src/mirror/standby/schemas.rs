@@ -288,6 +288,12 @@ fn describe(round: &Round<'_>, image: &Image, (plan, refusals): (Plan, Refusals)
     }
     let refusals = refusals.into_iter().take(3);
     problems.extend(refusals.map(|(why, what)| format!("cannot copy {}: {why}", some_of(what))));
+    if !plan.own_versions.is_empty() {
+        warnings.push(format!(
+            "the source lacks these schemas, which stay; delete those that it has deleted: {}",
+            some_of(plan.own_versions.iter().map(named))
+        ));
+    }
     if !plan.own_settings.is_empty() {
         let scope = |it: &String| if it.is_empty() { "the registry".to_owned() } else { quote(it) };
         warnings.push(format!(

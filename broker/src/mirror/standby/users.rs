@@ -32,14 +32,27 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     let gone = gone.map(|user| (user, &[][..]));
     let (mut changes, mut kept) = (Vec::new(), BTreeSet::new());
     for (user, wanted) in memory.users.iter().map(|(user, it)| (&**user, &it[..])).chain(gone) {
-        if image.access().users.get(user).map_or(&[][..], |it| &it.verifiers) == wanted {
+        let is_equal = image.access().users.get(user).map_or(&[][..], |it| &it.verifiers) == wanted;
+        if is_equal && !image.may_adopt_user(copier, user) {
             continue;
         }
-        if image.may_copy_user(copier, user) {
+        if is_equal || image.may_copy_user(copier, user) {
             changes.push((user.to_owned(), wanted.to_vec()));
         } else {
             kept.insert(quote(user));
         }
+    }
+    let copied: BTreeSet<_> = image.copied_users(round.name).collect();
+    let own = image.access().users.keys().map(|user| &**user);
+    let own: Vec<_> = own
+        .filter(|it| !memory.users.contains_key(*it) && !copied.contains(it))
+        .map(quote)
+        .collect();
+    if !own.is_empty() {
+        round.findings.warnings.push(format!(
+            "the source lacks these users, which stay; delete those that it has deleted: {}",
+            some_of(own)
+        ));
     }
     if !kept.is_empty() {
         round.findings.warnings.push(format!(

@@ -16,6 +16,9 @@ use crate::{
     session::Session,
 };
 
+/// Most topics that get a warning of their own.
+const NAMED_MAX: usize = 20;
+
 /// Delete the copies of topics, so that the mirror copies them again
 ///
 /// Use it after a copy has stopped because the source diverged or re-created the topic. Records that
@@ -73,9 +76,16 @@ impl Removal {
     fn plan(
         (mirror, mirror_deleted): (&str, bool),
         topics: Vec<MirrorTopic>,
-        warnings: Vec<String>,
+        mut warnings: Vec<String>,
         consent: Consent,
     ) -> Result<Self, CliError> {
+        for topic in topics.iter().filter(|it| it.may_have_own_records).take(NAMED_MAX) {
+            warnings.push(format!(
+                "{0} does not follow the source, which may lack its records; `tidemark mirror promote \
+                 {mirror} --force --topics {0}` keeps them",
+                topic.name
+            ));
+        }
         let topics = topics.into_iter().map(|topic| topic.name).collect();
         let plan = Self {
             dry_run: consent.dry_run,
