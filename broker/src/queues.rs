@@ -19,7 +19,7 @@ mod writer;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
 };
 
 use tidemark_controller::Image;
@@ -65,6 +65,8 @@ struct Shared {
     openings: Semaphore,
     letter_jobs: Semaphore,
     totals: Totals,
+    /// When a queue with locks was last closed although this broker still led its partition, or 0.
+    locks_lost_ms: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -85,6 +87,7 @@ impl Queues {
             openings: Semaphore::new(OPENINGS_MAX),
             letter_jobs: Semaphore::new(LETTER_JOBS_MAX),
             totals: Totals::default(),
+            locks_lost_ms: AtomicU64::new(0),
         };
         Self { shared: Arc::new(shared), table: Mutex::default(), waiter: Arc::default() }
     }

@@ -83,9 +83,10 @@ pub(crate) struct Cluster {
     control: Pool,
     /// For produce requests: a slow administrative request must not delay them.
     produce: Pool,
-    /// For queues. An acknowledgement waits for a commit, which must not delay receiving.
+    /// For queues. An acknowledgement waits for a commit, which must not delay receiving or renewals.
     receive: Pool,
     acknowledge: Pool,
+    renew: Pool,
     metadata: watch::Sender<Arc<Metadata>>,
     /// Decides which broker is asked first. Starts at random, so that clients spread over the
     /// brokers, and advances when that broker did not help.
@@ -106,6 +107,7 @@ impl Cluster {
             produce: Pool::new(config.clone()),
             receive: Pool::new(config.clone()),
             acknowledge: Pool::new(config.clone()),
+            renew: Pool::new(config.clone()),
             metadata: watch::Sender::default(),
             spread: AtomicU64::new(tasks::random_u64()),
             config,
@@ -135,6 +137,10 @@ impl Cluster {
 
     pub(crate) fn acknowledge_pool(&self) -> &Pool {
         &self.acknowledge
+    }
+
+    pub(crate) fn renew_pool(&self) -> &Pool {
+        &self.renew
     }
 
     /// The deadline of a request that starts now.

@@ -89,7 +89,8 @@ pub use producer::{
     TransactionalProducer, TrySendError,
 };
 pub use queue::{
-    InvalidReceipt, Queue, QueueBatch, QueueConfig, QueueMember, QueueReceipt, QueueRecord,
+    FailedRecord, InvalidReceipt, LockLost, Queue, QueueBatch, QueueConfig, QueueLock, QueueMember,
+    QueueReceipt, QueueRecord,
 };
 pub use record::{ConsumedBatch, ConsumedRecord, Delivered, ProducerRecord};
 pub use security::{Security, SecurityError};

@@ -1,21 +1,31 @@
 //! Queues (share groups): any number of workers receive records and acknowledge them one by one.
 
 mod batch;
+mod fetch;
+mod leaders;
+mod lock;
 mod member;
 mod receipt;
 mod receive;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure,
+    message::AddedRequest as _,
     messages::{CoordinatorKind, QueueAcknowledgeRequest, QueueOutcome, RecordOutcome},
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
+use self::batch::Terms;
 pub use self::{
     batch::QueueBatch,
+    lock::{LockLost, QueueLock},
     member::QueueMember,
     receipt::{InvalidReceipt, QueueReceipt},
 };
@@ -30,6 +40,8 @@ use crate::{
 
 /// Most acknowledgements in one request.
 const ACKNOWLEDGEMENTS_MAX: usize = 10_000;
+/// After this long without a response to an acknowledgement, the client checks whether the broker still leads.
+const SILENCE: Duration = Duration::from_millis(500);
 
 /// Settings of a [`Queue`]. Retries, dead letters, order and delay are settings of the group: see
 /// [`Admin::alter_queue`](crate::Admin::alter_queue).
@@ -43,7 +55,8 @@ pub struct QueueConfig {
     /// Whether the group skips the records that a topic has when the group first reads it. The group's
     /// `share.auto.offset.reset` takes precedence. Default: false.
     pub starts_at_end: bool,
-    /// How long a received or renewed record stays locked: 1 s to 12 h. Default: as the group says.
+    /// How long a received or renewed record stays locked: 1 s to 12 h. Default: as the group says, and
+    /// for a renewal as long as before.
     pub lock_duration: Option<Duration>,
     /// Limit on the bytes that one call receives; a single batch may exceed it. Default: 4 MiB.
     pub max_bytes: u32,
@@ -75,6 +88,46 @@ pub struct QueueRecord {
     /// Unless the record is acknowledged or renewed within this time, it is delivered again.
     pub lock_duration: Duration,
     pub receipt: QueueReceipt,
+    terms: Terms,
+}
+
+/// What a group does with a record that has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FailedRecord {
+    Discarded,
+    DeadLettered,
+    /// It blocks its key until it is redriven or skipped. It may get a dead letter too.
+    Parked,
+}
+
+impl QueueRecord {
+    /// What becomes of the record with this outcome, if that makes it fail. `None` also if the broker
+    /// runs an earlier release, which does not say.
+    pub fn fails_with(&self, outcome: QueueOutcome) -> Option<FailedRecord> {
+        let policy = self.terms.policy?;
+        let is_last = self.delivery_count >= policy.delivery_limit;
+        let fails = outcome == QueueOutcome::Reject || outcome == QueueOutcome::Release && is_last;
+        fails.then_some(if policy.parks && self.record.key.is_some() {
+            FailedRecord::Parked
+        } else if policy.has_dead_letters {
+            FailedRecord::DeadLettered
+        } else {
+            FailedRecord::Discarded
+        })
+    }
+
+    /// Whether this delivery shows that the lock of an earlier one is lost: it is of the same record, of
+    /// the same key under key order, or from another leader of the same partition.
+    pub fn supersedes(&self, earlier: &Self) -> bool {
+        let (this, that) = (self.receipt, earlier.receipt);
+        let is_ordered = self.terms.policy.is_some_and(|policy| policy.orders_keys);
+        let has_its_key = self.record.key.is_some() && self.record.key == earlier.record.key;
+        this.partition == that.partition
+            && (this.offset == that.offset
+                || this.broker != that.broker
+                || is_ordered && has_its_key)
+    }
 }
 
 /// Receives and acknowledges the records of a share group. Made by [`crate::Client::queue`].
@@ -106,6 +159,7 @@ struct Shared {
     id: String,
     coordinator: Coordinator,
     receiver: receive::Receiver,
+    leaders: leaders::Lookups,
 }
 
 impl Queue {
@@ -114,6 +168,7 @@ impl Queue {
         Self(Arc::new(Shared {
             coordinator: Coordinator::new(cluster.clone(), CoordinatorKind::Group, group),
             receiver: receive::Receiver::new(Pool::new(cluster.config().clone())),
+            leaders: leaders::Lookups::default(),
             id: format!("{:016x}{:016x}", tasks::random_u64(), tasks::random_u64()),
             cluster,
             config,
@@ -122,6 +177,8 @@ impl Queue {
 
     /// Locks and returns up to `max_records` records. It waits at most about `max_wait` for the first,
     /// and returns none if there is none by then.
+    ///
+    /// It waits up to 3 s for a broker that does not respond, and the next calls leave that one out.
     ///
     /// If the future is dropped while a broker responds, those records are delivered again when their
     /// locks expire.
@@ -167,7 +224,7 @@ impl Queue {
         self.acknowledge_one(receipt, QueueOutcome::Reject).await
     }
 
-    /// Starts a record's lock again.
+    /// Starts a record's lock again. [`Self::hold`] does that for as long as a job runs.
     pub async fn renew(&self, receipt: QueueReceipt) -> Result<(), RequestError> {
         self.acknowledge_one(receipt, QueueOutcome::Renew).await
     }
@@ -198,7 +255,7 @@ impl Queue {
         for (&broker, indexes) in &by_broker {
             for indexes in indexes.chunks(ACKNOWLEDGEMENTS_MAX) {
                 let outcomes = indexes.iter().map(|&at| records[at].0.with(records[at].1));
-                let sent = self.0.acknowledge(broker, outcomes.collect());
+                let sent = self.0.acknowledge_while_leading(broker, outcomes.collect());
                 requests.push(async move { (indexes, sent.await) });
             }
         }
@@ -222,17 +279,49 @@ impl Queue {
 }
 
 impl Shared {
+    /// Like [`Self::acknowledge`], but gives up on a silent broker once other brokers lead the partitions.
+    async fn acknowledge_while_leading(
+        &self,
+        broker: BrokerId,
+        records: Vec<RecordOutcome>,
+    ) -> Result<Vec<Result<(), Failure>>, RequestError> {
+        let partitions: BTreeSet<_> = records.iter().map(|record| record.partition).collect();
+        let began = Instant::now();
+        let replaced = async {
+            sleep(SILENCE).await;
+            join_all(partitions.iter().map(|id| self.replaced(broker, *id, 0))).await;
+        };
+        tokio::select! {
+            biased;
+            results = self.acknowledge(broker, records, self.config.lock_ms()) => results,
+            () = replaced => Err(RequestError::TimedOut {
+                address: self.address(broker, self.cluster.deadline()).await?,
+                api: QueueAcknowledgeRequest::API.name(),
+                after: began.elapsed(),
+                sent: true,
+            }),
+        }
+    }
+
     /// Returns one result for each record.
     async fn acknowledge(
         &self,
         broker: BrokerId,
         records: Vec<RecordOutcome>,
+        lock_ms: Option<u32>,
     ) -> Result<Vec<Result<(), Failure>>, RequestError> {
         let (group, deadline) = (self.config.group.clone(), self.cluster.deadline());
-        let request = QueueAcknowledgeRequest::new(group, records, self.config.lock_ms());
+        let is_stored =
+            |it: &RecordOutcome| !matches!(it.outcome, QueueOutcome::Renew | QueueOutcome::Return);
+        let pool = if records.iter().any(is_stored) {
+            self.cluster.acknowledge_pool()
+        } else {
+            self.cluster.renew_pool()
+        };
+        let request = QueueAcknowledgeRequest::new(group, records, lock_ms);
         let address = self.address(broker, deadline).await?;
         let send = || async {
-            let connection = self.cluster.acknowledge_pool().get(&address, deadline).await?;
+            let connection = pool.get(&address, deadline).await?;
             connection.added_request(&request, deadline).await
         };
         let response = match send().await {

@@ -249,6 +249,8 @@ apis! {
     MirrorQueues = 138, "mirror_queues";
     /// Read or change the defaults of topic settings: [`crate::messages::TopicDefaultsRequest`].
     TopicDefaults = 142, "topic_defaults";
+    /// Store which dead letters were redriven: [`crate::messages::MarkRedrivenRequest`].
+    MarkRedriven = 144, "mark_redriven";
 }
 
 #[cfg(test)]

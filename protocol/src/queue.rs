@@ -20,6 +20,12 @@ pub const OMITTED_HEADER: &str = "tidemark-dlq-omitted";
 /// The topic setting that lets share groups write dead letters to a topic.
 pub const ACCEPTS_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
 
+/// Whether a renewal was refused because the group allows none. The lock is not lost then.
+#[doc(hidden)]
+pub fn forbids_renewals(failure: &crate::Failure) -> bool {
+    failure.message.contains(setting::RENEW)
+}
+
 /// The names of a share group's settings. `docs/operations/queues.md` describes them.
 pub mod setting {
     pub const LOCK_DURATION: &str = "share.record.lock.duration.ms";

@@ -245,7 +245,7 @@ impl Queue {
         }
     }
 
-    /// Finishes records that retention has deleted.
+    /// Finishes records that retention or compaction has deleted.
     fn expire(&mut self, offsets: Range<Offset>) {
         self.counters.expired += offsets.end - offsets.start;
         self.finish(offsets);

@@ -2,6 +2,10 @@
 //!
 //! Headers are enough for most batches. A batch is decompressed only for its keys, its delay headers, or
 //! the offsets that compaction has left in it.
+//!
+//! Under a group's delay, a scan ends at the first batch that is not due, which costs no memory. A batch
+//! that would hold up others because of its timestamp is read instead, and its records are delayed one by
+//! one.
 
 use std::{
     hash::{DefaultHasher, Hasher as _},
@@ -16,6 +20,9 @@ use tidemark_protocol::{
     queue::DELIVER_AT_HEADER,
 };
 
+/// A batch may hold up later ones for this long. The clocks of producers differ a little.
+const SKEW_MS: TimestampMs = 1_000;
+
 /// What to look for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -29,6 +36,8 @@ pub struct ScanRequest {
     pub(crate) reads_due_times: bool,
     /// The scan ends at a batch that is younger than this.
     pub(crate) delay_ms: u64,
+    /// When the scan was requested.
+    pub(crate) asked_ms: TimestampMs,
 }
 
 /// Whole batches from a log, beginning with the one that holds the first offset.
@@ -99,12 +108,33 @@ impl ScanRequest {
             reads_keys,
             reads_due_times,
             delay_ms: 0,
+            asked_ms: 0,
         }
     }
 
     /// Whether [`Self::run`] reads more than headers, so that it may take long.
     pub fn reads_records(&self, batches: &Batches) -> bool {
         batches.headers.iter().any(|header| batches.has_records(header) && self.opens(header))
+            || !self.dated_ahead(batches).is_empty()
+    }
+
+    /// The base offsets of the batches that are not due, and are dated ahead of the clock or of a later
+    /// batch. In descending order.
+    fn dated_ahead(&self, batches: &Batches) -> Vec<Offset> {
+        let (mut found, mut earliest_ms) = (Vec::new(), self.asked_ms);
+        let is_delayed = |header: &&BatchHeader| self.delay_ms > 0 && batches.has_records(header);
+        for header in batches.headers.iter().rev().filter(is_delayed) {
+            let is_due = self.due_ms(header.max_timestamp) <= self.asked_ms;
+            if !is_due && header.max_timestamp > earliest_ms.saturating_add(SKEW_MS) {
+                found.push(header.base_offset);
+            }
+            earliest_ms = earliest_ms.min(header.max_timestamp);
+        }
+        found
+    }
+
+    fn due_ms(&self, timestamp_ms: TimestampMs) -> TimestampMs {
+        timestamp_ms.saturating_add_unsigned(self.delay_ms)
     }
 
     fn opens(&self, header: &BatchHeader) -> bool {
@@ -120,14 +150,16 @@ impl ScanRequest {
     ) -> Result<Scan, BatchError> {
         let (covered, found) = (self.from..self.from, Vec::new());
         let mut scan = Scan { covered, found, bytes: 0, resumes_at_ms: None, malformed_headers: 0 };
+        let mut dated_ahead = self.dated_ahead(batches);
         for (header, position) in batches.iter() {
             if batches.has_records(header) {
-                let due_ms = header.max_timestamp.saturating_add_unsigned(self.delay_ms);
-                if self.delay_ms > 0 && due_ms > wall_ms {
+                let due_ms = self.due_ms(header.max_timestamp);
+                let is_ahead = dated_ahead.pop_if(|it| *it == header.base_offset).is_some();
+                if self.delay_ms > 0 && due_ms > wall_ms && !is_ahead {
                     scan.resumes_at_ms = Some(due_ms);
                     break;
                 }
-                if !self.opens(header) {
+                if !self.opens(header) && !is_ahead {
                     let offsets = header.base_offset.max(self.from)..header.next_offset();
                     scan.push(Found { offsets, key: None, due_ms: None });
                 } else {
@@ -161,8 +193,10 @@ impl ScanRequest {
             let text = header.value.as_deref().and_then(|value| str::from_utf8(value).ok());
             let due_ms = text.and_then(|text| text.parse::<TimestampMs>().ok());
             scan.malformed_headers += u64::from(due_ms.is_none());
-            due_ms.filter(|due_ms| *due_ms > wall_ms)
+            due_ms
         });
+        let of_group = (self.delay_ms > 0).then(|| self.due_ms(record.timestamp_ms));
+        let due_ms = due_ms.max(of_group).filter(|due_ms| *due_ms > wall_ms);
         scan.push(Found { offsets: record.offset..record.offset + 1, key, due_ms });
     }
 }

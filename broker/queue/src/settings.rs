@@ -3,8 +3,11 @@
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use tidemark_protocol::{
-    ErrorCode, Failure, limits::TOPIC_NAME_BYTES_MAX, messages::Isolation,
-    quantity::parse_duration_ms, queue::setting as name,
+    ErrorCode, Failure,
+    limits::TOPIC_NAME_BYTES_MAX,
+    messages::{Isolation, QueuePolicy},
+    quantity::parse_duration_ms,
+    queue::setting as name,
 };
 
 const HOUR_MS: u64 = 3_600_000;
@@ -158,6 +161,16 @@ impl Settings {
             waiting_max: number(name::WAITING_MAX),
             fetch_records_max: optional(name::FETCH_RECORDS_MAX),
         }
+    }
+
+    /// What workers are told.
+    #[doc(hidden)]
+    pub fn policy(&self) -> QueuePolicy {
+        let mut policy = QueuePolicy::default();
+        policy.delivery_limit = self.delivery_limit;
+        policy.has_dead_letters = self.dead_letter_topic.is_some();
+        (policy.orders_keys, policy.parks) = (self.orders_keys, self.orders_keys && self.parks);
+        policy
     }
 }
 

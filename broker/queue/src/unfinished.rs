@@ -19,6 +19,8 @@ pub(crate) enum State {
     Acquired {
         holder: Holder,
         deadline_ms: u64,
+        /// For a renewal that names no duration.
+        lock_ms: u32,
     },
     Delayed {
         due_ms: TimestampMs,

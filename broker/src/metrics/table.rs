@@ -333,7 +333,7 @@ metrics! {
     QUEUE_DEAD_LETTERS = Kind::Counter, "tidemark_queue_dead_letters_total" ["group", "topic"]
         "Dead letters written.";
     QUEUE_DISCARDED = Kind::Counter, "tidemark_queue_discarded_total" ["group", "topic", "reason"]
-        "Records finished without an accept or a dead letter, by reason: failed, retention, skipped.";
+        "Records finished without an accept or a dead letter, by reason: failed, retention (also compaction), skipped.";
     QUEUE_MALFORMED_DELAYS = Kind::Counter, "tidemark_queue_malformed_delays_total" ["group", "topic"]
         "Records delivered at once because their tidemark-deliver-at header is not a number.";
     SCRUBBED_BYTES = Kind::Counter, "tidemark_scrubbed_bytes_total" []

@@ -16,7 +16,7 @@ use crate::{
     connection::{Begun, Pending, ProtocolHandler as _},
     queues::{measure, store},
     service::{
-        queues::{acknowledge, administer, fetch, membership, records, settings},
+        queues::{acknowledge, administer, fetch, membership, records, redrive, settings},
         throttle::FetchThrottle,
     },
 };
@@ -32,6 +32,7 @@ pub(super) fn begin(handler: &NativeHandler, api: AddedApi, frame: &Frame) -> Op
         AddedApi::ListQueueRecords => |it, frame| answer(it, frame, records::list_records),
         AddedApi::ChangeQueueRecords => |it, frame| answer(it, frame, records::change_records),
         AddedApi::CommitRedrive => |it, frame| answer(it, frame, administer::commit_redrive),
+        AddedApi::MarkRedriven => |it, frame| answer(it, frame, redrive::mark_redriven),
         AddedApi::OpenQueue => |it, frame| {
             answer(it, frame, async |broker, request| {
                 store::open(&broker.coordinators, request).await

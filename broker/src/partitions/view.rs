@@ -59,6 +59,8 @@ pub(crate) struct PartitionView {
     aborted_version: AtomicU64,
     /// The epoch in which this broker leads, plus one.
     leadership: AtomicU64,
+    /// When that leadership began, on the monotonic clock.
+    leads_since_ms: AtomicU64,
     /// The leader epoch in which this broker may serve consumers as a follower, plus one.
     followership: AtomicU64,
     /// Whether the high watermark covers everything that consumers may have seen under earlier
@@ -108,6 +110,7 @@ impl PartitionView {
             has_aborted: AtomicBool::new(false),
             aborted_version: AtomicU64::new(0),
             leadership: AtomicU64::new(NOT_LEADING),
+            leads_since_ms: AtomicU64::new(0),
             followership: AtomicU64::new(NOT_SERVING),
             watermark_known: AtomicBool::new(false),
             followers: Mutex::default(),
@@ -351,6 +354,17 @@ impl PartitionView {
     /// both.
     pub(crate) fn set_in_sync(&self, in_sync: Option<(usize, usize)>) {
         *lock(&self.in_sync) = in_sync;
+    }
+
+    pub(crate) fn leads_since_ms(&self) -> u64 {
+        self.leads_since_ms.load(Ordering::Acquire)
+    }
+
+    /// Notes the time if the epoch is new. Called only by the shard, before it sets that epoch.
+    pub(crate) fn begin_leading(&self, epoch: LeaderEpoch, now_ms: u64) {
+        if self.leadership.load(Ordering::Relaxed) != u64::from(epoch) + 1 {
+            self.leads_since_ms.store(now_ms, Ordering::Release);
+        }
     }
 
     /// Called only by the shard.

@@ -61,6 +61,12 @@ pub(crate) fn topic<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Topic>, 
     Ok(topic)
 }
 
+/// A group would receive its own letters, and those that fail would get further ones without end.
+pub(crate) fn read_by_group(name: &str) -> Failure {
+    let message = format!("the group reads {name:?}, so it needs another topic for dead letters");
+    Failure::new(ErrorCode::InvalidConfig, message)
+}
+
 /// Writes one batch of letters.
 pub(super) async fn run(queue: Arc<Queue>, produce: Produce) {
     match write(&queue, &produce).await {
@@ -89,6 +95,9 @@ async fn write(queue: &Arc<Queue>, produce: &Produce) -> Result<(), Failure> {
         return queue.step(|machine, _| machine.archived(&failed, false));
     };
     let topic = topic(&image, name)?;
+    if topic.id == queue.view.id.topic_id {
+        return Err(read_by_group(name));
+    }
     let max_bytes = topic.config.max_batch_bytes as usize;
     let contents = if settings.copies_records {
         letter_rights::check(&image, &queue.group, &queue.view.topic)?;

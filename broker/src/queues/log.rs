@@ -112,16 +112,9 @@ pub(crate) async fn records<T: Send + 'static>(
             all.push(None);
             continue;
         }
-        let run = left.iter().zip(first..).take_while(|(one, other)| *one == other).count() as u64;
-        let (_, batches) =
-            read(queue, first..first + run, room, Isolation::ReadUncommitted).await?;
+        let (_, batches) = read(queue, first_run(left), room, Isolation::ReadUncommitted).await?;
         let Some(end) = batches.headers.last().map(BatchHeader::next_offset) else {
-            let message = format!("offset {first} of {} is not readable yet", queue.view.name());
-            return if all.is_empty() {
-                Err(Failure::new(ErrorCode::NotReady, message))
-            } else {
-                Ok(all)
-            };
+            return if all.is_empty() { Err(not_readable(queue, first)) } else { Ok(all) };
         };
         let wanted = left[..left.partition_point(|offset| *offset < end)].to_vec();
         let work = move |limit_bytes| pick(&batches, &wanted, (keep, room), limit_bytes);
@@ -130,6 +123,42 @@ pub(crate) async fn records<T: Send + 'static>(
         room = room.saturating_sub(bytes);
     }
     Ok(all)
+}
+
+/// Those of the ascending offsets at which the log has no record to deliver.
+pub(crate) async fn absent(
+    queue: &Queue,
+    mut offsets: &[Offset],
+    isolation: Isolation,
+) -> Result<Vec<Offset>, Failure> {
+    let mut absent = Vec::new();
+    while let &[first, ..] = offsets {
+        let (_, batches) = read(queue, first_run(offsets), RECORDS_BYTES, isolation).await?;
+        let Scan { covered, found, .. } =
+            scan(queue, ScanRequest::offsets_from(first), &batches).await?;
+        if covered.is_empty() {
+            return Err(not_readable(queue, first));
+        }
+        let is_absent = |offset: &&Offset| {
+            let next = found.get(found.partition_point(|it| it.offsets.end <= **offset));
+            next.is_none_or(|it| it.offsets.start > **offset)
+        };
+        let (scanned, rest) = offsets.split_at(offsets.partition_point(|it| *it < covered.end));
+        absent.extend(scanned.iter().filter(is_absent));
+        offsets = rest;
+    }
+    Ok(absent)
+}
+
+/// The consecutive offsets with which a list begins. It must not be empty.
+fn first_run(offsets: &[Offset]) -> Range<Offset> {
+    let first = offsets[0];
+    first..first + offsets.iter().zip(first..).take_while(|(one, next)| *one == next).count() as u64
+}
+
+fn not_readable(queue: &Queue, offset: Offset) -> Failure {
+    let message = format!("offset {offset} of {} is not readable yet", queue.view.name());
+    Failure::new(ErrorCode::NotReady, message)
 }
 
 /// The wanted records of some batches, until they have `room` bytes, and their size.

@@ -22,6 +22,10 @@ pub(super) struct Totals(Mutex<BTreeMap<Labels, Counters>>);
 
 impl Totals {
     pub(super) fn add(&self, queue: &Queue, counters: Counters) {
+        if counters.expired > 0 {
+            let (group, partition, records) = (&*queue.group, queue.view.name(), counters.expired);
+            tracing::warn!(group, %partition, records, "unfinished records of a queue were deleted");
+        }
         let mut totals = lock(&self.0);
         let labels = labels(&totals, queue);
         *totals.entry(labels).or_default() += counters;

@@ -5,7 +5,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::Ordering},
 };
 
 use tidemark_controller::Image;
@@ -27,6 +27,8 @@ const CONFIRMED_FOR_MS: u64 = 5_000;
 /// An unused queue is closed after this long, or one that has not opened after this long.
 const IDLE_MS: u64 = 300_000;
 const IDLE_UNOPENED_MS: u64 = 10_000;
+/// How long a worker may need to learn that a failover has taken its lock, and to stop its job.
+const HANDOVER_MS: u64 = 3_000;
 /// A failure is shown for this long. Every job is retried sooner.
 const TROUBLE_MS: u64 = 10_000;
 
@@ -332,9 +334,8 @@ impl Queue {
             }
             let counts = open.machine.counts();
             let has_work = counts.acquired + counts.archiving > 0 || !open.is_committed();
-            let settings = self.own(settings.clone());
             let is_current =
-                *open.machine.settings() == settings || open.machine.configure(settings);
+                open.machine.settings() == settings || open.machine.configure(settings.clone());
             is_current && (has_work || idle_ms < IDLE_MS)
         } else {
             idle_ms < IDLE_UNOPENED_MS
@@ -348,13 +349,16 @@ impl Queue {
 
     /// The settings for this partition.
     pub(super) fn settings(&self, image: &Image) -> Settings {
-        self.own(settings_of(image, &self.group))
+        settings_of(image, &self.group)
     }
 
-    /// Records of the dead-letter topic get no letter, or a group that reads it would never end.
-    fn own(&self, mut settings: Settings) -> Settings {
-        settings.dead_letter_topic.take_if(|name| **name == *self.view.topic);
-        settings
+    /// For how long a worker that has lost its lock may still be processing a record of this queue.
+    pub(crate) fn handover_ms(&self) -> u32 {
+        let took_over_ms = (self.leader_epoch > 0).then(|| self.view.leads_since_ms());
+        let reopened_ms =
+            Some(self.shared.locks_lost_ms.load(Ordering::Relaxed)).filter(|it| *it > 0);
+        let ends_ms = took_over_ms.max(reopened_ms).map_or(0, |lost_ms| lost_ms + HANDOVER_MS);
+        u32::try_from(ends_ms.saturating_sub(self.shared.now().mono_ms)).unwrap_or(u32::MAX)
     }
 
     /// Ends the opening. `None`: the group has no start in this partition.
@@ -391,6 +395,9 @@ impl Queue {
     fn close_locked(&self, inner: &mut Inner) {
         if let Phase::Open(mut open) = std::mem::replace(&mut inner.phase, Phase::Closed) {
             self.shared.totals.add(self, open.machine.take_counters());
+            if open.machine.counts().acquired > 0 && self.view.leader_epoch(None).is_ok() {
+                self.shared.locks_lost_ms.store(self.shared.now().mono_ms, Ordering::Relaxed);
+            }
         }
         inner.lease.resize(QUEUE_BYTES);
         inner.wake(Readiness::Empty);

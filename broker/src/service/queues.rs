@@ -7,6 +7,7 @@ pub(crate) mod fetch;
 pub(crate) mod letters;
 pub(crate) mod membership;
 pub(crate) mod records;
+pub(crate) mod redrive;
 pub(crate) mod settings;
 
 use tidemark_controller::Image;

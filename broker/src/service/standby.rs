@@ -99,6 +99,7 @@ async fn queues(broker: &Guarded, known: Option<u64>) -> Result<StateResponse, F
             hidden.extend(one.topics.iter().map(|(id, _)| *id));
             return false;
         }
+        one.redriven_later.retain(|(id, _)| one.topics.iter().any(|(it, _)| *it == id.topic_id));
         for summary in one.topics.iter_mut().flat_map(|(_, summaries)| summaries) {
             // It means nothing in another cluster.
             summary.origin = None;

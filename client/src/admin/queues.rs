@@ -88,6 +88,7 @@ impl Admin {
             request.offsets = offsets.to_vec();
             let response = self.ask_leader(request.partition, &request).await?;
             all.changed.extend(response.changed);
+            all.absent.extend(response.absent);
             all.log_start_offset = response.log_start_offset;
         }
         Ok(all)

@@ -1,28 +1,32 @@
 //! Redrive: reads a share group's dead letters, and makes the records that they name available again.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+mod letters;
+mod originals;
+mod recover;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tidemark_protocol::{
-    ErrorCode, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition,
-    messages::{ChangeQueueRecordsRequest, CommitRedriveRequest, RecordChange},
-    queue::{DeadLetter, OMITTED_HEADER, setting},
+    ErrorCode, Offset, PartitionIndex, TimestampMs, TopicPartition,
+    messages::{ChangeQueueRecordsRequest, ChangeQueueRecordsResponse, RecordChange},
+    queue::DeadLetter,
 };
-use tokio::time::Instant;
 
+use self::{
+    letters::Letters,
+    recover::{Place, Recovered, Sources, place},
+};
 use super::Admin;
-use crate::{
-    ConsumedRecord, Consumer, ConsumerConfig, OffsetSpec, Position, Producer, ProducerConfig,
-    ProducerRecord,
-    error::{AdminError, ConsumeError, ProduceError},
-};
+use crate::error::{AdminError, ConsumeError, ProduceError};
 
-const POLL_WAIT: Duration = Duration::from_millis(500);
+/// A redrive remembers about this many records, to recognize letters that a failover has written twice.
+const REMEMBERED_MAX: usize = 1_000_000;
 
 /// Which dead letters [`Admin::redrive`] takes. By default: all that were not redriven before.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "each is an option")]
 pub struct Redrive {
     /// Only those with this key. The letters must be copies.
     pub key: Option<Bytes>,
@@ -30,9 +34,10 @@ pub struct Redrive {
     pub before_ms: Option<TimestampMs>,
     /// Also those that were redriven before.
     pub again: bool,
-    /// If retention has deleted a record, produce the letter's copy to its topic. All readers of the
-    /// topic see that.
+    /// If a record was deleted, produce the letter's copy to its topic. All readers of the topic see that.
     pub republish: bool,
+    /// Give up on the letters that would count as [`Redriven::missing`], so that they are no longer pending.
+    pub forget_missing: bool,
     /// Count, but change nothing.
     pub dry_run: bool,
 }
@@ -47,18 +52,32 @@ pub struct Redriven {
     pub unchanged: u64,
     /// Their copies were produced.
     pub republished: u64,
-    /// Their records are deleted, or the group no longer reads the topic.
+    /// Their records are deleted, or the group no longer reads the topic. They stay pending.
     pub missing: u64,
+    /// The missing ones that [`Redrive::republish`] would recover.
+    pub republishable: u64,
+    /// The missing ones that it would recover once the group reads their topics.
+    pub of_other_topics: u64,
+    /// They were given up, because of [`Redrive::forget_missing`].
+    pub forgotten: u64,
 }
 
-/// A redrive failed. Repeating it continues where it stopped, and may requeue some records twice.
+/// A redrive failed. Repeating it continues where it stopped. It may requeue the records again that it
+/// was working on.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RedriveError {
     #[error("group {group:?} has no dead-letter topic; redrive its records by offset")]
     NoDeadLetterTopic { group: String },
-    #[error("no dead letter could be read from {topic}/{partition} in time; try again")]
+    #[error("no record could be read from {topic}/{partition} in time; try again")]
     TimedOut { topic: String, partition: PartitionIndex },
+    #[error(
+        "group {group:?} cannot remember more redriven letters between pending ones; republish or \
+         forget the letters of deleted records, and redrive without a key"
+    )]
+    TooManyPending { group: String },
+    #[error("the group's coordinator runs an earlier release, which cannot mark single letters")]
+    CannotMark,
     #[error(transparent)]
     Admin(#[from] AdminError),
     #[error("cannot read the dead letters: {0}")]
@@ -67,207 +86,122 @@ pub enum RedriveError {
     Produce(#[from] ProduceError),
 }
 
-/// One redrive.
-struct Run<'a> {
-    admin: &'a Admin,
-    group: &'a str,
-    what: &'a Redrive,
-    /// The dead-letter topic.
-    topic: &'a str,
-    /// The topics that the group reads. Anyone who may write to the dead-letter topic can forge a
-    /// letter, so no other topic is touched.
-    sources: BTreeMap<TopicId, Arc<str>>,
-    /// The restored ones among their partitions, each with its origin and the end of its restored records.
-    origins: &'a [(TopicPartition, TopicId, Offset)],
-    producer: Producer,
-    counts: Redriven,
-}
-
 impl Admin {
     /// Makes the records of a group's dead letters available again, to that group only, with a delivery
     /// count of 0. It ends at the letters that exist when it begins, so records that fail again do not
     /// keep it running. The time limit applies to each step.
     ///
-    /// The group remembers how far its letters were redriven, unless [`Redrive::key`] is set.
+    /// The group remembers which letters were redriven. All others stay pending.
     pub async fn redrive(&self, group: &str, what: &Redrive) -> Result<Redriven, RedriveError> {
         let described = self.describe_queue(group).await?;
-        let topic = self.queue_settings(group).await?.given.remove(setting::DEAD_LETTER_TOPIC);
-        let topic = topic.filter(|topic| !topic.is_empty());
-        let topic = topic.ok_or_else(|| RedriveError::NoDeadLetterTopic { group: group.into() })?;
-        let metadata = self.describe_topic(&topic).await?.topic;
-        let partitions = 0..u32::try_from(metadata.partitions.len()).unwrap_or(u32::MAX);
-        let end = what.before_ms.map_or(OffsetSpec::Latest, OffsetSpec::Timestamp);
-        let starts = self.offsets(&topic, partitions.clone(), OffsetSpec::Earliest).await?;
-        let ends = self.offsets(&topic, partitions.clone(), end).await?;
-        let mut sources: Vec<_> =
-            described.partitions.iter().map(|it| it.partition.topic_id).collect();
-        sources.dedup();
-        let mut run = Run {
-            admin: self,
-            group,
-            what,
-            topic: &topic,
-            sources: self.topic_names(sources).await?,
-            origins: &described.origins,
-            producer: Producer::start(self.cluster.clone(), ProducerConfig::default()),
-            counts: Redriven::default(),
-        };
-        for (partition, (start, end)) in partitions.zip(starts.into_iter().zip(ends)) {
-            let id = TopicPartition { topic_id: metadata.id, partition };
-            let done = described.redriven.iter().find(|(other, _)| *other == id && !what.again);
-            run.partition(id, done.map_or(start, |(_, done)| start.max(*done))..end).await?;
+        let mut letters = Letters::open(self, (group, &described), what.before_ms).await?;
+        let mut sources = Sources::new(self, (group, &described)).await?;
+        // An earlier release stores nothing about a redrive by key.
+        let marks = !what.dry_run && (letters.stores_ranges() || what.key.is_none());
+        let (mut recovered, mut seen) = (Recovered::default(), BTreeSet::new());
+        while let Some(chunk) = letters.next(what.again).await? {
+            if seen.len() > REMEMBERED_MAX {
+                (seen, recovered.done) = Default::default();
+            }
+            sources.identify(&chunk.letters).await?;
+            let mut wanted: Vec<_> = chunk.letters.iter().collect();
+            wanted.retain(|(letter, record)| {
+                (what.key.is_none() || what.key == record.key) && seen.insert(place(letter))
+            });
+            if marks && letters.room() <= chunk.letters.len() {
+                let (mut plan, dry) =
+                    (Recovered::default(), Redrive { dry_run: true, ..what.clone() });
+                sources.recover(&wanted, &dry, &mut plan).await?;
+                let is_done = |it: Place| plan.done.contains(&it) || recovered.done.contains(&it);
+                if !letters.has_room(&chunk, &chunk.settled(|letter| is_done(place(letter)))) {
+                    return Err(RedriveError::TooManyPending { group: group.to_owned() });
+                }
+            }
+            let outcome = sources.recover(&wanted, what, &mut recovered).await;
+            let settled = chunk.settled(|letter| recovered.done.contains(&place(letter)));
+            let marked = if marks { letters.mark(&chunk, &settled).await } else { Ok(()) };
+            outcome?;
+            marked?;
         }
-        Ok(run.counts)
+        Ok(recovered.counts)
     }
 
-    async fn offsets(
+    /// Makes finished, parked and delayed records available, and marks their dead letters as redriven.
+    ///
+    /// If only the latter fails, as it does for a user who may not read the letters, the reason comes with
+    /// the counts. A later [`Self::redrive`] then requeues these records again.
+    pub async fn redrive_records(
         &self,
-        topic: &str,
-        partitions: Range<PartitionIndex>,
-        spec: OffsetSpec,
-    ) -> Result<Vec<Offset>, AdminError> {
-        let questions: Vec<_> = partitions.map(|partition| (topic, partition, spec)).collect();
-        self.list_offsets(&questions).await?.into_iter().map(|it| Ok(it?.offset)).collect()
+        group: &str,
+        records: BTreeMap<TopicPartition, BTreeSet<Offset>>,
+        dry_run: bool,
+    ) -> Result<(Redriven, Option<RedriveError>), AdminError> {
+        let described = self.describe_queue(group).await?;
+        let mut sources = Sources::new(self, (group, &described)).await?;
+        // First, so that the letter of a record that fails again stays pending.
+        let letters = Letters::open(self, (group, &described), None).await;
+        let (mut counts, mut done, mut outcome) = (Redriven::default(), BTreeSet::new(), Ok(()));
+        for (id, offsets) in records {
+            let (name, list) = (group.to_owned(), offsets.iter().copied().collect());
+            let mut request = ChangeQueueRecordsRequest::new(name, id, RecordChange::Requeue, list);
+            (request.dry_run, request.ends_delays) = (dry_run, true);
+            let response = match self.change_queue_records(request).await {
+                Ok(response) => response,
+                Err(error) => {
+                    outcome = Err(error);
+                    break;
+                }
+            };
+            for offset in offsets {
+                if response.changed.binary_search(&offset).is_ok() {
+                    counts.requeued += 1;
+                } else if is_deleted(&response, offset) {
+                    counts.missing += 1;
+                    continue;
+                } else {
+                    counts.unchanged += 1;
+                }
+                done.insert((id, offset));
+            }
+        }
+        let unmarked = match letters {
+            _ if dry_run || done.is_empty() => None,
+            Ok(letters) => Box::pin(mark_letters(letters, &mut sources, &done)).await.err(),
+            Err(RedriveError::NoDeadLetterTopic { .. }) => None,
+            Err(RedriveError::Admin(error))
+                if error.code() == Some(ErrorCode::UnknownTopicOrPartition) =>
+            {
+                None
+            }
+            Err(error) => Some(error),
+        };
+        outcome.map(|()| (counts, unmarked))
     }
 }
 
-impl Run<'_> {
-    /// Redrives some offsets of one partition of the dead-letter topic.
-    async fn partition(
-        &mut self,
-        id: TopicPartition,
-        mut offsets: Range<Offset>,
-    ) -> Result<(), RedriveError> {
-        if offsets.is_empty() {
-            return Ok(());
-        }
-        let mut consumer = Consumer::new(self.admin.cluster.clone(), ConsumerConfig::default());
-        consumer.assign([(self.topic, id.partition, Position::Offset(offsets.start))]).await?;
-        let mut deadline = self.admin.deadline();
-        while !offsets.is_empty() {
-            let mut records = consumer.poll(POLL_WAIT).await?;
-            let position = consumer.position(self.topic, id.partition).unwrap_or(offsets.start);
-            if position == offsets.start {
-                if Instant::now() < deadline {
-                    continue;
-                }
-                let (topic, partition) = (self.topic.to_owned(), id.partition);
-                return Err(RedriveError::TimedOut { topic, partition });
+/// Marks the pending letters of these records as redriven.
+async fn mark_letters(
+    mut letters: Letters<'_>,
+    sources: &mut Sources<'_>,
+    records: &BTreeSet<Place>,
+) -> Result<(), RedriveError> {
+    while let Some(chunk) = letters.next(false).await? {
+        sources.identify(&chunk.letters).await?;
+        let is_done = |letter: &DeadLetter| {
+            sources.partition_of(letter).is_some_and(|id| records.contains(&(id, letter.offset)))
+        };
+        if chunk.letters.iter().any(|(letter, _)| is_done(letter)) {
+            let settled = chunk.settled(is_done);
+            if !letters.stores_ranges() && !letters.has_room(&chunk, &settled) {
+                return Err(RedriveError::CannotMark);
             }
-            records.retain(|record| record.offset < offsets.end);
-            self.requeue(records).await?;
-            offsets.start = position.min(offsets.end);
-            if !self.what.dry_run && self.what.key.is_none() {
-                let request = CommitRedriveRequest::new(self.group.to_owned(), id, offsets.start);
-                let coordinator = self.admin.coordinator_of(self.group);
-                let committed = coordinator.ask_added(&request, self.admin.deadline()).await;
-                committed.map_err(AdminError::from)?;
-            }
-            deadline = self.admin.deadline();
+            letters.mark(&chunk, &settled).await?;
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    async fn requeue(&mut self, records: Vec<ConsumedRecord>) -> Result<(), RedriveError> {
-        // A failover may have written a letter twice.
-        let mut letters = BTreeMap::<_, BTreeMap<Offset, ConsumedRecord>>::new();
-        for record in records {
-            let has_key = self.what.key.is_none() || self.what.key == record.key;
-            if let Some(letter) = DeadLetter::from_headers(&record.headers)
-                && letter.group == self.group
-                && has_key
-            {
-                letters.entry(self.source_of(&letter)).or_default().insert(letter.offset, record);
-            }
-        }
-        for ((id, end), mut letters) in letters {
-            let Some(topic) = self.sources.get(&id.topic_id).cloned() else {
-                self.republish_by_name(id.partition, letters.into_values()).await?;
-                continue;
-            };
-            // Beyond the restored records, these offsets belong to other ones.
-            let lost = letters.split_off(&end).into_values().collect();
-            self.republish((Arc::clone(&topic), id.partition), lost).await?;
-            if letters.is_empty() {
-                continue;
-            }
-            let (group, offsets) = (self.group.to_owned(), letters.keys().copied().collect());
-            let mut request =
-                ChangeQueueRecordsRequest::new(group, id, RecordChange::Requeue, offsets);
-            request.dry_run = self.what.dry_run;
-            let response = match self.admin.change_queue_records(request).await {
-                Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
-                    self.counts.missing += letters.len() as u64;
-                    continue;
-                }
-                response => response?,
-            };
-            let present = letters.split_off(&response.log_start_offset);
-            self.counts.requeued += response.changed.len() as u64;
-            self.counts.unchanged += present.len().saturating_sub(response.changed.len()) as u64;
-            self.republish((topic, id.partition), letters.into_values().collect()).await?;
-        }
-        Ok(())
-    }
-
-    /// The partition with a letter's record, and the end of the offsets that the letter can refer to.
-    fn source_of(&self, letter: &DeadLetter) -> (TopicPartition, Offset) {
-        let old = letter.partition;
-        if self.sources.contains_key(&old.topic_id) {
-            return (old, Offset::MAX);
-        }
-        // Each restore gives a topic a new id, and only the last one before it is known.
-        let has_name = |id| self.sources.get(&id).is_some_and(|name| **name == letter.topic);
-        let restored = self.origins.iter().find(|(id, origin, _)| {
-            id.partition == old.partition && (*origin == old.topic_id || has_name(id.topic_id))
-        });
-        restored.map_or((old, Offset::MAX), |(id, _, end)| (*id, *end))
-    }
-
-    /// Deals with the letters of a topic that has another id now, as a mirror's copy does. Their
-    /// offsets may belong to other records.
-    async fn republish_by_name(
-        &mut self,
-        partition: PartitionIndex,
-        letters: impl Iterator<Item = ConsumedRecord>,
-    ) -> Result<(), ProduceError> {
-        let mut by_topic = BTreeMap::<_, Vec<_>>::new();
-        for record in letters {
-            let name = DeadLetter::from_headers(&record.headers).map(|letter| letter.topic);
-            match self.sources.values().find(|it| Some(&***it) == name.as_deref()) {
-                Some(topic) => by_topic.entry(Arc::clone(topic)).or_default().push(record),
-                None => self.counts.missing += 1,
-            }
-        }
-        for (topic, letters) in by_topic {
-            self.republish((topic, partition), letters).await?;
-        }
-        Ok(())
-    }
-
-    /// Deals with the letters of deleted records.
-    async fn republish(
-        &mut self,
-        (topic, partition): (Arc<str>, PartitionIndex),
-        letters: Vec<ConsumedRecord>,
-    ) -> Result<(), ProduceError> {
-        let mut deliveries = Vec::new();
-        for ConsumedRecord { key, value, mut headers, .. } in letters {
-            let is_copy = (key.is_some() || value.is_some())
-                && headers.iter().all(|header| header.key != OMITTED_HEADER);
-            if !self.what.republish || !is_copy {
-                self.counts.missing += 1;
-                continue;
-            }
-            self.counts.republished += 1;
-            headers.retain(|header| !DeadLetter::is_own_header(header));
-            let blank = ProducerRecord::to(Arc::clone(&topic)).partition(partition);
-            if !self.what.dry_run {
-                deliveries.push(
-                    self.producer.send(ProducerRecord { key, value, headers, ..blank }).await?,
-                );
-            }
-        }
-        join_all(deliveries).await.into_iter().try_for_each(|delivered| delivered.map(drop))
-    }
+/// Whether an offset that was not requeued has no record.
+fn is_deleted(response: &ChangeQueueRecordsResponse, offset: Offset) -> bool {
+    offset < response.log_start_offset || response.absent.binary_search(&offset).is_ok()
 }

@@ -5,8 +5,9 @@ use std::{sync::Arc, time::Duration};
 use tidemark_protocol::{
     Offset, PartitionIndex,
     batch::{Batch, BatchError},
-    messages::AcquiredRange,
+    messages::{AcquiredRange, QueuePolicy},
 };
+use tokio::time::Instant;
 
 use super::{QueueReceipt, QueueRecord};
 use crate::{error::ConsumeError, record::ConsumedRecord};
@@ -25,6 +26,19 @@ pub struct QueueBatch {
     pub(super) ranges: Vec<AcquiredRange>,
     /// A record's receipt is this one with the record's offset.
     pub(super) receipt: QueueReceipt,
+    pub(super) terms: Terms,
+}
+
+/// What a worker needs to know about a delivery, besides its records.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Terms {
+    /// When the request was sent. The locks began later.
+    pub(super) asked_at: Instant,
+    /// Until then, a worker that has lost its lock may still be processing the records.
+    pub(super) handover_ends_at: Instant,
+    /// The leader's position in the metadata log.
+    pub(super) metadata_index: u64,
+    pub(super) policy: Option<QueuePolicy>,
 }
 
 impl QueueBatch {
@@ -43,14 +57,14 @@ impl QueueBatch {
 
     /// Appends the locked records.
     pub(super) fn unpack(&self, records: &mut Vec<QueueRecord>) -> Result<(), ConsumeError> {
-        let Self { ref topic, partition, ref batch, lock_duration, .. } = *self;
+        let Self { ref topic, partition, ref batch, lock_duration, terms, .. } = *self;
         let corrupt = |error| corrupt((topic, partition), batch.header.base_offset, &error);
         for record in batch.iter_records().map_err(corrupt)? {
             let record = record.map_err(corrupt)?;
             if let Some((receipt, delivery_count)) = self.lock(record.offset) {
                 let epoch = batch.header.leader_epoch;
                 let record = ConsumedRecord::new(Arc::clone(topic), partition, epoch, record);
-                records.push(QueueRecord { record, delivery_count, lock_duration, receipt });
+                records.push(QueueRecord { record, delivery_count, lock_duration, receipt, terms });
             }
         }
         Ok(())

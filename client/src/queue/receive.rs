@@ -3,29 +3,31 @@
 //! A request that locks records never waits at the broker. If it did, a caller that has got records from
 //! one leader would abandon those that another one locks a moment later. Waiting is done by requests
 //! that lock nothing, one per leader, which all callers share.
+//!
+//! Leaders are asked one after the other. One that is slow to respond holds up no other: the next is asked
+//! as well, and records that arrive after the call has ended are returned to the queue.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    future::poll_fn,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::Poll,
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures_util::{
     FutureExt as _, StreamExt as _,
     future::{self, BoxFuture},
     stream::FuturesUnordered,
 };
 use tidemark_protocol::{
-    BrokerId, TopicId,
-    batch::batches,
-    messages::{AcquiredPartition, QueueFetchRequest, QueueFetchResponse},
+    BrokerId, TopicId, message::AddedRequest as _, messages::QueueFetchRequest,
 };
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
-    QueueBatch, QueueReceipt, Shared,
-    batch::{corrupt, ranges_in},
+    Shared,
+    fetch::{Fetch, Fetched, PATIENCE},
 };
 use crate::{
     coordinator::ATTEMPT_TIMEOUT,
@@ -39,6 +41,10 @@ use crate::{
 const WATCH_MS: u32 = 10_000;
 /// How long a broker is left alone after it has failed, or has found the group without a start.
 const PAUSE: Duration = Duration::from_millis(250);
+/// After this long without a response, the next leader is asked as well.
+const HEDGE_AFTER: Duration = Duration::from_millis(250);
+/// While calls wait, the leaders are looked up this often. A frozen leader does not report its successor.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 /// Longer waits are cut to this.
 const WAIT_MAX: Duration = Duration::from_hours(24 * 365);
 
@@ -61,17 +67,24 @@ struct State {
     paused_until: BTreeMap<BrokerId, Instant>,
     /// Whether the leaders must be looked up again.
     is_stale: bool,
+    /// When a wait last caused that.
+    doubted_at: Option<Instant>,
+    /// Brokers that are not asked, because an abandoned fetch still waits for their response.
+    silent: BTreeSet<BrokerId>,
+    /// Brokers whose last response came late, as under a quota. Calls wait for them, or they would never
+    /// get a record.
+    slow: BTreeSet<BrokerId>,
 }
 
 /// Where a queue's records are.
-struct Routes {
-    topics: BTreeMap<TopicId, Arc<Topic>>,
+pub(super) struct Routes {
+    pub(super) topics: BTreeMap<TopicId, Arc<Topic>>,
     /// In the order in which they are asked.
     leaders: Vec<(BrokerId, Arc<str>)>,
     /// Whether every partition has a leader.
     is_complete: bool,
     /// The oldest metadata that they come from.
-    metadata_index: u64,
+    pub(super) metadata_index: u64,
 }
 
 /// One call of `receive`.
@@ -79,6 +92,7 @@ struct Call {
     max_records: u32,
     has_response: bool,
     last_error: Option<RequestError>,
+    fetches: Vec<Fetch>,
 }
 
 impl Receiver {
@@ -91,12 +105,39 @@ impl Receiver {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn pause(&self, broker: BrokerId) {
+    pub(super) fn pause(&self, broker: BrokerId) {
         self.state().paused_until.insert(broker, Instant::now() + PAUSE);
     }
 
+    pub(super) fn failed(&self, broker: BrokerId) {
+        self.pause(broker);
+        self.distrust_routes();
+    }
+
+    pub(super) fn responded(&self, broker: BrokerId, is_late: bool) {
+        set(&mut self.state().slow, broker, is_late);
+    }
+
+    pub(super) fn set_silent(&self, broker: BrokerId, is_silent: bool) {
+        set(&mut self.state().silent, broker, is_silent);
+    }
+
+    pub(super) fn distrust_routes(&self) {
+        self.state().is_stale = true;
+    }
+
+    /// Has the leaders looked up again, unless a wait has done that recently.
+    fn doubt_routes(&self, interval: Duration) {
+        let mut state = self.state();
+        if state.doubted_at.is_none_or(|at| at.elapsed() >= interval) {
+            (state.is_stale, state.doubted_at) = (true, Some(Instant::now()));
+        }
+    }
+
     fn is_paused(&self, broker: BrokerId) -> bool {
-        self.state().paused_until.get(&broker).is_some_and(|until| *until > Instant::now())
+        let state = self.state();
+        state.silent.contains(&broker)
+            || state.paused_until.get(&broker).is_some_and(|until| *until > Instant::now())
     }
 
     /// The watch of a broker, if one is still waiting.
@@ -105,7 +146,40 @@ impl Receiver {
     }
 }
 
+fn set(brokers: &mut BTreeSet<BrokerId>, broker: BrokerId, is_member: bool) {
+    if is_member {
+        brokers.insert(broker);
+    } else {
+        brokers.remove(&broker);
+    }
+}
+
+fn no_response(address: &Arc<str>) -> RequestError {
+    let (address, api) = (Arc::clone(address), QueueFetchRequest::API.name());
+    RequestError::TimedOut { address, api, after: PATIENCE, sent: true }
+}
+
 impl Call {
+    fn is_asking(&self, broker: BrokerId) -> bool {
+        self.fetches.iter().any(|fetch| fetch.broker == broker)
+    }
+
+    /// Waits until a fetch ends, and returns its records. Dropping the future loses nothing.
+    async fn next(&mut self) -> Fetched {
+        let (index, fetched) = poll_fn(|context| {
+            for (index, fetch) in self.fetches.iter_mut().enumerate() {
+                if let Poll::Ready(fetched) = fetch.result.poll_unpin(context) {
+                    return Poll::Ready((index, fetched));
+                }
+            }
+            Poll::Pending
+        })
+        .await;
+        self.fetches.swap_remove(index);
+        self.has_response |= fetched.is_ok();
+        fetched.or_else(|error| self.failed(error).map(|()| Vec::new()))
+    }
+
     /// Returns the error if a retry cannot help.
     fn failed(&mut self, error: ConsumeError) -> Result<(), ConsumeError> {
         let ConsumeError::Request(error) = error else { return Err(error) };
@@ -119,11 +193,7 @@ impl Call {
 }
 
 impl Shared {
-    pub(super) async fn receive(
-        &self,
-        max_records: u32,
-        max_wait: Duration,
-    ) -> Result<Vec<QueueBatch>, ConsumeError> {
+    pub(super) async fn receive(self: &Arc<Self>, max_records: u32, max_wait: Duration) -> Fetched {
         if self.config.topics.is_empty() {
             return Err(ConsumeError::NothingAssigned);
         }
@@ -131,11 +201,19 @@ impl Shared {
             return Ok(Vec::new());
         }
         let deadline = Instant::now() + max_wait.min(WAIT_MAX);
-        let mut call = Call { max_records, has_response: false, last_error: None };
+        let mut call =
+            Call { max_records, has_response: false, last_error: None, fetches: Vec::new() };
+        let fetched = self.collect(&mut call, deadline).await;
+        call.fetches.into_iter().for_each(|fetch| self.abandon(fetch));
+        fetched
+    }
+
+    async fn collect(self: &Arc<Self>, call: &mut Call, deadline: Instant) -> Fetched {
         loop {
             match self.routes().await {
                 Ok(routes) => {
-                    let batches = self.ask_leaders(&routes, &mut call).await?;
+                    let routes = Arc::new(routes);
+                    let batches = self.ask_leaders(&routes, call).await?;
                     if !batches.is_empty() {
                         return Ok(batches);
                     }
@@ -144,7 +222,10 @@ impl Shared {
                     if has_news && self.routes().await.is_ok_and(|it| it.leaders_differ(&routes)) {
                         continue;
                     }
-                    self.wait(&routes, deadline).await;
+                    let batches = self.wait(&routes, call, deadline).await?;
+                    if !batches.is_empty() {
+                        return Ok(batches);
+                    }
                 }
                 Err(error) => {
                     call.failed(error)?;
@@ -152,10 +233,35 @@ impl Shared {
                 }
             }
             if Instant::now() >= deadline {
-                let error = call.last_error.filter(|_| !call.has_response);
-                return error.map_or(Ok(Vec::new()), |error| Err(error.into()));
+                return self.conclude(call).await;
             }
         }
+    }
+
+    /// Waits for the fetches that are in flight at the deadline, unless their brokers are silent.
+    async fn conclude(&self, call: &mut Call) -> Fetched {
+        loop {
+            let is_awaited = |fetch: &Fetch| {
+                fetch.has_response()
+                    || fetch.began.elapsed() < PATIENCE
+                    || self.receiver.state().slow.contains(&fetch.broker)
+            };
+            if !call.fetches.iter().any(is_awaited) {
+                break;
+            }
+            if let Ok(fetched) = timeout_at(Instant::now() + PAUSE, call.next()).await {
+                let batches = fetched?;
+                if !batches.is_empty() {
+                    return Ok(batches);
+                }
+            }
+        }
+        let silent = call.fetches.first().map(|fetch| no_response(&fetch.address));
+        if silent.is_some() {
+            self.receiver.distrust_routes();
+        }
+        let error = call.last_error.take().or(silent).filter(|_| !call.has_response);
+        error.map_or(Ok(Vec::new()), |error| Err(error.into()))
     }
 
     async fn routes(&self) -> Result<Routes, ConsumeError> {
@@ -188,94 +294,71 @@ impl Shared {
     }
 
     /// Returns the records of the first leader that has any.
-    async fn ask_leaders(
-        &self,
-        routes: &Routes,
-        call: &mut Call,
-    ) -> Result<Vec<QueueBatch>, ConsumeError> {
+    async fn ask_leaders(self: &Arc<Self>, routes: &Arc<Routes>, call: &mut Call) -> Fetched {
         // The first round asks everyone, because the response to a watch may be on its way.
         let trusts_watches = call.has_response;
         for (broker, address) in &routes.leaders {
+            if self.receiver.state().silent.contains(broker) {
+                call.last_error.get_or_insert_with(|| no_response(address));
+                self.receiver.doubt_routes(PAUSE);
+            }
             let is_empty = trusts_watches && self.receiver.watch(*broker).is_some();
-            if is_empty || self.receiver.is_paused(*broker) {
+            if is_empty || self.receiver.is_paused(*broker) || call.is_asking(*broker) {
                 continue;
             }
-            let mut request = self.request(routes, call.max_records);
-            (request.max_bytes, request.lock_ms) = (self.config.max_bytes, self.config.lock_ms());
-            let (response, payload) = match self.fetch((*broker, address), &request).await {
-                Ok(fetched) => fetched,
-                Err(error) => {
-                    self.receiver.pause(*broker);
-                    self.receiver.state().is_stale = true;
-                    call.failed(error.into())?;
-                    continue;
+            call.fetches.push(self.begin_fetch(routes, (*broker, address), call.max_records));
+            let hedge_at = Instant::now() + HEDGE_AFTER;
+            while call.is_asking(*broker)
+                && let Ok(fetched) = timeout_at(hedge_at, call.next()).await
+            {
+                let batches = fetched?;
+                if !batches.is_empty() {
+                    return Ok(batches);
                 }
-            };
-            call.has_response = true;
-            self.receiver.state().is_stale |= response.metadata_index > routes.metadata_index;
-            if !response.partitions.is_empty() {
-                return split(routes, (*broker, address), &response, payload);
             }
         }
         Ok(Vec::new())
     }
 
-    fn request(&self, routes: &Routes, max_records: u32) -> QueueFetchRequest {
+    pub(super) fn request(&self, routes: &Routes, max_records: u32) -> QueueFetchRequest {
         let topics = routes.topics.keys().copied().collect();
         let mut request = QueueFetchRequest::new(self.config.group.clone(), topics, max_records);
         request.member.clone_from(&self.id);
         request
     }
 
-    /// Fetches from one leader, and starts the group in partitions that are new to it.
-    async fn fetch(
-        &self,
-        (broker, address): (BrokerId, &Arc<str>),
-        request: &QueueFetchRequest,
-    ) -> Result<(QueueFetchResponse, Bytes), RequestError> {
-        let ask = || async {
-            let pool = self.cluster.receive_pool();
-            let connection = pool.get(address, Instant::now() + ATTEMPT_TIMEOUT).await?;
-            // Giving up on a slow response would leave its records locked.
-            connection.added_request_with_payload(request, self.cluster.deadline()).await
-        };
-        let fetched = ask().await?;
-        if !fetched.0.needs_heartbeat {
-            return Ok(fetched);
-        }
-        let heartbeat = self.heartbeat(None);
-        let started = self.coordinator.ask_added(&heartbeat, self.cluster.deadline()).await;
-        if !fetched.0.partitions.is_empty() {
-            return Ok(fetched);
-        }
-        started?;
-        let fetched = ask().await?;
-        if fetched.0.needs_heartbeat {
-            self.receiver.pause(broker);
-        }
-        Ok(fetched)
-    }
-
-    /// Waits until some leader may have records.
-    async fn wait(&self, routes: &Routes, mut deadline: Instant) {
-        if Instant::now() >= deadline {
-            return;
-        }
-        let mut watches = FuturesUnordered::new();
-        for (broker, address) in &routes.leaders {
-            if !self.receiver.is_paused(*broker) {
-                let running = self.receiver.watch(*broker);
-                watches.push(running.unwrap_or_else(|| self.start_watch(routes, *broker, address)));
+    /// Waits until some leader may have records, or a fetch in flight brings some.
+    async fn wait(&self, routes: &Routes, call: &mut Call, deadline: Instant) -> Fetched {
+        while Instant::now() < deadline {
+            let mut watches = FuturesUnordered::new();
+            for (broker, address) in &routes.leaders {
+                if !self.receiver.is_paused(*broker) && !call.is_asking(*broker) {
+                    let running = self.receiver.watch(*broker);
+                    watches.push(
+                        running.unwrap_or_else(|| self.start_watch(routes, *broker, address)),
+                    );
+                }
+            }
+            let watches_all =
+                routes.is_complete && !watches.is_empty() && watches.len() == routes.leaders.len();
+            let pause = if watches_all { LOOKUP_INTERVAL } else { PAUSE };
+            tokio::select! {
+                biased;
+                fetched = call.next() => {
+                    let batches = fetched?;
+                    if !batches.is_empty() {
+                        return Ok(batches);
+                    }
+                }
+                Some(()) = watches.next() => break,
+                () = sleep_until(deadline) => break,
+                () = sleep_until(Instant::now() + pause) => {
+                    self.receiver.doubt_routes(pause);
+                    break;
+                }
             }
         }
-        if !routes.is_complete || watches.is_empty() || watches.len() < routes.leaders.len() {
-            deadline = deadline.min(Instant::now() + PAUSE);
-        }
-        tokio::select! {
-            biased;
-            Some(()) = watches.next() => {}
-            () = sleep_until(deadline) => {}
-        }
+        Ok(Vec::new())
     }
 
     fn start_watch(&self, routes: &Routes, broker: BrokerId, address: &Arc<str>) -> Watch {
@@ -304,39 +387,4 @@ impl Routes {
     fn leaders_differ(&self, other: &Self) -> bool {
         self.leaders.iter().any(|leader| !other.leaders.contains(leader))
     }
-}
-
-/// The batches in a response.
-fn split(
-    routes: &Routes,
-    (broker, address): (BrokerId, &Arc<str>),
-    response: &QueueFetchResponse,
-    mut payload: Bytes,
-) -> Result<Vec<QueueBatch>, ConsumeError> {
-    let mut received = Vec::new();
-    let lock_duration = Duration::from_millis(response.lock_ms.into());
-    for AcquiredPartition { partition, ranges, batch_bytes, .. } in &response.partitions {
-        let (partition, length) = (*partition, *batch_bytes as usize);
-        let topic = routes.topics.get(&partition.topic_id).filter(|_| length <= payload.len());
-        let topic = topic.ok_or_else(|| RequestError::Protocol {
-            address: Arc::clone(address),
-            detail: "a response has an unknown topic, or lacks batches".into(),
-        })?;
-        let mut offset = ranges.first().map_or(0, |range| range.start);
-        for batch in batches(payload.split_to(length)) {
-            let batch = batch.and_then(|batch| batch.verify_crc().map(|()| batch));
-            let batch = batch
-                .map_err(|error| corrupt((&topic.name, partition.partition), offset, &error))?;
-            offset = batch.header.next_offset();
-            received.push(QueueBatch {
-                topic: Arc::clone(&topic.name),
-                partition: partition.partition,
-                lock_duration,
-                ranges: ranges_in(&batch, ranges),
-                receipt: QueueReceipt { broker, partition, offset, lease: response.lease },
-                batch,
-            });
-        }
-    }
-    Ok(received)
 }

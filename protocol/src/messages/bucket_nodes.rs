@@ -87,11 +87,23 @@ pub struct RestoreQueueRequest {
     pub pages: Vec<QueuePage>,
     /// The dead letters below this offset were redriven.
     pub redriven: Option<Offset>,
+    /// Later letters that were redriven too.
+    #[serde(default)]
+    pub redriven_later: super::OffsetSet,
 }
 
 impl RestoreQueueRequest {
     pub fn new(group: String, partition: TopicPartition) -> Self {
-        Self { group, partition, after: None, frontier: None, pages: Vec::new(), redriven: None }
+        let (pages, redriven_later) = Default::default();
+        Self {
+            group,
+            partition,
+            after: None,
+            frontier: None,
+            pages,
+            redriven: None,
+            redriven_later,
+        }
     }
 }
 

@@ -278,6 +278,9 @@ pub struct ChangeQueueRecordsRequest {
     pub offsets: Vec<Offset>,
     /// Report the result without changing anything.
     pub dry_run: bool,
+    /// With [`RecordChange::Requeue`], also make delayed records due.
+    #[serde(default)]
+    pub ends_delays: bool,
 }
 
 impl ChangeQueueRecordsRequest {
@@ -287,7 +290,7 @@ impl ChangeQueueRecordsRequest {
         change: RecordChange,
         offsets: Vec<Offset>,
     ) -> Self {
-        Self { group, partition, change, offsets, dry_run: false }
+        Self { group, partition, change, offsets, dry_run: false, ends_delays: false }
     }
 }
 
@@ -298,6 +301,10 @@ pub struct ChangeQueueRecordsResponse {
     pub changed: Vec<Offset>,
     /// Records below it are deleted, and cannot be requeued.
     pub log_start_offset: Offset,
+    /// Further offsets that cannot be requeued, because the log has no record for the group there, as
+    /// after compaction. In ascending order.
+    #[serde(default)]
+    pub absent: Vec<Offset>,
 }
 
 impl AddedRequest for ChangeQueueRecordsRequest {

@@ -99,11 +99,28 @@ pub struct AcquiredPartition {
     /// In ascending order. Every offset has a record.
     pub ranges: Vec<AcquiredRange>,
     pub batch_bytes: u32,
+    /// For this long, a worker whose lock was lost in a failover may still be processing the records.
+    #[serde(default)]
+    pub handover_ms: u32,
+    /// `None` from a broker of an earlier release.
+    #[serde(default)]
+    pub policy: Option<QueuePolicy>,
+}
+
+/// The settings of a share group that a worker needs to know.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueuePolicy {
+    pub delivery_limit: u16,
+    pub has_dead_letters: bool,
+    pub orders_keys: bool,
+    /// Whether a failed record with a key is parked.
+    pub parks: bool,
 }
 
 impl AcquiredPartition {
     pub fn new(partition: TopicPartition, ranges: Vec<AcquiredRange>, batch_bytes: u32) -> Self {
-        Self { partition, ranges, batch_bytes }
+        Self { partition, ranges, batch_bytes, handover_ms: 0, policy: None }
     }
 }
 
@@ -152,7 +169,7 @@ wire_enum!(QueueOutcome { Accept = 1, Release = 2, Reject = 3, Renew = 4, Return
 pub struct QueueAcknowledgeRequest {
     pub group: String,
     pub records: Vec<RecordOutcome>,
-    /// For renewals. `None`: the group's lock duration.
+    /// For renewals. `None`: the duration that each lock had.
     pub lock_ms: Option<u32>,
 }
 

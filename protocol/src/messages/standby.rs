@@ -108,6 +108,9 @@ pub struct GroupQueues {
     pub has_members: bool,
     pub dead_letter_topic: Option<String>,
     pub topics: Vec<(TopicId, Vec<QueueSummary>)>,
+    /// The redriven dead letters beyond [`QueueSummary::redriven`].
+    #[serde(default)]
+    pub redriven_later: Vec<(TopicPartition, super::OffsetSet)>,
 }
 
 /// Asks a broker for the progress of the share groups that it coordinates.

@@ -21,6 +21,7 @@ fn workers(all: &mut Vec<Sample>) {
     let (range, mut fetched) = (AcquiredRange::new(40..42, 1), QueueFetchResponse::default());
     fetched.partitions.push(AcquiredPartition::new(PARTITION, vec![range], 80));
     part(all, &range);
+    part(all, &QueuePolicy::default());
     part(all, &fetched.partitions[0]);
     added_api(all, &QueueFetchRequest::new(group(), vec![TOPIC], 10), fetched);
     let outcome = RecordOutcome::new(PARTITION, 41, 7, QueueOutcome::Accept);
@@ -57,6 +58,8 @@ fn operators(all: &mut Vec<Sample>) {
         &CommitRedriveRequest::new(group(), PARTITION, 9),
         CommitRedriveResponse::default(),
     );
+    let request = MarkRedrivenRequest::new(group(), Some((PARTITION, (11..14).into())));
+    added_api(all, &request, MarkRedrivenResponse::default());
 }
 
 fn nodes(all: &mut Vec<Sample>) {

@@ -202,7 +202,7 @@ def queues(east: Cluster, west: Cluster) -> None:
     assert west.json("group describe mailer")["queue"]["settings"] == east.json("group describe mailer")["queue"]["settings"]
     assert west.work("mailer", more="-n 1") == ["next"]
     assert west.unfinished("mailer")[0][1]["delayed"] == 1
-    west.run("group redrive mailer --republish --yes")
+    west.run("group redrive mailer --yes")
     assert west.work("mailer", more="-n 1") == ["wrong"]
 
     east.run("mirror start west --adopt --yes")

@@ -8,6 +8,7 @@ mod membership;
 mod mirror;
 mod progress;
 pub(super) mod record;
+mod redrive;
 mod restore;
 pub(super) mod state;
 

@@ -1,14 +1,15 @@
 //! Share groups: the fences of their stored progress, and their names. Every change is also replayed.
 
+use proptest::prelude::*;
 use tidemark_coordinator::{
     GroupConfig, Topics,
-    groups::{ShareGroups, ShareHeartbeat},
+    groups::{SavedQueue, ShareGroups, ShareHeartbeat},
 };
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
-        MirrorQueuesRequest, OpenQueueRequest, OpenQueueResponse, QueueOrigin, QueuePage,
-        QueueWrite, RestoreQueueRequest, StoredRange, StoredState,
+        MirrorQueuesRequest, OffsetSet, OpenQueueRequest, OpenQueueResponse, QueueOrigin,
+        QueuePage, QueueWrite, REDRIVEN_RANGES_MAX, RestoreQueueRequest, StoredRange, StoredState,
     },
 };
 
@@ -141,5 +142,62 @@ fn a_mirror_replaces_progress_until_a_worker_uses_it() {
     let exported = exported.unwrap().unwrap();
     assert_eq!((exported.summary.frontier, exported.pages), (Some(36), vec![page(30)]));
     assert_eq!(exported.summary.origin, Some(QueueOrigin::Own(1_000)));
+    world.check_compacted();
+}
+
+fn redriven(world: &mut World, group: &str) -> OffsetSet {
+    let mut all = decide(world, |shares| Ok(shares.group(group)?.redriven_letters())).unwrap();
+    all.pop().map(|(_, letters)| letters).unwrap_or_default()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn exactly_the_marked_letters_are_redriven_after_failovers_and_restores(
+        steps in prop::collection::vec((0..30_u64, 1..5_u64, 0..6_u8), 1..20),
+    ) {
+        let (mut world, id, mut model) = (started(), partition(1, 1), OffsetSet::default());
+        for (start, count, kind) in steps {
+            let letters = OffsetSet::from(if kind == 0 { 0..start / 3 } else { start..start + count });
+            decide(&mut world, |shares| match kind {
+                0 => shares.commit_redrive(GROUP, id, start / 3),
+                _ => shares.mark_redriven(GROUP, id, &letters),
+            }).unwrap();
+            model = model.union(&letters);
+            if kind == 1 {
+                world.fail_over(true);
+                world.wait(1);
+            }
+            prop_assert_eq!(&redriven(&mut world, GROUP), &model);
+        }
+        world.check_compacted();
+
+        let exported = decide(&mut world, |it| Ok(it.group(GROUP)?.export(GROUP))).unwrap();
+        let mut saved = SavedQueue::default();
+        saved.redriven = exported.topics[0].1.last().unwrap().redriven;
+        saved.redriven_later = exported.redriven_later.first().map(|it| it.1.clone()).unwrap_or_default();
+        // An older client relies on this offset, and must skip no pending letter.
+        prop_assert_eq!(saved.redriven.unwrap_or(0), model.first_absent(0));
+        decide(&mut world, |shares| shares.start("copy", &[(partition(1, 0), 0)])).unwrap();
+        for part in saved.into_parts("copy", id, 20) {
+            decide(&mut world, |shares| shares.restore_progress(part)).unwrap();
+        }
+        prop_assert_eq!(redriven(&mut world, "copy"), model.below(20));
+    }
+}
+
+#[test]
+fn the_ranges_of_redriven_letters_are_bounded_and_go_with_their_topic() {
+    let (mut world, limit) = (started(), REDRIVEN_RANGES_MAX as u64);
+    let mark = |world: &mut World, letters: OffsetSet| {
+        decide(world, |shares| shares.mark_redriven(GROUP, partition(1, 1), &letters))
+    };
+    mark(&mut world, (0..limit).map(|it| 2 * it + 1..2 * it + 2).collect()).unwrap();
+    assert_eq!(mark(&mut world, (3 * limit..4 * limit).into()), Err(ErrorCode::GroupFull));
+    assert_eq!(mark(&mut world, (0..1).into()), Ok(()));
+    decide(&mut world, |shares| shares.delete_progress(GROUP, &[partition(1, 0).topic_id]))
+        .unwrap();
+    assert!(redriven(&mut world, GROUP).is_empty());
     world.check_compacted();
 }

@@ -101,7 +101,8 @@ impl Queue {
 
     fn lock(&mut self, now: Now, demand: Demand, (offsets, entry): Span) -> AcquiredRange {
         let deadline_ms = now.mono_ms + demand.lock_ms;
-        let state = State::Acquired { holder: demand.holder, deadline_ms };
+        let lock_ms = u32::try_from(demand.lock_ms).unwrap_or(u32::MAX);
+        let state = State::Acquired { holder: demand.holder, deadline_ms, lock_ms };
         self.unfinished.set(offsets.clone(), Some(Entry { state, ..entry }));
         AcquiredRange::new(
             offsets,
@@ -133,7 +134,7 @@ impl Queue {
     /// Finishes acquired offsets at which the log has nothing to deliver, as after compaction.
     pub fn not_found(&mut self, holder: Holder, offsets: Range<Offset>) {
         for (offsets, _) in self.held(holder, offsets) {
-            self.finish(offsets);
+            self.expire(offsets);
         }
     }
 
@@ -146,6 +147,8 @@ impl Queue {
 
     /// Applies all acknowledgements or none. Those of finished records have no effect, so a request may
     /// be repeated. The work depends on the holder's locks, not on the length of the ranges.
+    ///
+    /// With a `lock_ms` of 0, a renewed lock lasts as long as it did before.
     pub fn acknowledge(
         &mut self,
         now: Now,
@@ -167,6 +170,12 @@ impl Queue {
                     }
                     QueueOutcome::Renew => {
                         self.counters.renewed += count;
+                        let lock_ms = match entry.state {
+                            State::Acquired { lock_ms: before, .. } if lock_ms == 0 => {
+                                before.into()
+                            }
+                            _ => lock_ms,
+                        };
                         self.lock(now, Demand::new(holder, count, lock_ms), (offsets, entry));
                     }
                     QueueOutcome::Return => self.offer(offsets, entry.deliveries),

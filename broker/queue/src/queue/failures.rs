@@ -112,6 +112,24 @@ impl Queue {
             && matches!(state, None | Some(State::Archiving { .. } | State::Parked))
     }
 
+    #[doc(hidden)]
+    pub fn is_delayed(&self, offset: Offset) -> bool {
+        self.unfinished.get(offset).is_some_and(|it| matches!(it.state, State::Delayed { .. }))
+    }
+
+    /// Makes those of the records due that are delayed. They keep their delivery counts.
+    #[doc(hidden)]
+    pub fn end_delays(&mut self, offsets: &[Offset]) {
+        for &offset in offsets {
+            if let Some(Entry { state: State::Delayed { .. }, deliveries }) =
+                self.unfinished.get(offset)
+            {
+                self.touch(&(offset..offset + 1));
+                self.offer(offset..offset + 1, deliveries);
+            }
+        }
+    }
+
     /// Requeues or skips records. Those that it [does not affect](Self::is_affected) are ignored.
     pub fn change(&mut self, change: RecordChange, offsets: &[Offset]) -> Result<(), Failure> {
         let is_skip = change == RecordChange::Skip;

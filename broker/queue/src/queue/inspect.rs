@@ -28,7 +28,7 @@ pub struct Counters {
     pub dead_letters: u64,
     /// Failed in a group without a dead-letter topic.
     pub discarded: u64,
-    /// Deleted by retention before they were finished.
+    /// Deleted by retention or compaction before they were finished.
     pub expired: u64,
     pub skipped: u64,
     /// With a delay header that is not a number.
@@ -133,7 +133,7 @@ impl Queue {
 fn show(now: Now, offset: Offset, Entry { state, deliveries }: Entry) -> UnfinishedRecord {
     let mut record = UnfinishedRecord::new(offset, state.shown(), deliveries);
     match state {
-        State::Acquired { holder, deadline_ms } => {
+        State::Acquired { holder, deadline_ms, .. } => {
             let left_ms = deadline_ms.saturating_sub(now.mono_ms);
             record.until_ms = Some(now.wall_ms.saturating_add_unsigned(left_ms));
             record.delivery_count = deliveries.saturating_add(1);

@@ -38,7 +38,7 @@ impl Queue {
         let is_paused = self.resumes_at_ms.is_some_and(|at_ms| at_ms > now.wall_ms);
         let has_room = !self.is_full() && !self.is_out_of_memory() && !self.is_backlogged();
         request.reads_due_times = self.settings.honours_delay_header;
-        request.delay_ms = self.settings.delay_ms;
+        (request.delay_ms, request.asked_ms) = (self.settings.delay_ms, now.wall_ms);
         (self.frontier < end && is_wanted && !is_paused && has_room).then_some(request)
     }
 
@@ -108,7 +108,7 @@ impl Queue {
             let first = scan.found.partition_point(|found| found.offsets.end <= at);
             for found in scan.found[first..].iter().take_while(|found| found.offsets.start < end) {
                 let offsets = found.offsets.start.max(at)..found.offsets.end.min(end);
-                self.drop_waiting(at..offsets.start);
+                self.counters.expired += self.drop_waiting(at..offsets.start);
                 at = offsets.end;
                 if let (Some(keys), Some(key)) = (&mut self.keys, found.key) {
                     if self.unfinished.get(offsets.start).is_some() {
@@ -121,7 +121,7 @@ impl Queue {
                 }
                 offsets.for_each(|offset| self.unblock(offset));
             }
-            self.drop_waiting(at..end);
+            self.counters.expired += self.drop_waiting(at..end);
         }
     }
 

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "in tests")]
 
+mod cases;
 mod model;
 mod rig;
 mod scale;

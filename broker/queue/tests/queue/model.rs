@@ -18,9 +18,11 @@ const LOCKS_MAX: u64 = 200;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Keys, and delays in milliseconds.
-    Append(Vec<(Option<u32>, Option<i64>)>),
-    Scan,
+    /// Keys and delays, and by how much the first record is dated ahead. Times are in milliseconds.
+    Append(Vec<(Option<u32>, Option<i64>)>, i64),
+    /// Reads so many batches.
+    Scan(usize),
+    EndDelay(Offset),
     Write(usize),
     Wait(u64),
     Acquire(Holder, u64),
@@ -40,8 +42,9 @@ fn step() -> impl Strategy<Value = Step> {
         prop::sample::select(&[Accept, Accept, Release, Release, Reject, Renew, Return][..]);
     let change = prop::sample::select(&[RecordChange::Requeue, RecordChange::Skip][..]);
     prop_oneof![
-        3 => prop::collection::vec(job, 1..120).prop_map(Step::Append),
-        6 => Just(Step::Scan),
+        3 => (prop::collection::vec(job, 1..120), prop_oneof![Just(0), -3_000..6_000_i64]).prop_map(|it| Step::Append(it.0, it.1)),
+        6 => (1..4_usize).prop_map(Step::Scan),
+        2 => (0..200_u64).prop_map(Step::EndDelay),
         8 => (1..3_usize).prop_map(Step::Write),
         3 => (0..LOCK_MS).prop_map(Step::Wait),
         8 => (0..3_u64, 1..150_u64).prop_map(|(holder, count)| Step::Acquire(holder, count)),
@@ -77,12 +80,15 @@ impl Model {
     fn take(&mut self, step: Step) {
         let rig = &mut self.rig;
         match step {
-            Step::Append(jobs) => {
-                let (first, now_ms) = (self.jobs.len(), rig.now.wall_ms);
-                self.jobs.extend(jobs.into_iter().map(|(key, ms)| (key, ms.map(|ms| now_ms + ms))));
-                rig.append(self.jobs[first..].iter().copied());
+            Step::Append(jobs, ahead_ms) => self.append(&jobs, ahead_ms),
+            Step::Scan(count) => _ = rig.scan_batches(count),
+            Step::EndDelay(offset) => {
+                if rig.queue.is_delayed(offset) {
+                    self.jobs[usize::try_from(offset).unwrap()].1 = None;
+                }
+                rig.queue.end_delays(&[offset]);
+                assert!(!rig.queue.is_delayed(offset));
             }
-            Step::Scan => _ = rig.scan(),
             Step::Write(pages_max) => self.write(pages_max),
             Step::Wait(ms) => {
                 rig.wait(ms);
@@ -125,6 +131,20 @@ impl Model {
         }
         self.rig.queue.set_log_start(self.log_start);
         assert_eq!(self.rig.queue.counts().acquired, self.locks.len() as u64, "Q1");
+    }
+
+    /// The model's due times include the group's delay.
+    fn append(&mut self, jobs: &[Job], mut ahead_ms: i64) {
+        let (now_ms, delay_ms) = (self.rig.now.wall_ms, self.rig.queue.settings().delay_ms);
+        let mut dated = Vec::new();
+        for (key, ms) in jobs {
+            let timestamp_ms = now_ms + std::mem::take(&mut ahead_ms);
+            let due_ms = ms.map(|ms| now_ms + ms);
+            dated.push(((*key, due_ms), timestamp_ms));
+            let of_group = (delay_ms > 0).then_some(timestamp_ms + delay_ms.cast_signed());
+            self.jobs.push((*key, due_ms.max(of_group)));
+        }
+        self.rig.append_dated(dated);
     }
 
     fn acquire(&mut self, holder: Holder, count: u64) {
@@ -205,7 +225,7 @@ impl Model {
             let skips: Vec<_> =
                 parked.map(|it| Step::Change(RecordChange::Skip, it.offset)).collect();
             let work = [
-                Step::Scan,
+                Step::Scan(1),
                 Step::Acquire(0, 100),
                 Step::Acknowledge(QueueOutcome::Accept, 1, true),
             ];
@@ -232,12 +252,14 @@ proptest! {
         order in prop::sample::select(&["none", "key"][..]),
         on_dead in prop::sample::select(&["continue", "block"][..]),
         backoff_ms in prop::sample::select(&["0", "100"][..]),
+        delay_ms in prop::sample::select(&["0", "0", "700"][..]),
         steps in prop::collection::vec(step(), 1..120),
     ) {
         let rig = Rig::new(&[
             (setting::ORDER, order),
             (setting::ON_DEAD, on_dead),
             (setting::BACKOFF, backoff_ms),
+            (setting::DELAY, delay_ms),
             (setting::DELIVERY_LIMIT, &LIMIT.to_string()),
             (setting::LOCKS_MAX, &LOCKS_MAX.to_string()),
             (setting::DEAD_LETTER_TOPIC, "dead"),

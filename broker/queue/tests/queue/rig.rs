@@ -41,18 +41,19 @@ impl Rig {
     }
 
     pub(crate) fn append(&mut self, jobs: impl IntoIterator<Item = Job>) {
+        let now_ms = self.now.wall_ms;
+        self.append_dated(jobs.into_iter().map(|job| (job, now_ms)));
+    }
+
+    /// Appends one batch of records with these timestamps.
+    pub(crate) fn append_dated(&mut self, jobs: impl IntoIterator<Item = (Job, TimestampMs)>) {
         let mut builder = BatchBuilder::new(Compression::None);
-        for (key, due_ms) in jobs {
+        for ((key, due_ms), timestamp_ms) in jobs {
             let value = due_ms.map(|due_ms| due_ms.to_string().into());
             let header =
                 value.is_some().then(|| RecordHeader { key: DELIVER_AT_HEADER.to_owned(), value });
             let key = key.map(u32::to_be_bytes);
-            builder.push(
-                self.now.wall_ms,
-                key.as_ref().map(|key| &key[..]),
-                None,
-                header.as_slice(),
-            );
+            builder.push(timestamp_ms, key.as_ref().map(|key| &key[..]), None, header.as_slice());
         }
         let mut bytes = builder.build().unwrap().to_vec();
         stamp(&mut bytes, self.end, 0);
@@ -63,10 +64,15 @@ impl Rig {
 
     /// Scans one batch, if the queue wants to.
     pub(crate) fn scan(&mut self) -> bool {
+        self.scan_batches(1)
+    }
+
+    pub(crate) fn scan_batches(&mut self, count: usize) -> bool {
         let Some(request) = self.queue.wanted_scan(self.now, self.end, true) else { return false };
-        let batch =
-            &self.log[self.log.partition_point(|it| it.header.next_offset() <= request.from)];
-        let batches = Batches::new(batch.bytes().clone(), vec![batch.header], Vec::new());
+        let first = self.log.partition_point(|it| it.header.next_offset() <= request.from);
+        let read = self.log[first..].iter().take(count);
+        let bytes: Vec<_> = read.clone().flat_map(|it| it.bytes().iter().copied()).collect();
+        let batches = Batches::new(bytes.into(), read.map(|it| it.header).collect(), Vec::new());
         self.queue.scanned(&request, &request.run(&batches, self.now.wall_ms, usize::MAX).unwrap());
         true
     }

@@ -14,8 +14,8 @@ use tidemark_protocol::{
     ErrorCode, Failure, Offset, TimestampMs, TopicId, TopicPartition,
     limits::REQUEST_PARTITIONS_MAX,
     messages::{
-        CopyProgress, GroupQueues, MirrorQueuesRequest, QueueOrigin, QueuePage, QueueSummary,
-        RestoreQueueRequest, state_digest,
+        CopyProgress, GroupQueues, MirrorQueuesRequest, OffsetSet, QueueOrigin, QueuePage,
+        QueueSummary, RestoreQueueRequest, state_digest,
     },
 };
 use tokio::time::{Instant, sleep};
@@ -60,7 +60,7 @@ struct Update {
     group: String,
     dead_letter_topic: Option<String>,
     queues: Vec<Queue>,
-    redriven: Vec<(TopicPartition, Offset)>,
+    redriven: Vec<(TopicPartition, OffsetSet)>,
     removed: Vec<(TopicPartition, QueueOrigin)>,
     has_own_progress: bool,
 }
@@ -81,6 +81,18 @@ struct Queue {
 fn digest(summary: &QueueSummary, end: Offset) -> u64 {
     let cut = Some(end).filter(|end| Some(*end) < summary.frontier);
     state_digest(&(summary.revision.ok_or(summary.frontier), cut))
+}
+
+/// The redriven dead letters in the partition of a summary.
+fn redriven(group: Option<&GroupQueues>, topic_id: TopicId, summary: &QueueSummary) -> OffsetSet {
+    let id = TopicPartition { topic_id, partition: summary.partition };
+    let later = group.iter().flat_map(|it| &it.redriven_later).filter(|(other, _)| *other == id);
+    summary
+        .redriven
+        .map(|end| 0..end)
+        .into_iter()
+        .chain(later.flat_map(|(_, it)| it.ranges()))
+        .collect()
 }
 
 pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
@@ -195,6 +207,7 @@ impl Update {
         }
         let dead_letter_topic = theirs.and_then(|it| it.dead_letter_topic.clone());
         let mut update = Self { group: group.to_owned(), dead_letter_topic, ..Self::default() };
+        let (their_group, our_group) = (theirs, ours);
         let (is_listed, theirs, ours, none) =
             (theirs.is_some(), by_topic(theirs), by_topic(ours), BTreeMap::new());
         for (source_id, Copied { topic, state }) in copies {
@@ -207,12 +220,14 @@ impl Update {
             for partition in 0..topic.partition_count() {
                 let id = TopicPartition { topic_id: topic.id, partition };
                 let of = |all: &BTreeMap<u32, QueueSummary>| {
-                    all.get(&partition).copied().unwrap_or_default()
+                    let mut summary = all.get(&partition).copied().unwrap_or_default();
+                    summary.partition = partition;
+                    summary
                 };
                 let (mut summary, ours) = (of(theirs), of(ours));
-                update.redriven.extend(
-                    summary.redriven.filter(|it| Some(*it) > ours.redriven).map(|it| (id, it)),
-                );
+                let known = redriven(our_group, topic.id, &ours);
+                let letters = redriven(their_group, *source_id, &summary);
+                update.redriven.extend((known.union(&letters) != known).then_some((id, letters)));
                 // Without progress in this partition, a worker would start at its end.
                 summary.frontier.get_or_insert(0);
                 match ours.origin {
@@ -272,9 +287,12 @@ impl Update {
             }
         }
         // Last, because a redrive is only done once its jobs are unfinished again.
-        for (id, offset) in self.redriven.into_iter().filter(|_| is_complete) {
+        for (id, letters) in self.redriven.into_iter().filter(|_| is_complete) {
             let mut part = RestoreQueueRequest::new(self.group.clone(), id);
-            part.redriven = end_of(id).map(|end| end.min(offset));
+            if let Some(letters) = end_of(id).map(|end| letters.below(end)) {
+                part.redriven = Some(letters.first_absent(0));
+                part.redriven_later = letters.after_first_gap();
+            }
             parts.push((part, None, 0));
         }
         (parts, !is_behind)

@@ -196,6 +196,9 @@ impl Partition {
         // A failed log can still be read until another replica leads.
         let can_only_be_read = is_to_lead && self.replica.has_ended();
         let leads_in = if can_only_be_read { Some(epoch) } else { self.replica.leader_epoch() };
+        if let Some(epoch) = leads_in {
+            self.view.begin_leading(epoch, context.now_ms);
+        }
         self.view.set_leader_epoch(leads_in);
         if !is_to_lead {
             self.refuse_unverified(ErrorCode::NotLeader, context);

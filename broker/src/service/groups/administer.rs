@@ -10,12 +10,16 @@ use tidemark_protocol::{
 };
 
 use super::{ask, wrong_answer};
-use crate::service::{Guarded, queues::administer::and_tell_leaders};
+use crate::service::{
+    Guarded,
+    queues::administer::{and_tell_leaders, require_no_locks},
+};
 
 pub(crate) async fn delete_group(
     broker: Guarded,
     request: DeleteGroupRequest,
 ) -> Result<DeleteGroupResponse, Failure> {
+    require_no_locks(&broker, &request.group, |_| true).await?;
     let asked = GroupRequest::DeleteGroup { group: request.group.clone() };
     let deletion = ask(&broker, (Operation::Delete, &request.group), request.timeout_ms, asked);
     match and_tell_leaders(&broker, &request.group, deletion).await? {

@@ -88,7 +88,9 @@ pub(crate) async fn acknowledge(
     let QueueAcknowledgeRequest { group, records, lock_ms: asked_ms, .. } = request;
     let image = broker.image();
     require_group(&broker, &image, Operation::Read, &group)?;
-    let lock_ms = lock_ms(&settings_of(&image, &group), asked_ms)?;
+    // With 0, each lock keeps its duration.
+    let lock_ms =
+        if asked_ms.is_some() { lock_ms(&settings_of(&image, &group), asked_ms)? } else { 0 };
     let mut by_partition = BTreeMap::<TopicPartition, Vec<usize>>::new();
     for (index, record) in records.iter().enumerate() {
         by_partition.entry(record.partition).or_default().push(index);

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use tidemark_controller::SHARE_GROUPS;
 use tidemark_protocol::{
-    Failure, Offset, TopicId, TopicPartition,
+    ErrorCode, Failure, Offset, TopicId, TopicPartition,
     messages::{
         CommitRedriveRequest, CommitRedriveResponse, DescribeQueueRequest, DescribeQueueResponse,
         Operation, QueuePartition,
     },
 };
 
-use super::{membership::FEATURE_TIMEOUT_MS, require_group};
+use super::{membership::FEATURE_TIMEOUT_MS, redrive::require_redrive, require_group};
 use crate::{
     coordinators::topics::partition_of_group,
     queues::measure::{self, Stored},
@@ -63,6 +63,7 @@ pub(crate) async fn delete_progress(
     topics: Vec<TopicId>,
 ) -> Result<Vec<bool>, Failure> {
     require_group(broker, &broker.image(), Operation::Delete, group)?;
+    require_no_locks(broker, group, |id| topics.contains(&id)).await?;
     let name = group.to_owned();
     let deletion = broker
         .coordinators
@@ -77,12 +78,38 @@ pub(crate) async fn commit_redrive(
 ) -> Result<CommitRedriveResponse, Failure> {
     let CommitRedriveRequest { group, partition, offset, .. } = request;
     let (image, name) = (broker.image(), group.clone());
-    require_group(&broker, &image, Operation::Read, &group)?;
+    require_redrive(&broker, &image, &group).await?;
     broker.require_id(&image, Operation::Read, partition.topic_id)?;
     let commit = broker.coordinators.decide_on_shares(&group, vec![partition], move |shares| {
         shares.commit_redrive(&name, partition, offset)
     });
     commit.await.map(|()| CommitRedriveResponse::default())
+}
+
+/// Refuses to delete a share group's progress in topics while workers hold records of them. Such workers
+/// need not be members, and their next request would start the group again and repeat all its jobs.
+pub(crate) async fn require_no_locks(
+    broker: &Guarded,
+    group: &str,
+    is_deleted: impl Fn(TopicId) -> bool,
+) -> Result<(), Failure> {
+    let mut stored = stored(broker, group).await;
+    stored.retain(|(_, one)| is_deleted(one.partition.topic_id));
+    if stored.is_empty() {
+        return Ok(());
+    }
+    broker.require_by(&broker.image(), Operation::Delete, crate::service::group(group))?;
+    let current = measure::anywhere(&broker.queues, group, stored).await;
+    match current.iter().map(|one| one.records.acquired).sum::<u64>() {
+        0 => Ok(()),
+        count => {
+            let message = format!(
+                "workers of group {group:?} hold {count} of its records; stop them, and wait until \
+                 the locks have expired or skip the records"
+            );
+            Err(Failure::new(ErrorCode::GroupNotEmpty, message))
+        }
+    }
 }
 
 /// Awaits a change that may reset or delete a share group, and then has the leaders drop the queues that

@@ -252,7 +252,9 @@ pub(crate) async fn fetch(
     response.metadata_index = broker.image().metadata_index();
     for Delivery { queue, ranges, batches, bytes, .. } in fetched.deliveries {
         let bytes = u32::try_from(bytes).expect("a response is far below 4 GiB");
-        response.partitions.push(AcquiredPartition::new(queue.view.id, ranges, bytes));
+        let mut acquired = AcquiredPartition::new(queue.view.id, ranges, bytes);
+        (acquired.handover_ms, acquired.policy) = (queue.handover_ms(), Some(settings.policy()));
+        response.partitions.push(acquired);
         payload.extend(batches);
     }
     Ok((response, payload))

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use tidemark_protocol::{
-    ErrorCode, Failure, TopicPartition,
+    ErrorCode, Failure, Offset, TopicPartition,
     batch::Record,
     messages::{
         ChangeQueueRecordsRequest, ChangeQueueRecordsResponse, ListQueueRecordsRequest,
-        ListQueueRecordsResponse, Operation, UnfinishedRecord,
+        ListQueueRecordsResponse, Operation, RecordChange, UnfinishedRecord,
     },
 };
 use tidemark_queue::Ticket;
@@ -53,18 +53,38 @@ pub(crate) async fn change_records(
     broker: Guarded,
     request: ChangeQueueRecordsRequest,
 ) -> Result<ChangeQueueRecordsResponse, Failure> {
-    let ChangeQueueRecordsRequest { group, partition, change, mut offsets, dry_run, .. } = request;
+    let ChangeQueueRecordsRequest {
+        group,
+        partition,
+        change,
+        mut offsets,
+        dry_run,
+        ends_delays,
+        ..
+    } = request;
     let queue = opened(&broker, (Operation::Read, &group), partition).await?;
     offsets.sort_unstable();
     offsets.dedup();
     let mut response = ChangeQueueRecordsResponse::default();
+    let is_requeue = change == RecordChange::Requeue;
+    if is_requeue {
+        response.absent = Box::pin(absent(&queue, &offsets)).await?;
+        offsets.retain(|offset| response.absent.binary_search(offset).is_err());
+    }
+    let ends_delays = ends_delays && is_requeue;
     let changed = queue.change(|machine| {
-        offsets.retain(|offset| machine.is_affected(change, *offset));
+        offsets.retain(|it| {
+            machine.is_affected(change, *it) || ends_delays && machine.is_delayed(*it)
+        });
         response.log_start_offset = machine.log_start_offset();
         if dry_run {
             return Ok(Ticket::default());
         }
-        machine.change(change, &offsets).map(|()| machine.ticket())
+        machine.change(change, &offsets)?;
+        if ends_delays {
+            machine.end_delays(&offsets);
+        }
+        Ok::<_, Failure>(machine.ticket())
     });
     let ticket = changed.map_err(reopening)??;
     Uncommitted::new(Arc::clone(&queue), ticket).committed().await.map_err(reopening)?;
@@ -75,6 +95,22 @@ pub(crate) async fn change_records(
     }
     response.changed = offsets;
     Ok(response)
+}
+
+/// Those of the ascending offsets that would deliver nothing if they were requeued, although they are not
+/// below the start of the log.
+async fn absent(queue: &Arc<Queue>, offsets: &[Offset]) -> Result<Vec<Offset>, Failure> {
+    let found = queue.step(|machine, _| {
+        let affected = offsets.iter().filter(|it| machine.is_affected(RecordChange::Requeue, **it));
+        (affected.copied().collect::<Vec<_>>(), machine.settings().isolation)
+    });
+    let (affected, isolation) = found.map_err(reopening)?;
+    let end = queue.view.high_watermark();
+    let mut absent =
+        log::absent(queue, &affected[..affected.partition_point(|it| *it < end)], isolation)
+            .await?;
+    absent.extend(offsets.iter().filter(|offset| **offset >= end));
+    Ok(absent)
 }
 
 /// The group's queue in a partition that the caller may read, once it is open.

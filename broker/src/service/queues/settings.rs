@@ -48,7 +48,11 @@ pub(crate) async fn alter(
     {
         // Brokers will write to it for the caller.
         broker.require_by(&image, Operation::Write, topic(name))?;
-        letters::topic(&image, name)?;
+        let id = letters::topic(&image, name)?.id;
+        // The leaders check it too, because the group may start in the topic later.
+        if known_topics(broker, &image, group).await.contains(&id) {
+            return Err(letters::read_by_group(name));
+        }
     }
     let asked = format!("{changes:?}");
     let before = image.group_settings(group).cloned().unwrap_or_default();
@@ -83,8 +87,7 @@ async fn require_read_of_topics(
     if !image.access().enforced {
         return Ok(());
     }
-    let topics = tokio::time::timeout(COORDINATOR_TIMEOUT, topics_of(broker, image, group)).await;
-    let topics = topics.ok().flatten().unwrap_or_default();
+    let topics = known_topics(broker, image, group).await;
     if topics.into_iter().all(|id| broker.require_id(image, Operation::Read, id).is_ok()) {
         return Ok(());
     }
@@ -94,6 +97,12 @@ async fn require_read_of_topics(
          on all topics of the group; an administrator can add an ACL with `tidemark user grant`"
     );
     Err(Failure::new(ErrorCode::TopicNotAuthorized, message))
+}
+
+/// The group's topics, or none if its coordinator does not respond in time.
+async fn known_topics(broker: &Guarded, image: &Image, group: &str) -> Vec<TopicId> {
+    let asking = Box::pin(topics_of(broker, image, group));
+    tokio::time::timeout(COORDINATOR_TIMEOUT, asking).await.ok().flatten().unwrap_or_default()
 }
 
 async fn topics_of(broker: &Guarded, image: &Image, group: &str) -> Option<Vec<TopicId>> {

@@ -3,6 +3,7 @@
 //! Input is sent unchanged: nothing is trimmed, decoded or added. Reading stops at the first
 //! failure; the records accepted before are still delivered and reported.
 
+pub(crate) mod delay;
 mod encode;
 mod obstacle;
 mod send;
@@ -362,6 +363,9 @@ pub(crate) async fn run(session: &Session, args: ProduceArgs) -> Result<Exit, Cl
     }
     let client = session.client().await?;
     let target = Target::find(&client, &args).await?;
+    if let Some(delay) = args.record.delay {
+        Box::pin(delay::warn(&client.admin(), &args.topic, delay)).await;
+    }
     if source.reads_terminal() && !args.quiet {
         output::note("type the records, one per line; Ctrl-D ends the input");
     }

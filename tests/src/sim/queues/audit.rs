@@ -97,6 +97,7 @@ impl Run<'_> {
             self.tick()?;
         }
         self.compare_across_restart()?;
+        self.mark_letters()?;
         self.drain()?;
         self.wake()?;
         self.drain()?;

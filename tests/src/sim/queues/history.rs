@@ -84,6 +84,8 @@ pub(super) struct History {
     pub(super) commits: BTreeSet<u64>,
     /// By reset or redrive.
     pub(super) requeued: Vec<Change>,
+    /// The records whose delays the operator has tried to end.
+    pub(super) made_due: BTreeSet<Id>,
     /// By skip or reset.
     pub(super) skipped: Vec<Change>,
 }
@@ -100,8 +102,16 @@ impl Delivery {
 
 impl History {
     pub(super) fn new(parks: bool) -> Self {
-        let (newest, records, commits) = Default::default();
-        Self { parks, newest, records, commits, requeued: Vec::new(), skipped: Vec::new() }
+        let (newest, records, commits, made_due) = Default::default();
+        Self {
+            parks,
+            newest,
+            records,
+            commits,
+            made_due,
+            requeued: Vec::new(),
+            skipped: Vec::new(),
+        }
     }
 
     pub(super) fn follow(&mut self, pair: &Pair) {
@@ -129,7 +139,8 @@ impl History {
         let header = record.headers.iter().find(|header| header.key == DELIVER_AT_HEADER);
         let due_ms =
             header.and_then(|it| str::from_utf8(it.value.as_deref()?).ok()?.parse::<u64>().ok());
-        let is_due = due_ms.is_none_or(|due_ms| EPOCH_MS + new.got_us / MS >= due_ms);
+        let is_due = due_ms.is_none_or(|due_ms| EPOCH_MS + new.got_us / MS >= due_ms)
+            || self.made_due.contains(&new.id());
         require(is_due, "Q10", || format!("due at {due_ms:?}: {new:?}"))?;
 
         let events = self.records.entry(new.id()).or_default();

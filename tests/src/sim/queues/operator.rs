@@ -5,8 +5,8 @@ use tidemark_protocol::{
     ErrorCode, NodeId, Offset, TopicPartition,
     messages::{
         ChangeQueueRecordsRequest, CoordinatorKind, DeleteRecordsPartition, DeleteRecordsRequest,
-        ElectLeadersRequest, Election, FindCoordinatorRequest, RecordChange, RecordState,
-        SeekGroupRequest, SeekTarget,
+        ElectLeadersRequest, Election, FindCoordinatorRequest, MarkRedrivenRequest, OffsetSet,
+        RecordChange, RecordState, SeekGroupRequest, SeekTarget,
     },
 };
 
@@ -34,6 +34,9 @@ const IN_DOUBT_US: Micros = 20 * SECOND;
 #[derive(Default)]
 pub(super) struct Operator {
     has_deleted_letters: bool,
+    /// The letters that it has tried to mark as redriven, and those for which that was confirmed.
+    tried_marks: OffsetSet,
+    confirmed_marks: OffsetSet,
 }
 
 impl Run<'_> {
@@ -41,7 +44,7 @@ impl Run<'_> {
     pub(super) fn operate(&mut self) -> Result<(), Wrong> {
         let (group, place) = *self.pair.core.random.pick(&QUEUES);
         let Some((id, leader)) = self.locate(place) else { return Ok(()) };
-        let choice = self.pair.core.draw(0, 15);
+        let choice = self.pair.core.draw(0, 17);
         self.pair
             .core
             .note(Who::World, "operator", [choice, leader.into()], || format!("{place:?}"));
@@ -59,6 +62,8 @@ impl Run<'_> {
                 submit(self.pair, &delete, ErrorCode::UnknownTopicOrPartition)
             }
             13 | 14 => self.restore_letters(),
+            15 => self.end_delay(),
+            16 => self.mark_letters(),
             _ => {
                 let described = audit::describe(self.pair, group, place)?;
                 let is_within =
@@ -169,6 +174,37 @@ impl Run<'_> {
         queue.map_or(Ok(()), |queue| self.change_record(queue, RecordChange::Requeue, offset))
     }
 
+    /// Makes a delayed record due.
+    fn end_delay(&mut self) -> Result<(), Wrong> {
+        let Some((id, _)) = self.locate((JOBS, 0)) else { return Ok(()) };
+        let listed = audit::list(self.pair, PLAIN, (JOBS, 0))?.unwrap_or_default();
+        let Some(record) = listed.iter().find(|it| it.state == RecordState::Delayed) else {
+            return Ok(());
+        };
+        self.history.made_due.insert((id, record.offset));
+        self.change_record((PLAIN, (JOBS, 0)), RecordChange::Requeue, record.offset)
+    }
+
+    /// Marks some offsets as redriven, and checks Q13. The coordinator does not read the letters, so a
+    /// topic that is never deleted stands in for theirs.
+    pub(super) fn mark_letters(&mut self) -> Result<(), Wrong> {
+        let Some((id, _)) = self.locate((KEYED, 0)) else { return Ok(()) };
+        let start = self.pair.core.draw(0, 20);
+        let letters = OffsetSet::from(start..start + self.pair.core.draw(1, 3));
+        let Operator { tried_marks: tried, confirmed_marks: confirmed, .. } = &mut self.operator;
+        *tried = tried.union(&letters);
+        let request = MarkRedrivenRequest::new(PLAIN.to_owned(), Some((id, letters.clone())));
+        let response =
+            at_coordinator(self.pair, Side::East, |pair, node| pair.call_added_at(node, &request))?;
+        let Ok(mut response) = response else { return Ok(()) };
+        let stored = response.redriven.pop().map(|(_, stored)| stored).unwrap_or_default();
+        *confirmed = confirmed.union(&letters);
+        let is_right = stored.union(confirmed) == stored && tried.union(&stored) == *tried;
+        self.pair.core.figures.check("redriven letters");
+        require(is_right, "Q13", || format!("{stored:?} after {confirmed:?} of {tried:?}"))
+            .map_err(Wrong::Safety)
+    }
+
     /// Redrives or skips the parked records.
     pub(super) fn unpark(&mut self) -> Result<(), Wrong> {
         let listed = audit::list(self.pair, ORDERED, (KEYED, 0))?.unwrap_or_default();
@@ -186,7 +222,9 @@ impl Run<'_> {
         offset: Offset,
     ) -> Result<(), Wrong> {
         let Some((id, leader)) = self.locate(place) else { return Ok(()) };
-        let request = ChangeQueueRecordsRequest::new(group.to_owned(), id, change, vec![offset]);
+        let mut request =
+            ChangeQueueRecordsRequest::new(group.to_owned(), id, change, vec![offset]);
+        request.ends_delays = self.history.made_due.contains(&(id, offset));
         let began_us = self.pair.core.now_us();
         let response = self.pair.call_added_at(leader, &request)?;
         let mut done = self.change(id, offset..offset + 1, began_us, response.is_err());

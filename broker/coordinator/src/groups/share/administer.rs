@@ -13,15 +13,12 @@ use super::{
     membership::assignment,
     record::{Member, ShareChange},
 };
-use crate::{
-    groups::{
-        CommittedOffset, FetchOffsets, FetchedOffset, GroupDescription, GroupListing, GroupRequest,
-        GroupResponse, MemberDescription, MemberName, RemoveMember, SeekOffsets, Subscription,
-        context::Timer,
-        record::{MemberState, Seek, SeekChange},
-        unknown_member,
-    },
-    limits::SHARE_PARTITIONS_MAX,
+use crate::groups::{
+    CommittedOffset, FetchOffsets, FetchedOffset, GroupDescription, GroupListing, GroupRequest,
+    GroupResponse, MemberDescription, MemberName, RemoveMember, SeekOffsets, Subscription,
+    context::Timer,
+    record::{MemberState, Seek, SeekChange},
+    unknown_member,
 };
 
 impl ShareGroup {
@@ -213,6 +210,8 @@ impl ShareGroups<'_> {
         let had_started = !changes.is_empty();
         let redriven = group.redriven.keys().filter(|id| is_gone(id));
         changes.extend(redriven.map(|id| ShareChange::Redrive(*id, None)));
+        let later = group.redriven_later.keys().filter(|id| is_gone(id));
+        changes.extend(later.map(|id| ShareChange::RedrivenLater(*id, None)));
         for change in changes {
             self.write(name, change);
         }
@@ -220,24 +219,6 @@ impl ShareGroups<'_> {
             self.raise_epoch(name);
         }
         had_started
-    }
-
-    /// Notes that the group's dead letters below an offset were redriven.
-    pub fn commit_redrive(
-        &mut self,
-        name: &str,
-        id: TopicPartition,
-        end: Offset,
-    ) -> Result<(), Failure> {
-        let redriven = &self.group(name)?.redriven;
-        if redriven.len() >= SHARE_PARTITIONS_MAX && !redriven.contains_key(&id) {
-            let message = format!("a group can redrive {SHARE_PARTITIONS_MAX} partitions");
-            return Err(Failure::new(ErrorCode::GroupFull, message));
-        }
-        if self.context.topics.contains(&id) && redriven.get(&id).is_none_or(|known| *known < end) {
-            self.write(name, ShareChange::Redrive(id, Some(end)));
-        }
-        Ok(())
     }
 
     /// Deletes progress in deleted topics, pages of past generations, and with `drops_unused` the groups

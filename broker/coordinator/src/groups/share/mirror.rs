@@ -19,9 +19,10 @@ impl ShareGroup {
     pub fn export(&self, name: &str) -> GroupQueues {
         let mut exported = GroupQueues::default();
         (exported.group, exported.has_members) = (name.to_owned(), self.has_members());
-        let only_letters = self.redriven.keys().filter(|id| !self.heads.contains_key(id));
-        let mut ids: Vec<_> = self.heads.keys().chain(only_letters).copied().collect();
-        ids.sort_unstable();
+        exported.redriven_later = self.redriven_later.clone().into_iter().collect();
+        let mut ids = self.letter_partitions();
+        ids.extend(self.heads.keys());
+        let ids = Vec::from_iter(ids);
         let topics = ids.chunk_by(|one, next| one.topic_id == next.topic_id);
         exported.topics = topics
             .map(|ids| (ids[0].topic_id, ids.iter().map(|id| self.summary(*id)).collect()))

@@ -15,7 +15,7 @@ use tidemark_protocol::{
 
 use super::{
     ShareGroups,
-    record::{Head, Page, ShareChange},
+    record::{Head, Page, REDRIVEN_PAGE, ShareChange},
     state::count,
 };
 use crate::limits::SHARE_PARTITIONS_MAX;
@@ -171,6 +171,7 @@ impl ShareGroups<'_> {
             let message = format!("a page can have {PAGE_RANGES_MAX} ranges");
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
+        check_numbers(&pages)?;
         for QueuePage { number, ranges, .. } in pages {
             let before = self.group(&name).ok().and_then(|group| group.pages.get(&(id, number)));
             let current = before.filter(|page| page.generation == head.generation);
@@ -191,6 +192,14 @@ impl ShareGroups<'_> {
         self.write(&name, ShareChange::Head(id, Some(head)));
         Ok(())
     }
+}
+
+pub(super) fn check_numbers(pages: &[QueuePage]) -> Result<(), Failure> {
+    if pages.iter().any(|page| page.number == REDRIVEN_PAGE) {
+        let message = format!("the page number {REDRIVEN_PAGE} is reserved");
+        return Err(Failure::new(ErrorCode::InvalidRequest, message));
+    }
+    Ok(())
 }
 
 fn fenced(head: &Head) -> Failure {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     LeaderEpoch, Offset, TopicPartition,
-    messages::{QueueOrigin, RecordCounts, StoredRange},
+    messages::{OffsetSet, QueueOrigin, RecordCounts, StoredRange},
 };
 
 use crate::record::{Record, RecordError, decode_key, decode_value, encode, encode_key};
@@ -14,6 +14,9 @@ use crate::record::{Record, RecordError, decode_key, decode_value, encode, encod
 const PREFIX: &[u8] = b"Share";
 /// Where that name is in an encoded key: after the version, a map's marker and a string's marker.
 const NAME_AT: usize = 3;
+
+/// The number of the page that is a [`RedrivenPage`].
+pub(super) const REDRIVEN_PAGE: u32 = u32::MAX;
 
 /// The order and content of the fields never change: compaction compares their bytes.
 #[derive(Serialize, Deserialize)]
@@ -67,6 +70,15 @@ pub(crate) struct Page {
     pub(crate) ranges: Vec<StoredRange>,
 }
 
+/// The redriven letters behind a pending one. Earlier releases refuse unknown keys, so this has the key of
+/// a [`Page`] and begins like one. They take it for an empty page of a past generation, and delete it.
+#[derive(Serialize, Deserialize)]
+struct RedrivenPage {
+    generation: Offset,
+    ranges: Vec<StoredRange>,
+    letters: OffsetSet,
+}
+
 /// A decoded record, without its group. `None` as the last field is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ShareChange {
@@ -77,6 +89,8 @@ pub(crate) enum ShareChange {
     Page(TopicPartition, u32, Option<Page>),
     /// The offset in a partition of a dead-letter topic below which all letters were redriven.
     Redrive(TopicPartition, Option<Offset>),
+    /// The redriven letters beyond that offset.
+    RedrivenLater(TopicPartition, Option<OffsetSet>),
 }
 
 impl ShareChange {
@@ -100,6 +114,12 @@ impl ShareChange {
             Self::Redrive(partition, ref value) => {
                 (Key::ShareRedrive { group, partition }, value.as_ref().map(encode))
             }
+            Self::RedrivenLater(partition, ref value) => {
+                let page =
+                    |letters| RedrivenPage { generation: Offset::MAX, ranges: Vec::new(), letters };
+                let key = Key::SharePage { group, partition, number: REDRIVEN_PAGE };
+                (key, value.clone().map(page).as_ref().map(encode))
+            }
         };
         Record { key: encode_key(&key), value }
     }
@@ -115,6 +135,10 @@ impl ShareChange {
             Key::ShareHead { group, partition } => {
                 (group, Self::Head(partition, value.map(decode_value).transpose()?))
             }
+            Key::SharePage { group, partition, number: REDRIVEN_PAGE } => {
+                let page = value.map(decode_value::<RedrivenPage>).transpose()?;
+                (group, Self::RedrivenLater(partition, page.map(|page| page.letters)))
+            }
             Key::SharePage { group, partition, number } => {
                 (group, Self::Page(partition, number, value.map(decode_value).transpose()?))
             }
@@ -127,6 +151,8 @@ impl ShareChange {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_protocol::TopicId;
+
     use super::*;
 
     #[test]
@@ -143,5 +169,17 @@ mod tests {
             let head: Head = decode_value(&stored).unwrap();
             assert_eq!((head.frontier, head.origin), (5, origin));
         }
+    }
+
+    #[test]
+    fn an_earlier_release_reads_redriven_letters_as_an_empty_page() {
+        let partition = TopicPartition { topic_id: TopicId([1; 16]), partition: 0 };
+        let change = ShareChange::RedrivenLater(partition, Some((3..5).into()));
+        let record = change.encode("mailer");
+        assert_eq!(ShareChange::decode(&record), Ok(("mailer".to_owned(), change)));
+        assert!(matches!(decode_key(&record.key), Ok(Key::SharePage { .. })));
+        let value = record.value.unwrap();
+        assert_eq!(value, b"\x01\x93\xcf\xff\xff\xff\xff\xff\xff\xff\xff\x90\x91\x92\x03\x05");
+        assert_eq!(decode_value(&value), Ok(Page { generation: Offset::MAX, ranges: Vec::new() }));
     }
 }

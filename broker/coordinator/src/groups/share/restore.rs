@@ -6,13 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicId, TopicPartition,
     messages::{
-        PAGE_RANGES_MAX, QueueOrigin, QueuePage, RestoreQueueRequest, RestoreQueueResponse,
+        OffsetSet, PAGE_RANGES_MAX, QueueOrigin, QueuePage, RestoreQueueRequest,
+        RestoreQueueResponse,
     },
 };
 
 use super::{
     ShareGroup, ShareGroups,
     mirror::changed,
+    progress::check_numbers,
     record::{Head, Page, ShareChange},
     state::count,
 };
@@ -41,6 +43,7 @@ pub struct SavedQueue {
     pub frontier: Option<Offset>,
     pub pages: Vec<QueuePage>,
     pub redriven: Option<Offset>,
+    pub redriven_later: OffsetSet,
 }
 
 impl SavedQueue {
@@ -55,7 +58,7 @@ impl SavedQueue {
         id: TopicPartition,
         end: Offset,
     ) -> Vec<RestoreQueueRequest> {
-        let Self { frontier, mut pages, redriven, .. } = self;
+        let Self { frontier, mut pages, redriven, redriven_later, .. } = self;
         let frontier = frontier.map(|frontier| frontier.min(end));
         let limit = frontier.unwrap_or(0);
         for QueuePage { ranges, .. } in &mut pages {
@@ -76,6 +79,7 @@ impl SavedQueue {
             part.after = parts.last().and_then(|last| last.frontier);
             part.frontier = rest.first().map(|next| next.ranges[0].start).or(frontier);
             part.redriven = redriven.map(|offset| offset.min(end));
+            part.redriven_later = redriven_later.below(end);
             parts.push(part);
         }
         parts
@@ -94,8 +98,10 @@ impl SavedQueues {
             return Ok(());
         }
         let (group, change) = ShareChange::decode(record)?;
-        let (ShareChange::Head(id, _) | ShareChange::Page(id, ..) | ShareChange::Redrive(id, _)) =
-            change
+        let (ShareChange::Head(id, _)
+        | ShareChange::Page(id, ..)
+        | ShareChange::Redrive(id, _)
+        | ShareChange::RedrivenLater(id, _)) = change
         else {
             return Ok(());
         };
@@ -103,7 +109,7 @@ impl SavedQueues {
         let key = (group, id);
         match change {
             ShareChange::Head(_, None) if is_deleted => drop(self.frozen.insert(key)),
-            ShareChange::Redrive(_, None) if is_deleted => {}
+            ShareChange::Redrive(_, None) | ShareChange::RedrivenLater(_, None) if is_deleted => {}
             ShareChange::Page(_, _, None) if self.frozen.contains(&key) => {}
             change => {
                 self.frozen.remove(&key);
@@ -123,6 +129,7 @@ impl SavedQueues {
         for (name, from) in later.groups.iter().filter(|_| !later.has_gap) {
             let to = self.groups.entry(name.clone()).or_default();
             to.redriven.extend(&from.redriven);
+            to.redriven_later.extend(from.redriven_later.clone());
             for (id, head) in from.heads.iter().filter(|(id, head)| is_whole(from, **id, head)) {
                 let pages = (*id, 0)..=(*id, u32::MAX);
                 to.pages.extract_if(pages.clone(), |_, _| true).for_each(drop);
@@ -134,8 +141,10 @@ impl SavedQueues {
 
     /// The groups that have progress.
     pub fn groups(&self) -> impl Iterator<Item = &str> {
-        let used =
-            self.groups.iter().filter(|(_, it)| !it.heads.is_empty() || !it.redriven.is_empty());
+        let used = self
+            .groups
+            .iter()
+            .filter(|(_, it)| !it.heads.is_empty() || !it.letter_partitions().is_empty());
         used.map(|(name, _)| name.as_str())
     }
 
@@ -154,6 +163,9 @@ impl SavedQueues {
         }
         for (id, offset) in group.redriven() {
             queues.entry(id).or_default().redriven = Some(offset);
+        }
+        for (id, letters) in &group.redriven_later {
+            queues.entry(*id).or_default().redriven_later.clone_from(letters);
         }
         queues
     }
@@ -187,6 +199,7 @@ impl ShareGroups<'_> {
             frontier,
             pages,
             redriven,
+            redriven_later,
             ..
         } = part;
         self.check_name(&name)?;
@@ -198,6 +211,7 @@ impl ShareGroups<'_> {
             let message = format!("a page has 1 to {PAGE_RANGES_MAX} ranges");
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
+        check_numbers(&pages)?;
         let head = self.group(&name).ok().and_then(|group| group.heads.get(&id)).copied();
         // No leader has opened the queue since the part before.
         let continues = |head: Head| head.fence == head.generation && Some(head.frontier) == after;
@@ -223,12 +237,13 @@ impl ShareGroups<'_> {
             }
             self.add_pages(&name, id, (frontier, origin), pages);
         }
-        if let Some(offset) = redriven {
+        if redriven.is_some() || !redriven_later.is_empty() {
             if self.group(&name).is_err() {
                 self.raise_epoch(&name);
             }
             // If the group has no room for it, letters can be redriven again, which skips nothing.
-            drop(self.commit_redrive(&name, id, offset));
+            drop(self.commit_redrive(&name, id, redriven.unwrap_or(0)));
+            drop(self.mark_redriven(&name, id, &redriven_later));
         }
         Ok(response)
     }

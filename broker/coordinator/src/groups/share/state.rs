@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{
     Offset, TopicId, TopicPartition,
-    messages::{QueuePartition, RecordCounts, StoredRange},
+    messages::{OffsetSet, QueuePartition, RecordCounts, StoredRange},
 };
 
 use super::record::{Head, Member, Page, ShareChange};
@@ -25,6 +25,7 @@ pub struct ShareGroup {
     pub(super) heads: BTreeMap<TopicPartition, Head>,
     pub(super) pages: BTreeMap<(TopicPartition, u32), Page>,
     pub(super) redriven: BTreeMap<TopicPartition, Offset>,
+    pub(super) redriven_later: BTreeMap<TopicPartition, OffsetSet>,
 }
 
 impl ShareGroup {
@@ -102,6 +103,7 @@ impl ShareGroup {
             ShareChange::Head(id, value) => put(&mut self.heads, id, value),
             ShareChange::Page(id, number, value) => put(&mut self.pages, (id, number), value),
             ShareChange::Redrive(id, value) => put(&mut self.redriven, id, value),
+            ShareChange::RedrivenLater(id, value) => put(&mut self.redriven_later, id, value),
         }
     }
 
@@ -120,6 +122,9 @@ impl ShareGroup {
             }
             ShareChange::Redrive(id, new) => {
                 fixed(self.redriven.contains_key(id), new.is_some(), OFFSET_BYTES)
+            }
+            ShareChange::RedrivenLater(id, new) => {
+                replaced(self.redriven_later.get(id), new.as_ref())
             }
         }
     }
@@ -148,6 +153,12 @@ impl Footprint for Member {
 impl Footprint for Page {
     fn bytes(&self) -> usize {
         OFFSET_BYTES + size_of_val(&self.ranges[..])
+    }
+}
+
+impl Footprint for OffsetSet {
+    fn bytes(&self) -> usize {
+        OFFSET_BYTES + self.ranges().len() * 2 * size_of::<Offset>()
     }
 }
 

@@ -2,13 +2,15 @@
 //! command for each.
 
 mod exec;
+mod process;
+mod running;
 
 use std::{cell::Cell, collections::BTreeSet, pin::pin, time::Duration};
 
 use clap::Args;
 use futures_util::future::join_all;
 use tidemark_client::{Admin, Client, Queue, QueueConfig, QueueOutcome, QueueRecord, RequestError};
-use tidemark_protocol::{TopicId, messages::RecordCounts};
+use tidemark_protocol::{TopicId, messages::RecordCounts, queue::setting};
 
 use super::{ConsumeArgs, POLL_WAIT, Pace, print::Printer, reader};
 use crate::{
@@ -69,7 +71,7 @@ pub(super) async fn run(
     let command = command.transpose()?;
     let worker = Worker::new(client, args, group, range).await?;
     let (member, mut stop) = (worker.queue.join().await?, Stop::new()?);
-    let mut work = pin!(async {
+    let mut work = Box::pin(async {
         let Some(command) = &command else { return worker.print(printer).await };
         let job = async |_| command.serve(&worker).await.inspect_err(|_| worker.stop());
         join_all((0..args.queue.jobs).map(job)).await.into_iter().collect()
@@ -88,6 +90,8 @@ pub(super) async fn run(
         }
         done = &mut work => done.map(|()| Exit::Success),
     };
+    // This kills the commands that still run.
+    drop(work);
     member.leave().await;
     outcome
 }
@@ -116,6 +120,16 @@ impl<'a> Worker<'a> {
             topics.insert(session::topic(&admin, name).await?.id);
         }
         client.check_advertised().await?;
+        // Not every worker may read the settings.
+        let mut settings = admin.queue_settings(group).await.unwrap_or_default().given;
+        if let Some(topic) =
+            settings.remove(setting::DEAD_LETTER_TOPIC).filter(|it| names.contains(it))
+        {
+            output::note(format_args!(
+                "warning: {topic} is the group's dead-letter topic, so its records that fail wait until \
+                 the group has another"
+            ));
+        }
         let mut config = QueueConfig::new(group, names);
         (config.starts_at_end, config.lock_duration) = (starts_at_end, args.queue.lock);
         let (queue, pace) = (client.queue(config), Pace::new(args.rate));
@@ -158,6 +172,12 @@ impl<'a> Worker<'a> {
                 received => received?,
             };
             self.taken.set(self.taken.get() - u64::from(wanted) + records.len() as u64);
+            if self.is_stopping.get() {
+                // If this fails, their locks expire.
+                let returns = records.iter().map(|it| (it.receipt, QueueOutcome::Return));
+                self.queue.acknowledge(&returns.collect::<Vec<_>>()).await;
+                return Ok(None);
+            }
             if !records.is_empty() {
                 return Ok(Some(records));
             }

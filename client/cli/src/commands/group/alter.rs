@@ -1,6 +1,9 @@
 //! `tidemark group alter`: change the settings of a share group.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use clap::{ArgGroup, Args};
 use serde::Serialize;
@@ -11,6 +14,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
+    commands::produce::delay,
     exit::{CliError, Exit},
     format::{
         output::{self, Page, Report, Rows},
@@ -168,6 +172,9 @@ pub(super) async fn run(session: &Session, args: AlterArgs) -> Result<Exit, CliE
     // The usual hint for a wrong setting is about topics.
     let without_hint = |error| CliError { hint: None, ..CliError::from(error) };
     let after = admin.alter_queue(&args.group, changes).await.map_err(without_hint)?;
+    if let Some(delay) = args.delay {
+        warn_of_retention(&admin, &args.group, delay).await;
+    }
     let value = |settings: &QueueSettingsResponse, name: &str| {
         settings.given.get(name).or(settings.defaults.get(name)).cloned().unwrap_or_default()
     };
@@ -178,6 +185,17 @@ pub(super) async fn run(session: &Session, args: AlterArgs) -> Result<Exit, CliE
     });
     session.output.print(&Altered { group: args.group, changes: changes.collect() })?;
     Ok(Exit::Success)
+}
+
+/// Looks at the topics that the group reads already, as far as the user may see them.
+async fn warn_of_retention(admin: &Admin, group: &str, delay: Duration) {
+    let partitions = admin.describe_queue(group).await.map(|it| it.partitions).unwrap_or_default();
+    let ids: BTreeSet<_> = partitions.iter().map(|it| it.partition.topic_id).collect();
+    for topic in admin.topic_names(ids).await.unwrap_or_default().values() {
+        if let Some(warning) = delay::beyond_retention(admin, topic, delay).await {
+            output::note(format_args!("warning: {warning}"));
+        }
+    }
 }
 
 /// Makes sure that the topic exists and accepts dead letters.

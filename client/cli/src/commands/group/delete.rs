@@ -12,7 +12,8 @@ use crate::{
 
 /// Permanently delete consumer groups and their committed offsets
 ///
-/// A group with active members cannot be deleted: stop its consumers first.
+/// A group with active members cannot be deleted: stop its consumers first. The same holds for a
+/// share group whose workers hold records.
 #[derive(Debug, Args)]
 #[command(
     visible_alias = "rm",

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use serde::Serialize;
+use tidemark_client::Admin;
 use tidemark_protocol::{
     TimestampMs, TopicPartition,
     messages::{
@@ -144,7 +145,12 @@ impl Report for Described {
 
 pub(super) async fn run(session: &Session, args: &DescribeArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
-    let group = admin.describe_group(&args.group).await?;
+    let group = match admin.describe_group(&args.group).await.map_err(CliError::from) {
+        Err(error) if error.exit == Exit::NotFound => {
+            return Err(with_settings(&admin, &args.group, error).await);
+        }
+        group => group?,
+    };
     let partitions =
         group.members.iter().flat_map(|member| member.assigned.iter().chain(&member.revoking));
     let names = Names::of(&admin, partitions).await?;
@@ -156,6 +162,16 @@ pub(super) async fn run(session: &Session, args: &DescribeArgs) -> Result<Exit, 
     }
     session.output.print(&described)?;
     Ok(Exit::Success)
+}
+
+/// A share group has its settings before its first worker creates it.
+async fn with_settings(admin: &Admin, group: &str, error: CliError) -> CliError {
+    let given = admin.queue_settings(group).await.map(|it| it.given).unwrap_or_default();
+    if given.is_empty() {
+        return error;
+    }
+    let lines: Vec<_> = given.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    error.with_hint(format!("its first worker creates it, with the settings {}", lines.join(", ")))
 }
 
 fn described(group: DescribeGroupResponse, names: &Names, lag: Lag) -> Described {

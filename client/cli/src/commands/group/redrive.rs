@@ -1,10 +1,10 @@
 //! `tidemark group redrive` and `skip`: put records of a share group back into its queue, or take them out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use serde::Serialize;
-use tidemark_client::{Admin, Redrive, RedriveError};
+use tidemark_client::{Admin, Redrive, RedriveError, Redriven};
 use tidemark_protocol::{
     Offset, PartitionIndex, TopicPartition,
     messages::{ChangeQueueRecordsRequest, RecordChange},
@@ -14,7 +14,7 @@ use crate::{
     confirm::Consent,
     exit::{CliError, Exit},
     format::{
-        output::{Page, Report, Tone},
+        output::{self, Page, Report, Tone},
         quantity::counted,
     },
     position,
@@ -24,7 +24,8 @@ use crate::{
 /// Deliver a share group's failed records again
 ///
 /// Without RECORD, it takes the dead letters that were not redriven before. Their records become
-/// available again at their offsets, to this group only, with all their attempts.
+/// available again at their offsets, to this group only, with all their attempts. A letter whose
+/// record was deleted stays pending.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -36,12 +37,12 @@ pub(crate) struct RedriveArgs {
     #[arg(value_name = "GROUP")]
     group: String,
 
-    /// Finished or parked records, as TOPIC/PARTITION/OFFSET
+    /// Finished, parked or delayed records, as TOPIC/PARTITION/OFFSET
     #[arg(value_name = "RECORD", value_parser = parse_record)]
-    #[arg(conflicts_with_all = ["key", "before", "again", "republish"])]
+    #[arg(conflicts_with_all = ["key", "before", "again", "republish", "forget_missing"])]
     records: Vec<Place>,
 
-    /// Only dead letters with this key; a later redrive takes them again
+    /// Only dead letters with this key
     #[arg(short, long)]
     key: Option<String>,
 
@@ -53,9 +54,13 @@ pub(crate) struct RedriveArgs {
     #[arg(long)]
     again: bool,
 
-    /// If retention has deleted a record, produce the dead letter's copy; all readers of the topic see it
+    /// If a record was deleted, produce the dead letter's copy; all readers of the topic see it
     #[arg(long)]
     republish: bool,
+
+    /// Give up on dead letters that cannot be redriven, so that they are no longer pending
+    #[arg(long)]
+    forget_missing: bool,
 
     #[command(flatten)]
     consent: Consent,
@@ -104,6 +109,13 @@ struct Outcome {
     republished: u64,
     /// They no longer exist.
     missing: u64,
+    /// The missing ones that `--republish` would recover.
+    republishable: u64,
+    /// The missing ones whose topics the group does not read.
+    of_other_topics: u64,
+    forgotten: u64,
+    #[serde(skip)]
+    is_by_offset: bool,
 }
 
 impl Report for Outcome {
@@ -116,12 +128,31 @@ impl Report for Outcome {
         };
         let would = if self.dry_run { "would be " } else { "" };
         page.line(&format!("{} {would}{done}", counted(self.changed, "record")), Tone::Plain);
+        let without_copy = if self.is_by_offset {
+            "deleted from the topic, or never written; for dead letters, see --republish"
+        } else {
+            "deleted from the topic, without a copy in the dead letter; see --forget-missing"
+        };
         let others = [
             (self.unchanged, unchanged.to_owned(), Tone::Plain),
             (self.republished, format!("{would}republished"), Tone::Plain),
+            (self.forgotten, format!("{would}given up"), Tone::Plain),
             (
-                self.missing,
-                "deleted from the topic; see --republish and --again".to_owned(),
+                self.republishable,
+                "deleted from the topic; --republish produces the copies as the newest records"
+                    .to_owned(),
+                Tone::Bad,
+            ),
+            (
+                self.of_other_topics,
+                "of a topic that the group does not read now; start a worker on it, then use \
+                 --republish"
+                    .to_owned(),
+                Tone::Bad,
+            ),
+            (
+                self.missing - self.republishable - self.of_other_topics,
+                without_copy.to_owned(),
                 Tone::Bad,
             ),
         ];
@@ -140,35 +171,11 @@ impl Outcome {
         Self { group, action, dry_run: consent.dry_run, ..Self::default() }
     }
 
-    async fn change(
-        &mut self,
-        admin: &Admin,
-        change: RecordChange,
-        records: Vec<Place>,
-    ) -> Result<(), CliError> {
-        let mut by_partition = BTreeMap::<_, Vec<Offset>>::new();
-        for (topic, partition, offset) in records {
-            by_partition.entry((topic, partition)).or_default().push(offset);
-        }
-        // Fails at once for a group that does not exist.
-        admin.describe_queue(&self.group).await?;
-        for ((topic, partition), mut offsets) in by_partition {
-            offsets.sort_unstable();
-            offsets.dedup();
-            let id =
-                TopicPartition { topic_id: session::topic(admin, &topic).await?.id, partition };
-            let mut request =
-                ChangeQueueRecordsRequest::new(self.group.clone(), id, change, offsets.clone());
-            request.dry_run = self.dry_run;
-            let response = admin.change_queue_records(request).await?;
-            self.changed += response.changed.len() as u64;
-            for offset in offsets.iter().filter(|it| response.changed.binary_search(it).is_err()) {
-                let is_missing =
-                    change == RecordChange::Requeue && *offset < response.log_start_offset;
-                *if is_missing { &mut self.missing } else { &mut self.unchanged } += 1;
-            }
-        }
-        Ok(())
+    fn count(&mut self, done: Redriven) {
+        (self.changed, self.unchanged) = (done.requeued, done.unchanged);
+        (self.republished, self.forgotten) = (done.republished, done.forgotten);
+        (self.missing, self.republishable) = (done.missing, done.republishable);
+        self.of_other_topics = done.of_other_topics;
     }
 
     fn conclude(&self, session: &Session) -> Result<Exit, CliError> {
@@ -187,17 +194,26 @@ pub(super) async fn run(session: &Session, args: RedriveArgs) -> Result<Exit, Cl
     }
     (what.key, what.dry_run) = (args.key.map(Into::into), args.consent.dry_run);
     (what.again, what.republish) = (args.again, args.republish);
+    what.forget_missing = args.forget_missing;
     let admin = session.admin().await?;
     if !what.dry_run {
         args.consent.obtain(&format!("Deliver these records to group {} again?", args.group))?;
     }
     let mut report = Outcome::new(args.group, "requeue", args.consent);
     if args.records.is_empty() {
-        let done = Box::pin(admin.redrive(&report.group, &what)).await.map_err(explain)?;
-        (report.changed, report.unchanged) = (done.requeued, done.unchanged);
-        (report.republished, report.missing) = (done.republished, done.missing);
+        report.count(Box::pin(admin.redrive(&report.group, &what)).await.map_err(explain)?);
     } else {
-        report.change(&admin, RecordChange::Requeue, args.records).await?;
+        let records = resolve(&admin, args.records).await?;
+        let (done, unmarked) =
+            Box::pin(admin.redrive_records(&report.group, records, what.dry_run)).await?;
+        report.is_by_offset = true;
+        report.count(done);
+        if let Some(error) = unmarked {
+            output::note(format_args!(
+                "warning: dead letters of these records stay pending, so a later redrive would \
+                 deliver them again: {error}"
+            ));
+        }
     }
     report.conclude(session)
 }
@@ -209,8 +225,34 @@ pub(super) async fn skip(session: &Session, args: SkipArgs) -> Result<Exit, CliE
         args.consent.obtain(&format!("Skip {records} in group {}?", args.group))?;
     }
     let mut report = Outcome::new(args.group, "skip", args.consent);
-    report.change(&admin, RecordChange::Skip, args.records).await?;
+    // Fails at once for a group that does not exist.
+    admin.describe_queue(&report.group).await?;
+    for (id, offsets) in resolve(&admin, args.records).await? {
+        let (group, count) = (report.group.clone(), offsets.len());
+        let mut request =
+            ChangeQueueRecordsRequest::new(group, id, RecordChange::Skip, Vec::from_iter(offsets));
+        request.dry_run = report.dry_run;
+        let changed = admin.change_queue_records(request).await?.changed.len();
+        report.changed += changed as u64;
+        report.unchanged += count.saturating_sub(changed) as u64;
+    }
     report.conclude(session)
+}
+
+/// The offsets of the records, by partition.
+async fn resolve(
+    admin: &Admin,
+    records: Vec<Place>,
+) -> Result<BTreeMap<TopicPartition, BTreeSet<Offset>>, CliError> {
+    let (mut ids, mut resolved) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
+    for name in records.iter().map(|(topic, ..)| topic).collect::<BTreeSet<_>>() {
+        ids.insert(name, session::topic(admin, name).await?.id);
+    }
+    for (topic, partition, offset) in &records {
+        let id = TopicPartition { topic_id: ids[topic], partition: *partition };
+        resolved.entry(id).or_default().insert(*offset);
+    }
+    Ok(resolved)
 }
 
 fn explain(error: RedriveError) -> CliError {

@@ -1,19 +1,14 @@
-//! Runs a command for each record of a queue, and keeps the record locked meanwhile.
+//! Runs a command for each record of a queue, and only while the record is locked.
 //!
 //! The shell sees only the operator's command. A record's contents go to standard input, and the
 //! environment has nothing that a producer could choose.
 
-use std::{
-    convert::Infallible,
-    future::pending,
-    io,
-    process::{ExitStatus, Stdio},
-};
+use std::{convert::Infallible, future::pending, io, pin::pin, process::ExitStatus};
 
 use bytes::Bytes;
-use tidemark_client::{ConsumedRecord, ErrorCode, Queue, QueueOutcome, QueueRecord};
+use tidemark_client::{ConsumedRecord, FailedRecord, QueueOutcome, QueueRecord};
 use tidemark_protocol::batch::Record;
-use tokio::{io::AsyncWriteExt as _, time::sleep};
+use tokio::{io::AsyncWriteExt as _, process::ChildStdin};
 
 use super::{
     super::{
@@ -21,6 +16,8 @@ use super::{
         print::{Style, render},
     },
     Worker,
+    process::ProcessGroup,
+    running::Running,
 };
 use crate::{
     exit::CliError,
@@ -32,11 +29,22 @@ use crate::{
 const REJECT: i32 = 65;
 /// The shell cannot find or cannot execute the command.
 const CANNOT_RUN: [i32; 2] = [126, 127];
+const SUPERSEDED: &str = "a later delivery shows that its lock is lost";
 
 pub(super) struct Command<'a> {
     line: &'a str,
     /// `None`: the value as it is.
     style: Option<Style>,
+    running: Running,
+}
+
+/// How the work on a record has ended.
+enum End {
+    Exited(io::Result<ExitStatus>),
+    /// The worker is stopping.
+    Unstarted,
+    /// Why the command was killed, or not started.
+    Lost(String),
 }
 
 impl<'a> Command<'a> {
@@ -52,7 +60,7 @@ impl<'a> Command<'a> {
             }
             _ => args.format.clone().map(Style::Template),
         };
-        Ok(Self { line, style })
+        Ok(Self { line, style, running: Running::default() })
     }
 
     /// Works on one record after the other.
@@ -66,19 +74,28 @@ impl<'a> Command<'a> {
     }
 
     async fn process(&self, worker: &Worker<'_>, job: &QueueRecord) -> Result<(), CliError> {
-        let status = tokio::select! {
-            biased;
-            status = self.run(job, worker.taken.get()) => status,
-            never = keep_locked(&worker.queue, job) => match never {},
+        let place = place(job);
+        let status = match Box::pin(self.run(worker, job)).await {
+            End::Exited(status) => status,
+            End::Unstarted => {
+                worker.queue.acknowledge(&[(job.receipt, QueueOutcome::Return)]).await;
+                return Ok(());
+            }
+            End::Lost(why) => {
+                output::note(format_args!("warning: stopped working on {place}: {why}"));
+                // With -n, its next delivery counts in its place.
+                worker.taken.set(worker.taken.get() - 1);
+                return Ok(());
+            }
         };
-        let (code, place) = (status.as_ref().ok().and_then(ExitStatus::code), place(job));
-        let (outcome, verb) = match code {
-            Some(0) => (QueueOutcome::Accept, "accepted"),
-            Some(REJECT) => (QueueOutcome::Reject, "rejected"),
-            _ => (QueueOutcome::Release, "released"),
+        let outcome = match status.as_ref().map(ExitStatus::code) {
+            Ok(Some(0)) => QueueOutcome::Accept,
+            Ok(Some(REJECT)) => QueueOutcome::Reject,
+            Ok(Some(code)) if CANNOT_RUN.contains(&code) => QueueOutcome::Return,
+            Ok(_) => QueueOutcome::Release,
+            Err(_) => QueueOutcome::Return,
         };
-        // Going on would use up the attempts of every record.
-        let is_broken = status.is_err() || code.is_some_and(|code| CANNOT_RUN.contains(&code));
+        let is_broken = outcome == QueueOutcome::Return;
         if is_broken {
             worker.stop();
         }
@@ -87,42 +104,70 @@ impl<'a> Command<'a> {
             Some(Err(error)) => {
                 output::note(format_args!("warning: {place} may be delivered again: {error}"));
             }
-            _ if outcome == QueueOutcome::Accept => {}
-            _ => output::note(format_args!(
-                "{place} {verb} after attempt {}: {status}",
-                job.delivery_count
-            )),
+            _ if is_broken || outcome == QueueOutcome::Accept => {}
+            _ => output::note(describe_failure(job, outcome, &status)),
         }
         if is_broken {
-            return Err(CliError::error(format!("the command of --exec cannot be run: {status}")));
+            let hint = format!(
+                "no attempt was used up; if {place} causes this, `tidemark group skip` removes it"
+            );
+            let message = format!("the command of --exec cannot be run: {status}");
+            return Err(CliError::error(message).with_hint(hint));
         }
         Ok(())
     }
 
-    async fn run(&self, job: &QueueRecord, number: u64) -> io::Result<ExitStatus> {
-        let record = &job.record;
-        let mut child = tokio::process::Command::new("sh")
-            .args(["-c", self.line])
-            .env("TIDEMARK_RECORD_TOPIC", &*record.topic)
-            .env("TIDEMARK_RECORD_PARTITION", record.partition.to_string())
-            .env("TIDEMARK_RECORD_OFFSET", record.offset.to_string())
-            .env("TIDEMARK_RECORD_DELIVERY_COUNT", job.delivery_count.to_string())
-            .stdin(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()?;
-        let (mut stdin, input) =
-            (child.stdin.take().expect("it is piped"), self.input(record, number));
+    /// Runs the command while the record is locked. When this returns, the command has ended.
+    async fn run(&self, worker: &Worker<'_>, job: &QueueRecord) -> End {
+        let entry = self.running.enter(job).await;
+        let held = tokio::select! {
+            biased;
+            () = entry.superseded() => return End::Lost(SUPERSEDED.to_owned()),
+            held = worker.queue.hold(job) => held,
+        };
+        let mut lock = match held {
+            Ok(_) if worker.is_stopping.get() => return End::Unstarted,
+            Ok(lock) => lock,
+            Err(lost) => return End::Lost(lost.to_string()),
+        };
+        let (mut group, mut stdin) = match self.spawn(job) {
+            Ok(spawned) => spawned,
+            Err(error) => return End::Exited(Err(error)),
+        };
+        let input = self.input(&job.record, worker.taken.get());
         let feed = async move {
             // A command need not read its input.
             let _unread = stdin.write_all(&input).await;
             drop(stdin);
             pending::<Infallible>().await
         };
-        tokio::select! {
+        // The input stays open until the command is killed, which could otherwise take a part for the whole.
+        let mut feed = pin!(feed);
+        let end = tokio::select! {
             biased;
-            status = child.wait() => status,
-            never = feed => match never {},
+            status = group.wait() => End::Exited(status),
+            () = entry.superseded() => End::Lost(SUPERSEDED.to_owned()),
+            lost = lock.lost() => End::Lost(lost.to_string()),
+            never = &mut feed => match never {},
+        };
+        match &end {
+            End::Exited(Ok(status)) if status.success() => group.detach().await,
+            // What it has left behind would run beside the next attempt.
+            _ => group.kill().await,
         }
+        end
+    }
+
+    fn spawn(&self, job: &QueueRecord) -> io::Result<(ProcessGroup, ChildStdin)> {
+        let record = &job.record;
+        ProcessGroup::spawn(
+            tokio::process::Command::new("sh")
+                .args(["-c", self.line])
+                .env("TIDEMARK_RECORD_TOPIC", &*record.topic)
+                .env("TIDEMARK_RECORD_PARTITION", record.partition.to_string())
+                .env("TIDEMARK_RECORD_OFFSET", record.offset.to_string())
+                .env("TIDEMARK_RECORD_DELIVERY_COUNT", job.delivery_count.to_string()),
+        )
     }
 
     fn input(&self, record: &ConsumedRecord, number: u64) -> Bytes {
@@ -136,17 +181,24 @@ impl<'a> Command<'a> {
     }
 }
 
-/// Renews a record's lock until it is lost.
-async fn keep_locked(queue: &Queue, job: &QueueRecord) -> Infallible {
-    loop {
-        sleep(job.lock_duration / 3).await;
-        if let Err(error) = queue.renew(job.receipt).await
-            && error.code() == Some(ErrorCode::InvalidRecordState)
-        {
-            output::note(format_args!("warning: another worker may get {}: {error}", place(job)));
-            return pending().await;
+/// Says what becomes of a record that was rejected or released.
+fn describe_failure(job: &QueueRecord, outcome: QueueOutcome, status: &str) -> String {
+    let failure = job.fails_with(outcome);
+    let verb = match (outcome, failure) {
+        (QueueOutcome::Reject, _) => "rejected",
+        (_, Some(_)) => "failed",
+        (_, None) => "released",
+    };
+    let consequence = match failure {
+        Some(FailedRecord::Discarded) => {
+            "; it is discarded, because the group has no dead-letter topic (see `group alter \
+             --dead-letters`)"
         }
-    }
+        Some(FailedRecord::DeadLettered) => "; it goes to the group's dead-letter topic",
+        Some(FailedRecord::Parked) => "; it is parked, and blocks its key",
+        _ => "",
+    };
+    format!("{} {verb} after attempt {}: {status}{consequence}", place(job), job.delivery_count)
 }
 
 fn place(QueueRecord { record, .. }: &QueueRecord) -> String {

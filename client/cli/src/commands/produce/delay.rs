@@ -1,0 +1,61 @@
+//! Warns of delays that will not have the effect that the user expects. What the user may not see is not
+//! checked.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use tidemark_client::Admin;
+use tidemark_protocol::queue::setting;
+use tokio::time::timeout;
+
+use crate::format::{output, quantity};
+
+/// The groups are checked for at most this long, and this many at a time.
+const GROUPS_TIMEOUT: Duration = Duration::from_secs(2);
+const GROUPS_AT_ONCE: usize = 16;
+
+/// Checks the delay of `produce --delay`.
+pub(super) async fn warn(admin: &Admin, topic: &str, delay: Duration) {
+    if let Some(warning) = beyond_retention(admin, topic, delay).await {
+        output::note(format_args!("warning: {warning}"));
+    }
+    let _incomplete = timeout(GROUPS_TIMEOUT, warn_of_groups(admin, topic)).await;
+}
+
+/// The warning, if retention can delete records before they are due.
+pub(crate) async fn beyond_retention(
+    admin: &Admin,
+    topic: &str,
+    delay: Duration,
+) -> Option<String> {
+    let retention = super::retention(&admin.describe_topic(topic).await.ok()?.settings)?;
+    (delay >= retention).then(|| {
+        format!(
+            "{topic} keeps records for only {}, so they may be deleted before they are due, without a \
+             dead letter\n  hint: `tidemark topic alter {topic} --set retention_ms=DURATION` keeps them \
+             longer",
+            quantity::period(retention),
+        )
+    })
+}
+
+/// Names the share groups of a topic that ignore the delays of single records.
+async fn warn_of_groups(admin: &Admin, topic: &str) -> Option<()> {
+    let id = admin.describe_topic(topic).await.ok()?.topic.id;
+    let check = async |group: String| {
+        // It fails for a consumer group.
+        let Ok(described) = admin.describe_queue(&group).await else { return };
+        if described.partitions.iter().any(|it| it.partition.topic_id == id)
+            && let Ok(settings) = admin.queue_settings(&group).await
+            && settings.given.get(setting::DELAY_HEADER).is_none_or(|value| value != "true")
+        {
+            output::note(format_args!(
+                "warning: group {group:?} ignores the delay\n  hint: `tidemark group alter GROUP \
+                 --delay-header` has it wait"
+            ));
+        }
+    };
+    let groups = admin.list_groups().await.ok()?.groups.into_iter().filter(|it| !it.is_classic);
+    stream::iter(groups).for_each_concurrent(GROUPS_AT_ONCE, |it| check(it.group)).await;
+    Some(())
+}
