@@ -1,11 +1,11 @@
 //! Identifies the caller of a request, and authorizes the request.
 
-mod audit;
 mod places;
 mod readers;
 mod refusals;
 
 use std::{
+    fmt::{self, Display, Formatter},
     net::{IpAddr, Ipv6Addr, SocketAddr},
     sync::Arc,
 };
@@ -20,7 +20,6 @@ use tidemark_protocol::{
 };
 
 pub(crate) use self::{
-    audit::log_changes,
     places::{Allowance, Place, Places},
     readers::readers,
     refusals::Refusals,
@@ -71,6 +70,18 @@ pub(crate) enum Identity {
     Administrator,
     /// A node of this cluster, which may do what only nodes may.
     Node(BrokerId),
+}
+
+/// Who it is, for people.
+impl Display for Identity {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Anonymous => out.write_str(ANONYMOUS),
+            Self::User(name, _) | Self::External(name) => write!(out, "{name:?}"),
+            Self::Administrator => out.write_str("the administrator"),
+            Self::Node(node) => write!(out, "node {node}"),
+        }
+    }
 }
 
 impl Identity {

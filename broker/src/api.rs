@@ -126,8 +126,11 @@ impl Api {
         let (parts, body) = request.into_parts();
         let (upload, body) = Upload::count(&peer.ledger, body);
         let is_probe = kind == Kind::Grpc && is_health_check(parts.uri.path());
-        let login =
-            if is_probe { self.anonymous(peer) } else { self.authenticate(peer, &parts).await? };
+        let login = if is_probe {
+            self.anonymous(peer)
+        } else {
+            self.authenticate(peer, &parts, kind.name()).await?
+        };
         let pool = &self.broker.memory.api;
         if pool.is_exhausted()
             && !is_probe

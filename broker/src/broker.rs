@@ -11,6 +11,7 @@ use tidemark_protocol::Failure;
 
 use crate::{
     access::{Allowance, Caller, Identity, Place, Places, Refusals},
+    audit::AuditLog,
     connection::BufferPool,
     coordinators::Coordinators,
     lag::LagWatch,
@@ -41,6 +42,7 @@ pub(crate) struct Broker {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) quotas: Quotas,
     pub(crate) refusals: Refusals,
+    pub(crate) audit_log: Arc<AuditLog>,
     pub(crate) logins: Arc<Logins>,
     pub(crate) places: Places,
     pub(crate) read_buffers: BufferPool,

@@ -2,6 +2,8 @@
 //!
 //! The backup, a restore, mirrors and `mirror check` each match on [`State`] without a wildcard. A new
 //! kind therefore does not compile until each of them carries it, or reports that it does not.
+//!
+//! The audit log is not such state. It records what happened in one cluster, so none of them copies it.
 
 macro_rules! states {
     ($($(#[doc = $doc:literal])* $name:ident,)+) => {

@@ -402,7 +402,7 @@ impl Context {
         }
         let image = self.broker.image();
         let named = topics.into_iter().filter_map(|(id, partitions)| {
-            self.broker.require_id(&image, Operation::Describe, id).ok()?;
+            self.broker.may_by_id(&image, Operation::Describe, id).then_some(())?;
             let name = StrBytes::from_string(image.topic_by_id(id)?.name.to_string());
             Some((name, id, partitions))
         });
@@ -416,7 +416,7 @@ fn topic_id(broker: &Guarded, image: &Image, name: &str) -> TopicId {
     let may_see = |topic: &Topic| broker.require_id(image, Operation::Describe, topic.id).is_ok();
     match image.topic(name) {
         Some(topic) if may_see(topic) => topic.id,
-        None if broker.may(image, Operation::Describe, service::topic(name)) => TopicId::ZERO,
+        None if broker.may_describe_named(image, name) => TopicId::ZERO,
         _ => HIDDEN,
     }
 }

@@ -11,6 +11,7 @@ pub mod simulation;
 
 mod access;
 mod api;
+mod audit;
 mod background;
 mod backup;
 mod broker;

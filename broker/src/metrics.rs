@@ -5,6 +5,7 @@
 //! everything else is read at scrape time ([`ScrapeSource`]). All names are in [`table`].
 
 mod api;
+mod audit;
 mod bucket;
 pub mod cluster;
 pub mod connections;
@@ -30,7 +31,7 @@ use tidemark_protocol::{message::Api, messages::DescribeHistoryResponse};
 
 pub(crate) use self::requests::Timing;
 use self::{
-    api::GatewayMetrics, bucket::BucketMetrics, cluster::ClusterMetrics,
+    api::GatewayMetrics, audit::AuditMetrics, bucket::BucketMetrics, cluster::ClusterMetrics,
     connections::ConnectionMetrics, groups::GroupMetrics, kafka::KafkaMetrics,
     logins::LoginMetrics, registry::Registry, traffic::Topics, transactions::TransactionMetrics,
 };
@@ -62,6 +63,7 @@ struct Inner {
     requests: RequestMetrics,
     kafka: KafkaMetrics,
     logins: LoginMetrics,
+    audit: AuditMetrics,
     connections: ConnectionMetrics,
     disk: DiskMetrics,
     api: GatewayMetrics,
@@ -90,6 +92,7 @@ impl Metrics {
             requests: RequestMetrics::new(&registry),
             kafka: KafkaMetrics::new(&registry),
             logins: LoginMetrics::new(&registry),
+            audit: AuditMetrics::new(&registry),
             connections: ConnectionMetrics::new(&registry),
             disk: DiskMetrics::new(&registry),
             api: GatewayMetrics::new(&registry),
@@ -112,6 +115,10 @@ impl Metrics {
     /// Requests in Kafka's protocol.
     pub fn kafka(&self) -> &KafkaMetrics {
         &self.inner.kafka
+    }
+
+    pub(crate) fn audit(&self) -> &AuditMetrics {
+        &self.inner.audit
     }
 
     pub fn logins(&self) -> &LoginMetrics {

@@ -4,6 +4,7 @@
 //! row in [`NativeHandler::begin_request`]. This module makes no decisions about topics or logs.
 
 mod act_for;
+mod audit;
 mod bucket;
 mod cluster;
 mod damage;
@@ -86,6 +87,7 @@ use crate::{
             end_transaction,
             inspect::{
                 abort_transaction, describe_transaction, list_open_transactions, list_transactions,
+                write_markers_as_operator,
             },
             join::join_transaction,
             offsets::commit_transactional_offsets,
@@ -220,7 +222,8 @@ impl NativeHandler {
                 self.answer(&frame, received_at, describe_with_levels)
             }
             Api::DescribeQuorum => self.answer(&frame, received_at, describe_with_levels_anywhere),
-            Api::ChangeQuorum if self.is_introduced => {
+            // The node that forwards it has audited it.
+            Api::ChangeQuorum if self.is_introduced && self.is_node() => {
                 self.answer(&frame, received_at, change_quorum)
             }
             Api::ChangeQuorum => self.answer(&frame, received_at, change_quorum_anywhere),
@@ -248,6 +251,9 @@ impl NativeHandler {
             }
             Api::Authenticate => login::authenticate(self, &frame, received_at),
             Api::JoinTransaction => self.answer_node(&frame, received_at, join_transaction),
+            Api::WriteMarkers if !members::may_be_node(self) => {
+                self.answer(&frame, received_at, write_markers_as_operator)
+            }
             Api::WriteMarkers => self.answer_node(&frame, received_at, async |broker, request| {
                 write_markers(Arc::clone(&broker.coordinators), request).await
             }),
@@ -269,7 +275,11 @@ impl NativeHandler {
 
     /// Begins a request whose number is not one of [`Api`].
     async fn begin_added(&mut self, frame: &Frame) -> Begun {
-        match AddedApi::from_number(frame.api) {
+        let api = AddedApi::from_number(frame.api);
+        match api.inspect(|api| audit::note_if_for_nodes(self, *api)) {
+            Some(AddedApi::DeclareActor) => audit::declare_actor(self, frame),
+            Some(AddedApi::SearchAudit) => audit::begin_search(self, frame),
+            Some(AddedApi::AuditStore) => audit::begin_store(self, frame),
             Some(AddedApi::ActFor) => act_for::begin(self, frame),
             Some(AddedApi::Relay) => Box::pin(relay::begin(self, frame)).await,
             Some(AddedApi::ProbeAddress) => cluster::probe_address(self, frame),

@@ -276,7 +276,8 @@ impl Tls {
             Some(Member::Node(node)) => Identity::Node(node),
             Some(Member::Administrator) => Identity::Administrator,
             None => {
-                return Err(io::Error::other(
+                return Err(io::Error::new(
+                    io::ErrorKind::PermissionDenied,
                     "its certificate does not identify a member of the cluster",
                 ));
             }

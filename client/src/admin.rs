@@ -3,6 +3,7 @@
 //! Each method sends one kind of request and returns its response.
 
 mod access;
+mod audit;
 mod bucket;
 mod copies;
 mod damage;
@@ -54,6 +55,7 @@ pub use self::{
     topic_defaults::DefaultsMode,
     transactions::{OpenTransactions, TransactionList},
 };
+pub use audit::AuditResult;
 
 /// How long a list waits for coordinators that are loading, as they are after a start. One without
 /// enough in-sync replicas may be loading for hours.

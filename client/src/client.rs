@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemark_protocol::messages::ActForRequest;
+use tidemark_protocol::messages::{ActForRequest, AuditActor, DeclareActorRequest};
 
 use crate::{
     admin::Admin,
@@ -93,8 +93,21 @@ impl Client {
         security: Security,
         user: ActForRequest,
     ) -> Result<Self, ConnectError> {
-        let act_for = Some(Arc::new(user));
-        let settings = Settings { config, security, act_for, ..Settings::default() };
+        Self::connect_gateway(config, security, Some(user), None).await
+    }
+
+    /// Like [`Client::connect_for`] if there is a `user`. The audit log names `actor` as the sender of
+    /// the client's requests.
+    #[doc(hidden)]
+    pub async fn connect_gateway(
+        config: ClientConfig,
+        security: Security,
+        user: Option<ActForRequest>,
+        actor: Option<AuditActor>,
+    ) -> Result<Self, ConnectError> {
+        let (act_for, actor) = (user.map(Arc::new), actor.map(DeclareActorRequest::new));
+        let actor = actor.map(Arc::new);
+        let settings = Settings { config, security, act_for, actor, ..Settings::default() };
         Ok(Self { cluster: Arc::new(Cluster::connect(settings).await?) })
     }
 

@@ -2,7 +2,7 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
-use tidemark_protocol::messages::ActForRequest;
+use tidemark_protocol::messages::{ActForRequest, DeclareActorRequest};
 
 use crate::{login::Login, routes::Routes, security::Security};
 
@@ -64,6 +64,7 @@ pub(crate) struct Settings {
     pub(crate) security: Security,
     pub(crate) login: Option<Arc<Login>>,
     pub(crate) act_for: Option<Arc<ActForRequest>>,
+    pub(crate) actor: Option<Arc<DeclareActorRequest>>,
     pub(crate) routes: Arc<Routes>,
 }
 

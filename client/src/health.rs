@@ -87,6 +87,9 @@ impl Admin {
         let brokers = brokers.into_iter().collect::<Result<Vec<_>, _>>()?;
         let (brokers, damaged): (Vec<_>, Vec<_>) = brokers.into_iter().unzip();
         problems.extend(brokers.into_iter().flatten().chain(quorum));
+        if problems.is_empty() {
+            problems.extend(audit_problem(call).await);
+        }
         // Any other problem may keep followers silent, or their brokers from answering.
         // A broker that reports its damage also repairs it, or names the cure.
         if problems.is_empty() && damaged.iter().all(Vec::is_empty) {
@@ -112,6 +115,14 @@ impl Admin {
             partitions: metadata.topics.iter().map(|topic| topic.partitions.len()).sum(),
         })
     }
+}
+
+/// The audit topic is in no list of topics. While a broker is down, that is the problem to report.
+async fn audit_problem(admin: &Admin) -> Option<String> {
+    let topic = admin.audit_topic().await.ok()??;
+    let (name, partition) = (&topic.name, placement::partitions_of(&topic).pop()?);
+    (partition.is_leaderless() || partition.is_below_min_isr())
+        .then(|| format!("audit events cannot be stored; see `tidemark partition describe {name}`"))
 }
 
 /// The problems of one broker, and the damage that it reports.

@@ -71,7 +71,7 @@ mod tasks;
 pub mod testing;
 
 pub use admin::{
-    AccessChanges, Admin, Backup, DefaultsMode, GroupList, NewTopic, OpenTransactions,
+    AccessChanges, Admin, AuditResult, Backup, DefaultsMode, GroupList, NewTopic, OpenTransactions,
     Reassignment, Redrive, RedriveError, Redriven, TopicChanges, TransactionList,
 };
 pub use client::Client;

@@ -183,6 +183,11 @@ impl Pool {
         if let Some(login) = &self.config.login {
             login.log_in(&connection, address, self.config.connect_timeout).await?;
         }
+        if let Some(actor) = &self.config.actor {
+            // An earlier release refuses it. After any other error the next request fails too.
+            let deadline = Instant::now() + self.config.connect_timeout;
+            drop(connection.added_request(&**actor, deadline).await);
+        }
         if let Some(user) = &self.config.act_for {
             act_for(user, &connection, address, self.config.connect_timeout).await?;
         }

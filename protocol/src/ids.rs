@@ -30,6 +30,9 @@ pub const NO_TIMESTAMP: TimestampMs = -1;
 /// The internal topic of the schema registry. Earlier releases left all other names to users, so it has
 /// one that they are unlikely to have chosen.
 pub const REGISTRY_TOPIC: &str = "__tidemark_registry";
+/// The internal topic of the audit log. No release lets a user create a topic with `+` in its name.
+/// Metadata includes it only if a request names it.
+pub const AUDIT_TOPIC: &str = "__tidemark+audit";
 
 /// The first producer id of [keyed writes](is_keyed_producer). The controller allocates none so high.
 pub const KEYED_PRODUCER_ID_MIN: i64 = 1 << 62;
@@ -50,6 +53,7 @@ pub fn is_internal_topic(name: &str) -> bool {
         "__groups"
             | "__transactions"
             | REGISTRY_TOPIC
+            | AUDIT_TOPIC
             | "__consumer_offsets"
             | "__transaction_state"
             | "__share_group_state"

@@ -247,6 +247,12 @@ apis! {
     ExportQueues = 137, "export_queues";
     /// Store a source's progress of a share group: [`crate::messages::MirrorQueuesRequest`].
     MirrorQueues = 138, "mirror_queues";
+    /// Name the client behind a gateway: [`crate::messages::DeclareActorRequest`].
+    DeclareActor = 139, "declare_actor";
+    /// Search the audit log: [`crate::messages::SearchAuditRequest`].
+    SearchAudit = 140, "search_audit";
+    /// Flush, append or read audit events: [`crate::messages::AuditStoreRequest`].
+    AuditStore = 141, "audit_store";
     /// Read or change the defaults of topic settings: [`crate::messages::TopicDefaultsRequest`].
     TopicDefaults = 142, "topic_defaults";
     /// Store which dead letters were redriven: [`crate::messages::MarkRedrivenRequest`].

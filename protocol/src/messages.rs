@@ -6,6 +6,7 @@
 mod access;
 mod addresses;
 mod admin;
+mod audit;
 mod bucket;
 mod bucket_nodes;
 mod cluster;
@@ -37,6 +38,7 @@ mod transactions;
 pub use access::*;
 pub use addresses::*;
 pub use admin::*;
+pub use audit::*;
 pub use bucket::*;
 pub use bucket_nodes::*;
 pub use cluster::*;

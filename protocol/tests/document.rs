@@ -4,6 +4,8 @@
 
 #[path = "document/access.rs"]
 mod access;
+#[path = "document/audit.rs"]
+mod audit;
 #[path = "document/cluster.rs"]
 mod cluster;
 #[path = "document/example.rs"]

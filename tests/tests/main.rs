@@ -2,6 +2,7 @@
 //! another waits.
 
 mod addresses;
+mod audit;
 mod bucket;
 mod cluster;
 mod command_line;

@@ -131,6 +131,7 @@ const BROKER_LAYERS: &[&str] = &[
     "memory",
     "disk",
     "access",
+    "audit",
     "login",
     "quotas",
     "tls",

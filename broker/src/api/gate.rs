@@ -15,7 +15,7 @@ use tidemark_console::is_own_host;
 use tidemark_controller::{Access, access::ANY};
 use tidemark_protocol::{
     ErrorCode, Failure, TimestampMs,
-    messages::{ActForRequest, Operation, ResourceKind},
+    messages::{ActForRequest, AuditActor, Operation, ResourceKind},
 };
 
 use super::{
@@ -65,8 +65,13 @@ impl Api {
         &self,
         peer: &Peer,
         request: &Parts,
+        protocol: &'static str,
     ) -> Result<Authenticated, Failure> {
-        let broker = &self.broker;
+        let (broker, client) = (&self.broker, (peer.caller.peer_ip, protocol));
+        let refuse = |message: &str| {
+            broker.audit_log.login_failed(None, client, "none", message);
+            Err(Failure::new(ErrorCode::NotAuthenticated, message))
+        };
         broker.require_current()?;
         let (access, issuers) = (Arc::clone(broker.image().access()), broker.token_issuers());
         // Applications that come from another registry keep sending its credentials.
@@ -77,13 +82,13 @@ impl Api {
             if !peer.is_private(broker) {
                 let message =
                     "credentials are accepted only over TLS: use https:// at the same address";
-                return Err(Failure::new(ErrorCode::NotAuthenticated, message));
+                return refuse(message);
             }
             let (sasl, message) = login::of_authorization(authorization.as_bytes());
             let Step::End(end) = Login::with(sasl, issuers).next(&message, &access, "") else {
                 unreachable!("these mechanisms have one message");
             };
-            let decided = Arc::clone(&broker.logins).decide(end, sasl, caller.peer_ip).await;
+            let decided = Arc::clone(&broker.logins).decide(end, sasl, client).await;
             let accepted = decided.map_err(|why| Failure::new(ErrorCode::NotAuthenticated, why))?;
             (caller.identity, until_ms) = (accepted.identity, accepted.until_ms);
         }
@@ -92,11 +97,11 @@ impl Api {
         } else if broker.allowance() == Allowance::Nothing {
             let message =
                 "authentication required: send a user's password or a token over https://";
-            return Err(Failure::new(ErrorCode::NotAuthenticated, message));
+            return refuse(message);
         } else {
             self.check_host(peer, request)?;
         }
-        Ok(Authenticated { broker: Guarded::new(Arc::clone(broker), caller), until_ms })
+        Ok(Authenticated { broker: Guarded::over(protocol, Arc::clone(broker), caller), until_ms })
     }
 
     /// Refuses a name that another site could make resolve to this broker (DNS rebinding). Its pages would
@@ -152,6 +157,10 @@ struct GatewayCaller {
 impl tidemark_api::Caller for GatewayCaller {
     fn principal(&self) -> Option<&ActForRequest> {
         self.principal.as_ref()
+    }
+
+    fn actor(&self) -> Option<AuditActor> {
+        Some(self.login.broker.actor())
     }
 
     fn require(&self, operation: Operation, kind: ResourceKind, name: &str) -> Result<(), Failure> {

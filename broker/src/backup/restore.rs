@@ -28,7 +28,7 @@ use crate::{
     access::CLUSTER,
     bucket::GROUPS_TOPIC,
     inventory::State,
-    service::{Guarded, timeout},
+    service::{Guarded, audit, timeout},
 };
 
 /// Most topics in a page of the plan, and in one step.
@@ -48,6 +48,14 @@ struct Restore<'a> {
 }
 
 pub(crate) async fn restore(
+    broker: Guarded,
+    request: RestoreRequest,
+) -> Result<RestoreResponse, Failure> {
+    let attempt = audit::cluster::restore(&broker, &request);
+    attempt.run_and(|broker| restore_step(broker, request), audit::cluster::restored).await
+}
+
+async fn restore_step(
     broker: Guarded,
     request: RestoreRequest,
 ) -> Result<RestoreResponse, Failure> {

@@ -326,6 +326,12 @@ settings! {
         /// The origins of web pages that may use them, such as `https://shop.example.com`, separated
         /// by commas. Requests from all other pages are rejected.
         api_origins: Origins = "";
+        /// How long the audit topic keeps events. Use the same value on all nodes. With `0s`, this
+        /// node writes its audit events only to its log.
+        audit_retention: Time = "90d", "0s" ..= "3650d";
+        /// The size above which the audit topic deletes its oldest events. Use the same value on all
+        /// nodes.
+        audit_retention_bytes: Bytes = "1GiB", "1MiB" ..= "1024GiB";
     }
 }
 

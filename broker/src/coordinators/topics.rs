@@ -5,7 +5,9 @@ use std::{sync::Arc, time::Duration};
 
 use tidemark_controller::{Command, CreateTopic, Image, Topic};
 use tidemark_protocol::{
-    ErrorCode, Failure, PartitionIndex, TopicId, ids::REGISTRY_TOPIC, messages::TopicSettings,
+    ErrorCode, Failure, PartitionIndex, TopicId,
+    ids::{AUDIT_TOPIC, REGISTRY_TOPIC},
+    messages::TopicSettings,
     partitioner::partition_for_key,
 };
 use tokio::sync::watch;
@@ -53,6 +55,16 @@ pub(crate) fn partition_of_group(image: &Image, group: &str) -> Result<Partition
 
 /// The id of the topic, which is made if it is not there yet.
 pub(crate) async fn ensure(node: &Node, name: &str, timeout_ms: u32) -> Result<TopicId, Failure> {
+    ensure_with(node, name, TopicSettings::new(), timeout_ms).await
+}
+
+/// Like [`ensure`], with settings that replace those for coordinators.
+pub(crate) async fn ensure_with(
+    node: &Node,
+    name: &str,
+    overrides: TopicSettings,
+    timeout_ms: u32,
+) -> Result<TopicId, Failure> {
     if let Some(topic) = node.image().topic(name) {
         return Ok(topic.id);
     }
@@ -64,9 +76,9 @@ pub(crate) async fn ensure(node: &Node, name: &str, timeout_ms: u32) -> Result<T
     let command = CreateTopic {
         name: name.to_owned(),
         id: TopicId(node.tasks.random_id().into_bytes()),
-        partitions: if name == REGISTRY_TOPIC { 1 } else { PARTITIONS },
+        partitions: if [REGISTRY_TOPIC, AUDIT_TOPIC].contains(&name) { 1 } else { PARTITIONS },
         replication_factor: u16::try_from(replicas).expect("at most three"),
-        settings: settings(replicas),
+        settings: settings(replicas).into_iter().chain(overrides).collect(),
         seed: node.tasks.random_seed(),
         validate_only: false,
         given: None,

@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::{Accepted, End, PasswordCheck, Refused, Sasl, refusals::Refusals};
 use crate::{
+    audit::AuditLog,
     metrics::Metrics,
     process::{clock::Clock, tasks::Tasks},
 };
@@ -34,6 +35,7 @@ pub(crate) struct Logins {
     clock: Clock,
     metrics: Metrics,
     tasks: Tasks,
+    pub(super) audit_log: Arc<AuditLog>,
     checks: Semaphore,
     /// Makes tags that say nothing outside this process.
     tag_key: [u8; 16],
@@ -52,7 +54,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Logins {
-    pub(crate) fn new(clock: &Clock, metrics: &Metrics, tasks: &Tasks) -> Arc<Self> {
+    pub(crate) fn new(
+        clock: &Clock,
+        metrics: &Metrics,
+        tasks: &Tasks,
+        audit_log: Arc<AuditLog>,
+    ) -> Arc<Self> {
         for sasl in Sasl::ALL {
             metrics.logins().begin(sasl.name());
         }
@@ -60,6 +67,7 @@ impl Logins {
             clock: clock.clone(),
             metrics: metrics.clone(),
             tasks: tasks.clone(),
+            audit_log,
             checks: Semaphore::new(CHECKS_MAX),
             tag_key: Uuid::new_v4().into_bytes(),
             remembered: Mutex::default(),
@@ -72,7 +80,7 @@ impl Logins {
         self: Arc<Self>,
         end: End,
         sasl: Sasl,
-        client: IpAddr,
+        (client, protocol): (IpAddr, &str),
     ) -> Result<Accepted, String> {
         let decision = match end {
             End::Check(check) => self.compare(check).await,
@@ -86,6 +94,8 @@ impl Logins {
         match decision {
             Ok(accepted) => Ok(accepted),
             Err(refused) => {
+                let (user, reason) = (refused.user.as_deref(), refused.for_log());
+                self.audit_log.login_failed(user, (client, protocol), sasl.name(), reason);
                 let wait = self.refuse(&refused, sasl, client);
                 // A stopping broker need not wait.
                 self.tasks.shutdown().or_stop(sleep(wait)).await;

@@ -87,7 +87,7 @@ impl Session {
     pub(crate) fn take(
         &mut self,
         message: &[u8],
-        client: IpAddr,
+        client: (IpAddr, &'static str),
         (logins, access): (&Arc<Logins>, &Access),
     ) -> Option<Answer> {
         let Some((sasl, mut login)) = self.attempt.take() else {
@@ -109,11 +109,9 @@ impl Session {
                 Arc::clone(&logins).decide(end, sasl, client).await?;
             let is_other = |known: &Known| known.identity.name() != identity.name();
             if earlier.is_some_and(|(by, known)| by != sasl || is_other(&known)) {
-                return Err(
-                    "re-authentication cannot change the user or the mechanism; open a new \
-                     connection"
-                        .into(),
-                );
+                let reason = "re-authentication cannot change the user or the mechanism";
+                logins.audit_log.login_failed(identity.name(), client, sasl.name(), reason);
+                return Err(format!("{reason}; open a new connection"));
             }
             // The receiver is gone only with the connection.
             tell.send(Known { identity, until_ms }).ok();

@@ -177,6 +177,12 @@ metrics! {
         "Time since the issuer's keys were last fetched from `keys_url`, or since their file was modified. Before the first successful fetch, time since the first attempt.";
     LOGINS = Kind::Counter, "tidemark_logins_total" ["mechanism", "outcome"]
         "SASL authentication attempts, by mechanism and outcome: accepted, refused.";
+    AUDIT_EVENTS = Kind::Counter, "tidemark_audit_events_total" ["outcome"]
+        "Audited requests, including repeats, by outcome: success, failure, denied, unknown.";
+    AUDIT_PENDING = Kind::Gauge, "tidemark_audit_pending_events" []
+        "Audit events that this node has yet to store in the audit topic.";
+    AUDIT_DROPPED = Kind::Counter, "tidemark_audit_dropped_events_total" []
+        "Audit events that were replaced by a gap event, because the node's queue was full or too many distinct requests were rejected.";
 
     CONNECTIONS = Kind::Gauge, "tidemark_connections" []
         "Open connections on the data port.";

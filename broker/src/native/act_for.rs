@@ -7,12 +7,14 @@ use tidemark_controller::access::{ANONYMOUS, ANY};
 use tidemark_protocol::{
     ErrorCode, Failure,
     frame::Frame,
+    message::AddedApi,
     messages::{ActForRequest, ActForResponse},
 };
 
 use super::{NativeHandler, invalid_header, reply::encode_added};
 use crate::{
     access::Identity,
+    audit::Action,
     connection::{Begun, Pending},
     service::Guarded,
 };
@@ -43,7 +45,8 @@ fn user(broker: &Guarded, frame: &Frame) -> Result<(Identity, IpAddr), Failure> 
     if !matches!(broker.caller().identity, Identity::Administrator | Identity::Node(_)) {
         let message =
             "only a connection with the cluster's certificate may act for a user, and only once";
-        return Err(Failure::new(ErrorCode::NotAuthorized, message));
+        let failure = Failure::new(ErrorCode::NotAuthorized, message);
+        return Err(broker.deny(Action::Impersonate, AddedApi::ActFor.name(), failure));
     }
     let request: ActForRequest = frame.message().map_err(|error| invalid_header(&error))?;
     let invalid = |message| Failure::new(ErrorCode::InvalidRequest, message);

@@ -28,7 +28,10 @@ pub(super) fn authenticate(
     };
     let refused = |message: String| Failure::new(ErrorCode::NotAuthenticated, message);
     let image = handler.broker.image();
+    let client = (handler.broker.caller().peer_ip, "native");
     if image.access().users.is_empty() {
+        let (log, mechanism) = (&handler.broker.audit_log, request.mechanism.name());
+        log.login_failed(None, client, mechanism, "the cluster has no users");
         let message =
             "this cluster has no users: connect without credentials, or create the user first";
         return replier.refuse(&refused(message.to_owned()));
@@ -42,7 +45,7 @@ pub(super) fn authenticate(
         handler.session.begin(Sasl::Scram(request.mechanism), None);
     }
     let logins = (&handler.broker.logins, &**image.access());
-    let answer = handler.session.take(&request.message, handler.broker.caller().peer_ip, logins);
+    let answer = handler.session.take(&request.message, client, logins);
     let answer = answer.expect("a login is in progress");
     let reply = async move {
         let outcome = answer.await.map(|told| AuthenticateResponse { message: told.message });

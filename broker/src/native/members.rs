@@ -20,7 +20,8 @@ use tidemark_protocol::{
 use super::{NativeHandler, reply::Replier};
 use crate::{
     access::{CLUSTER, Caller, Identity},
-    connection::{Begun, Pending, Reply},
+    audit::Action,
+    connection::{Begun, Pending, ProtocolHandler as _, Reply},
     node::Node,
 };
 
@@ -60,6 +61,9 @@ pub(super) fn refuse_others(
     received_at: Instant,
 ) -> Option<Begun> {
     let refuse_as = |code, message: String| {
+        if code == ErrorCode::NotAuthorized {
+            handler.broker.deny(Action::NodeRequest, api.name(), Failure::new(code, &*message));
+        }
         if matches!(api, Api::QuorumMessage | Api::ReplicaPositions) {
             // They have no answer.
             return Some(Begun::Silent);
@@ -107,6 +111,11 @@ pub(super) fn refuse_others(
         return None;
     }
     refuse(format!("only nodes of this cluster may send {}, and {cure}", api.name()))
+}
+
+/// Whether the client is a node, or may be one of the first release, which does not introduce itself.
+pub(super) fn may_be_node(handler: &NativeHandler) -> bool {
+    handler.is_node() || handler.broker.image().first_release_broker().is_some()
 }
 
 /// The node that a request says it is from. One that cannot be decoded is refused where it is carried out.

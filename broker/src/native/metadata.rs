@@ -26,6 +26,7 @@ pub(super) fn begin(handler: &NativeHandler, frame: &Frame, received_at: Instant
         Err(error) => return replier.refuse(&invalid_header(&error)),
     };
     if broker.is_unauthenticated() {
+        broker.audit_denial(Operation::Describe, CLUSTER);
         return replier.refuse(&broker.caller().refusal(Operation::Describe, CLUSTER));
     }
     let response = Ok(paged_metadata(broker, request));

@@ -11,8 +11,8 @@ use tidemark_protocol::{
     BrokerId, ErrorCode, Failure,
     frame::{Frame, FrameDecoder, FrameKind, encode_head},
     limits::FRAME_BYTES_MAX,
-    message::AddedApi,
-    messages::{ActForRequest, ActForResponse, Operation, RelayRequest, RelayResponse},
+    message::AddedRequest,
+    messages::{ActForRequest, DeclareActorRequest, Operation, RelayRequest, RelayResponse},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -30,7 +30,7 @@ use crate::{
     service::Guarded,
 };
 
-const ACT_FOR_TIMEOUT: Duration = Duration::from_secs(2);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A response of up to this size is read without waiting for memory, as for any connection.
 const SMALL_FRAME_BYTES: usize = 16 << 10;
 
@@ -81,6 +81,7 @@ async fn open(broker: &Guarded, frame: &Frame) -> Result<Option<Halves>, Failure
         Identity::External(name) => Some(ActForRequest::external(&**name, caller.peer_ip)),
         Identity::Anonymous if broker.demands_certificates() => {
             // The other broker would apply the ACLs for this broker's address.
+            broker.audit_denial(Operation::Describe, CLUSTER);
             return Err(caller.refusal(Operation::Describe, CLUSTER));
         }
         Identity::Anonymous | Identity::Administrator | Identity::Node(_) => None,
@@ -92,11 +93,12 @@ async fn open(broker: &Guarded, frame: &Frame) -> Result<Option<Halves>, Failure
     let protection = if is_anonymous { Protection::Plain } else { addresses.protection(broker_id) };
     let opened = dial::open(&address, protection).await;
     let (mut halves, is_encrypted) = opened.map_err(|error| unreachable(broker_id, &error))?;
+    let actor = DeclareActorRequest::new(broker.actor());
+    // A broker of an earlier release refuses it.
+    drop(ask(&mut halves, &actor).await.map_err(|error| unreachable(broker_id, &error))?);
     // Without TLS the connection is anonymous, like all others of a cluster that has no certificates.
     if let Some(user) = user.filter(|_| is_encrypted) {
-        let acting = timeout(ACT_FOR_TIMEOUT, act_for(&mut halves, &user)).await;
-        let acting = acting.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        acting.map_err(|error| unreachable(broker_id, &error))??;
+        ask(&mut halves, &user).await.map_err(|error| unreachable(broker_id, &error))??;
     }
     Ok(Some(halves))
 }
@@ -105,11 +107,18 @@ fn unreachable(broker_id: BrokerId, error: &io::Error) -> Failure {
     Failure::new(ErrorCode::NotReady, format!("cannot relay to broker {broker_id}: {error}"))
 }
 
-async fn act_for(
+async fn ask<R: AddedRequest + Sync>(
+    halves: &mut Halves,
+    request: &R,
+) -> io::Result<Result<R::Response, Failure>> {
+    timeout(SETUP_TIMEOUT, exchange(halves, request)).await?
+}
+
+async fn exchange<R: AddedRequest + Sync>(
     (reader, writer): &mut Halves,
-    user: &ActForRequest,
-) -> io::Result<Result<ActForResponse, Failure>> {
-    let head = encode_head(FrameKind::Request, AddedApi::ActFor.number(), 0, user, 0);
+    request: &R,
+) -> io::Result<Result<R::Response, Failure>> {
+    let head = encode_head(FrameKind::Request, R::API.number(), 0, request, 0);
     writer.write_all(&head.map_err(io::Error::other)?).await?;
     writer.flush().await?;
     let length = read_length(reader, SMALL_FRAME_BYTES).await?;

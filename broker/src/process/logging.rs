@@ -19,7 +19,8 @@ pub enum LoggingError {
 /// overrides the level. Call it once per process, because tracing keeps its subscriber globally.
 pub fn start(level: LogLevel, format: LogFormat, filter: Option<&str>) -> Result<(), LoggingError> {
     let level = LogLevel::render(&level);
-    let filter = EnvFilter::try_new(filter.unwrap_or(&level))?;
+    // The level does not apply to audit events, but a filter can name their target.
+    let filter = EnvFilter::try_new(format!("audit=info,{}", filter.unwrap_or(&level)))?;
     // A line that cannot be written is lost. Reporting that on standard error, which is what
     // failed, would panic the logging thread.
     let builder = tracing_subscriber::fmt().log_internal_errors(false);

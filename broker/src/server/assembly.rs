@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::{Server, ServerError, control_plane::ControlPlane, starting::Start};
 use crate::{
     access::{Places, Refusals},
+    audit::AuditLog,
     background::{assignments::AssignmentsTask, journal},
     broker::Broker,
     bucket::BucketHandle,
@@ -44,6 +45,7 @@ use crate::{
     quotas::Quotas,
     registry::Registry,
     replicas::{ReplicaNetwork, Sessions, Streams},
+    service::audit::store,
     tls::Tls,
 };
 
@@ -208,7 +210,9 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
         transactions: HostTask::new(Arc::clone(&coordinators), transactions),
         registry: HostTask::new(Arc::clone(&coordinators), registry),
     };
-    let logins = Logins::new(&node.clock, &node.metrics, &node.tasks);
+    let has_topic = store::is_enabled(&node.config);
+    let audit_log = Arc::new(AuditLog::new(node.id, has_topic, &node.clock, &node.metrics));
+    let logins = Logins::new(&node.clock, &node.metrics, &node.tasks, Arc::clone(&audit_log));
     let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
     let (places, read_buffers) = (Places::default(), BufferPool::new(Arc::clone(&node.memory)));
     let registry = Arc::new(Registry::new(Arc::clone(&coordinators)));
@@ -226,6 +230,7 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
         sessions,
         quotas,
         refusals,
+        audit_log,
         logins,
         places,
         fetch_sessions_created: 0.into(),

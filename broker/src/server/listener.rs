@@ -290,6 +290,9 @@ fn prepare(stream: &TcpStream, config: &Config) -> io::Result<SocketAddr> {
 }
 
 fn refuse(broker: &Broker, peer: SocketAddr, error: &GreetError) {
+    if let GreetError::Handshake(error) = error {
+        broker.audit_log.handshake_failed(peer.ip(), error);
+    }
     let connections = broker.metrics.connections();
     match error {
         GreetError::OtherProtocol { .. }

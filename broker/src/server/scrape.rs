@@ -15,6 +15,7 @@ use crate::{
     coordinators::Counts,
     metrics::{Scrape, ScrapeSource, table},
     partitions::{problems::ProblemKind, view::PartitionView},
+    service::metadata::is_listed,
 };
 
 impl ScrapeSource for Broker {
@@ -152,7 +153,7 @@ impl Broker {
             scrape.gauge(&table::CLUSTER_BROKERS, &[state], count as u64);
         }
         let mut counts = PartitionCounts::default();
-        for topic in image.topics() {
+        for topic in image.topics().filter(|topic| is_listed(&topic.name)) {
             for partition in &topic.partitions {
                 counts.add(self.id, topic, partition);
                 counts.offline += u64::from(!image.has_writable_leader(partition));

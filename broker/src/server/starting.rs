@@ -29,6 +29,7 @@ use crate::{
     process::health::Reason,
     queues,
     replicas::{IsrChanges, copying},
+    service::audit::writer,
     service::queues::letters,
     service::transactions::join,
 };
@@ -74,6 +75,7 @@ impl Server {
     /// Recovers the logs, registers the broker, and starts to serve.
     pub(super) async fn start(&self, mut start: Start, hosts: Hosts, address: SocketAddr) {
         let broker = &self.broker;
+        writer::start(broker, &self.data_dir, start.checkpoints.is_clean()).await;
         let is_broker = broker.config.roles.is_broker();
         if is_broker {
             self.open_logs(&mut start).await;

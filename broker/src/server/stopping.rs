@@ -9,7 +9,9 @@ use tidemark_storage::DataDir;
 use tokio::time::timeout;
 
 use super::{Server, ServerError};
-use crate::{disk::Disk, elections::replica::are_candidates_clean, partitions::shard};
+use crate::{
+    disk::Disk, elections::replica::are_candidates_clean, partitions::shard, service::audit::writer,
+};
 
 /// How long threads may take to end once they have nothing left to do.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,6 +33,8 @@ impl Server {
         if !is_alone && timeout(broker.config.shutdown_timeout, leaving).await.is_err() {
             tracing::warn!("stopping although this node still leads partitions or the quorum");
         }
+        // What cannot be stored now is saved for the next start.
+        drop(writer::flush(broker).await);
         broker.tasks.shutdown().start();
     }
 
@@ -64,6 +68,11 @@ impl Server {
         }
         if let Some(committer) = committer {
             committer.journal().close(&data_dir).map_err(ServerError::Close)?;
+        }
+        if let Err(error) = writer::save_pending(&broker, &data_dir).await {
+            // Without the mark of a clean shutdown, the next start records the gap.
+            tracing::warn!(%error, "cannot save pending audit events; the next start scans the logs");
+            return Ok(());
         }
         let Some(data_dir) = Arc::into_inner(data_dir) else {
             tracing::warn!("the data directory is still in use; the next start scans the logs");

@@ -9,24 +9,27 @@ use tidemark_protocol::{
     },
 };
 
-use super::{Guarded, wrong_answer};
+use super::{Guarded, audit, wrong_answer};
 use crate::access::{CLUSTER, Caller, Identity};
 
 pub(crate) async fn change_access(
     broker: Guarded,
     request: ChangeAccessRequest,
 ) -> Result<ChangeAccessResponse, Failure> {
-    broker.require(Operation::Alter, CLUSTER)?;
-    let image = broker.image();
-    if request.enforced == Some(true)
-        && !broker.caller().may(image.access(), Operation::Alter, CLUSTER)
-    {
+    let (image, timeout_ms, enforced) = (broker.image(), request.timeout_ms, request.enforced);
+    let changes = in_order(request);
+    let attempt = |change: &AccessChange| audit::access::begin(&broker, image.access(), change);
+    // A denial is recorded under the first change.
+    let first = changes.first().map(|first| attempt(first).unless(true).broker());
+    first.as_ref().unwrap_or(&broker).require(Operation::Alter, CLUSTER)?;
+    if enforced == Some(true) && !broker.caller().may(image.access(), Operation::Alter, CLUSTER) {
         let message = "this would lock you out: authenticate as a user that may alter the cluster, or as \
              the administrator with the cluster's `security_dir`";
-        return Err(Failure::new(ErrorCode::InvalidRequest, message));
+        let failure = Failure::new(ErrorCode::InvalidRequest, message);
+        attempt(&AccessChange::Enforce(true)).end(Some(&failure));
+        return Err(failure);
     }
-    let timeout_ms = request.timeout_ms;
-    let command = Command::ChangeAccess { changes: in_order(request) };
+    let command = Command::ChangeAccess { changes };
     match broker.change_metadata(command, timeout_ms).await? {
         Answer::AccessChanged(changes) => Ok(ChangeAccessResponse { changes }),
         other => Err(wrong_answer(&other)),

@@ -7,18 +7,23 @@ use std::{
     future::pending,
     net::IpAddr,
     ops::Deref,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use foldhash::HashSet;
 use tidemark_controller::{Access, Answer, Command, Image, Topic, settings::MIN_INSYNC_REPLICAS};
 use tidemark_protocol::{
     ErrorCode, Failure, TopicId, TopicPartition,
-    messages::{Operation, ResourceKind, TopicSettings},
+    messages::{AuditActor, AuditEvent, AuditOutcome, Operation, ResourceKind, TopicSettings},
 };
 
+use super::audit::{access, cluster::CLUSTER_NAME, groups::CommitSeries};
 use crate::{
-    access::{CLUSTER, Caller, Identity, log_changes, not_authorized},
+    access::{CLUSTER, Caller, Identity, not_authorized},
+    audit::{self, Action},
     broker::Broker,
     node::Node,
     partitions::view::PartitionView,
@@ -43,6 +48,25 @@ struct Visit {
     /// Whether an anonymous caller gets the code of the denied resource instead of `NotAuthenticated`.
     names_resource: bool,
     remembered: Mutex<Allowed>,
+    origin: Origin,
+    /// The administrative request that this is for.
+    purpose: Option<Purpose>,
+    commits: Mutex<CommitSeries>,
+}
+
+/// How the caller has come, for the audit log.
+#[derive(Clone, Debug)]
+struct Origin {
+    protocol: &'static str,
+    /// The client of a gateway, a console or a relay.
+    declared: Option<Arc<AuditActor>>,
+}
+
+#[derive(Debug)]
+struct Purpose {
+    action: Action,
+    resource: String,
+    was_denied: AtomicBool,
 }
 
 /// What the caller may do to topics, so that produce and fetch do not ask the rules for each request.
@@ -63,17 +87,41 @@ impl Deref for Guarded {
 
 impl Guarded {
     pub(crate) fn new(broker: Arc<Broker>, caller: Caller) -> Self {
-        Self::with(broker, caller, false)
+        Self::over("native", broker, caller)
+    }
+
+    /// For a protocol with this name in the audit log.
+    pub(crate) fn over(protocol: &'static str, broker: Arc<Broker>, caller: Caller) -> Self {
+        Self::with(broker, caller, false, Origin { protocol, declared: None }, None)
     }
 
     /// For Kafka's protocol, in which an anonymous client is denied like any user. Its clients
     /// understand an authentication error only during a SASL exchange.
     pub(crate) fn naming_resources(broker: Arc<Broker>, caller: Caller) -> Self {
-        Self::with(broker, caller, true)
+        Self::with(broker, caller, true, Origin { protocol: "kafka", declared: None }, None)
     }
 
-    fn with(broker: Arc<Broker>, caller: Caller, names_resource: bool) -> Self {
-        Self(Arc::new(Visit { broker, caller, names_resource, remembered: Mutex::default() }))
+    fn with(
+        broker: Arc<Broker>,
+        caller: Caller,
+        names_resource: bool,
+        origin: Origin,
+        purpose: Option<Purpose>,
+    ) -> Self {
+        let (remembered, commits) = Default::default();
+        Self(Arc::new(Visit {
+            broker,
+            caller,
+            names_resource,
+            remembered,
+            origin,
+            purpose,
+            commits,
+        }))
+    }
+
+    fn derive(&self, caller: Caller, origin: Origin, purpose: Option<Purpose>) -> Self {
+        Self::with(Arc::clone(&self.0.broker), caller, self.0.names_resource, origin, purpose)
     }
 
     pub(crate) fn caller(&self) -> &Caller {
@@ -82,13 +130,71 @@ impl Guarded {
 
     /// Makes the caller somebody else. Earlier clones keep the caller that they have.
     pub(crate) fn log_in(&mut self, identity: Identity) {
-        self.act_for(identity, self.0.caller.peer_ip);
+        let origin = Origin { declared: None, ..self.0.origin };
+        *self = self.derive(Caller { identity, ..self.0.caller }, origin, None);
     }
 
     /// Like [`Guarded::log_in`], for a user that connects from `peer_ip` through a gateway.
     pub(crate) fn act_for(&mut self, identity: Identity, peer_ip: IpAddr) {
         let caller = Caller { peer_ip, identity, ..self.0.caller };
-        *self = Self::with(Arc::clone(&self.0.broker), caller, self.0.names_resource);
+        *self = self.derive(caller, self.0.origin.clone(), None);
+    }
+
+    /// Has the audit log name this actor instead of the caller.
+    pub(crate) fn declare_actor(&mut self, actor: AuditActor) {
+        let origin = Origin { declared: Some(Arc::new(actor)), ..self.0.origin };
+        *self = self.derive(self.0.caller.clone(), origin, None);
+    }
+
+    /// The sender of the request, as the audit log names it.
+    pub(crate) fn actor(&self) -> AuditActor {
+        let Origin { protocol, declared } = &self.0.origin;
+        declared.as_deref().cloned().unwrap_or_else(|| audit::actor(self.caller(), protocol))
+    }
+
+    /// The same caller, whose denials are recorded under this action and resource.
+    pub(crate) fn attempting(&self, action: Action, resource: &str) -> Self {
+        let purpose = Purpose { action, resource: resource.to_owned(), was_denied: false.into() };
+        self.derive(self.0.caller.clone(), self.0.origin.clone(), Some(purpose))
+    }
+
+    /// Whether a denial has been recorded for the attempt.
+    pub(super) fn was_denied(&self) -> bool {
+        self.0.purpose.as_ref().is_some_and(|purpose| purpose.was_denied.load(Ordering::Relaxed))
+    }
+
+    /// Counts a commit from outside the group. Returns whether it is among the first of a series.
+    pub(super) fn begins_series_of_commits(&self, group: &str) -> bool {
+        let mut commits = self.0.commits.lock().unwrap_or_else(PoisonError::into_inner);
+        commits.add(group, self.clock.monotonic_ms())
+    }
+
+    /// Records that no ACL allows the operation.
+    pub(crate) fn audit_denial(&self, operation: Operation, (kind, name): (ResourceKind, &str)) {
+        let (needed, name) = match kind {
+            ResourceKind::Cluster => ("the cluster".to_owned(), CLUSTER_NAME),
+            _ => (format!("{} {name}", kind.name()), name),
+        };
+        let reason = format!("no ACL allows {} on {needed}", operation.name());
+        match &self.0.purpose {
+            Some(Purpose { action, resource, was_denied }) => {
+                was_denied.store(true, Ordering::Relaxed);
+                self.record_denial(action.name(), resource, reason);
+            }
+            None => self.record_denial(&Action::of_denial(kind, operation), name, reason),
+        }
+    }
+
+    /// Records a denial that no ACL decides, and returns it.
+    pub(crate) fn deny(&self, action: Action, resource: &str, failure: Failure) -> Failure {
+        self.record_denial(action.name(), resource, failure.message.clone());
+        failure
+    }
+
+    fn record_denial(&self, action: &str, resource: &str, reason: String) {
+        let mut event = AuditEvent::new(self.actor(), action, resource, AuditOutcome::Denied);
+        event.reason = Some(reason);
+        self.audit_log.record(event);
     }
 
     /// Refuses what no rule allows.
@@ -130,6 +236,9 @@ impl Guarded {
     fn note_refusal(&self, enforced: bool, operation: Operation, resource: (ResourceKind, &str)) {
         let now = (self.clock.now(), self.clock.wall_ms());
         self.metrics.requests().access_refused(enforced);
+        if enforced {
+            self.audit_denial(operation, resource);
+        }
         if self.refusals.add(self.caller(), operation, resource, now) {
             let why = self.caller().refusal_for_log(operation, resource);
             let client = self.caller().peer_ip;
@@ -150,6 +259,16 @@ impl Guarded {
     ) -> bool {
         let access = image.access();
         !access.enforced || self.caller().may(access, operation, resource)
+    }
+
+    /// Like [`Guarded::may`], for a topic that the request names. Its response pretends that a hidden
+    /// one does not exist, but the audit log has the denial.
+    pub(crate) fn may_describe_named(&self, image: &Image, name: &str) -> bool {
+        let may = self.may(image, Operation::Describe, (ResourceKind::Topic, name));
+        if !may {
+            self.audit_denial(Operation::Describe, (ResourceKind::Topic, name));
+        }
+        may
     }
 
     /// Whether the caller may do it to the whole cluster or, if not, to this resource.
@@ -208,8 +327,8 @@ impl Guarded {
         }
     }
 
-    /// Like [`Node::change_metadata`], unless a node of an earlier version would lose the change. The
-    /// log has who changes users and rules.
+    /// Like [`Node::change_metadata`], unless a node of an earlier version would lose the change. Changes
+    /// of users, ACLs and quotas are audited here.
     pub(crate) async fn change_metadata(
         &self,
         command: Command,
@@ -221,9 +340,7 @@ impl Guarded {
             return node.change_metadata(command, timeout_ms).await;
         };
         let changes = changes.clone();
-        let answer = node.change_metadata(command, timeout_ms).await;
-        log_changes(self.caller(), &changes, &answer);
-        answer
+        access::change(self, &changes, Box::pin(node.change_metadata(command, timeout_ms))).await
     }
 
     /// Has the controller change a topic. Its answer names no other topics: it does not know who asks.
@@ -244,7 +361,15 @@ impl Guarded {
 
     /// Whether the caller may know of the partition. For lists.
     pub(crate) fn may_see(&self, image: &Image, id: TopicPartition) -> bool {
-        self.require_id(image, Operation::Describe, id.topic_id).is_ok()
+        self.may_by_id(image, Operation::Describe, id.topic_id)
+    }
+
+    /// Like [`Guarded::require_id`], for lists: leaving something out of one is no denial.
+    pub(crate) fn may_by_id(&self, image: &Image, operation: Operation, id: TopicId) -> bool {
+        match image.topic_by_id(id) {
+            Some(topic) => self.may(image, operation, (ResourceKind::Topic, &topic.name)),
+            None => id != HIDDEN || !image.access().is_used(),
+        }
     }
 
     /// Refuses what no rule allows with a topic. One that does not exist is not refused here, unless it is [`HIDDEN`].

@@ -13,7 +13,10 @@ use tidemark_protocol::{
 };
 
 use super::Guarded;
-use crate::partitions::{reads::read_failure, view::PartitionView};
+use crate::{
+    node::Node,
+    partitions::{reads::read_failure, view::PartitionView},
+};
 
 pub(crate) async fn list_offsets(
     broker: &Guarded,
@@ -77,8 +80,8 @@ async fn newest(
 }
 
 /// The first record below `end` with this timestamp or a later one, and its timestamp.
-async fn search(
-    broker: &Guarded,
+pub(super) async fn search(
+    broker: &Node,
     view: &Arc<PartitionView>,
     timestamp_ms: TimestampMs,
     end: Offset,

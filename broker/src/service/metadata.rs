@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use tidemark_controller::{Image, Topic};
-use tidemark_protocol::messages::{
-    BrokerMetadata, MetadataRequest, MetadataResponse, Operation, TopicMetadata,
+use tidemark_protocol::{
+    ids::AUDIT_TOPIC,
+    messages::{BrokerMetadata, MetadataRequest, MetadataResponse, Operation, TopicMetadata},
 };
 
 use super::{Guarded, topic as named};
@@ -38,6 +39,12 @@ pub(crate) fn metadata(broker: &Guarded, request: &MetadataRequest) -> MetadataR
     }
 }
 
+/// Whether lists and counts of all topics include this one. Every cluster has the audit topic, and a
+/// program that copies, consumes or deletes all topics does not mean it.
+pub(crate) fn is_listed(name: &str) -> bool {
+    name != AUDIT_TOPIC
+}
+
 /// The topic as the caller may see it.
 pub(super) fn shown(broker: &Guarded, image: &Image, topic: &Topic) -> TopicMetadata {
     let mut shown = topic.metadata();
@@ -61,7 +68,9 @@ pub(crate) async fn decided(node: &Node, request: &MetadataRequest) {
 
 /// The requested topics, sorted by name and without repetitions.
 pub(super) fn asked_for<'i>(image: &'i Image, request: &MetadataRequest) -> Vec<&'i Arc<Topic>> {
-    let Some(names) = &request.topics else { return image.topics().collect() };
+    let Some(names) = &request.topics else {
+        return image.topics().filter(|topic| is_listed(&topic.name)).collect();
+    };
     let by_name = names.iter().filter_map(|name| image.topic(name));
     let by_id = request.topic_ids.iter().filter_map(|id| image.topic_by_id(*id));
     let mut topics: Vec<_> = by_name.chain(by_id).collect();

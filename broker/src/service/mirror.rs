@@ -9,7 +9,7 @@ use tidemark_protocol::{
     },
 };
 
-use super::{Guarded, timeout};
+use super::{Guarded, audit, timeout};
 use crate::{
     access::CLUSTER,
     mirror::{access, check::check, progress, promote::promote, verify::verify},
@@ -17,6 +17,13 @@ use crate::{
 
 /// A mirror acts with the source's credentials, so even a check needs an administrator.
 pub(crate) async fn change_mirror(
+    broker: Guarded,
+    request: ChangeMirrorRequest,
+) -> Result<ChangeMirrorResponse, Failure> {
+    audit::cluster::change_mirror(&broker, request, change).await
+}
+
+async fn change(
     broker: Guarded,
     request: ChangeMirrorRequest,
 ) -> Result<ChangeMirrorResponse, Failure> {

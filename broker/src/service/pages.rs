@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use tidemark_controller::Topic;
 use tidemark_protocol::{
+    ids::AUDIT_TOPIC,
     messagepack,
     messages::{
         MetadataRequest, MetadataResponse, Operation, PageCursor, PageEnd, PagedMetadataRequest,
@@ -14,7 +15,7 @@ use tidemark_protocol::{
 
 use super::{
     Guarded,
-    metadata::{asked_for, metadata, shown},
+    metadata::{asked_for, is_listed, metadata, shown},
     topic as named,
 };
 
@@ -47,12 +48,15 @@ pub(crate) fn paged_metadata(
     request: PagedMetadataRequest,
 ) -> PagedMetadataResponse {
     let (request, from) = request.split();
+    let image = broker.image();
+    for name in request.topics.iter().flatten().filter(|name| *name != AUDIT_TOPIC) {
+        broker.may_describe_named(&image, name);
+    }
     let Some(from) = from else {
         return PagedMetadataResponse::new(metadata(broker, &request), None);
     };
-    let image = broker.image();
     let asked: Box<dyn Iterator<Item = &Arc<Topic>>> = if request.topics.is_none() {
-        Box::new(image.topics_from(&from.topic))
+        Box::new(image.topics_from(&from.topic).filter(|topic| is_listed(&topic.name)))
     } else {
         Box::new(asked_for(&image, &request).into_iter().skip_while(|it| *it.name < *from.topic))
     };

@@ -17,7 +17,11 @@ use tidemark_protocol::{
 };
 use tokio::time::Instant;
 
-use super::{Guarded, timeout};
+use super::{
+    Guarded,
+    audit::{self, Attempt},
+    timeout,
+};
 use crate::registry::Candidate;
 
 /// One request in progress.
@@ -63,6 +67,28 @@ impl Call<'_> {
         {
             return Ok(response);
         }
+        let Some(mut attempt) = audit::registry::begin(self.broker, &call) else {
+            return self.serve_checked(call).await;
+        };
+        let broker = attempt.broker();
+        let audited = Call { broker: &broker, deadline: self.deadline };
+        if let RegistryCall::Configure { scope, change } = &call {
+            let before = self.direct(RegistryCall::Settings { scope: scope.clone() }).await;
+            audit::registry::settings(&mut attempt, before.ok().map(|it| it.own), *change);
+        }
+        let is_deletion = matches!(call, RegistryCall::Delete { .. });
+        let is_addition =
+            matches!(call, RegistryCall::Register { .. } | RegistryCall::Import { .. });
+        let complete = |attempt: &mut Attempt, response: &RegistryResponse| {
+            if is_addition || is_deletion {
+                audit::registry::versions(attempt, response, is_deletion);
+            }
+        };
+        attempt.run_and(|_| audited.serve_checked(call), complete).await
+    }
+
+    /// Authorizes and serves a call whose names are canonical.
+    async fn serve_checked(&self, call: RegistryCall) -> Result<RegistryResponse, Failure> {
         self.authorize(&call)?;
         match call {
             RegistryCall::Schema { key, subject } => {

@@ -16,7 +16,9 @@ use tokio::time::Instant;
 use super::{Guarded, group, registry::rights, topic};
 use crate::{
     access::{CLUSTER, Identity},
+    audit::Action,
     mirror::standby::{queue_store, settings::COPIED},
+    service::audit::NONE,
 };
 
 /// Below the time that a mirror waits for a response.
@@ -145,7 +147,8 @@ fn users(
     if !is_trusted {
         let message = "the source gives credentials only over TLS, and only to a user with the ACL \
                        `alter cluster`";
-        return Err(Failure::new(ErrorCode::NotAuthorized, message));
+        let failure = Failure::new(ErrorCode::NotAuthorized, message);
+        return Err(broker.deny(Action::UserExport, "*", failure));
     }
     let users = access.users.iter().map(|(name, user)| (name.clone(), user.verifiers.clone()));
     let users: Vec<_> = users.collect();
@@ -153,6 +156,7 @@ fn users(
     if known != Some(revision) {
         let (user, client) = (&caller.identity, caller.peer_ip.to_canonical());
         tracing::info!(%user, %client, "gave the credentials of {} users to a mirror", users.len());
+        broker.audit(Action::UserExport, "*").with("users", NONE, Some(users.len())).end(None);
     }
     Ok(unless_known(known, revision, StateResponse::Users { revision, users }))
 }

@@ -89,10 +89,12 @@ impl SimBroker {
 
     pub(super) fn assemble(
         disk: &SimDisk,
-        config: SimBrokerConfig,
+        mut config: SimBrokerConfig,
         level: FeatureLevel,
         bucket: Option<Bucket>,
     ) -> Result<(Self, Server, Start, Hosts), ServerError> {
+        // The simulator's oracles know every topic and every write.
+        config.settings.added.audit_retention = std::time::Duration::ZERO;
         let SimBrokerConfig { settings, identity, incarnation, voters, queue_max, limits, alarm } =
             config;
         let data_dir = open(disk, &settings, identity, voters.as_deref(), limits.seed)?;

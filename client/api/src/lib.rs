@@ -29,7 +29,7 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 use tidemark_formats::schemas::Schemas;
 use tidemark_protocol::{
     Failure,
-    messages::{ActForRequest, Operation, ResourceKind},
+    messages::{ActForRequest, AuditActor, Operation, ResourceKind},
 };
 use tokio::sync::Semaphore;
 
@@ -58,6 +58,10 @@ pub trait Host: Send + Sync + 'static {
 pub trait Caller: Send + Sync + 'static {
     /// Whom the gateway acts for. `None`: it uses its own permissions.
     fn principal(&self) -> Option<&ActForRequest>;
+    /// The caller's name, address and protocol, for the audit log.
+    fn actor(&self) -> Option<AuditActor> {
+        None
+    }
     /// Refuses early what the leader of a partition would refuse.
     fn require(&self, operation: Operation, kind: ResourceKind, name: &str) -> Result<(), Failure>;
     /// Completes when a stream must end: the credentials are no longer valid, or the broker stops.
@@ -132,7 +136,12 @@ impl Gateway {
 
 impl Call {
     async fn session(&self) -> Result<Arc<Session>, ApiError> {
-        self.shared.sessions.get(self.caller.principal()).await
+        // All addresses of a user share it.
+        let mut actor = self.caller.actor();
+        if let Some(actor) = &mut actor {
+            (actor.address, actor.protocol) = (None, "http".to_owned());
+        }
+        self.shared.sessions.get(self.caller.principal(), actor).await
     }
 
     fn reserve(&self, bytes: usize) -> Result<Reservation, ApiError> {

@@ -23,8 +23,9 @@ const OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 const AUTHOR_BYTES_MAX: usize = 200;
 
 impl Call {
+    /// Its requests have the caller's address in the audit log.
     async fn admin(&self) -> Result<Admin, ApiError> {
-        Ok(self.session().await?.admin())
+        Ok(self.shared.sessions.get(self.caller.principal(), self.caller.actor()).await?.admin())
     }
 
     pub(crate) async fn list_topics(self, Empty {}: Empty) -> Result<TopicList, ApiError> {

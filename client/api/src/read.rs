@@ -108,6 +108,7 @@ impl Call {
                 "the cursor has no group to commit to; read with `group`",
             ));
         }
+        self.caller.require(Operation::Read, ResourceKind::Group, &group)?;
         let offset =
             |((topic, partition), offset): ((Arc<str>, PartitionIndex), _)| OffsetToCommit {
                 partition: TopicPartition { topic_id: topics[&topic], partition },

@@ -9,7 +9,10 @@ use std::{
 
 use tidemark_client::{Admin, Client, ClientConfig, Consumer, Queue, Security};
 use tidemark_formats::schemas::{Encoder, Part};
-use tidemark_protocol::{ErrorCode, messages::ActForRequest};
+use tidemark_protocol::{
+    ErrorCode,
+    messages::{ActForRequest, AuditActor},
+};
 use tokio::{sync::OnceCell, time::Instant};
 
 use crate::{ApiError, queue::QueueKey};
@@ -44,13 +47,16 @@ impl Session {
     }
 }
 
+/// Whose ACLs apply, and whom the audit log names.
+type Key = (Option<ActForRequest>, Option<AuditActor>);
+
 /// A session, once the first request that needs it has connected, and its last use.
 type Slot = (Arc<OnceCell<Arc<Session>>>, Instant);
 
 pub(crate) struct Sessions {
     address: String,
     security_dir: Option<PathBuf>,
-    slots: Mutex<HashMap<Option<ActForRequest>, Slot>>,
+    slots: Mutex<HashMap<Key, Slot>>,
 }
 
 impl Sessions {
@@ -61,9 +67,10 @@ impl Sessions {
     pub(crate) async fn get(
         &self,
         principal: Option<&ActForRequest>,
+        actor: Option<AuditActor>,
     ) -> Result<Arc<Session>, ApiError> {
         let cell = {
-            let (mut slots, key) = (lock(&self.slots), principal.cloned());
+            let (mut slots, key) = (lock(&self.slots), (principal.cloned(), actor.clone()));
             if slots.len() >= SESSIONS_MAX && !slots.contains_key(&key) {
                 let oldest = slots.values().map(|(_, used_at)| *used_at).min();
                 slots.retain(|_, (_, used_at)| Some(*used_at) > oldest);
@@ -73,7 +80,7 @@ impl Sessions {
             *used_at = Instant::now();
             Arc::clone(cell)
         };
-        cell.get_or_try_init(|| Box::pin(self.connect(principal))).await.cloned()
+        cell.get_or_try_init(|| Box::pin(self.connect((principal.cloned(), actor)))).await.cloned()
     }
 
     /// A dropped client closes its connections when its last request ends.
@@ -81,7 +88,7 @@ impl Sessions {
         lock(&self.slots).retain(|_, (_, used_at)| used_at.elapsed() <= IDLE_MAX);
     }
 
-    async fn connect(&self, principal: Option<&ActForRequest>) -> Result<Arc<Session>, ApiError> {
+    async fn connect(&self, (principal, actor): Key) -> Result<Arc<Session>, ApiError> {
         let config = ClientConfig {
             client_id: "tidemark-api".to_owned(),
             connect_timeout: CONNECT_TIMEOUT,
@@ -95,10 +102,7 @@ impl Sessions {
         let security =
             security.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
         let security = security.unwrap_or_default();
-        let client = match principal {
-            Some(user) => Client::connect_for(config, security, user.clone()).await?,
-            None => Client::connect_with(config, security).await?,
-        };
+        let client = Client::connect_gateway(config, security, principal, actor).await?;
         let (consumers, encoders, queues) = Default::default();
         Ok(Arc::new(Session { client, consumers, encoders, queues }))
     }

@@ -9,8 +9,8 @@ use tidemark_protocol::frame::{VERSION_MAX, VERSION_MIN};
 
 use crate::{
     commands::{
-        bench, broker, bucket, cluster, consume, group, mirror, partition, produce, profile, quota,
-        schema, topic, txn, up, user,
+        audit, bench, broker, bucket, cluster, consume, group, mirror, partition, produce, profile,
+        quota, schema, topic, txn, up, user,
     },
     complete,
     exit::{CliError, EXIT_CODES_HELP, Exit},
@@ -151,6 +151,7 @@ pub(crate) enum Command {
     /// Manage SASL users and ACLs
     User(user::UserArgs),
     Access(cluster::access::AccessArgs),
+    Audit(audit::AuditArgs),
     /// Manage profiles (named clusters)
     Profile(profile::ProfileArgs),
     /// Print a shell completion script, which also completes topic and group names
@@ -230,6 +231,7 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, CliError> {
         Command::Access(args) => {
             single_threaded()?.block_on(cluster::access::show(&session, &args))
         }
+        Command::Audit(args) => single_threaded()?.block_on(audit::run(&session, args)),
         Command::Profile(args) => profile::run(&session, args),
         Command::Completion(args) => {
             output::print_bytes(&complete::script(args.shell)?).map(|()| Exit::Success)

@@ -1,5 +1,6 @@
 //! The subcommands of `tidemark`, one module each.
 
+pub(crate) mod audit;
 pub(crate) mod bench;
 pub(crate) mod broker;
 pub(crate) mod bucket;

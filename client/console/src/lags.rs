@@ -100,7 +100,7 @@ mod tests {
         {
             let principal = ActForRequest::user("shop", [10, 0, 0, 1].into());
             let user = Some(User::new(principal, move |_, kind, _| allowed.contains(&kind)));
-            let session = Session { console: console.clone(), user };
+            let session = Session { console: console.clone(), user, actor: None };
             let response = show(session, Query(Name { name: "hr".to_owned() })).await.unwrap();
             let body = axum::body::to_bytes(response.into_body(), 1024).await.unwrap();
             let chart: serde_json::Value = serde_json::from_slice(&body).unwrap();

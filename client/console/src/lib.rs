@@ -43,7 +43,7 @@ use axum::{
 };
 use tidemark_client::{Client, ClientConfig, Security};
 use tidemark_formats::schemas::Schemas;
-use tidemark_protocol::messages::{ActForRequest, DescribeHistoryResponse};
+use tidemark_protocol::messages::{ActForRequest, AuditActor, DescribeHistoryResponse};
 use tokio::sync::Semaphore;
 
 use self::{clients::Clients, failure::Failure, history::History, lags::Lags};
@@ -246,7 +246,11 @@ impl Console {
     }
 
     /// A new client that acts for `principal`, or else with the console's own rights.
-    async fn connect(&self, principal: Option<&ActForRequest>) -> Result<Client, Failure> {
+    async fn connect(
+        &self,
+        principal: Option<&ActForRequest>,
+        actor: Option<&AuditActor>,
+    ) -> Result<Client, Failure> {
         let config = ClientConfig {
             client_id: "tidemark-console".to_owned(),
             connect_timeout: REQUEST_TIMEOUT,
@@ -260,9 +264,6 @@ impl Console {
             })?,
             None => Security::default(),
         };
-        Ok(match principal {
-            Some(user) => Client::connect_for(config, security, user.clone()).await?,
-            None => Client::connect_with(config, security).await?,
-        })
+        Ok(Client::connect_gateway(config, security, principal.cloned(), actor.cloned()).await?)
     }
 }

@@ -7,7 +7,7 @@ use axum::{
     http::{StatusCode, request::Parts},
 };
 use tidemark_client::{Admin, Client};
-use tidemark_protocol::messages::{ActForRequest, Operation, ResourceKind};
+use tidemark_protocol::messages::{ActForRequest, AuditActor, Operation, ResourceKind};
 
 use crate::{Access, Console, failure::Failure};
 
@@ -49,21 +49,27 @@ pub(crate) struct Session {
     pub(crate) console: Console,
     /// `None`: no login is required, or the sender is the administrator.
     pub(crate) user: Option<User>,
+    /// The sender for the audit log, which the server adds to the request like a [`User`].
+    pub(crate) actor: Option<AuditActor>,
 }
 
 impl FromRequestParts<Console> for Session {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Infallible> {
-        Ok(Self { console: console.clone(), user: parts.extensions.get().cloned() })
+        Ok(Self {
+            console: console.clone(),
+            user: parts.extensions.get().cloned(),
+            actor: parts.extensions.get().cloned(),
+        })
     }
 }
 
 impl Session {
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         let principal = self.user.as_ref().map(|user| &user.principal);
-        let slot = self.console.clients().slot(principal);
-        slot.get_or_try_init(|| self.console.connect(principal)).await.cloned()
+        let slot = self.console.clients().slot(principal, self.actor.as_ref());
+        slot.get_or_try_init(|| self.console.connect(principal, self.actor.as_ref())).await.cloned()
     }
 
     pub(crate) async fn admin(&self) -> Result<Admin, Failure> {

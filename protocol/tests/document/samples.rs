@@ -11,7 +11,7 @@ use tidemark_protocol::{
     messages::*,
 };
 
-use crate::{access, cluster, groups, queues, transactions};
+use crate::{access, audit, cluster, groups, queues, transactions};
 
 /// A structure, and how it travels if it is a header of its own.
 pub(crate) struct Sample {
@@ -41,6 +41,7 @@ pub(crate) fn all() -> Vec<Sample> {
     cluster::operations(&mut all);
     transactions::clients(&mut all);
     access::all(&mut all);
+    audit::all(&mut all);
     cluster::nodes(&mut all);
     transactions::nodes(&mut all);
     queues::all(&mut all);

@@ -78,7 +78,9 @@ def partition_files(data: Path, topic: str, partition: int) -> dict[str, Path]:
 def listing(data: Path) -> dict[str, bool]:
     """Every kind of file in a data directory, and whether it has bytes to damage. A file counts under its newest age only."""
     places = [node_files(data)]
-    places += [partition_files(data, path.parent.name, int(path.name)) for path in data.glob("topics/*/*")]
+    # The ledger cannot check the records of the audit topic.
+    logs = [path for path in data.glob("topics/*/*") if path.parent.name != "__tidemark+audit"]
+    places += [partition_files(data, path.parent.name, int(path.name)) for path in logs]
     kinds: dict[str, bool] = {}
     for files in places:
         by_path = {path: kind for kind, path in sorted(files.items(), key=lambda item: rank(item[0]))}

@@ -10,6 +10,7 @@ import faulthandler
 import sys
 import tempfile
 import time
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from generated import generated, generated_widely, upgraded
@@ -29,10 +30,10 @@ SCENARIOS = {it.__name__: it for it in (routes, readable, records, rights, limit
 SCENARIOS |= {it.__name__: it for it in (cases, proxy, generated, generated_widely, upgraded)}
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+def run(scenarios: Mapping[str, Callable[[Site], None]], description: str | None) -> None:
+    parser = argparse.ArgumentParser(description=description)
     parser.add_argument("programs", type=Path, help="the directory with tidemark and tidemarkd")
-    parser.add_argument("scenarios", choices=SCENARIOS, nargs="+")
+    parser.add_argument("scenarios", choices=scenarios, nargs="+")
     parser.add_argument("--jars", default="", help="for `others`: the class path of tests/java/registry")
     parser.add_argument("--seeds", type=int, default=40, help="for `generated_widely` and `upgraded`: how many schemas")
     parser.add_argument("--previous", type=Path, help="for `upgraded`: the programs of f786c966")
@@ -43,7 +44,7 @@ def main() -> None:
         with tempfile.TemporaryDirectory() as directory:
             try:
                 site = Site(arguments.programs.resolve(), Path(directory), arguments.jars, arguments.seeds, arguments.previous)
-                SCENARIOS[scenario](site)
+                scenarios[scenario](site)
             except BaseException:
                 for log in sorted(Path(directory).glob("*.log")):
                     print(f"--- {log.name}", *log.read_text().splitlines()[-LOG_LINES_SHOWN:], sep="\n", file=sys.stderr)
@@ -53,4 +54,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run(SCENARIOS, __doc__)

@@ -8,7 +8,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
-    ErrorCode, Failure, is_internal_topic,
+    ErrorCode, Failure,
+    ids::AUDIT_TOPIC,
+    is_internal_topic,
     messages::{Operation, Pattern, Permission, ResourceKind, Rule},
 };
 
@@ -56,7 +58,7 @@ impl Access {
     /// to see them.
     ///
     /// The cluster's internal topics need a rule that names them: the right to read all topics is not the right to
-    /// read the offsets of all groups.
+    /// read the offsets of all groups. Whoever may alter the cluster may also read the audit topic.
     pub fn allows(
         &self,
         asker: Asker<'_>,
@@ -80,7 +82,15 @@ impl Access {
                 }
             }
         }
+        let reads_audit = is_internal
+            && name == AUDIT_TOPIC
+            && matches!(
+                operation,
+                Operation::Read | Operation::Describe | Operation::DescribeConfigs
+            );
         is_allowed
+            || (reads_audit
+                && self.allows(asker, Operation::Alter, ResourceKind::Cluster, "kafka-cluster"))
     }
 
     /// Whether there can be a resource of the kind for which [`Access::allows`] says yes.

@@ -1,12 +1,15 @@
 //! Creates a topic with its partitions.
 
-use tidemark_protocol::{ErrorCode, Failure, TopicId, messages::CreateTopicResponse};
+use tidemark_protocol::{
+    ErrorCode, Failure, TopicId, ids::AUDIT_TOPIC, messages::CreateTopicResponse,
+};
 
 use super::{new_partitions, placement};
 use crate::{
     assignment::{assign, candidates_for},
     command::{Answer, CreateTopic},
     definitions::REPLICAS_MAX,
+    feature_level::FeatureLevel,
     image::{Image, Topic},
     names::check_topic_name,
     record::{Decision, Record},
@@ -15,7 +18,10 @@ use crate::{
 
 pub(super) fn decide(image: &Image, command: &CreateTopic) -> Result<Decision, Failure> {
     let CreateTopic { name, id, partitions, replication_factor, .. } = command;
-    check_topic_name(name)?;
+    // Brokers refuse this name to their clients, like those of the other internal topics.
+    if name != AUDIT_TOPIC || image.feature_level() < FeatureLevel::V4 {
+        check_topic_name(name)?;
+    }
     if let Some(topic) = image.topic(name) {
         if topic.id == *id {
             return Ok((Vec::new(), created_before(image, topic)));

@@ -6,7 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_protocol::{BrokerId, TopicPartition};
+use tidemark_protocol::{
+    BrokerId, TopicPartition,
+    ids::{AUDIT_TOPIC, REGISTRY_TOPIC},
+};
 
 use super::ControllerMachine;
 use crate::{
@@ -16,8 +19,7 @@ use crate::{
     quorum::Quorum,
 };
 
-const INTERNAL_TOPICS: [&str; 3] =
-    ["__groups", "__transactions", tidemark_protocol::ids::REGISTRY_TOPIC];
+const INTERNAL_TOPICS: [&str; 4] = ["__groups", "__transactions", REGISTRY_TOPIC, AUDIT_TOPIC];
 /// The replicas of an internal topic, and how many of them a commit needs.
 const INTERNAL_REPLICAS: usize = 3;
 const INTERNAL_MIN_INSYNC: u16 = 2;
@@ -52,7 +54,8 @@ impl<Q: Quorum> ControllerMachine<Q> {
         if evacuation.is_some() {
             tracing::info!(brokers = ?dead, "moving replicas off dead brokers");
         }
-        if let Some(command) = evacuation.or_else(|| grow_internal_topics(image)) {
+        let resize = || shrink_audit_topic(image).or_else(|| grow_internal_topics(image));
+        if let Some(command) = evacuation.or_else(resize) {
             self.decide_internal(&command);
         }
     }
@@ -85,6 +88,20 @@ fn evacuate(image: &Image, dead: &[BrokerId]) -> Option<Command> {
     let affected =
         affected.map(|(topic, index, partition)| ((topic.id, index).into(), &**partition));
     reassign(plan::drain_partitions(&planned, affected, MOVING_MAX.saturating_sub(moving)).changes)
+}
+
+/// Takes the audit topic off draining brokers when no other broker can take their replicas. Every
+/// cluster has this topic, so it must not keep one from shrinking below three brokers.
+fn shrink_audit_topic(image: &Image) -> Option<Command> {
+    let topic = image.topic(AUDIT_TOPIC)?;
+    let state = topic.partition(0).filter(|it| it.leader.is_some() && !it.is_reassigning())?;
+    let staying: Vec<_> = image.brokers().filter(|it| !it.draining).map(|it| it.id).collect();
+    let mut replicas = state.replicas.clone();
+    replicas.retain(|id| staying.contains(id));
+    let is_stuck = replicas.len() == staying.len() && replicas.len() < state.replicas.len();
+    let partition = TopicPartition { topic_id: topic.id, partition: 0 };
+    (is_stuck && !replicas.is_empty())
+        .then(|| reassign(vec![ReassignPartition { partition, replicas: Some(replicas) }]))?
 }
 
 /// The next step for an internal topic that was created while there were fewer than three brokers.

@@ -44,6 +44,7 @@ pub(in crate::kafka) async fn describe_cluster(
             .with_error_message(Some(StrBytes::from_string(message)));
     }
     if context.broker.is_unauthenticated() {
+        context.broker.audit_denial(Operation::Describe, CLUSTER);
         let failure = context.broker.denial(Operation::Describe, CLUSTER);
         return DescribeClusterResponse::default()
             .with_error_code(refused(&context, ApiKey::DescribeCluster, &failure))

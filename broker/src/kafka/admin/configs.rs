@@ -384,7 +384,11 @@ pub(in crate::kafka) async fn list_resources(
     let mut resources = Vec::new();
     for resource_type in distinct(wanted, |one| *one) {
         let names: Vec<String> = match resource_type {
-            TOPIC => image.topics().map(|topic| topic.name.to_string()).collect(),
+            TOPIC => image
+                .topics()
+                .filter(|topic| service::metadata::is_listed(&topic.name))
+                .map(|topic| topic.name.to_string())
+                .collect(),
             BROKER | BROKER_LOGGER => image.brokers().map(|broker| broker.id.to_string()).collect(),
             GROUP => image.configured_groups().map(|(group, _)| group.to_owned()).collect(),
             _ => Vec::new(),

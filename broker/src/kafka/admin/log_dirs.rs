@@ -23,7 +23,7 @@ use tidemark_protocol::{
 use crate::{
     access::CLUSTER,
     kafka::{Context, reply::refused, signed},
-    service::cluster::describe_log_dirs::describe_log_dirs,
+    service::{cluster::describe_log_dirs::describe_log_dirs, metadata::is_listed},
 };
 
 /// First versions that have these fields.
@@ -51,7 +51,7 @@ pub(in crate::kafka) async fn describe(
         wanted.extend(partitions.chain(all).map(|index| (&**one.topic, index)));
     }
     let is_wanted = |topic: &str, index: i32| {
-        request.topics.is_none()
+        (request.topics.is_none() && is_listed(topic))
             || wanted.contains(&(topic, None))
             || wanted.contains(&(topic, Some(index)))
     };

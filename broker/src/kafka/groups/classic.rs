@@ -23,9 +23,13 @@ use tidemark_protocol::{
 };
 
 use crate::{
+    audit::Action,
     coordinators::CarryOut,
     kafka::{Context, mistakes, reply::refused, unsigned},
-    service::groups::classic::{self, Joined},
+    service::{
+        audit::{Attempt, NONE},
+        groups::classic::{self, Joined},
+    },
 };
 
 /// From this version on a client joins a second time, with the id that the first answer gives it
@@ -217,11 +221,29 @@ pub(in crate::kafka) async fn heartbeat(
     answer.boxed()
 }
 
+/// The members that an administrator removes, with their places in the request. A member that leaves
+/// by itself gives its id, and another reason than Kafka's admin client does.
+fn removals(context: &Context, request: &LeaveGroupRequest) -> Vec<(usize, Attempt)> {
+    let removed = request.members.iter().enumerate().filter(|(_, one)| {
+        one.member_id.is_empty() || one.reason.as_deref().is_some_and(|it| it.contains("admin"))
+    });
+    let attempts = removed.map(|(at, one)| {
+        let (kind, name) = match &one.group_instance_id {
+            Some(instance) => ("instance", instance),
+            None => ("member", &one.member_id),
+        };
+        let attempt = context.broker.audit(Action::GroupRemoveMember, &request.group_id);
+        (at, attempt.with(kind, Some(name.as_str()), NONE))
+    });
+    attempts.collect()
+}
+
 pub(in crate::kafka) async fn leave_group(
     context: Context,
     request: LeaveGroupRequest,
 ) -> BoxFuture<'static, LeaveGroupResponse> {
     let has_list = context.version >= LEAVE_WITH_MEMBERS;
+    let removals = removals(&context, &request);
     let members = if has_list {
         let listed = request.members.iter();
         let named = listed.map(|one| (one.member_id.clone(), one.group_instance_id.clone()));
@@ -236,7 +258,18 @@ pub(in crate::kafka) async fn leave_group(
     let leave = LeaveGroup { group: request.group_id.to_string(), members: leaving.collect() };
     let left = classic::leave_group(&context.broker, leave).await;
     let answer = async move {
-        let outcomes = match left.await {
+        let left = left.await;
+        for (at, attempt) in removals {
+            let failure = match &left {
+                Ok(outcomes) => outcomes
+                    .get(at)
+                    .and_then(|it| it.err())
+                    .map(|code| Failure::new(code, code.name())),
+                Err(failure) => Some(failure.clone()),
+            };
+            attempt.end(failure.as_ref());
+        }
+        let outcomes = match left {
             Ok(outcomes) => outcomes,
             Err(failure) => {
                 let code = refused(&context, ApiKey::LeaveGroup, &failure);

@@ -114,6 +114,16 @@ fn shake_hands(handler: &mut KafkaHandler, request: Request) -> Begun {
             return ready(without_logins(&context, &request));
         }
         chosen = offered.iter().copied().find(|sasl| sasl.name() == &*request.mechanism);
+        if chosen.is_none() {
+            let (client, reason) =
+                (context.broker.caller().peer_ip, "the mechanism is not offered");
+            context.broker.audit_log.login_failed(
+                None,
+                (client, "kafka"),
+                &request.mechanism,
+                reason,
+            );
+        }
         let code = chosen.map_or(ResponseError::UnsupportedSaslMechanism.code(), |_| 0);
         let names = offered.iter().map(|sasl| StrBytes::from_static_str(sasl.name()));
         let response = SaslHandshakeResponse::default().with_error_code(code);
@@ -129,6 +139,8 @@ fn shake_hands(handler: &mut KafkaHandler, request: Request) -> Begun {
 /// Like a listener without authentication, which refuses clients that bring credentials.
 fn without_logins(context: &Context, request: &SaslHandshakeRequest) -> SaslHandshakeResponse {
     let (client_id, mechanism) = (context.client_id.as_deref(), request.mechanism.as_str());
+    let client = (context.broker.caller().peer_ip, "kafka");
+    context.broker.audit_log.login_failed(None, client, mechanism, "SASL is not enabled");
     tracing::info!(
         client_id,
         mechanism,
@@ -199,7 +211,7 @@ impl Logins {
 
     fn take(&mut self, broker: &Broker, caller: &Caller, message: &[u8]) -> Option<Answer> {
         let image = broker.image();
-        self.session.take(message, caller.peer_ip, (&broker.logins, image.access()))
+        self.session.take(message, (caller.peer_ip, "kafka"), (&broker.logins, image.access()))
     }
 }
 

@@ -243,7 +243,8 @@ async fn end(context: &Context, marker: &WritableTxnMarker, topic: &str, index: 
         timeout_ms: TIMEOUT_MS,
         keeps_epoch: true,
     };
-    match end_by_hand(&context.broker.coordinators, partition, &request).await {
+    let attempt = crate::service::audit::cluster::write_markers(&context.broker, &request);
+    match attempt.run(|_| end_by_hand(&context.broker.coordinators, partition, &request)).await {
         Ok(()) => {
             let (producer_id, commit) = (marker.producer_id.0, marker.transaction_result);
             tracing::warn!(

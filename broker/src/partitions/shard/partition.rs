@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use tidemark_controller::{TopicConfig, TopicDurability};
-use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, is_internal_topic};
+use tidemark_protocol::{
+    ErrorCode, Failure, LeaderEpoch, Offset, ids::AUDIT_TOPIC, is_internal_topic,
+};
 use tidemark_replication::{Event, Replica, Settings, StorageDurability};
 use tidemark_storage::{Checkpoint, Cleanup, FlushError, FlushOutcome, LogConfig, StorageError};
 
@@ -265,7 +267,8 @@ impl Partition {
 
     /// Whether the disk has room for records of this partition.
     pub(super) fn disk_state(&self, context: &ShardContext) -> DiskState {
-        if is_internal_topic(&self.view.topic) {
+        // Rejected clients can fill the audit topic, so it gets none of the coordinators' reserve.
+        if is_internal_topic(&self.view.topic) && &*self.view.topic != AUDIT_TOPIC {
             context.disk_watch.state_for_coordinators()
         } else {
             context.disk_watch.state()

@@ -103,6 +103,9 @@ async fn greet(
     match visit.or_leave(timeout(GREETING_TIMEOUT, beginning)).await? {
         Ok(Ok((socket, visitor))) => Some((Timed::new(socket, place), visitor)),
         Ok(Err(error)) => {
+            if let Some(broker) = gate.broker() {
+                broker.audit_log.handshake_failed(address.ip(), &error);
+            }
             tracing::info!(peer = %address, %error, "HTTP connection refused");
             None
         }

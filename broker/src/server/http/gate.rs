@@ -21,11 +21,15 @@ use tidemark_protocol::messages::{ActForRequest, Operation};
 use super::entrance::Visitor;
 use crate::{
     access::{CLUSTER, Caller, Identity},
+    audit,
     broker::Broker,
     login::{Login, Sasl, Step, of_authorization},
+    service::Guarded,
     tls::Tls,
 };
 
+/// In the audit log.
+const PROTOCOL: &str = "console";
 /// Asks a browser for a password, and tells Prometheus that it needs one.
 const CHALLENGE: &str = "Basic realm=\"tidemark\", charset=\"UTF-8\"";
 /// Headers by which a proxy shows that it forwards a request, and beginnings of further ones.
@@ -82,7 +86,7 @@ impl Gate {
     async fn check(
         &self,
         visitor: &Visitor,
-        request: &Parts,
+        request: &mut Parts,
     ) -> Result<Option<User>, HttpRejection> {
         let is_metrics = request.uri.path() == "/metrics";
         // Without certificates no scraper could log in.
@@ -106,21 +110,26 @@ impl Gate {
             })?;
         }
         if !broker.demands_certificates() && !broker.image().access().enforced {
+            request
+                .extensions
+                .insert(audit::actor(&caller(visitor, visitor.identity.clone()), PROTOCOL));
             return Ok(None);
         }
         let caller = self.authenticate(&broker, visitor, &request.headers).await?;
+        request.extensions.insert(audit::actor(&caller, PROTOCOL));
         let access = Arc::clone(broker.image().access());
         if is_metrics && caller.may(&access, Operation::Describe, CLUSTER) {
             return Ok(None);
         }
         let principal = match &caller.identity {
-            Identity::Anonymous => return Err(self.demand_login(visitor)),
+            Identity::Anonymous => return Err(self.demand_login(&broker, visitor)),
             Identity::Administrator | Identity::Node(_) => return Ok(None),
             Identity::User(name, _) => ActForRequest::user(&**name, caller.peer_ip),
             Identity::External(name) => ActForRequest::external(&**name, caller.peer_ip),
         };
         if is_metrics {
             let why = caller.refusal(Operation::Describe, CLUSTER).message;
+            Guarded::over(PROTOCOL, broker, caller).audit_denial(Operation::Describe, CLUSTER);
             return Err(HttpRejection(StatusCode::FORBIDDEN, why));
         }
         let may = move |operation, kind, name: &str| caller.may(&access, operation, (kind, name));
@@ -135,15 +144,18 @@ impl Gate {
         headers: &HeaderMap,
     ) -> Result<Caller, HttpRejection> {
         let identity = match credentials(headers) {
-            Some(_) if !visitor.is_secure => return Err(self.demand_login(visitor)),
+            Some(_) if !visitor.is_secure => return Err(self.demand_login(broker, visitor)),
             Some(message) => log_in(broker, &message, visitor.address).await?,
             None => visitor.identity.clone(),
         };
-        Ok(Caller { local_address: visitor.reached, peer_ip: visitor.address.ip(), identity })
+        Ok(caller(visitor, identity))
     }
 
     /// Asks for a password only where it would be encrypted.
-    fn demand_login(&self, visitor: &Visitor) -> HttpRejection {
+    fn demand_login(&self, broker: &Broker, visitor: &Visitor) -> HttpRejection {
+        let (client, reason) =
+            ((visitor.address.ip(), PROTOCOL), "no credentials were sent over TLS");
+        broker.audit_log.login_failed(None, client, "none", reason);
         let (status, why) = if visitor.is_secure {
             (StatusCode::UNAUTHORIZED, LOG_IN)
         } else {
@@ -151,6 +163,10 @@ impl Gate {
         };
         HttpRejection(status, why.to_owned())
     }
+}
+
+fn caller(visitor: &Visitor, identity: Identity) -> Caller {
+    Caller { local_address: visitor.reached, peer_ip: visitor.address.ip(), identity }
 }
 
 /// Whether a program on this machine sent the request itself. Other loopback addresses do not count:
@@ -173,7 +189,7 @@ pub(super) async fn check(
 ) -> Response {
     let _in_progress = visitor.visit.request();
     let (mut parts, body) = request.into_parts();
-    match gate.check(&visitor, &parts).await {
+    match gate.check(&visitor, &mut parts).await {
         Ok(user) => {
             if let Some(user) = user {
                 parts.extensions.insert(user);
@@ -212,7 +228,8 @@ async fn log_in(
 ) -> Result<Identity, HttpRejection> {
     let step = Login::with(Sasl::Plain, None).next(message, broker.image().access(), "");
     let Step::End(end) = step else { unreachable!("PLAIN has one message") };
-    let decided = Arc::clone(&broker.logins).decide(end, Sasl::Plain, client.ip()).await;
+    let decided =
+        Arc::clone(&broker.logins).decide(end, Sasl::Plain, (client.ip(), PROTOCOL)).await;
     decided
         .map(|accepted| accepted.identity)
         .map_err(|why| HttpRejection(StatusCode::UNAUTHORIZED, why))

@@ -72,6 +72,8 @@ impl Starting {
             ("data_dir", dir),
             ("disk_reserve_bytes", "0"),
             ("shard_threads", "2"),
+            // These tests count writes, and fail chosen ones.
+            ("audit_retention", "0s"),
         ];
         all.extend_from_slice(settings);
         let config = Config::with(&all).unwrap();

@@ -9,9 +9,19 @@ use tidemark_protocol::{
     messages::{BrokerChange, ChangeBrokerRequest, ChangeBrokerResponse, Operation},
 };
 
-use crate::{access::CLUSTER, service::Guarded};
+use crate::{
+    access::CLUSTER,
+    service::{Guarded, audit, metadata::is_listed},
+};
 
 pub(crate) async fn change_broker(
+    broker: Guarded,
+    request: ChangeBrokerRequest,
+) -> Result<ChangeBrokerResponse, Failure> {
+    audit::cluster::change_broker(&broker, &request).run(|broker| change(broker, request)).await
+}
+
+async fn change(
     broker: Guarded,
     request: ChangeBrokerRequest,
 ) -> Result<ChangeBrokerResponse, Failure> {
@@ -22,7 +32,10 @@ pub(crate) async fn change_broker(
         let message = format!("there is no broker {broker_id}");
         return Err(Failure::new(ErrorCode::UnknownBroker, message));
     }
-    let held = image.topics().flat_map(|topic| topic.partitions.iter());
+    let held = image
+        .topics()
+        .filter(|topic| is_listed(&topic.name))
+        .flat_map(|topic| topic.partitions.iter());
     let replicas = held.filter(|partition| partition.replicas.contains(&broker_id)).count();
     let command = match request.change {
         BrokerChange::Drain => Command::SetDraining(SetDraining { broker_id, draining: true }),

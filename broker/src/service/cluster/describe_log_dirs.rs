@@ -10,7 +10,11 @@ use tidemark_protocol::{
     },
 };
 
-use crate::{access::CLUSTER, broker::Broker, service::Guarded};
+use crate::{
+    access::CLUSTER,
+    broker::Broker,
+    service::{Guarded, metadata::is_listed},
+};
 
 /// Topics in a page. With the longest names they take 2.7 MB.
 const PAGE_TOPICS: usize = 10_000;
@@ -44,7 +48,7 @@ fn sizes(broker: &Broker, from: &str, count: usize) -> (Vec<TopicSize>, Option<P
     let mut next: Option<&str> = None;
     for view in &views {
         let name = &*view.topic;
-        if name < from || next.is_some_and(|next| name >= next) {
+        if name < from || !is_listed(name) || next.is_some_and(|next| name >= next) {
             continue;
         }
         let (partitions, size_bytes) = topics.entry(name).or_default();

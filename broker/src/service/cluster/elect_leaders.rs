@@ -8,6 +8,7 @@ use tidemark_controller::{
 };
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, TopicPartition,
+    ids::AUDIT_TOPIC,
     limits::REQUEST_PARTITIONS_MAX,
     messages::{
         ElectLeadersRequest, ElectLeadersResponse, Election, Operation, PlanElectionsRequest,
@@ -20,12 +21,25 @@ use crate::{
     access::CLUSTER,
     cluster::{controller_client::UNDECODABLE, peers::pause},
     elections::{self, Rule},
-    service::{Guarded, timeout, wrong_answer},
+    service::{Guarded, audit, timeout, wrong_answer},
 };
 
 type Elected = Vec<(TopicPartition, Result<BrokerId, Failure>)>;
 
 pub(crate) async fn elect_leaders(
+    broker: Guarded,
+    request: ElectLeadersRequest,
+) -> Result<ElectLeadersResponse, Failure> {
+    let is_routine = request.partitions.is_empty() && request.election != Election::Unclean;
+    let mut response = audit::cluster::elect(&broker, request, elect).await?;
+    if is_routine && let Some(audit) = broker.image().topic(AUDIT_TOPIC) {
+        // The client cannot find its name in the list of topics.
+        response.partitions.retain(|(id, _)| id.topic_id != audit.id);
+    }
+    Ok(response)
+}
+
+async fn elect(
     broker: Guarded,
     request: ElectLeadersRequest,
 ) -> Result<ElectLeadersResponse, Failure> {

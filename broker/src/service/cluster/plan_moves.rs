@@ -10,7 +10,10 @@ use tidemark_protocol::{
     messages::{Operation, PlanGoal, PlanMovesRequest, PlanMovesResponse, PlannedMove},
 };
 
-use crate::{access::CLUSTER, service::Guarded};
+use crate::{
+    access::CLUSTER,
+    service::{Guarded, metadata::is_listed},
+};
 
 pub(crate) fn plan_moves(
     broker: &Guarded,
@@ -49,7 +52,8 @@ fn asked_for(
         (0..topic.partition_count()).map(move |partition| TopicPartition { topic_id, partition })
     };
     if request.topics.is_empty() {
-        return Ok(image.topics().flat_map(|topic| all(topic)).collect());
+        let listed = image.topics().filter(|topic| is_listed(&topic.name));
+        return Ok(listed.flat_map(|topic| all(topic)).collect());
     }
     let mut asked = Vec::new();
     for name in &request.topics {

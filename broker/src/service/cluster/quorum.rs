@@ -19,7 +19,7 @@ use crate::{
     access::CLUSTER,
     broker::Broker,
     cluster::controller::ControllerHandle,
-    service::{Guarded, timeout},
+    service::{Guarded, audit, timeout},
 };
 
 /// Longest wait for the identity of a node that is to become a controller.
@@ -67,7 +67,8 @@ pub(crate) async fn change_quorum_anywhere(
     request: ChangeQuorumRequest,
 ) -> Result<ChangeQuorumResponse, Failure> {
     let wait = timeout(request.timeout_ms) + ANSWER_TIMEOUT;
-    ask_active(broker, request, (Operation::Alter, wait), change_quorum).await
+    let attempt = audit::cluster::change_quorum(&broker, &request);
+    attempt.run(|broker| ask_active(broker, request, (Operation::Alter, wait), change_quorum)).await
 }
 
 pub(crate) async fn describe_quorum(

@@ -6,9 +6,24 @@ use tidemark_protocol::{
     messages::{Operation, RaiseLevelRequest, RaiseLevelResponse},
 };
 
-use crate::{access::CLUSTER, service::Guarded};
+use crate::{
+    access::CLUSTER,
+    audit::Action,
+    service::{Guarded, audit::cluster::CLUSTER_NAME},
+};
 
 pub(crate) async fn raise_level(
+    broker: &Guarded,
+    request: RaiseLevelRequest,
+) -> Result<RaiseLevelResponse, Failure> {
+    let attempt = broker.audit(Action::ClusterUpgrade, CLUSTER_NAME);
+    let before = broker.image().feature_level();
+    let attempt =
+        attempt.with("feature_level", Some(before), Some(request.level.max(before.number())));
+    attempt.run(|broker| async move { raise(&broker, request).await }).await
+}
+
+async fn raise(
     broker: &Guarded,
     request: RaiseLevelRequest,
 ) -> Result<RaiseLevelResponse, Failure> {

@@ -15,8 +15,13 @@ use tidemark_protocol::{
 
 use crate::{
     access::CLUSTER,
+    audit::Action,
     broker::Broker,
-    service::{Guarded, wrong_answer},
+    service::{
+        Guarded,
+        audit::{self, cluster::CLUSTER_NAME},
+        wrong_answer,
+    },
 };
 
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,8 +39,11 @@ pub(crate) async fn reassign(
     request: ReassignPartitionsRequest,
     keeps_replica_count: bool,
 ) -> Result<ReassignPartitionsResponse, Failure> {
-    broker.require(Operation::Alter, CLUSTER)?;
-    begin_moves(&broker, request, keeps_replica_count).await
+    broker
+        .attempting(Action::PartitionReassign, CLUSTER_NAME)
+        .require(Operation::Alter, CLUSTER)?;
+    let serve = |request| Box::pin(begin_moves(&broker, request, keeps_replica_count));
+    audit::cluster::reassign(&broker, request, serve).await
 }
 
 /// Like [`reassign`], as part of another request.

@@ -13,13 +13,18 @@ use tidemark_protocol::{
 
 use crate::{
     access::CLUSTER,
+    audit::Action,
     background::readiness::reach_active_controller,
     config::{
         render_bytes,
         value::{Kind as _, Time},
     },
     process::long_scan::long_scan,
-    service::{Guarded, timeout, topic as named},
+    service::{
+        Guarded,
+        audit::{Attempt, cluster::CLUSTER_NAME},
+        timeout, topic as named,
+    },
 };
 
 /// Most topics at risk that a response lists.
@@ -35,18 +40,36 @@ pub(crate) async fn topic_defaults(
         let image = broker.image();
         return Ok(describe(&broker, (&image, &image), &SettingChanges::new()));
     }
+    let mut attempt =
+        broker.audit(Action::ClusterDefaults, CLUSTER_NAME).unless(request.validate_only);
+    let outcome = alter(attempt.broker(), request, &mut attempt).await;
+    attempt.end(outcome.as_ref().err());
+    outcome
+}
+
+async fn alter(
+    broker: Guarded,
+    request: TopicDefaultsRequest,
+    attempt: &mut Attempt,
+) -> Result<TopicDefaultsResponse, Failure> {
     broker.require(Operation::AlterConfigs, CLUSTER)?;
     let written = request.changes.iter().map(|(name, value)| (&**name, value.as_deref()));
     let changes = TopicDefaults::changes(written)?;
     let before = latest_image(&broker, request.timeout_ms).await?;
+    for setting in TopicDefaults::settings() {
+        // Kafka's `AlterConfigs` unsets every default that it does not name.
+        if let Some(new) = changes.get(setting.name)
+            && (new.is_some() || before.topic_defaults().get(setting.name).is_some())
+        {
+            let old = describe_default(before.topic_defaults(), setting).value;
+            attempt.note(setting.name, Some(old), new.as_ref());
+        }
+    }
     let change =
         ChangeTopicDefaults::Alter { changes: changes.clone(), may_delete: request.may_delete };
     let after = long_scan(before.topic_count(), || before.after_defaults_change(&change))?;
     if !request.validate_only {
         commit(&broker, &change, request.timeout_ms).await?;
-        let (old, new) = (before.topic_defaults().effective(), after.topic_defaults().effective());
-        let (user, client) = (&broker.caller().identity, broker.caller().peer_ip.to_canonical());
-        tracing::info!(%user, %client, ?old, ?new, "topic defaults changed");
     }
     Ok(describe(&broker, (&before, &after), &changes))
 }

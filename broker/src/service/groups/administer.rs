@@ -10,12 +10,23 @@ use tidemark_protocol::{
 };
 
 use super::{ask, wrong_answer};
-use crate::service::{
-    Guarded,
-    queues::administer::{and_tell_leaders, require_no_locks},
+use crate::{
+    audit::Action,
+    service::{
+        Guarded, audit,
+        queues::administer::{and_tell_leaders, require_no_locks},
+    },
 };
 
 pub(crate) async fn delete_group(
+    broker: Guarded,
+    request: DeleteGroupRequest,
+) -> Result<DeleteGroupResponse, Failure> {
+    let attempt = audit::groups::delete(&broker, (Action::GroupDelete, &request.group), None).await;
+    attempt.run(|broker| delete(broker, request)).await
+}
+
+async fn delete(
     broker: Guarded,
     request: DeleteGroupRequest,
 ) -> Result<DeleteGroupResponse, Failure> {
@@ -29,6 +40,15 @@ pub(crate) async fn delete_group(
 }
 
 pub(crate) async fn remove_member(
+    broker: Guarded,
+    request: RemoveMemberRequest,
+) -> Result<RemoveMemberResponse, Failure> {
+    let kind = if request.is_instance { "instance" } else { "member" };
+    let attempt = broker.audit(Action::GroupRemoveMember, &request.group);
+    attempt.with(kind, Some(&request.name), audit::NONE).run(|broker| remove(broker, request)).await
+}
+
+async fn remove(
     broker: Guarded,
     request: RemoveMemberRequest,
 ) -> Result<RemoveMemberResponse, Failure> {

@@ -19,10 +19,14 @@ use tidemark_protocol::{
 
 use super::{QUESTION_TIMEOUT_MS, ask, begin, committer, explain, in_words, within, wrong_answer};
 use crate::{
+    audit::Action,
     cluster::peers::pause,
     coordinators::topics,
     service::{
-        Guarded, find_coordinator::known_coordinator, group as named,
+        Guarded,
+        audit::{self, Attempt},
+        find_coordinator::known_coordinator,
+        group as named,
         transactions::join::is_worth_another_try,
     },
 };
@@ -57,6 +61,23 @@ pub(crate) async fn commit_offsets(
 /// Commits in two stages: the first puts the offsets into the coordinator's mailbox, behind earlier
 /// ones. `committer` says what the member may commit for.
 pub(crate) async fn begin_commit(
+    broker: Guarded,
+    request: CommitOffsetsRequest,
+    committer: fn(Option<GroupMember>) -> Committer,
+) -> impl Future<Output = Result<CommitOffsetsResponse, Failure>> + Send + use<> {
+    let attempt = audit::groups::commit(&broker, &request).await;
+    let broker = attempt.as_ref().map_or(broker, Attempt::broker);
+    let committed = submit_commit(broker, request, committer).await;
+    async move {
+        let outcome = committed.await;
+        if let Some(attempt) = attempt {
+            attempt.end_all(outcome.as_ref().map(|response| &response.partitions[..]));
+        }
+        outcome
+    }
+}
+
+async fn submit_commit(
     broker: Guarded,
     request: CommitOffsetsRequest,
     committer: fn(Option<GroupMember>) -> Committer,
@@ -132,7 +153,8 @@ async fn fetch_allowed(
         refused.among(found, refusal)
     } else {
         // Where all offsets are asked for, those that the caller may not see are left out.
-        broker.sort_out(Operation::Describe, &mut found, |one| one.partition);
+        let image = broker.image();
+        found.retain(|one| broker.may_see(&image, one.partition));
         found
     };
     Ok(FetchOffsetsResponse { partitions })
@@ -210,6 +232,19 @@ fn show(found: groups::FetchedOffset) -> FetchedOffset {
 }
 
 pub(crate) async fn delete_offsets(
+    broker: Guarded,
+    request: DeleteOffsetsRequest,
+) -> Result<DeleteOffsetsResponse, Failure> {
+    let (what, targets) =
+        ((Action::GroupDeleteOffsets, &*request.group), request.partitions.iter());
+    let attempt =
+        audit::groups::set_offsets(&broker, what, targets.map(|id| (*id, None)).collect()).await;
+    let outcome = delete(attempt.broker(), request).await;
+    attempt.end_all(outcome.as_ref().map(|response| &response.partitions[..]));
+    outcome
+}
+
+async fn delete(
     broker: Guarded,
     request: DeleteOffsetsRequest,
 ) -> Result<DeleteOffsetsResponse, Failure> {

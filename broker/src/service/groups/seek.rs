@@ -12,12 +12,26 @@ use tidemark_protocol::{
 };
 
 use super::{QUESTION_TIMEOUT_MS, ask, wrong_answer};
-use crate::service::{Guarded, queues::administer::and_tell_leaders};
+use crate::{
+    audit::Action,
+    service::{
+        Guarded,
+        audit::groups::{set_offsets, sought},
+        queues::administer::and_tell_leaders,
+    },
+};
 
 pub(crate) async fn seek_group(
     broker: Guarded,
     request: SeekGroupRequest,
 ) -> Result<SeekGroupResponse, Failure> {
+    let targets = request.offsets.iter().map(|one| (one.partition, Some(one.offset))).collect();
+    let attempt = set_offsets(&broker, (Action::GroupSeek, &request.group), targets).await;
+    let attempt = attempt.unless(request.dry_run);
+    attempt.run_and(|broker| seek(broker, request), |it, done| sought(it, &done.seek)).await
+}
+
+async fn seek(broker: Guarded, request: SeekGroupRequest) -> Result<SeekGroupResponse, Failure> {
     let SeekGroupRequest { group, by, offsets, dry_run, timeout_ms } = request;
     let image = broker.image();
     for target in &offsets {
@@ -36,6 +50,11 @@ pub(crate) async fn undo_seek(
     broker: Guarded,
     request: UndoSeekRequest,
 ) -> Result<UndoSeekResponse, Failure> {
+    let attempt = broker.audit(Action::GroupUndoSeek, &request.group).unless(request.dry_run);
+    attempt.run_and(|broker| undo(broker, request), |it, done| sought(it, &done.seek)).await
+}
+
+async fn undo(broker: Guarded, request: UndoSeekRequest) -> Result<UndoSeekResponse, Failure> {
     let UndoSeekRequest { group, by, mut id, dry_run, timeout_ms } = request;
     if broker.image().access().is_used() {
         id = Some(may_undo(&broker, &group, id).await?);

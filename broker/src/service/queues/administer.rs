@@ -13,9 +13,10 @@ use tidemark_protocol::{
 
 use super::{membership::FEATURE_TIMEOUT_MS, redrive::require_redrive, require_group};
 use crate::{
+    audit::Action,
     coordinators::topics::partition_of_group,
     queues::measure::{self, Stored},
-    service::Guarded,
+    service::{Guarded, audit},
 };
 
 /// Serves [`DescribeQueueRequest`], without topics that the caller may not see.
@@ -47,6 +48,16 @@ pub(crate) async fn reset(
     group: &str,
     starts: Vec<(TopicPartition, Offset)>,
 ) -> Result<(), Failure> {
+    let targets = starts.iter().map(|(id, start)| (*id, Some(*start))).collect();
+    let attempt = audit::groups::set_offsets(broker, (Action::GroupSeek, group), targets).await;
+    attempt.run(|broker| async move { reset_starts(&broker, group, starts).await }).await
+}
+
+async fn reset_starts(
+    broker: &Guarded,
+    group: &str,
+    starts: Vec<(TopicPartition, Offset)>,
+) -> Result<(), Failure> {
     require_group(broker, &broker.image(), Operation::Read, group)?;
     broker.require_feature(&SHARE_GROUPS, FEATURE_TIMEOUT_MS).await?;
     let (name, needs) = (group.to_owned(), starts.iter().map(|(id, _)| *id).collect());
@@ -62,6 +73,16 @@ pub(crate) async fn delete_progress(
     group: &str,
     topics: Vec<TopicId>,
 ) -> Result<Vec<bool>, Failure> {
+    let attempt =
+        audit::groups::delete(broker, (Action::GroupDeleteOffsets, group), Some(&topics)).await;
+    attempt.run(|broker| async move { delete_of_topics(&broker, group, topics).await }).await
+}
+
+async fn delete_of_topics(
+    broker: &Guarded,
+    group: &str,
+    topics: Vec<TopicId>,
+) -> Result<Vec<bool>, Failure> {
     require_group(broker, &broker.image(), Operation::Delete, group)?;
     require_no_locks(broker, group, |id| topics.contains(&id)).await?;
     let name = group.to_owned();
@@ -73,6 +94,16 @@ pub(crate) async fn delete_progress(
 
 /// Serves [`CommitRedriveRequest`].
 pub(crate) async fn commit_redrive(
+    broker: Guarded,
+    request: CommitRedriveRequest,
+) -> Result<CommitRedriveResponse, Failure> {
+    audit::groups::redrive(&broker, &request)
+        .await
+        .run(|broker| store_redrive(broker, request))
+        .await
+}
+
+async fn store_redrive(
     broker: Guarded,
     request: CommitRedriveRequest,
 ) -> Result<CommitRedriveResponse, Failure> {

@@ -16,7 +16,10 @@ use super::{acknowledge::Uncommitted, require_group};
 use crate::{
     partitions::view::unknown_partition,
     queues::{Queue, log},
-    service::Guarded,
+    service::{
+        Guarded,
+        audit::{self, Attempt},
+    },
 };
 
 /// Most records in a list.
@@ -50,6 +53,17 @@ pub(crate) async fn list_records(
 
 /// Serves [`ChangeQueueRecordsRequest`].
 pub(crate) async fn change_records(
+    broker: Guarded,
+    request: ChangeQueueRecordsRequest,
+) -> Result<ChangeQueueRecordsResponse, Failure> {
+    let (attempt, partition) = audit::groups::change_records(&broker, &request);
+    let complete = |attempt: &mut Attempt, response: &ChangeQueueRecordsResponse| {
+        audit::groups::note_records(attempt, &partition, &response.changed);
+    };
+    attempt.run_and(|broker| change(broker, request), complete).await
+}
+
+async fn change(
     broker: Guarded,
     request: ChangeQueueRecordsRequest,
 ) -> Result<ChangeQueueRecordsResponse, Failure> {

@@ -7,10 +7,17 @@ use tidemark_protocol::{
 };
 
 use super::require_group;
-use crate::service::Guarded;
+use crate::service::{Guarded, audit};
 
 /// Serves [`MarkRedrivenRequest`].
 pub(crate) async fn mark_redriven(
+    broker: Guarded,
+    request: MarkRedrivenRequest,
+) -> Result<MarkRedrivenResponse, Failure> {
+    audit::groups::mark_redriven(&broker, &request).run(|broker| mark(broker, request)).await
+}
+
+async fn mark(
     broker: Guarded,
     request: MarkRedrivenRequest,
 ) -> Result<MarkRedrivenResponse, Failure> {

@@ -15,7 +15,7 @@ use crate::{
     coordinators::topics::{GROUPS, partition_of_group},
     node::Node,
     queues::{letter_rights, letters},
-    service::{Guarded, timeout, topic},
+    service::{Guarded, audit, timeout, topic},
 };
 
 /// How long a change waits for the group's coordinator to name the group's topics.
@@ -32,6 +32,17 @@ pub(crate) fn default_of(node: &Node, setting: &Setting) -> String {
 
 /// Sets settings, or with `None` restores their defaults, and waits until this broker knows of it.
 pub(crate) async fn alter(
+    broker: &Guarded,
+    group: &str,
+    changes: BTreeMap<String, Option<String>>,
+    (validate_only, timeout_ms): (bool, u32),
+) -> Result<(), Failure> {
+    let attempt = audit::groups::configure(broker, group, &changes).unless(validate_only);
+    let how = (validate_only, timeout_ms);
+    attempt.run(|broker| async move { apply(&broker, group, changes, how).await }).await
+}
+
+async fn apply(
     broker: &Guarded,
     group: &str,
     mut changes: BTreeMap<String, Option<String>>,

@@ -7,7 +7,7 @@ use tidemark_protocol::{
 };
 
 use super::create_topic::keep_placed;
-use crate::service::{Guarded, refuse_internal, require_disk, topic, wrong_answer};
+use crate::service::{Guarded, audit, refuse_internal, require_disk, topic, wrong_answer};
 
 pub(crate) async fn add_partitions(
     broker: Guarded,
@@ -18,6 +18,16 @@ pub(crate) async fn add_partitions(
 
 /// `replicas` places those of each new partition, leader first. Empty: the cluster places them.
 pub(crate) async fn add_placed(
+    broker: Guarded,
+    request: AddPartitionsRequest,
+    replicas: Vec<Vec<BrokerId>>,
+) -> Result<AddPartitionsResponse, Failure> {
+    audit::topics::add_partitions(&broker, &request)
+        .run(|broker| add(broker, request, replicas))
+        .await
+}
+
+async fn add(
     broker: Guarded,
     request: AddPartitionsRequest,
     replicas: Vec<Vec<BrokerId>>,

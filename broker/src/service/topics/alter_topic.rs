@@ -2,18 +2,28 @@
 
 use tidemark_controller::{AlterTopic, Answer, Command, settings};
 use tidemark_protocol::{
-    Failure,
+    ErrorCode, Failure,
+    ids::AUDIT_TOPIC,
     messages::{AlterTopicRequest, AlterTopicResponse, Operation},
 };
 
-use crate::service::{Guarded, require_bucket_for, topic, wrong_answer};
+use crate::service::{Guarded, audit, require_bucket_for, topic, wrong_answer};
 
 pub(crate) async fn alter_topic(
     broker: Guarded,
     request: AlterTopicRequest,
 ) -> Result<AlterTopicResponse, Failure> {
+    audit::topics::alter(&broker, &request).run(|broker| alter(broker, request)).await
+}
+
+async fn alter(broker: Guarded, request: AlterTopicRequest) -> Result<AlterTopicResponse, Failure> {
     // Before any value is read.
     broker.require(Operation::AlterConfigs, topic(&request.name))?;
+    if request.name == AUDIT_TOPIC {
+        let message = "clients cannot change the audit topic; the nodes' settings `audit_retention` \
+                       and `audit_retention_bytes` set its retention";
+        return Err(Failure::new(ErrorCode::InvalidConfig, message));
+    }
     let given = settings::changes(&request.set, &request.unset)?;
     let set = given.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
     let set = set.collect();

@@ -15,8 +15,8 @@ use crate::{
     access::CLUSTER,
     broker::Broker,
     service::{
-        Guarded, cluster::reassign_partitions::begin_moves, refuse_internal, require_bucket_for,
-        require_disk, topic, wrong_answer,
+        Guarded, audit, cluster::reassign_partitions::begin_moves, refuse_internal,
+        require_bucket_for, require_disk, topic, wrong_answer,
     },
 };
 
@@ -29,6 +29,15 @@ pub(crate) async fn create_topic(
 
 /// `replicas` places those of each partition, leader first. Empty: the cluster places them.
 pub(crate) async fn create_placed(
+    broker: Guarded,
+    request: CreateTopicRequest,
+    replicas: Vec<Vec<BrokerId>>,
+) -> Result<CreateTopicResponse, Failure> {
+    let attempt = audit::topics::create(&broker, &request);
+    attempt.run_and(|broker| create(broker, request, replicas), audit::topics::created).await
+}
+
+async fn create(
     broker: Guarded,
     request: CreateTopicRequest,
     replicas: Vec<Vec<BrokerId>>,

@@ -23,7 +23,7 @@ use crate::{
         shard::Command,
         view::{PartitionView, Waiter},
     },
-    service::{Guarded, refuse_internal, timeout},
+    service::{Guarded, audit, refuse_internal, timeout},
 };
 
 /// Most parts of trimmed records that a partition keeps for their upload: 1 GiB.
@@ -51,6 +51,15 @@ pub(crate) async fn delete_records(
 }
 
 async fn delete_from_one(
+    broker: &Guarded,
+    wanted: &DeleteRecordsPartition,
+    deadline: Instant,
+) -> Result<Offset, Failure> {
+    let (attempt, complete) = audit::topics::trim(broker, wanted);
+    attempt.run_and(|broker| async move { trim(&broker, wanted, deadline).await }, complete).await
+}
+
+async fn trim(
     broker: &Guarded,
     wanted: &DeleteRecordsPartition,
     deadline: Instant,

@@ -8,7 +8,7 @@ use tidemark_protocol::{
 
 use crate::{
     access::CLUSTER,
-    service::{Guarded, refuse_internal, topic, wrong_answer},
+    service::{Guarded, audit, refuse_internal, topic, wrong_answer},
 };
 
 /// As in Kafka, `Delete` on the cluster covers every topic, whatever the ACLs of the topic say.
@@ -17,6 +17,13 @@ pub(crate) fn may_delete_any(broker: &Guarded) -> bool {
 }
 
 pub(crate) async fn delete_topic(
+    broker: Guarded,
+    request: DeleteTopicRequest,
+) -> Result<DeleteTopicResponse, Failure> {
+    audit::topics::delete(&broker, &request.name).run(|broker| delete(broker, request)).await
+}
+
+async fn delete(
     broker: Guarded,
     request: DeleteTopicRequest,
 ) -> Result<DeleteTopicResponse, Failure> {

@@ -1,5 +1,7 @@
 //! Transactions for operators: lists, describes and aborts them.
 
+use std::sync::Arc;
+
 use futures_util::future::join_all;
 use tidemark_coordinator::transactions::{
     TransactionListing, TransactionRequest, TransactionResponse, TransactionState,
@@ -12,18 +14,21 @@ use tidemark_protocol::{
         DescribeTransactionResponse, ListOpenTransactionsRequest, ListOpenTransactionsResponse,
         ListTransactionsRequest, ListTransactionsResponse, ListedTransaction, OpenTransaction,
         Operation, ProducerIdentity, TransactionStatus, UnavailableTransactions,
+        WriteMarkersRequest, WriteMarkersResponse,
     },
 };
 
 use super::{ask, wrong_answer};
 use crate::{
+    audit::Action,
     broker::Broker,
     coordinators::{
+        markers::write_markers,
         topics::{GROUPS, TRANSACTIONS},
         watch::led,
     },
     partitions::{producers::ActiveProducer, shard::Command},
-    service::{Guarded, timeout, transactional_id as named},
+    service::{Guarded, audit, timeout, transactional_id as named},
 };
 
 /// Longest wait until the answer to a question is committed, in milliseconds.
@@ -150,6 +155,25 @@ pub(crate) async fn abort_transaction(
     broker: Guarded,
     request: AbortTransactionRequest,
 ) -> Result<AbortTransactionResponse, Failure> {
+    let attempt = broker.audit(Action::TransactionAbort, &request.transactional_id);
+    attempt.run(|broker| abort(broker, request)).await
+}
+
+/// Ends a transaction in partitions of this broker without its coordinator.
+pub(crate) async fn write_markers_as_operator(
+    broker: Guarded,
+    request: WriteMarkersRequest,
+) -> Result<WriteMarkersResponse, Failure> {
+    let attempt = audit::cluster::write_markers(&broker, &request);
+    let outcome = write_markers(Arc::clone(&broker.coordinators), request).await;
+    attempt.end_all(outcome.as_ref().map(|response| &response.partitions[..]));
+    outcome
+}
+
+async fn abort(
+    broker: Guarded,
+    request: AbortTransactionRequest,
+) -> Result<AbortTransactionResponse, Failure> {
     let id = request.transactional_id;
     let abort = TransactionRequest::Abort { id: id.clone() };
     match ask(&broker, (Operation::Write, &id), request.timeout_ms, abort).await? {
@@ -186,7 +210,8 @@ pub(crate) async fn list_open_transactions(
             Err(failure) => unavailable.push(UnavailableTransactions { partition, failure }),
         }
     }
-    broker.sort_out(Operation::Read, &mut transactions, |one| one.partition);
+    let image = broker.image();
+    transactions.retain(|one| broker.may_by_id(&image, Operation::Read, one.partition.topic_id));
     transactions.sort_unstable_by_key(|it| it.started_ms);
     transactions.truncate(REQUEST_PARTITIONS_MAX);
     Ok(ListOpenTransactionsResponse { transactions, unavailable })

@@ -8,6 +8,7 @@ mod relocate;
 
 use clap::{Args, Subcommand};
 use tidemark_client::Admin;
+use tidemark_protocol::ids::AUDIT_TOPIC;
 
 use crate::{
     exit::{CliError, Exit},
@@ -46,7 +47,10 @@ pub(crate) async fn run(session: &Session, args: PartitionArgs) -> Result<Exit, 
 
 /// The selected partitions, or all. If a topic does not exist, the error suggests similar names.
 async fn selected(admin: &Admin, selections: &[Selection]) -> Result<Vec<Partition>, CliError> {
-    let known = admin.metadata(None).await?;
+    let mut known = admin.metadata(None).await?;
+    if selections.iter().any(|selection| selection.topic() == AUDIT_TOPIC) {
+        known.topics.extend(admin.audit_topic().await?);
+    }
     for selection in selections {
         if known.topics.iter().all(|topic| topic.name != selection.topic()) {
             return Err(session::unknown_topic(selection.topic(), &known));

@@ -166,6 +166,14 @@ async fn plan(
     if !planned.stuck.is_empty() {
         return Err(no_target(id, metadata, &planned.stuck));
     }
+    // Plans leave the audit topic to the controller, which needs one broker for it.
+    if metadata.brokers.iter().all(|other| other.id == id || other.draining)
+        && let Some(audit) = admin.audit_topic().await?
+    {
+        let stuck = [TopicPartition { topic_id: audit.id, partition: 0 }];
+        let metadata = MetadataResponse { topics: vec![audit], ..metadata.clone() };
+        return Err(no_target(id, &metadata, &stuck));
+    }
     let mut held = placement::partitions(&metadata.topics);
     held.retain(|it| it.metadata.replicas.contains(&id));
     let sizes = moves::progress(admin, &held).await?;

@@ -1,0 +1,223 @@
+//! The audit log of one node: it logs each event, and queues it for the audit topic.
+//!
+//! Recording never waits for the topic and never fails. `service/audit` describes the requests, and
+//! stores and searches the events. See `docs/design/audit.md`.
+
+mod action;
+pub(crate) mod format;
+mod queue;
+
+use std::{
+    io,
+    net::IpAddr,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use tidemark_controller::access::ANONYMOUS;
+use tidemark_protocol::{
+    NodeId, Offset,
+    messages::{AuditActor, AuditEvent, AuditOutcome},
+};
+use tokio::sync::{Notify, watch};
+
+pub(crate) use self::action::Action;
+use self::queue::Queue;
+use crate::{
+    access::{Caller, Identity},
+    metrics::Metrics,
+    process::clock::Clock,
+};
+
+/// The message of a log line, unless earlier releases had another for the event.
+const MESSAGE: &str = "audit event";
+
+#[derive(Debug)]
+pub(crate) struct AuditLog {
+    node: NodeId,
+    clock: Clock,
+    metrics: Metrics,
+    queue: Mutex<Queue>,
+    /// Wakes the writer.
+    pub(crate) recorded: Notify,
+    pub(crate) progress: watch::Sender<Progress>,
+}
+
+/// How far the writer is.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Progress {
+    /// The number of events that have left the queue.
+    pub(crate) done: u64,
+    /// The offset below which they are in the topic.
+    pub(crate) stored_end: Offset,
+    /// Why the last write has failed.
+    pub(crate) problem: Option<String>,
+}
+
+impl AuditLog {
+    /// `has_topic`: whether a writer will take the events.
+    pub(crate) fn new(node: NodeId, has_topic: bool, clock: &Clock, metrics: &Metrics) -> Self {
+        Self {
+            node,
+            clock: clock.clone(),
+            metrics: metrics.clone(),
+            queue: Mutex::new(Queue::new(node, clock.started_wall_ms(), has_topic)),
+            recorded: Notify::new(),
+            progress: watch::Sender::default(),
+        }
+    }
+
+    pub(crate) fn record(&self, event: AuditEvent) {
+        self.record_saying(event, None);
+    }
+
+    /// `message` is that of the log line. It must have users' text in quotes.
+    pub(crate) fn record_saying(&self, event: AuditEvent, message: Option<&str>) {
+        self.metrics.audit().recorded(event.outcome);
+        let now = (self.clock.monotonic_ms(), self.clock.wall_ms());
+        self.change(message, |queue| queue.add(event, now));
+    }
+
+    /// Records an authentication that has failed. `user`: the name that the client gave.
+    pub(crate) fn login_failed(
+        &self,
+        user: Option<&str>,
+        (address, protocol): (IpAddr, &str),
+        mechanism: &str,
+        reason: &str,
+    ) {
+        let (name, kind) = user.map_or((ANONYMOUS, "anonymous"), |name| (name, "unverified"));
+        let actor = AuditActor::new(name, kind, Some(address), protocol);
+        let mut event =
+            AuditEvent::new(actor, Action::Login.name(), mechanism, AuditOutcome::Denied);
+        event.reason = Some(reason.to_owned());
+        self.record(event);
+    }
+
+    /// Records a TLS handshake that has failed, if the client's certificate was the cause.
+    pub(crate) fn handshake_failed(&self, address: IpAddr, error: &io::Error) {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+        let is_of_certificate = matches!(
+            cause,
+            Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)
+        );
+        if is_of_certificate || error.kind() == io::ErrorKind::PermissionDenied {
+            self.login_failed(None, (address, "tls"), "certificate", &error.to_string());
+        }
+    }
+
+    /// An event that stands for an unknown number of missing ones.
+    pub(crate) fn gap(&self, reason: &str) -> AuditEvent {
+        queue::gap(node_actor(self.node), reason)
+    }
+
+    /// Records the counts of repeats: those whose interval is over or, with `is_urgent`, all.
+    pub(crate) fn summarize(&self, is_urgent: bool) {
+        let now_ms = self.clock.monotonic_ms();
+        self.change(None, |queue| queue.summarize(now_ms, is_urgent));
+    }
+
+    /// Queues the events that the last process could not store. It has logged them already.
+    pub(crate) fn resume(&self, events: Vec<AuditEvent>) {
+        self.change(None, |queue| {
+            queue.resume(events);
+            Vec::new()
+        });
+    }
+
+    /// The oldest pending events, as many as fit into one batch.
+    pub(crate) fn next_batch(&self) -> Vec<AuditEvent> {
+        self.lock().next_batch()
+    }
+
+    /// Removes a batch from the queue. `stored_end`: where it ends in the topic, if it is there.
+    pub(crate) fn complete(&self, count: usize, stored_end: Option<Offset>) {
+        self.change(None, |queue| queue.remove(count));
+        self.progress.send_modify(|progress| {
+            progress.done += count as u64;
+            progress.stored_end = stored_end.unwrap_or(progress.stored_end);
+            progress.problem = None;
+        });
+    }
+
+    /// The value of [`Progress::done`] at which everything recorded so far is stored or reported.
+    pub(crate) fn target(&self) -> u64 {
+        self.lock().target()
+    }
+
+    /// Empties the queue when the process ends.
+    pub(crate) fn take_pending(&self) -> Vec<AuditEvent> {
+        self.summarize(true);
+        let mut pending = Vec::new();
+        while let batch = self.next_batch()
+            && !batch.is_empty()
+        {
+            self.complete(batch.len(), None);
+            pending.extend(batch);
+        }
+        pending
+    }
+
+    /// Changes the queue, and logs the events that this yields.
+    fn change(&self, message: Option<&str>, change: impl FnOnce(&mut Queue) -> Vec<AuditEvent>) {
+        let events = {
+            let mut queue = self.lock();
+            let events = change(&mut queue);
+            self.metrics.audit().queued(queue.pending(), queue.dropped());
+            events
+        };
+        for event in &events {
+            let is_summary = event.count > 1 || event.action == AuditEvent::GAP;
+            log(event, message.filter(|_| !is_summary).unwrap_or(MESSAGE));
+        }
+        if !events.is_empty() {
+            self.recorded.notify_one();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The sender of a request, as the audit log names it.
+pub(crate) fn actor(caller: &Caller, protocol: &str) -> AuditActor {
+    let named = |user: &str, kind| AuditActor::new(user, kind, Some(caller.peer_ip), protocol);
+    match &caller.identity {
+        Identity::Anonymous => named(ANONYMOUS, "anonymous"),
+        Identity::User(name, _) => named(name, "user"),
+        Identity::External(name) => named(name, "external"),
+        Identity::Administrator => named("administrator", "administrator"),
+        Identity::Node(node) => named(&node.to_string(), "node"),
+    }
+}
+
+/// A node that acts by itself.
+pub(crate) fn node_actor(node: NodeId) -> AuditActor {
+    AuditActor::new(&node.to_string(), "node", None, "internal")
+}
+
+/// Fields that are strings are quoted and escaped by both log formats.
+fn log(event: &AuditEvent, message: &str) {
+    let AuditActor { user, user_type, address, protocol, via, .. } = &event.actor;
+    let user = match user_type.as_str() {
+        "anonymous" => ANONYMOUS.to_owned(),
+        "administrator" => "the administrator".to_owned(),
+        "node" => format!("node {}", user.escape_debug()),
+        _ => format!("{user:?}"),
+    };
+    let changes = (!event.changes.is_empty()).then(|| format::changes(&event.changes));
+    tracing::info!(
+        target: "audit",
+        %user,
+        client = address.as_deref().map(tracing::field::display),
+        protocol,
+        via,
+        action = event.action,
+        resource = event.resource,
+        outcome = event.outcome.name(),
+        changes = changes.map(tracing::field::display),
+        reason = event.reason,
+        count = (event.count > 1).then_some(event.count),
+        "{message}"
+    );
+}

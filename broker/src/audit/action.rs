@@ -1,0 +1,85 @@
+//! The actions that audit events name. `docs/operations/audit.md` has the same list.
+
+use tidemark_protocol::messages::{AuditEvent, Operation, ResourceKind};
+
+macro_rules! actions {
+    ($($variant:ident = $name:expr,)+) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Action { $($variant,)+ }
+
+        impl Action {
+            const ALL: &[Self] = &[$(Self::$variant,)+];
+
+            pub(crate) const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)+ }
+            }
+        }
+    };
+}
+
+actions! {
+    TopicCreate = "topic.create",
+    TopicDelete = "topic.delete",
+    TopicConfigure = "topic.configure",
+    TopicAddPartitions = "topic.add-partitions",
+    TopicTrim = "topic.trim",
+    PartitionReassign = "partition.reassign",
+    PartitionElect = "partition.elect",
+    GroupSeek = "group.seek",
+    GroupUndoSeek = "group.undo-seek",
+    GroupCommit = "group.commit",
+    GroupDeleteOffsets = "group.delete-offsets",
+    GroupDelete = "group.delete",
+    GroupRemoveMember = "group.remove-member",
+    GroupConfigure = "group.configure",
+    GroupRequeue = "group.requeue",
+    GroupSkip = "group.skip",
+    GroupRedrive = "group.redrive",
+    TransactionAbort = "transaction.abort",
+    TransactionCommit = "transaction.commit",
+    SchemaRegister = "schema.register",
+    SchemaImport = "schema.import",
+    SchemaDelete = "schema.delete",
+    SchemaConfigure = "schema.configure",
+    SchemaReserveIds = "schema.reserve-ids",
+    UserCreate = "user.create",
+    UserPassword = "user.password",
+    UserDelete = "user.delete",
+    UserExport = "user.export",
+    AclCreate = "acl.create",
+    AclDelete = "acl.delete",
+    AclEnforce = "acl.enforce",
+    QuotaConfigure = "quota.configure",
+    MirrorStart = "mirror.start",
+    MirrorPromote = "mirror.promote",
+    MirrorDelete = "mirror.delete",
+    BucketRestore = "bucket.restore",
+    BrokerDrain = "broker.drain",
+    BrokerUndrain = "broker.undrain",
+    BrokerRemove = "broker.remove",
+    ControllerAdd = "controller.add",
+    ControllerRemove = "controller.remove",
+    ClusterDefaults = "cluster.defaults",
+    ClusterThrottle = "cluster.throttle",
+    ClusterUpgrade = "cluster.upgrade",
+    Login = "login",
+    Impersonate = "node.impersonate",
+    NodeRequest = "node.request",
+    AuditSearch = "audit.search",
+    AuditGap = AuditEvent::GAP,
+}
+
+impl Action {
+    /// The action of a denied request that is not one of the above, such as `topic.write`.
+    pub(crate) fn of_denial(kind: ResourceKind, operation: Operation) -> String {
+        format!("{}.{}", kind.name(), operation.name())
+    }
+
+    /// Every action that an event can have.
+    pub(crate) fn names() -> impl Iterator<Item = String> {
+        let denials = ResourceKind::ALL.into_iter().flat_map(|kind| {
+            Operation::ALL.into_iter().map(move |operation| Self::of_denial(kind, operation))
+        });
+        Self::ALL.iter().map(|action| action.name().to_owned()).chain(denials)
+    }
+}

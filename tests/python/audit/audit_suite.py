@@ -1,0 +1,13 @@
+"""Runs scenarios for the audit log, with real brokers and clients. Prints `ok` at the end.
+
+    PYTHONPATH=tests/python:tests/python/bucket:tests/python/gateway python3 tests/python/audit/audit_suite.py target/debug walk
+
+It needs the packages of the gateway's scenarios. `cargo test audit::` installs and runs everything.
+"""
+
+from gateway_suite import run
+from guarantees import callers, cluster, protection, restarts
+from walk import walk
+
+if __name__ == "__main__":
+    run({it.__name__: it for it in (walk, callers, protection, restarts, cluster)}, __doc__)

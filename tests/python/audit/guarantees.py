@@ -1,0 +1,190 @@
+"""The audit log names the real caller, cannot be changed, and reports its gaps."""
+
+import contextlib
+import http.client
+import json
+import shutil
+import ssl
+
+from apis import ROOT
+from confluent_kafka import Consumer, KafkaException, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+from events import TOPIC, changes, report, search
+from nodes import PASSWORD, Nodes, Site, basic
+from processes import HOST, PATIENCE_S, reserve_port, wait_until
+from wire import Kafka, array, i8, i16, i32, i64, text
+
+# Another address of the loopback interface, which tells a client from the gateway.
+CLIENT = "127.0.0.9"
+
+
+def stop(nodes: Nodes, node: int) -> None:
+    process = nodes.processes.pop(node)
+    process.terminate()
+    assert process.wait(PATIENCE_S) == 0
+
+
+def log_of(nodes: Nodes, node: int = 1) -> str:
+    return (nodes.site.directory / f"{nodes.name}-{node}.log").read_text()
+
+
+def https(nodes: Nodes, port: int, request: str, authorization: str, body: object = None) -> int:
+    context = ssl.create_default_context(cafile=nodes.ca)
+    connection = http.client.HTTPSConnection(HOST, port, timeout=PATIENCE_S, context=context, source_address=(CLIENT, 0))
+    method, path = request.split()
+    with contextlib.closing(connection):
+        headers = {"Authorization": authorization, "x-tidemark-console": "1"}
+        connection.request(method, path, None if body is None else json.dumps(body), headers)
+        return connection.getresponse().status
+
+
+def callers(site: Site) -> None:
+    port = reserve_port()
+    with site.nodes("callers", is_secured=True, console="write", http_listen=f"{HOST}:{port}") as nodes:
+        nodes.create_topic("orders")
+        nodes.create_user("alice", "--admin")
+        nodes.create_user("shop", "--consume", "*")
+        nodes.cli("cluster", "enforce-access", "--yes")
+
+        def only(*filters: str) -> tuple[str, str, str, str]:
+            [event] = search(nodes, *filters)
+            return event["actor"]["user"], event["actor"]["address"], event["actor"]["protocol"], event["outcome"]
+
+        assert only("--action", "acl.enforce") == ("administrator", HOST, "native", "success")
+        alice, shop = AdminClient(nodes.librdkafka("alice")), AdminClient(nodes.librdkafka("shop"))
+        alice.create_topics([NewTopic("kafka", 1)])["kafka"].result()
+        assert only("--resource", "kafka") == ("alice", HOST, "kafka", "success")
+        for _ in range(5):
+            assert shop.delete_topics(["kafka"])["kafka"].exception()
+        denials = search(nodes, "--user", "shop", "--action", "topic.delete", "--outcome", "denied")
+        assert sum(event["count"] for event in denials) == 5 and len(denials) <= 3, denials
+        assert TOPIC not in alice.list_topics(timeout=PATIENCE_S).topics
+
+        assert https(nodes, nodes.ports[1], "POST /v1/topics", basic("alice"), {"name": "web"}) < 300
+        assert only("--resource", "web") == ("alice", CLIENT, "http", "success")
+        assert https(nodes, nodes.ports[1], "DELETE /v1/topics/web", basic("shop")) == 403
+        assert only("--resource", "web", "--user", "shop") == ("shop", CLIENT, "http", "denied")
+        assert https(nodes, nodes.ports[1], "DELETE /subjects/s", basic("shop")) == 403
+        assert only("--action", "schema") == ("shop", CLIENT, "registry", "denied")
+        seek = {"group": "billing", "topics": ["orders"], "to": "latest", "dry_run": False}
+        assert https(nodes, port, "POST /console/api/group/seek", basic("alice"), seek) == 200
+        assert only("--action", "group.seek", "--outcome", "success") == ("alice", CLIENT, "console", "success")
+
+        hostile = "eve\n\x1b[2J\u202e"
+        assert https(nodes, nodes.ports[1], "GET /v1/topics", basic(hostile)) == 401
+        assert only("--action", "login", "--user", "eve*") == (hostile, CLIENT, "http", "denied")
+        with contextlib.suppress(KafkaException):
+            AdminClient(nodes.librdkafka("nobody") | {"log_level": 0}).list_topics(timeout=2)
+        assert wait_until("the failed login", lambda: search(nodes, "--user", "nobody"))[0]["actor"]["protocol"] == "kafka"
+        for shown in (nodes.cli("audit"), log_of(nodes)):
+            assert not any(part in shown for part in ("eve\n", "\x1b", "\u202e", PASSWORD)), shown
+        assert 'access changed: user "shop" has a new password' in log_of(nodes)
+
+        assert "alter cluster" in nodes.cli("--login", "shop/tidemark.toml", "audit", fails=True)
+        assert only("--action", "audit.search") == ("shop", HOST, "native", "denied")
+        assert first_record(nodes, "shop") is None
+        record = first_record(nodes, "alice")
+        assert record and json.loads(record)["version"] == 1
+
+
+def first_record(nodes: Nodes, user: str) -> bytes | None:
+    """`None` if the user may not read the audit topic."""
+    with contextlib.closing(Consumer(nodes.librdkafka(user) | {"group.id": "siem", "enable.auto.commit": False})) as consumer:
+        if consumer.list_topics(TOPIC, timeout=PATIENCE_S).topics[TOPIC].error:
+            return None
+        consumer.assign([TopicPartition(TOPIC, 0, 0)])
+        return bytes(consumer.poll(PATIENCE_S).value())
+
+
+def protection(site: Site) -> None:
+    with site.nodes("protection", log_level="error") as nodes, contextlib.closing(Kafka(nodes.ports[1])) as kafka:
+        assert search(nodes) == []
+        nodes.create_topic("orders")
+        assert len(search(nodes)) == 1 and "topic.create" in log_of(nodes)
+        assert nodes.cli("topic", "list", "--internal", "-o", "name").split() == ["orders"]
+        assert "no action matches" in nodes.cli("audit", "--action", "topic.remove", fails=True)
+
+        nodes.cli("produce", TOPIC, stdin="forged\n", fails=True)
+        kafka.call(21, 0, array(text(TOPIC) + array(i32(0) + i64(-1))) + i32(30_000))
+        kafka.call(33, 0, array(i8(2) + text(TOPIC) + array(text("retention.ms") + text("1"))) + i8(0))
+        kafka.call(37, 0, array(text(TOPIC) + i32(3) + i32(-1)) + i32(30_000) + i8(0))
+        kafka.call(20, 0, array(text(TOPIC)) + i32(30_000))
+        attacks = [(event["action"], event["outcome"]) for event in search(nodes, "--resource", TOPIC)]
+        assert attacks == [(f"topic.{it}", "failure") for it in ("trim", "configure", "add-partitions", "delete")], attacks
+        assert len(search(nodes, "--resource", "orders")) == 1
+
+        secret = array(text("ssl.key.password") + text("hunter2"))
+        kafka.call(19, 0, array(text("secret") + i32(1) + i16(1) + array() + secret) + i32(30_000))
+        assert "hunter2" not in json.dumps(search(nodes)) + log_of(nodes)
+
+        nodes.cli("consume", "orders", "--group", "other", "-e")
+        for offset in (*range(1, 20), 7):
+            kafka.commit("manual", "orders", offset)
+        commits = [changes(event)["orders/0"][1] for event in search(nodes, "--resource", "manual")]
+        assert commits == ["1", "2", "3", "4", "5", "7"], commits
+
+        assert report(nodes, "--limit", "2")["omitted"] > 0
+        kafka.call(20, 0, array(*(text(f"missing-{number}") for number in range(500))) + i32(30_000))
+        flood = report(nodes, "--action", "user")
+        assert not flood["events"] and "too many distinct requests" in flood["gaps"][0], flood
+
+
+def restarts(site: Site) -> None:
+    with site.nodes("restarts", initial_feature_level="3") as nodes:
+        nodes.create_topic("early")
+        assert "cluster upgrade" in nodes.cli("audit", fails=True)
+        assert 'resource="early"' in log_of(nodes) and not (site.directory / "restarts-1/topics" / TOPIC).exists()
+        nodes.cli("cluster", "upgrade", "--yes")
+        found = report(nodes)
+        assert "before the cluster reached feature level 4" in found["gaps"][0], found
+        assert [changes(event) for event in found["events"]] == [{"feature_level": ("3", "4")}]
+        since = ["--since", str(found["events"][0]["time_ms"] + 1)]
+
+        nodes.create_topic("kept")
+        stop(nodes, 1)
+        nodes.start(1)
+        assert [event["resource"] for event in search(nodes, *since)] == ["kept"]
+        nodes.kill(1)
+        shutil.copy(ROOT / "tests/data/audit-1.jsonl", site.directory / "restarts-1/audit")
+        nodes.start(1)
+        assert "did not shut down cleanly" in report(nodes, *since, "--user", "nobody")["gaps"][0]
+        [saved] = report(nodes, "--since", "2026-01-01", "--user", "alice")["events"]
+        assert changes(saved) == {"retention_ms": ("604800000", "3600000")}
+
+        stop(nodes, 1)
+        nodes.flags = {"audit_retention": "1s"}
+        nodes.start(1)
+        wait_until("the retention", lambda: "retention has deleted" in " ".join(report(nodes, *since)["gaps"]))
+
+
+def cluster(site: Site) -> None:
+    with site.nodes("cluster", 3, is_secured=True) as nodes:
+        nodes.create_user("alice", "--admin")
+        for node in nodes.ports:
+            assert https(nodes, nodes.ports[node], "POST /v1/topics", basic("alice"), {"name": f"t{node}"}) < 300
+        created = search(nodes, "--action", "topic.create")
+        assert [(it["resource"], it["actor"]["address"]) for it in created] == [(f"t{it}", CLIENT) for it in nodes.ports]
+        nodes.cli("topic", "delete", "t1", "t2", "t3", "--yes")
+
+        def replicas() -> list[int]:
+            [partition] = json.loads(nodes.cli("partition", "list", TOPIC, "-o", "json"))["partitions"]
+            return sorted(partition["isr"])
+
+        wait_until("three replicas", lambda: replicas() == [1, 2, 3])
+        nodes.cli("broker", "drain", "3", "--yes")
+        assert replicas() == [1, 2]
+        nodes.cli("broker", "undrain", "3")
+        wait_until("three replicas again", lambda: replicas() == [1, 2, 3])
+
+        search(nodes)
+        stop(nodes, 3)
+        found = report(nodes, "--action", "topic.delete")
+        assert len(found["events"]) == 3 and "node 3" in found["gaps"][0], found
+        # Without a majority node 1 cannot store its events, and keeps them across its restart.
+        nodes.kill(2)
+        assert https(nodes, nodes.ports[1], "GET /v1/topics", basic("eve")) == 401
+        stop(nodes, 1)
+        nodes.start(1, 2, 3)
+        wait_until("the saved event", lambda: report(nodes, "--user", "eve")["events"])
+        [gap] = wait_until("the gap", lambda: report(nodes, "--action", "audit.gap")["events"])
+        assert gap["node"] == 2
