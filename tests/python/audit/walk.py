@@ -68,6 +68,7 @@ def walk(site: Site) -> None:
     port, bucket = reserve_port(), site.directory / "bucket"
     bucket.mkdir()
     flags = {"console": "write", "http_listen": f"{HOST}:{port}", "auto_create_topics": "true"}
+    flags["sources_dir"] = str(site.directory)
     with site.nodes("walk", 1, False, **flags, bucket_url=f"file://{bucket}", bucket_lag="1s") as nodes:
         steps = Walk(nodes)
         steps.fill("orders")
@@ -133,12 +134,12 @@ def native_cluster(steps: Walk) -> None:
     with steps.expect("native reassign_partitions", "cluster.throttle", "cluster", {"bytes_per_second": (None, "9000000")}):
         steps.native(45, [[], 9_000_000, False, 30_000])
     with steps.expect("native elect_leaders", "partition.elect", "cluster"):
-        steps.native(47, [0, None, [], 30_000])
+        steps.native(47, [0, [], None, 30_000])
     # The first request creates the coordinators' topic.
     steps.native(26, [1, "bank", 30_000])
     with tidemark_client.Client(HOST, steps.nodes.ports[1]) as client:
         wait_until("the coordinator", lambda: has_identity(client))
-    with steps.expect("native abort_transaction", "transaction.abort", "bank"):
+    with steps.expect("native abort_transaction", "transaction.abort", "bank", None, "failure"):
         steps.native(55, ["bank", 30_000])
     with steps.expect("native write_markers", "transaction.abort", "producer 7", {"orders/0": ("open", "aborted")}):
         steps.native(84, [[7, 1], 1, False, [orders], 30_000])
@@ -215,12 +216,14 @@ def kafka_groups(steps: Walk, kafka: Kafka) -> None:
 def kafka_cluster(steps: Walk, kafka: Kafka) -> None:
     with steps.expect("kafka IncrementalAlterConfigs", "cluster.defaults", "cluster", {"max_batch_bytes": ("2097152", None)}):
         kafka.call(44, 0, array(i8(4) + text("") + array(text("message.max.bytes") + i8(1) + i16(-1))) + i8(0))
-    acl = i8(2) + text("orders") + text("User:app") + text("*") + i8(3) + i8(3)
+    acl = i8(2) + text("orders") + i8(3) + text("User:app") + text("*") + i8(3) + i8(3)
     rule = 'allow "app" from "*" to read topic "orders"'
+    # Kafka's requests for users and ACLs need a cluster that has a user.
+    steps.nodes.cli("user", "create", "first", "--password", stdin=PASSWORD)
     with steps.expect("kafka CreateAcls", "acl.create", "orders", {"acl": (None, rule)}):
-        kafka.call(30, 0, array(acl))
+        kafka.call(30, 1, array(acl))
     with steps.expect("kafka DeleteAcls", "acl.delete", "orders", {"acl": (rule, None)}):
-        kafka.call(31, 0, array(acl))
+        kafka.call(31, 1, array(acl))
     with steps.expect("kafka AlterClientQuotas", "quota.configure", "app", {"consumer_byte_rate": (None, "5000")}):
         rate = text("consumer_byte_rate") + struct.pack(">d", 5000) + i8(0)
         kafka.call(49, 0, array(array(text("user") + text("app")) + array(rate)) + i8(0))
@@ -301,8 +304,9 @@ def console_groups(steps: Walk, port: int) -> None:
 
 def mirrors(steps: Walk, source: Nodes) -> None:
     source.create_topic("mirrored")
-    values: Values = {"source": (None, source.address())}
-    steps.cli("change_mirror", f"mirror start m --source {source.address()}", "mirror.start", "m", values)
+    (source.site.directory / "east.properties").write_text(f"bootstrap.servers={source.address()}\n")
+    steps.cli("change_mirror", "mirror start m --source east", "mirror.start", "m", {"source": (None, "east")})
+    steps.cli("change_mirror", "mirror delete m --yes", "mirror.delete", "m", {"source": ("east", None)})
+    steps.nodes.cli("mirror", "start", "m", "--source", "east")
     with steps.expect("native change_mirror", "mirror.promote", "m", {"force": (None, "true")}):
         wait_until("the promotion", lambda: steps.nodes.run("mirror", "promote", "m", "--force", "--yes").returncode == 0)
-    steps.cli("change_mirror", "mirror delete m --yes", "mirror.delete", "m")

@@ -214,7 +214,7 @@ fn configure(
             attempt.note(name, value(old), value(new));
         }
     };
-    // A source is a name or a list of addresses, but someone may try a URL with a password.
+    // A source is the name of a file, but someone may try a URL with a password.
     note("source", |it| it.source.rsplit('@').next().unwrap_or_default().to_owned());
     note("topics", |it| list(&it.topics));
     note("exclude", |it| list(&it.exclude));
