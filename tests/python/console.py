@@ -9,7 +9,7 @@ import sys
 
 from playwright.sync_api import sync_playwright
 
-HTTP = f"http://{os.environ['HTTP']}/"
+HTTP = f"http://{os.environ.get('HTTP')}/"
 SHOTS = os.environ.get("SHOTS")
 # A busy machine is slow; a person would still see nothing wrong.
 PATIENCE_MS = 20_000
@@ -21,9 +21,18 @@ def browser_path():
     return found[0] if found else sys.exit("install Chromium: apt-get install chromium")
 
 
+def launch(tool):
+    quiet = ["--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
+    return tool.chromium.launch(executable_path=browser_path(), args=quiet)
+
+
 def visit(page, view, heading, name):
     page.goto(HTTP + view)
     page.get_by_role("heading", name=heading, level=1).wait_for()
+    check_view(page, name)
+
+
+def check_view(page, name):
     if SHOTS:
         page.wait_for_timeout(700)
         page.screenshot(path=pathlib.Path(SHOTS) / f"{name}.png", full_page=True)
@@ -168,6 +177,14 @@ def redrive_dead_letters(page):
     page.get_by_role("row", name="jobs 0 0 2 0 0 0 0 0").wait_for()
 
 
+def empty_lists_say_why(page):
+    """This cluster has no schemas, and enforces no ACLs."""
+    page.goto(HTTP + "#/topics/orders/schemas")
+    page.get_by_text("No subject is named orders-key").wait_for()
+    page.get_by_role("main").get_by_role("link", name="Access").click()
+    page.get_by_text("ACLs are not enforced").wait_for()
+
+
 def follow_a_group_from_its_topic(page):
     page.goto(HTTP + "#/topics/orders/details")
     page.get_by_role("link", name="billing").click()
@@ -203,8 +220,7 @@ def first_view_ms(context):
 
 def main():
     with sync_playwright() as tool:
-        quiet = ["--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
-        browser = tool.chromium.launch(executable_path=browser_path(), args=quiet)
+        browser = launch(tool)
         complaints = []
         for width in (1280, 390):
             for scheme in ("light", "dark"):
@@ -223,6 +239,7 @@ def main():
                     set_back_and_undo(page)
                     redrive_dead_letters(page)
                     write_and_follow(page)
+                    empty_lists_say_why(page)
                     follow_a_group_from_its_topic(page)
                     print("the first view takes {:.0f} ms, {:.0f} ms of the processor".format(*first_view_ms(context)))
                 context.close()
@@ -231,4 +248,5 @@ def main():
     print("ok")
 
 
-main()
+if __name__ == "__main__":
+    main()

@@ -1,6 +1,6 @@
 //! The console, in a real browser.
 
-use std::path::Path;
+use std::{env, fs, path::Path};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -12,7 +12,8 @@ use tidemark_client::{
 use tidemark_tests::{
     cli::Cli,
     http,
-    process::{Broker, BrokerConfig},
+    process::{Broker, BrokerConfig, program},
+    repository,
     tools::{check_script, python},
 };
 
@@ -92,6 +93,31 @@ async fn people_find_their_way_in_a_browser() -> Result<()> {
     let output = tokio::task::spawn_blocking(move || script.output()).await?.context("python3")?;
     println!("{}", String::from_utf8_lossy(&output.stdout));
     check_script(&output)
+}
+
+#[test]
+fn schemas_access_and_the_audit_log_are_shown_under_the_users_acls() -> Result<()> {
+    let scripts = repository::root().join("tests/python");
+    let packages = fs::read_to_string(scripts.join("gateway/requirements.txt"))?;
+    let mut script = python("console_admin.py", &packages.lines().collect::<Vec<_>>())?;
+    let installed = script.get_envs().find_map(|(_, path)| path).context("the packages' path")?;
+    let path =
+        env::join_paths([installed.into(), scripts.join("bucket"), scripts.join("gateway")])?;
+    script.env("PYTHONPATH", path).arg(program("tidemarkd").parent().context("in a folder")?);
+    check_script(&script.output()?)
+}
+
+#[test]
+fn an_overview_without_a_login_hides_users_and_the_audit_log() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = BrokerConfig::new(dir.path())?.flag("console", "overview").start()?;
+    let get = |path: &str| http::get(broker.http_address(), &format!("/console/api/{path}"));
+    assert_eq!(get("subjects")?.status, 200);
+    for path in ["access/users", "access/acls", "access/quotas", "access/topic?topic=a", "audit"] {
+        let answer = get(path)?;
+        assert!(answer.status == 403 && answer.body.contains("--console read"), "{path}");
+    }
+    Ok(())
 }
 
 /// A broker with two records of 40 kB in `orders`, each in a batch of its own.

@@ -175,14 +175,13 @@ pub(crate) async fn topic(session: Session, Query(query): Query<TopicQuery>) -> 
     let names: BTreeSet<_> = rules.iter().map(|rule| rule.user.as_str()).collect();
     let rows = names.into_iter().map(|name| Rights { name, operations: BTreeMap::new() });
     let mut page = Page::of(rows, skip, ROWS_PER_PAGE);
+    // Only brokers know whether a denial names the same certificate in another notation.
+    let denies_certificate =
+        rules.iter().any(|rule| rule.permission == Permission::Deny && has_notations(&rule.user));
     for Rights { name, operations } in &mut page.rows {
         let mut own: Vec<_> = rules.iter().copied().filter(|rule| rule.user == *name).collect();
-        // Only brokers know whether a denial names the same certificate in another notation.
-        let may_alias = |rule: &&Rule| {
-            rule.permission == Permission::Deny && rule.user != *name && has_notations(&rule.user)
-        };
         let spellings;
-        if has_notations(name) && rules.iter().any(may_alias) {
+        if denies_certificate && has_notations(name) {
             spellings = describe(&session, Some(name)).await?.rules;
             own = spellings.iter().filter(decides).collect();
         }

@@ -31,6 +31,7 @@ const SCRIPTS: &[Asset] = scripts![
     "lists.js",
     "schemas.js",
     "access.js",
+    "audit.js",
 ];
 const OTHERS: &[Asset] = &[
     ("console.css", "text/css; charset=utf-8", include_str!("../web/console.css")),

@@ -44,7 +44,7 @@ impl Failure {
                 | ErrorCode::UnknownSchemaVersion
                 | ErrorCode::UnknownSchema,
             ) => StatusCode::NOT_FOUND,
-            Some(ErrorCode::InvalidSubject) => StatusCode::BAD_REQUEST,
+            Some(ErrorCode::InvalidRequest | ErrorCode::InvalidSubject) => StatusCode::BAD_REQUEST,
             Some(ErrorCode::GroupNotEmpty) => StatusCode::CONFLICT,
             Some(
                 ErrorCode::NotAuthenticated

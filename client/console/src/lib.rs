@@ -10,6 +10,7 @@
 
 mod access;
 mod assets;
+mod audit;
 mod clients;
 mod cluster;
 mod failure;
@@ -178,7 +179,8 @@ impl Console {
             .route("/console/api/access/users", get(access::users))
             .route("/console/api/access/acls", get(access::acls))
             .route("/console/api/access/quotas", get(access::quotas))
-            .route("/console/api/access/topic", get(access::topic));
+            .route("/console/api/access/topic", get(access::topic))
+            .route("/console/api/audit", get(audit::search));
         if access >= Access::Read {
             router = router
                 .route("/console/api/records", get(records::list))

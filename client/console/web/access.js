@@ -57,13 +57,13 @@ const rate = (value, show) => (value == null ? '–' : `${show(value)}/s`);
 
 const QUOTAS = {
   noun: 'quotas',
-  head: html`<th>Applies to</th><th class="number">Produce</th><th class="number">Consume</th><th class="number">Connections</th>`,
+  head: html`<th>Applies to</th><th class="number">Produce</th><th class="number">Consume</th><th class="number wide">Connections</th>`,
   row: (it) => html`<tr>
     <th scope="row" class="words">${ENTITIES.filter(([key]) => it[key] != null).map(([key, label]) => html`<div>
       ${it[key] === '' ? `each ${label} by default` : html`${label} <code><${key === 'user' ? Principal : Name} name=${it[key]} of=${it[key]} /></code>`}
-    </div>`)}</th>
+    </div>`)}${it.connection_creation_rate != null && html`<small class="narrow">${count(it.connection_creation_rate)} connections/s</small>`}</th>
     <td class="number">${rate(it.producer_byte_rate, bytes)}</td><td class="number">${rate(it.consumer_byte_rate, bytes)}</td>
-    <td class="number">${rate(it.connection_creation_rate, count)}</td>
+    <td class="number wide">${rate(it.connection_creation_rate, count)}</td>
   </tr>`,
 };
 

@@ -21,7 +21,7 @@ function route() {
   };
 }
 
-const AREAS = new Map([['topics', 'Topics'], ['groups', 'Groups'], ['schemas', 'Schemas'], ['access', 'Access']]);
+const AREAS = new Map([['topics', 'Topics'], ['groups', 'Groups'], ['schemas', 'Schemas'], ['access', 'Access'], ['audit', 'Audit']]);
 
 function View({ path, fields, cluster, reload }) {
   const [area, name, ...rest] = path;
@@ -34,12 +34,13 @@ function View({ path, fields, cluster, reload }) {
   }, []);
   if (!AREAS.has(area)) return html`<${Overview} cluster=${cluster} reload=${reload} />`;
   if (!views) return html`<${Problem} text=${error} />`;
-  const { Topics, Topic, Group, Groups, Subject, Subjects, Access } = views;
+  const { Topics, Topic, Group, Groups, Subject, Subjects, Access, Audit } = views;
   if (area === 'topics' && name) return html`<${Topic} key=${name} name=${name} place=${rest} fields=${fields} cluster=${cluster} />`;
   if (area === 'topics') return html`<${Topics} cluster=${cluster} />`;
   if (area === 'schemas' && name) return html`<${Subject} key=${name} name=${name} fields=${fields} cluster=${cluster} />`;
   if (area === 'schemas') return html`<${Subjects} fields=${fields} cluster=${cluster} />`;
   if (area === 'access') return html`<${Access} tab=${name} name=${rest[0]} cluster=${cluster} />`;
+  if (area === 'audit') return html`<${Audit} fields=${fields} cluster=${cluster} />`;
   if (area === 'groups' && name) return html`<${Group} key=${name} name=${name} cluster=${cluster} />`;
   return html`<${Groups} cluster=${cluster} />`;
 }

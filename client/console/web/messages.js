@@ -291,6 +291,6 @@ export function Topic({ name, place, fields, cluster }) {
   return html`
     <h1><a href="#/topics">Topics</a> / ${name}</h1>
     <p class="about">${known ? html`${counted(known.records, 'record')}, latest ${ago(known.newest_ms)}` : ' '}</p>
-    <nav class="tabs">${tab('', 'Messages')} ${tab('/details', 'Partitions and settings')} ${tab('/schemas', 'Schemas')} ${tab('/access', 'Access')}</nav>
+    <nav class="tabs">${tab('', 'Messages')} ${tab('/details', html`<span class="wide">Partitions and settings</span><span class="narrow">Details</span>`)} ${tab('/schemas', 'Schemas')} ${tab('/access', 'Access')}</nav>
     ${view}`;
 }

@@ -5,3 +5,4 @@ export { Topic } from './messages.js';
 export { Group, Groups } from './groups.js';
 export { Subject, Subjects } from './schemas.js';
 export { Access } from './access.js';
+export { Audit } from './audit.js';
