@@ -41,6 +41,7 @@ Where to find:
   migrate from Kafka, standby  tidemark mirror check, tidemark mirror start, tidemark mirror promote
   schema registry              tidemark schema register, tidemark schema import, tidemark consume --decode
   tiered storage               tidemark topic alter --set remote.storage.enable=true
+  broker-wide topic defaults   tidemark cluster defaults
   ISR, under-replication       tidemark partition list, tidemark partition describe
   fsync before acknowledging   tidemark topic alter --set durability=disk
   reassign partitions          tidemark partition move

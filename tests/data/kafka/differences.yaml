@@ -14,7 +14,6 @@
 - {at: 'DescribeConfigs.results[resourceName="$a"].configs[name="copy_to_bucket"]'}
 
 "Broker settings":
-- {at: "DescribeConfigs.results.configs.readOnly", kafka: false, tidemark: true, case: "DescribeConfigs: the broker"}
 - {at: 'DescribeConfigs.results[resourceName="1"].configs[name="default.replication.factor"].value', kafka: "1", tidemark: "3"}
 - {at: 'DescribeConfigs.results[resourceName="1"].configs[name="log.retention.ms"].value', kafka: null, tidemark: "604800000"}
 - {at: 'DescribeConfigs.results[resourceName="1"].configs[name="offsets.retention.minutes"].value', kafka: "10080"}

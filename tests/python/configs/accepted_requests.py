@@ -15,7 +15,8 @@ UNKNOWN_TOPIC, INVALID_TOPIC = 3, 17
 def await_coordinator(nodes: Nodes, group: str) -> None:
     def is_ready() -> bool:
         call(nodes, 10, 0, string(group))
-        return call(nodes, 12, 0, string(group) + struct.pack(">i", 1) + string("nobody")).number("h") not in COORDINATOR_NOT_READY
+        heartbeat = call(nodes, 12, 0, string(group) + struct.pack(">i", 1) + string("nobody"))
+        return heartbeat.number("h") not in COORDINATOR_NOT_READY
 
     wait_until(f"the coordinator of {group}", is_ready)
 

@@ -31,7 +31,7 @@ def check(target: Nodes, topic: str, retention_source: str) -> None:
 def restored(site: Site) -> None:
     (site.directory / "bucket").mkdir()
     bucket = {"bucket_url": (site.directory / "bucket").as_uri(), "bucket_lag": "200ms"}
-    with site.nodes("lost", **bucket) as source:
+    with site.nodes("lost", 1, False, **bucket) as source:
         fill(source)
         source.cli("bucket", "status", "--sync")
         source.cli("topic", "delete", "inheriting", "--yes")
@@ -41,7 +41,7 @@ def restored(site: Site) -> None:
         defaults(source, "--set", "retention_ms=30d")
         source.cli("topic", "alter", "inheriting", "--unset", "retention_ms")
         source.cli("bucket", "status", "--sync")
-    with site.nodes("new", topic_defaults=HOSTILE, **bucket) as target:
+    with site.nodes("new", 1, False, topic_defaults=HOSTILE, **bucket) as target:
         target.cli("cluster", "restore", "--yes")
         assert values(target)["retention_ms"] == (days(30), "dynamic")
         check(target, "inheriting", "cluster")
