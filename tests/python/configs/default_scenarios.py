@@ -22,7 +22,8 @@ def send(nodes: Nodes, topic: str, payloads: list[bytes], timestamp_ms: int = 0)
 
 
 def log_start(nodes: Nodes, topic: str) -> int:
-    return int(json.loads(nodes.cli("topic", "describe", topic, "-o", "json"))["topics"][0]["partitions"][0]["log_start_offset"])
+    (described,) = json.loads(nodes.cli("topic", "describe", topic, "-o", "json"))["topics"]
+    return int(described["partitions"][0]["log"]["log_start_offset"])
 
 
 def dynamic(site: Site) -> None:
@@ -114,6 +115,7 @@ def configured(site: Site) -> None:
 
         restart("", 1, 2, 3)
         await_warning("--unset retention_ms")
+        assert alter_defaults(nodes, ("log.retention.ms", DELETE, None)) == ""
         assert values(nodes) == {"retention_ms": (days(20), "configuration")}
         defaults(nodes, "--unset", "retention_ms", "--yes")
         await_setting(nodes, "orders", "retention_ms", days(7), "default")

@@ -19,7 +19,8 @@ pub(super) fn check((before, after): (&Image, &Image), figures: &mut Figures) ->
     } else if defaults.is_empty() {
         return Ok(());
     }
-    for topic in after.topics() {
+    // A mirror's copy has the values of its source.
+    for topic in after.topics().filter(|topic| after.mirrored(topic.id).is_none()) {
         let config = topic.config;
         let effective = [
             ("min_insync_replicas", Some(config.min_insync_replicas.into())),
@@ -27,7 +28,8 @@ pub(super) fn check((before, after): (&Image, &Image), figures: &mut Figures) ->
             ("delete_retention_ms", Some(config.delete_retention_ms)),
         ];
         for (name, effective) in effective {
-            let sources = [DefaultSource::Dynamic, DefaultSource::Configuration];
+            let sources =
+                [DefaultSource::Dynamic, DefaultSource::Configuration, DefaultSource::Mirror];
             let default = sources.into_iter().find_map(|it| defaults.set_in(it).get(name));
             let default = default.filter(|_| !is_internal_topic(&topic.name));
             let expected = topic.given.get(name).or(default).or(topic.settings.get(name));

@@ -69,15 +69,19 @@ pub(super) async fn alter(
     }
     let image = latest_image(broker, TIMEOUT_MS).await?;
     let (defaults, mut changes) = (image.topic_defaults(), SettingChanges::new());
+    let is_dynamic = |setting: &Setting| {
+        synonyms(defaults, setting).first().is_some_and(|(.., source)| *source == OF_CLUSTER)
+    };
     for (setting, config) in configs {
         let current = defaults.get(setting.name).unwrap_or(setting.default);
         let value = new_value(config, || Ok((*setting, current)))?;
-        changes.insert(setting.broker_name().to_owned(), value);
-    }
-    for setting in TopicDefaults::settings().filter(|_| replaces) {
-        if synonyms(defaults, setting).first().is_some_and(|(.., source)| *source == OF_CLUSTER) {
-            changes.entry(setting.broker_name().to_owned()).or_insert(None);
+        // Tools delete what they may have set before. That must not remove a configured value.
+        if value.is_some() || is_dynamic(setting) {
+            changes.insert(setting.broker_name().to_owned(), value);
         }
+    }
+    for setting in TopicDefaults::settings().filter(|setting| replaces && is_dynamic(setting)) {
+        changes.entry(setting.broker_name().to_owned()).or_insert(None);
     }
     if changes.is_empty() {
         return Ok(());

@@ -204,9 +204,12 @@ fn changes(args: &DefaultsArgs) -> Result<BTreeMap<String, Option<String>>, CliE
     Ok(changes)
 }
 
+/// The usual hints are about a topic's settings.
 fn explain(error: AdminError) -> CliError {
-    if error.code() == Some(ErrorCode::UnsupportedApi) {
-        return CliError::from(error).with_hint("cluster-wide defaults need newer brokers");
-    }
-    error.into()
+    let hint = match error.code() {
+        Some(ErrorCode::UnsupportedApi) => "upgrade the brokers",
+        Some(ErrorCode::InvalidConfig) => "`tidemark cluster defaults --all` lists the defaults",
+        _ => return error.into(),
+    };
+    CliError::from(error).with_hint(hint)
 }
