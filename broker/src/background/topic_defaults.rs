@@ -4,12 +4,16 @@
 use std::{sync::Arc, time::Duration};
 
 use tidemark_controller::{
-    BrokerRun, ChangeTopicDefaults, DefaultSource, Image, Submission, TOPIC_DEFAULTS,
+    BrokerRun, ChangeTopicDefaults, DefaultSource, Image, Submission, TOPIC_DEFAULTS, TopicDefaults,
 };
-use tidemark_protocol::Failure;
+use tidemark_protocol::{
+    Failure,
+    messages::{AuditChange, AuditEvent, AuditOutcome, TopicSettings},
+};
 use tokio::time::{sleep, timeout};
 
 use crate::{
+    audit::{Action, AuditLog, node_actor},
     node::Node,
     process::{long_scan::long_scan, tasks::Shutdown},
 };
@@ -32,8 +36,8 @@ enum Outcome {
 }
 
 /// Runs until `shutdown`: the removal of another broker can complete an agreement.
-pub(crate) async fn run(node: Arc<Node>, shutdown: Shutdown) {
-    shutdown.or_stop(keep_published(&node)).await;
+pub(crate) async fn run(node: Arc<Node>, audit_log: Arc<AuditLog>, shutdown: Shutdown) {
+    shutdown.or_stop(keep_published(&node, &audit_log)).await;
 }
 
 /// Waits briefly for the publication, so that the first clients of a new cluster get its defaults.
@@ -46,7 +50,7 @@ fn is_settled(node: &Node, image: &Image) -> bool {
         || image.has_configured_defaults(node.id, &node.config.added.topic_defaults)
 }
 
-async fn keep_published(node: &Node) {
+async fn keep_published(node: &Node, audit_log: &AuditLog) {
     let (mut images, mut failures) = (node.images.clone(), 0);
     if registered(node).await.is_ok_and(|(_, image)| !image.has_feature(&TOPIC_DEFAULTS))
         && !node.config.added.topic_defaults.is_empty()
@@ -54,7 +58,7 @@ async fn keep_published(node: &Node) {
         tracing::warn!("`topic_defaults` waits for `tidemark cluster upgrade`: {TOPIC_DEFAULTS}");
     }
     while images.wait_for(|image| !is_settled(node, image)).await.is_ok() {
-        match publish(node).await {
+        match publish(node, audit_log).await {
             Ok(Outcome::Submitted) => failures = 0,
             Ok(Outcome::Unchanged) if is_settled(node, &node.image()) => {}
             Ok(Outcome::Unchanged) => sleep(CONFLICT_PAUSE).await,
@@ -76,7 +80,7 @@ async fn registered(node: &Node) -> Result<(BrokerRun, Arc<Image>), Failure> {
     Ok((run, node.image_from(run.broker_epoch + 1).await?))
 }
 
-async fn publish(node: &Node) -> Result<Outcome, Failure> {
+async fn publish(node: &Node, audit_log: &AuditLog) -> Result<Outcome, Failure> {
     let (run, before) = registered(node).await?;
     let configured = node.config.added.topic_defaults.clone();
     let change = ChangeTopicDefaults::Publish { run, configured };
@@ -86,15 +90,26 @@ async fn publish(node: &Node) -> Result<Outcome, Failure> {
     let submission = Submission::ChangeTopicDefaults(change.clone());
     let is_done = (node.images.clone(), |image: &Image| image.has_defaults_change(&change));
     node.control.submit_until(&submission, is_done, ATTEMPT_TIMEOUT).await?;
-    log_outcome(node, &before, &node.image());
+    log_outcome(node, audit_log, &before, &node.image());
     Ok(Outcome::Submitted)
 }
 
-fn log_outcome(node: &Node, before: &Image, after: &Image) {
+fn audit_event(node: &Node, old: &TopicSettings, new: &TopicSettings) -> AuditEvent {
+    let (actor, action) = (node_actor(node.id), Action::ClusterDefaults.name());
+    let mut event = AuditEvent::new(actor, action, "cluster", AuditOutcome::Success);
+    event.reason = Some("all brokers have these values in `topic_defaults`".to_owned());
+    for name in TopicDefaults::settings().map(|setting| setting.name) {
+        let (old, new) = (old.get(name).cloned(), new.get(name).cloned());
+        event.changes.extend((old != new).then(|| AuditChange::new(name.to_owned(), old, new)));
+    }
+    event
+}
+
+fn log_outcome(node: &Node, audit_log: &AuditLog, before: &Image, after: &Image) {
     let [old, new] =
         [before, after].map(|it| it.topic_defaults().set_in(DefaultSource::Configuration));
     if old != new {
-        tracing::info!(?old, ?new, "the configured topic defaults have changed");
+        audit_log.record(audit_event(node, old, new));
         let at_risk: Vec<_> = before.topics_at_risk(after).map(|(it, _)| &*it.name).collect();
         if !at_risk.is_empty() {
             let (count, topics) = (at_risk.len(), &at_risk[..at_risk.len().min(TOPICS_NAMED_MAX)]);

@@ -148,7 +148,8 @@ impl Server {
             tasks.spawn("journal", journal::run(node(), committer, data_dir, shutdown()));
         }
         tasks.spawn("listeners", listeners::run(node(), shutdown()));
-        tasks.spawn("topic-defaults", topic_defaults::run(node(), shutdown()));
+        let audit_log = Arc::clone(&broker.audit_log);
+        tasks.spawn("topic-defaults", topic_defaults::run(node(), audit_log, shutdown()));
         tasks.spawn("mirrors", mirror::run(Arc::clone(&broker.mirrors), shutdown()));
         let (queues, producer) =
             (|| Arc::clone(&broker.queues), letters::producer(Arc::clone(broker)));

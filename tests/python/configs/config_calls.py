@@ -37,6 +37,14 @@ def values(nodes: Nodes) -> dict[str, tuple[str, str]]:
     return {it["name"]: (it["value"], it["source"]) for it in defaults(nodes)["defaults"]}
 
 
+def await_audit(nodes: Nodes, name: str, old: str | None, new: str) -> None:
+    def is_recorded() -> bool:
+        events = json.loads(nodes.run("audit", "--action", "cluster.defaults", "-o", "json").stdout or "{}").get("events", [])
+        return any({"name": name, "old": old, "new": new} in event["changes"] for event in events)
+
+    wait_until(f"the audit event for {name}={new}", is_recorded)
+
+
 class Configs:
     """Each change returns the broker's error message, which is empty after a success."""
 

@@ -4,7 +4,19 @@ import json
 import os
 import time
 
-from config_calls import BUILT_IN, OF_CLUSTER, OF_FILE, OF_TOPIC, Configs, await_setting, days, defaults, setting, values
+from config_calls import (
+    BUILT_IN,
+    OF_CLUSTER,
+    OF_FILE,
+    OF_TOPIC,
+    Configs,
+    await_audit,
+    await_setting,
+    days,
+    defaults,
+    setting,
+    values,
+)
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from nodes import Nodes, Site
 from processes import PATIENCE_S, wait_until
@@ -110,6 +122,7 @@ def configured(site: Site) -> None:
         assert values(nodes)["retention_ms"] == (days(30), "configuration")
         restart("retention_ms=20d,max_batch_bytes=2MiB", 3)
         await_setting(nodes, "orders", "retention_ms", days(20), "cluster")
+        await_audit(nodes, "retention_ms", days(30), days(20))
         defaults(nodes, "--set", "retention_ms=25d")
         defaults(nodes, "--unset", "retention_ms", "--yes")
 

@@ -2,7 +2,7 @@
 
 import json
 
-from config_calls import await_setting, days, defaults, setting, values
+from config_calls import await_audit, await_setting, days, defaults, setting, values
 from nodes import Nodes, Site
 from processes import wait_until
 
@@ -44,6 +44,7 @@ def restored(site: Site) -> None:
     with site.nodes("new", 1, False, topic_defaults=HOSTILE, **bucket) as target:
         target.cli("cluster", "restore", "--yes")
         assert values(target)["retention_ms"] == (days(30), "dynamic")
+        await_audit(target, "retention_ms", None, days(30))
         check(target, "inheriting", "cluster")
         check(target, "own", "topic")
 

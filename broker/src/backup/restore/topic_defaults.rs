@@ -8,7 +8,13 @@ use tidemark_controller::{
 use tidemark_protocol::{ErrorCode, Failure, messages::TopicSettings};
 
 use super::Restore;
-use crate::service::cluster::topic_defaults::{commit, latest_image};
+use crate::{
+    audit::Action,
+    service::{
+        audit::cluster::CLUSTER_NAME,
+        cluster::topic_defaults::{commit, latest_image},
+    },
+};
 
 /// Sets the source's defaults as dynamic ones. A value that this cluster has from the same or a stronger
 /// source is kept, and so are the records of its topics.
@@ -32,8 +38,15 @@ pub(super) async fn restore(restore: &Restore<'_>) -> Result<(), Failure> {
             _ => drop(changes.insert(name.clone(), Some(value.clone()))),
         }
     }
+    let mut attempt =
+        broker.audit(Action::ClusterDefaults, CLUSTER_NAME).unless(changes.is_empty());
+    for (name, value) in &changes {
+        attempt.note(name, here.get(name), value.as_ref());
+    }
     let change = ChangeTopicDefaults::Alter { changes, may_delete: false };
-    match commit(broker, &change, request.timeout_ms).await {
+    let outcome = commit(broker, &change, request.timeout_ms).await;
+    attempt.end(outcome.as_ref().err());
+    match outcome {
         Err(failure)
             if matches!(failure.code, ErrorCode::InvalidConfig | ErrorCode::InvalidRequest) =>
         {

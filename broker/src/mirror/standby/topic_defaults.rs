@@ -31,13 +31,15 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     };
     let (node, image) = (&round.mirrors.node, round.mirrors.node.image());
     let is_copied = image.would_copy_defaults(round.name, round.config);
-    if is_copied && round.mode != Mode::Check {
+    let ours = image.topic_defaults().set_in(DefaultSource::Mirror);
+    if is_copied && round.mode != Mode::Check && *ours != *theirs {
         let change =
             ChangeTopicDefaults::Copy { mirror: round.name.to_owned(), defaults: theirs.clone() };
         let submission = Submission::ChangeTopicDefaults(change.clone());
         let is_done = (node.images.clone(), |image: &Image| image.has_defaults_change(&change));
         let copied = node.control.submit_until(&submission, is_done, CONTROLLER_TIMEOUT).await;
         copied.map_err(|failure| Obstacle::Unavailable(failure.message))?;
+        tracing::info!(mirror = round.name, old = ?ours, new = ?theirs, "topic defaults copied");
     }
     let differs =
         |(name, value): &(&String, &String)| match image.topic_defaults().values(name).next() {
