@@ -44,7 +44,7 @@ fn restored_mirrored_and_copied_topics_keep_their_settings() -> Result<()> {
 
 #[test]
 fn unusual_requests_get_kafkas_responses() -> Result<()> {
-    run(&["heartbeats", "classic_joins", "invalid_names"])
+    run(&["heartbeats", "classic_joins", "invalid_names", "oldest_acls"])
 }
 
 #[test]

@@ -79,6 +79,19 @@ def invalid_names(site: Site) -> None:
         assert codes == [INVALID_TOPIC, INVALID_TOPIC, UNKNOWN_TOPIC, UNKNOWN_TOPIC], codes
 
 
+def oldest_acls(site: Site) -> None:
+    """Version 0 of the requests has no pattern type."""
+    topic, read, allow = b"\2", b"\3", b"\3"
+    acl = topic + string("orders") + string("User:shop") + string("*") + read + allow
+    with site.nodes("node") as nodes:
+        nodes.cli("user", "create", "shop")
+        _throttle_ms, _count, error = struct.unpack(">iih", call(nodes, 30, 0, array(acl)).read(10))
+        assert error == 0, error
+        assert b"User:shop" in call(nodes, 29, 0, acl).read()
+        assert b"User:shop" in call(nodes, 31, 0, array(acl)).read()
+        assert b"User:shop" not in call(nodes, 29, 0, acl).read()
+
+
 def replaced_settings(site: Site) -> None:
     """As Terraform's provider does it: after `AlterConfigs`, a topic's own settings are exactly the declared ones."""
 

@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from accepted_requests import classic_joins, heartbeats, invalid_names, replaced_settings, reported_settings
+from accepted_requests import classic_joins, heartbeats, invalid_names, oldest_acls, replaced_settings, reported_settings
 from default_scenarios import configured, dynamic, large_batches, permissions
 from moved_topics import copied, mirrored, restored
 from nodes import Site
@@ -19,7 +19,7 @@ from nodes import Site
 DEADLINE_S = 600
 LOG_LINES_SHOWN = 25
 DEFAULTS = (dynamic, large_batches, configured, permissions, restored, mirrored, copied)
-REQUESTS = (heartbeats, classic_joins, invalid_names, replaced_settings, reported_settings)
+REQUESTS = (heartbeats, classic_joins, invalid_names, oldest_acls, replaced_settings, reported_settings)
 SCENARIOS = {it.__name__: it for it in DEFAULTS + REQUESTS}
 
 

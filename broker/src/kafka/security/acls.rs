@@ -93,7 +93,7 @@ pub(in crate::kafka) async fn describe(
     }
     let filter = Filter {
         resource: request.resource_type_filter,
-        pattern: request.pattern_type_filter,
+        pattern: pattern_type(context.version, request.pattern_type_filter),
         name: request.resource_name_filter.as_deref(),
         principal: request.principal_filter.as_deref(),
         host: request.host_filter.as_deref(),
@@ -137,7 +137,7 @@ pub(in crate::kafka) async fn create(
     }
     // Before anything in it is read.
     let may_create = context.broker.require(Operation::Alter, CLUSTER);
-    let rule = |asked| may_create.clone().and_then(|()| rule(asked));
+    let rule = |asked| may_create.clone().and_then(|()| rule(context.version, asked));
     let rules: Vec<_> = request.creations.iter().map(rule).collect();
     let valid: Vec<_> = rules.iter().filter_map(|rule| rule.as_ref().ok().cloned()).collect();
     let added = |rules| ChangeAccessRequest { add_rules: rules, ..ChangeAccessRequest::default() };
@@ -149,7 +149,7 @@ pub(in crate::kafka) async fn create(
 }
 
 /// The rule that a request wants, if there can be such rules.
-fn rule(asked: &AclCreation) -> Result<Rule, Failure> {
+fn rule(version: i16, asked: &AclCreation) -> Result<Rule, Failure> {
     fn known<T: TryFrom<u8>>(code: i8, what: &str) -> Result<T, Failure> {
         let known = u8::try_from(code).ok().and_then(|code| T::try_from(code).ok());
         known.ok_or_else(|| invalid(format!("unsupported ACL {what} {code}")))
@@ -162,7 +162,7 @@ fn rule(asked: &AclCreation) -> Result<Rule, Failure> {
     };
     let rule = Rule {
         resource: known(asked.resource_type, "resource type")?,
-        pattern: known(asked.resource_pattern_type, "pattern type")?,
+        pattern: known(pattern_type(version, asked.resource_pattern_type), "pattern type")?,
         name: asked.resource_name.to_string(),
         user: user.to_owned(),
         host: asked.host.to_string(),
@@ -173,6 +173,11 @@ fn rule(asked: &AclCreation) -> Result<Rule, Failure> {
         return Err(invalid(format!("the cluster resource must be named {:?}", CLUSTER.1)));
     }
     Ok(rule)
+}
+
+/// Version 0 has no pattern type, and means literal names.
+fn pattern_type(version: i16, sent: i8) -> i8 {
+    if version == 0 { code(Pattern::Literal) } else { sent }
 }
 
 fn invalid(message: String) -> Failure {
@@ -195,7 +200,7 @@ pub(in crate::kafka) async fn delete(
     let may_delete = context.broker.require(Operation::Alter, CLUSTER);
     let mut results = Vec::with_capacity(request.filters.len());
     for filter in &request.filters {
-        let filter = read(filter);
+        let filter = read(context.version, filter);
         let result = DeleteAclsFilterResult::default().with_error_message(None);
         if let Err(failure) = &may_delete {
             results.push(
@@ -223,10 +228,10 @@ pub(in crate::kafka) async fn delete(
     DeleteAclsResponse::default().with_filter_results(results)
 }
 
-fn read(filter: &DeleteAclsFilter) -> Filter<'_> {
+fn read(version: i16, filter: &DeleteAclsFilter) -> Filter<'_> {
     Filter {
         resource: filter.resource_type_filter,
-        pattern: filter.pattern_type_filter,
+        pattern: pattern_type(version, filter.pattern_type_filter),
         name: filter.resource_name_filter.as_deref(),
         principal: filter.principal_filter.as_deref(),
         host: filter.host_filter.as_deref(),
