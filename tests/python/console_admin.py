@@ -182,6 +182,7 @@ def search_the_audit_log(page: Page) -> None:
     expect(events.locator(".value")).to_contain_text([MARKUP])
     page.goto("#/audit")
     expect(page.get_by_label("Action")).to_have_value("")
+    page.get_by_text("1–100 of").wait_for()
     page.keyboard.press("/")
     page.get_by_label("User").fill("shop")
     page.get_by_label("Outcome").select_option("denied")

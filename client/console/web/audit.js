@@ -38,8 +38,8 @@ function Filters({ fields, onRepeat }) {
       <label class="moment">From <input type="datetime-local" step="1" required ...${bind('since')} /></label>
       <label class="moment">Before <input type="datetime-local" step="1" ...${bind('until')} /></label>`}
     <label>User <input type="search" placeholder="any ( / )" ...${bind('user')} /></label>
-    <label>Action <input placeholder="topic.delete" ...${bind('action')} /></label>
-    <label>Resource <input placeholder="orders*" ...${bind('resource')} /></label>
+    <label>Action <input placeholder="e.g. topic.delete" ...${bind('action')} /></label>
+    <label>Resource <input placeholder="e.g. orders*" ...${bind('resource')} /></label>
     <label>Outcome <select ...${bind('outcome')}>
       <option value="">any</option>${[...OUTCOMES.keys()].map((it) => html`<option>${it}</option>`)}
     </select></label>

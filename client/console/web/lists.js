@@ -1,6 +1,6 @@
 // Parts of the views whose lists the broker searches and pages.
 
-import { useEffect, useState } from './hooks.mjs';
+import { useEffect, useMemo, useState } from './hooks.mjs';
 import { count, escaped } from './format.js';
 import { Problem, html, query, useApi } from './parts.js';
 
@@ -16,8 +16,10 @@ export function useFresh(path) {
 
 /** State that returns to `initial` whenever `key` changes. */
 export function useStateFor(key, initial) {
+  // A key that comes back is a new visit, and does not revive its old state.
+  const visit = useMemo(() => Symbol(key), [key]);
   const [state, setState] = useState({});
-  return [state.key === key ? state.value : initial, (value) => setState({ key, value })];
+  return [state.visit === visit ? state.value : initial, (value) => setState({ visit, value })];
 }
 
 /** One page of a list. It starts again at the first page when `fields` change. */
