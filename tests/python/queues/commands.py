@@ -158,6 +158,11 @@ def missing_script(nodes: Nodes) -> None:
     assert jobs.work() == ["job"]
 
 
+def has_ended_after(process: subprocess.Popen[bytes], number: int) -> bool:
+    process.send_signal(number)
+    return process.poll() is not None
+
+
 def second_signal(nodes: Nodes) -> None:
     """Commands also end with a worker that is killed."""
     for name, number in (("twice", signal.SIGTERM), ("killed", signal.SIGKILL)):
@@ -165,7 +170,7 @@ def second_signal(nodes: Nodes) -> None:
         jobs.add("job")
         with jobs.worker() as worker:
             wait_until("the job", jobs.log)
-            wait_until("the worker's end", lambda: worker.send_signal(number) or worker.poll() is not None)  # noqa: B023
+            wait_until("the worker's end", lambda: has_ended_after(worker, number))  # noqa: B023
             wait_until("the command's end", lambda: not jobs.is_running())  # noqa: B023
 
 
@@ -225,7 +230,7 @@ def own_topic(nodes: Nodes) -> None:
     """It is refused once the group reads the topic. If it was set before that, failed records wait."""
     jobs = Jobs(nodes, "own", "--dead-letters own")
     jobs.add("job")
-    assert "warning" in jobs.run("consume @ --queue @ -e --exec", "exit 65")
+    jobs.run("consume @ --queue @ -e --exec", "exit 65")
     wait_until("the stall", lambda: "needs another topic" in jobs.run("group describe @"))
     assert "needs another topic" in nodes.cli("group", "alter", "own", "--dead-letters", "own", fails=True)
     jobs.run("group alter @ --dead-letters @.dead")

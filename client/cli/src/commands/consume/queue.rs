@@ -10,7 +10,7 @@ use std::{cell::Cell, collections::BTreeSet, pin::pin, time::Duration};
 use clap::Args;
 use futures_util::future::join_all;
 use tidemark_client::{Admin, Client, Queue, QueueConfig, QueueOutcome, QueueRecord, RequestError};
-use tidemark_protocol::{TopicId, messages::RecordCounts, queue::setting};
+use tidemark_protocol::{TopicId, messages::RecordCounts};
 
 use super::{ConsumeArgs, POLL_WAIT, Pace, print::Printer, reader};
 use crate::{
@@ -120,16 +120,6 @@ impl<'a> Worker<'a> {
             topics.insert(session::topic(&admin, name).await?.id);
         }
         client.check_advertised().await?;
-        // Not every worker may read the settings.
-        let mut settings = admin.queue_settings(group).await.unwrap_or_default().given;
-        if let Some(topic) =
-            settings.remove(setting::DEAD_LETTER_TOPIC).filter(|it| names.contains(it))
-        {
-            output::note(format_args!(
-                "warning: {topic} is the group's dead-letter topic, so its records that fail wait until \
-                 the group has another"
-            ));
-        }
         let mut config = QueueConfig::new(group, names);
         (config.starts_at_end, config.lock_duration) = (starts_at_end, args.queue.lock);
         let (queue, pace) = (client.queue(config), Pace::new(args.rate));
