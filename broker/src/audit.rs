@@ -5,12 +5,13 @@
 
 mod action;
 pub(crate) mod format;
+mod lines;
 mod queue;
 
 use std::{
     io,
     net::IpAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use tidemark_controller::access::ANONYMOUS;
@@ -21,11 +22,11 @@ use tidemark_protocol::{
 use tokio::sync::{Notify, watch};
 
 pub(crate) use self::action::Action;
-use self::queue::Queue;
+use self::{lines::Lines, queue::Queue};
 use crate::{
     access::{Caller, Identity},
     metrics::Metrics,
-    process::clock::Clock,
+    process::{clock::Clock, tasks::Tasks},
 };
 
 /// The message of a log line, unless earlier releases had another for the event.
@@ -37,6 +38,8 @@ pub(crate) struct AuditLog {
     clock: Clock,
     metrics: Metrics,
     queue: Mutex<Queue>,
+    lines: Arc<Lines>,
+    is_simulated: bool,
     /// Wakes the writer.
     pub(crate) recorded: Notify,
     pub(crate) progress: watch::Sender<Progress>,
@@ -55,12 +58,18 @@ pub(crate) struct Progress {
 
 impl AuditLog {
     /// `has_topic`: whether a writer will take the events.
-    pub(crate) fn new(node: NodeId, has_topic: bool, clock: &Clock, metrics: &Metrics) -> Self {
+    pub(crate) fn new(
+        node: NodeId,
+        has_topic: bool,
+        (clock, metrics, tasks): (&Clock, &Metrics, &Tasks),
+    ) -> Self {
         Self {
             node,
             clock: clock.clone(),
             metrics: metrics.clone(),
             queue: Mutex::new(Queue::new(node, clock.started_wall_ms(), has_topic)),
+            lines: Arc::default(),
+            is_simulated: tasks.sandbox.is_some(),
             recorded: Notify::new(),
             progress: watch::Sender::default(),
         }
@@ -154,6 +163,7 @@ impl AuditLog {
             self.complete(batch.len(), None);
             pending.extend(batch);
         }
+        self.lines.write_all();
         pending
     }
 
@@ -165,11 +175,11 @@ impl AuditLog {
             self.metrics.audit().queued(queue.pending(), queue.dropped());
             events
         };
-        for event in &events {
-            let is_summary = event.count > 1 || event.action == AuditEvent::GAP;
-            log(event, message.filter(|_| !is_summary).unwrap_or(MESSAGE));
-        }
-        if !events.is_empty() {
+        // Summaries of earlier events come first.
+        let last = events.len().saturating_sub(1);
+        for (at, event) in events.into_iter().enumerate() {
+            let is_own = at == last && event.count == 1 && event.action != AuditEvent::GAP;
+            self.lines.add(event, message.filter(|_| is_own).unwrap_or(MESSAGE), self.is_simulated);
             self.recorded.notify_one();
         }
     }
@@ -194,30 +204,4 @@ pub(crate) fn actor(caller: &Caller, protocol: &str) -> AuditActor {
 /// A node that acts by itself.
 pub(crate) fn node_actor(node: NodeId) -> AuditActor {
     AuditActor::new(&node.to_string(), "node", None, "internal")
-}
-
-/// Fields that are strings are quoted and escaped by both log formats.
-fn log(event: &AuditEvent, message: &str) {
-    let AuditActor { user, user_type, address, protocol, via, .. } = &event.actor;
-    let user = match user_type.as_str() {
-        "anonymous" => ANONYMOUS.to_owned(),
-        "administrator" => "the administrator".to_owned(),
-        "node" => format!("node {}", user.escape_debug()),
-        _ => format!("{user:?}"),
-    };
-    let changes = (!event.changes.is_empty()).then(|| format::changes(&event.changes));
-    tracing::info!(
-        target: "audit",
-        %user,
-        client = address.as_deref().map(tracing::field::display),
-        protocol,
-        via,
-        action = event.action,
-        resource = event.resource,
-        outcome = event.outcome.name(),
-        changes = changes.map(tracing::field::display),
-        reason = event.reason,
-        count = (event.count > 1).then_some(event.count),
-        "{message}"
-    );
 }

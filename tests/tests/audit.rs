@@ -37,7 +37,13 @@ fn no_client_changes_the_topic_and_floods_are_counted() -> Result<()> {
 
 #[test]
 fn upgrades_crashes_and_retention_are_reported_as_gaps() -> Result<()> {
-    run("restarts")
+    run("restarts")?;
+    run("disabled")
+}
+
+#[test]
+fn a_stalled_log_delays_no_request() -> Result<()> {
+    run("stalled_log")
 }
 
 #[test]

@@ -54,6 +54,7 @@ actions! {
     MirrorPromote = "mirror.promote",
     MirrorDelete = "mirror.delete",
     BucketRestore = "bucket.restore",
+    BrokerConfigure = "broker.configure",
     BrokerDrain = "broker.drain",
     BrokerUndrain = "broker.undrain",
     BrokerRemove = "broker.remove",

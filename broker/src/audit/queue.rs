@@ -242,7 +242,7 @@ fn shorten(event: &mut AuditEvent) {
     }
 }
 
-fn size(event: &AuditEvent) -> usize {
+pub(super) fn size(event: &AuditEvent) -> usize {
     let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
     let changes = event.changes.iter();
     let changes =

@@ -131,8 +131,7 @@ impl Attempt {
             // The denial has its event already.
             Some(code) if is_denial(code) && self.broker.was_denied() => return,
             Some(code) if is_denial(code) => AuditOutcome::Denied,
-            // A leader or a coordinator may have made the change just before it lost its role.
-            Some(code) if code.is_retriable() => AuditOutcome::Unknown,
+            Some(code) if may_have_taken_effect(code) => AuditOutcome::Unknown,
             Some(_) => AuditOutcome::Failure,
         };
         event.reason = failure.map(|failure| failure.message.clone());
@@ -178,6 +177,22 @@ impl Drop for Attempt {
     }
 }
 
+/// A leader or a coordinator may have made the change just before it lost its role.
+fn may_have_taken_effect(code: ErrorCode) -> bool {
+    matches!(
+        code,
+        ErrorCode::Timeout
+            | ErrorCode::NotReady
+            | ErrorCode::NotLeader
+            | ErrorCode::NotLeaderAfterAppend
+            | ErrorCode::NotEnoughReplicasAfterAppend
+            | ErrorCode::NotController
+            | ErrorCode::NotCoordinator
+            | ErrorCode::StorageFailed
+            | ErrorCode::Internal
+    )
+}
+
 fn is_denial(code: ErrorCode) -> bool {
     matches!(
         code,
@@ -200,6 +215,6 @@ fn partition_name(image: &Image, id: TopicPartition) -> String {
 }
 
 /// Such as `1,2,3`.
-fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+pub(crate) fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }

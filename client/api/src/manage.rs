@@ -24,7 +24,7 @@ const AUTHOR_BYTES_MAX: usize = 200;
 
 impl Call {
     /// Its requests have the caller's address in the audit log.
-    async fn admin(&self) -> Result<Admin, ApiError> {
+    pub(crate) async fn admin(&self) -> Result<Admin, ApiError> {
         Ok(self.shared.sessions.get(self.caller.principal(), self.caller.actor()).await?.admin())
     }
 

@@ -18,13 +18,14 @@ ADMINISTRATIVE = {
         """abort_transaction add_partitions alter_topic change_access change_broker change_mirror change_queue_records
         change_quorum commit_offsets commit_redrive create_topic delete_group delete_offsets delete_records delete_topic
         elect_leaders queue_settings raise_level reassign_partitions registry remove_member restore seek_group undo_seek
-        mark_redriven topic_defaults write_markers""",
+        commit_transactional_offsets mark_redriven topic_defaults write_markers""",
     ),
     *names(
         "kafka",
         """AlterClientQuotas AlterConfigs AlterPartitionReassignments AlterShareGroupOffsets AlterUserScramCredentials
         CreateAcls CreatePartitions CreateTopics DeleteAcls DeleteGroups DeleteRecords DeleteShareGroupOffsets DeleteTopics
-        ElectLeaders IncrementalAlterConfigs LeaveGroup Metadata OffsetCommit OffsetDelete UnregisterBroker WriteTxnMarkers""",
+        ElectLeaders IncrementalAlterConfigs LeaveGroup Metadata OffsetCommit OffsetDelete TxnOffsetCommit
+        UnregisterBroker WriteTxnMarkers""",
     ),
     *names(
         "http",
@@ -43,7 +44,7 @@ OTHERS = {
         "native",
         """produce fetch subscribe list_offsets metadata describe_topic find_coordinator group_heartbeat fetch_offsets
         seek_history list_groups describe_group describe_lag describe_broker describe_log_dirs describe_quorum plan_moves
-        describe_replicas init_producer_id end_transaction commit_transactional_offsets list_transactions
+        describe_replicas init_producer_id end_transaction list_transactions
         describe_transaction list_open_transactions describe_access authenticate act_for relay describe_history
         describe_bucket describe_mirrors verify_mirror queue_heartbeat queue_fetch queue_acknowledge describe_queue
         list_queue_records plan_elections describe_damage describe_node declare_actor search_audit
@@ -57,7 +58,7 @@ OTHERS = {
         "kafka",
         """Produce Fetch ListOffsets OffsetFetch FindCoordinator JoinGroup Heartbeat SyncGroup DescribeGroups ListGroups
         SaslHandshake ApiVersions InitProducerId OffsetForLeaderEpoch AddPartitionsToTxn AddOffsetsToTxn EndTxn
-        TxnOffsetCommit DescribeAcls DescribeConfigs DescribeLogDirs SaslAuthenticate DescribeDelegationToken
+        DescribeAcls DescribeConfigs DescribeLogDirs SaslAuthenticate DescribeDelegationToken
         ListPartitionReassignments DescribeClientQuotas DescribeUserScramCredentials DescribeQuorum DescribeCluster
         DescribeProducers DescribeTransactions ListTransactions ConsumerGroupHeartbeat ConsumerGroupDescribe
         ListConfigResources DescribeTopicPartitions ShareGroupHeartbeat ShareGroupDescribe ShareFetch ShareAcknowledge

@@ -5,13 +5,21 @@ import http.client
 import json
 import shutil
 import ssl
+import subprocess
 
 from apis import ROOT
 from confluent_kafka import Consumer, KafkaException, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import (
+    AdminClient,
+    NewPartitions,
+    NewTopic,
+    ScramCredentialInfo,
+    ScramMechanism,
+    UserScramCredentialUpsertion,
+)
 from events import TOPIC, changes, report, search
 from nodes import PASSWORD, Nodes, Site, basic
-from processes import HOST, PATIENCE_S, reserve_port, wait_until
+from processes import HOST, PATIENCE_S, environment, reserve_port, wait_until
 from wire import Kafka, array, i8, i16, i32, i64, text
 
 # Another address of the loopback interface, which tells a client from the gateway.
@@ -44,13 +52,12 @@ def callers(site: Site) -> None:
         nodes.create_topic("orders")
         nodes.create_user("alice", "--admin")
         nodes.create_user("shop", "--consume", "*")
-        nodes.cli("cluster", "enforce-access", "--yes")
 
         def only(*filters: str) -> tuple[str, str, str, str]:
             [event] = search(nodes, *filters)
             return event["actor"]["user"], event["actor"]["address"], event["actor"]["protocol"], event["outcome"]
 
-        assert only("--action", "acl.enforce") == ("administrator", HOST, "native", "success")
+        assert only("--action", "topic.create") == ("administrator", HOST, "native", "success")
         alice, shop = AdminClient(nodes.librdkafka("alice")), AdminClient(nodes.librdkafka("shop"))
         alice.create_topics([NewTopic("kafka", 1)])["kafka"].result()
         assert only("--resource", "kafka") == ("alice", HOST, "kafka", "success")
@@ -58,6 +65,11 @@ def callers(site: Site) -> None:
             assert shop.delete_topics(["kafka"])["kafka"].exception()
         denials = search(nodes, "--user", "shop", "--action", "topic.delete", "--outcome", "denied")
         assert sum(event["count"] for event in denials) == 5 and len(denials) <= 3, denials
+        credential = UserScramCredentialUpsertion("alice", ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096), b"stolen")
+        assert shop.alter_user_scram_credentials([credential])["alice"].exception()
+        assert only("--action", "user", "--resource", "alice", "--outcome", "denied") == ("shop", HOST, "kafka", "denied")
+        assert shop.create_partitions([NewPartitions("orders", 9)])["orders"].exception()
+        assert only("--action", "topic.add-partitions") == ("shop", HOST, "kafka", "denied")
         assert TOPIC not in alice.list_topics(timeout=PATIENCE_S).topics
 
         assert https(nodes, nodes.ports[1], "POST /v1/topics", basic("alice"), {"name": "web"}) < 300
@@ -157,6 +169,31 @@ def restarts(site: Site) -> None:
         wait_until("the retention", lambda: "retention has deleted" in " ".join(report(nodes, *since)["gaps"]))
 
 
+def disabled(site: Site) -> None:
+    with site.nodes("disabled", audit_retention="0s") as nodes:
+        nodes.create_topic("unrecorded")
+        assert "audit_retention" in report(nodes)["gaps"][0]
+        nodes.kill(1)
+        nodes.flags = {}
+        nodes.start(1)
+        assert "audit_retention" in " ".join(report(nodes)["gaps"])
+
+
+def stalled_log(site: Site) -> None:
+    """Nothing reads the broker's standard error."""
+    port = reserve_port()
+    flags = [f"--data-dir={site.directory}/stalled", f"--listen={HOST}:{port}", f"--http-listen={HOST}:0", "--log-level=error"]
+    command = [str(site.programs / "tidemarkd"), *flags]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment({})) as broker:
+        try:
+            assert broker.stdout and any(b"is ready" in line for line in broker.stdout)
+            with contextlib.closing(Kafka(port)) as kafka:
+                for number in range(190):
+                    kafka.call(20, 0, array(text(f"{number}-{'x' * 900}")) + i32(30_000))
+        finally:
+            broker.kill()
+
+
 def cluster(site: Site) -> None:
     with site.nodes("cluster", 3, is_secured=True) as nodes:
         nodes.create_user("alice", "--admin")
@@ -188,3 +225,9 @@ def cluster(site: Site) -> None:
         wait_until("the saved event", lambda: report(nodes, "--user", "eve")["events"])
         [gap] = wait_until("the gap", lambda: report(nodes, "--action", "audit.gap")["events"])
         assert gap["node"] == 2
+
+        wait_until("three replicas after the restart", lambda: replicas() == [1, 2, 3])
+        nodes.cli("broker", "drain", "3", "--yes")
+        nodes.kill(3)
+        wait_until("the removal", lambda: nodes.run("broker", "remove", "3", "--yes").returncode == 0)
+        assert "node 3 was removed" in " ".join(report(nodes)["gaps"])

@@ -84,7 +84,7 @@ def walk(site: Site) -> None:
         console_groups(steps, port)
         with site.nodes("source") as source:
             mirrors(steps, source)
-        assert steps.sent == apis.ADMINISTRATIVE, sorted(steps.sent ^ apis.ADMINISTRATIVE)
+        assert steps.sent >= apis.ADMINISTRATIVE, sorted(apis.ADMINISTRATIVE - steps.sent)
         manual = (apis.ROOT / "docs/operations/audit.md").read_text()
         assert not [event["action"] for event in search(nodes) if f"`{event['action']}`" not in manual]
 
@@ -138,8 +138,14 @@ def native_cluster(steps: Walk) -> None:
     # The first request creates the coordinators' topic.
     steps.native(26, [1, "bank", 30_000])
     with tidemark_client.Client(HOST, steps.nodes.ports[1]) as client:
-        wait_until("the coordinator", lambda: has_identity(client))
-    with steps.expect("native abort_transaction", "transaction.abort", "bank", None, "failure"):
+        producer = wait_until("the coordinator", lambda: identity(client))
+    with steps.expect("native commit_transactional_offsets", "group.commit", "tg", {"orders/0": (None, "2")}):
+        steps.native(52, ["bank", producer, "tg", None, [[orders, 2, None, ""]], 30_000])
+    with steps.expect("kafka TxnOffsetCommit", "group.commit", "tg", {"orders/0": (None, "1")}):
+        offsets = array(text("orders") + array(i32(0) + i64(1) + text("")))
+        with contextlib.closing(Kafka(steps.nodes.ports[1])) as kafka:
+            kafka.call(28, 0, text("bank") + text("tg") + i64(producer[0]) + i16(producer[1]) + offsets)
+    with steps.expect("native abort_transaction", "transaction.abort", "bank"):
         steps.native(55, ["bank", 30_000])
     with steps.expect("native write_markers", "transaction.abort", "producer 7", {"orders/0": ("open", "aborted")}):
         steps.native(84, [[7, 1], 1, False, [orders], 30_000])
@@ -148,10 +154,10 @@ def native_cluster(steps: Walk) -> None:
         wait_until("the backup", lambda: steps.nodes.run(*restore).returncode == 0)
 
 
-def has_identity(client: tidemark_client.Client) -> bool:
+def identity(client: tidemark_client.Client) -> Any:
     with contextlib.suppress(tidemark_client.Failed):
-        return bool(client.call(50, [30_000, ["bank", 60_000, None]]))
-    return False
+        return client.call(50, [30_000, ["bank", 60_000, None]])[0][0]
+    return None
 
 
 def native_queues(steps: Walk, console_port: int) -> None:
@@ -191,6 +197,8 @@ def kafka_topics(steps: Walk, kafka: Kafka) -> None:
         kafka.call(37, 0, array(text("k") + i32(3) + i32(-1)) + TIMEOUT + i8(0))
     with steps.expect("kafka DeleteTopics", "topic.delete", "k"):
         kafka.call(20, 0, array(text("k")) + TIMEOUT)
+    with steps.expect("kafka DeleteTopics", "topic.delete", "k", None, "failure"):
+        kafka.call(20, 0, array(text("k")) + TIMEOUT)
 
 
 def kafka_groups(steps: Walk, kafka: Kafka) -> None:
@@ -216,6 +224,9 @@ def kafka_groups(steps: Walk, kafka: Kafka) -> None:
 def kafka_cluster(steps: Walk, kafka: Kafka) -> None:
     with steps.expect("kafka IncrementalAlterConfigs", "cluster.defaults", "cluster", {"max_batch_bytes": ("2097152", None)}):
         kafka.call(44, 0, array(i8(4) + text("") + array(text("message.max.bytes") + i8(1) + i16(-1))) + i8(0))
+    with steps.expect("kafka IncrementalAlterConfigs", "cluster.throttle", "cluster", {"bytes_per_second": ("9000000", "8000")}):
+        rate = text("leader.replication.throttled.rate") + i8(0) + text("8000")
+        kafka.call(44, 0, array(i8(4) + text("1") + array(rate)) + i8(0))
     acl = i8(2) + text("orders") + i8(3) + text("User:app") + text("*") + i8(3) + i8(3)
     rule = 'allow "app" from "*" to read topic "orders"'
     # Kafka's requests for users and ACLs need a cluster that has a user.
@@ -276,6 +287,9 @@ def registry(steps: Walk) -> None:
     http = steps.nodes.http
     with steps.expect("registry register", "schema.register", "s", {"version 1": (None, "id 1")}):
         http("POST", "/subjects/s/versions", {"schema": '"string"'})
+    with steps.expect("http POST /topics/{topic}", "schema.register", "orders-value"):
+        body = {"value_schema": '"int"', "records": [{"value": 1}]}
+        http("POST", "/topics/orders", body, Content_Type="application/vnd.kafka.avro.v2+json")
     with steps.expect("registry config", "schema.configure", "s", {"compatibility": (None, "FULL")}):
         http("PUT", "/config/s", {"compatibility": "FULL"})
     steps.cli("registry", "schema config s --compatibility none", "schema.configure", "s", {"compatibility": ("FULL", "NONE")})

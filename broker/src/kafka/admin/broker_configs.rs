@@ -18,11 +18,12 @@ use super::{
     topic_configs::{DELETE, SET},
 };
 use crate::{
+    audit::Action,
     broker::Broker,
     config::{Config, value},
     coordinators::topics::{self, GROUPS, TRANSACTIONS},
     kafka::TIMEOUT_MS,
-    service::{Guarded, cluster::reassign_partitions::begin_moves},
+    service::{Guarded, audit, cluster::reassign_partitions::begin_moves},
 };
 
 /// Kafka throttles both ends of a copy, each by itself. Here one bound holds for both.
@@ -235,7 +236,12 @@ pub(in crate::kafka) async fn alter(
                 })?;
                 bound = Some(rate);
             }
-            _ => return Err(not_dynamic(broker, name)),
+            _ => {
+                let failure = not_dynamic(broker, name);
+                let attempt = broker.audit(Action::BrokerConfigure, &broker.id.to_string());
+                attempt.unless(validate_only).end(Some(&failure));
+                return Err(failure);
+            }
         }
     }
     default_configs::alter(broker, &defaults, (replaces && is_default, validate_only)).await?;
@@ -247,7 +253,8 @@ pub(in crate::kafka) async fn alter(
         validate_only: false,
         timeout_ms: TIMEOUT_MS,
     };
-    begin_moves(broker, request, false).await.map(drop)
+    let serve = |request| Box::pin(begin_moves(broker, request, false));
+    audit::cluster::reassign(broker, request, serve).await.map(drop)
 }
 
 /// The error for a setting that this resource cannot change, with what to do instead.

@@ -32,8 +32,9 @@ use super::{
 use crate::kafka::share;
 use crate::{
     access::CLUSTER,
+    audit::Action,
     kafka::{Context, TIMEOUT_MS, distinct, reply::refused},
-    service::{self, topics::alter_topic::alter_topic},
+    service::{self, audit::cluster::CLUSTER_NAME, topics::alter_topic::alter_topic},
 };
 
 /// `ConfigResource.Type`.
@@ -237,7 +238,7 @@ async fn alter(
     configs: &[AlterableConfig],
     validate_only: bool,
 ) -> Result<(), Failure> {
-    may_configure(context, Operation::AlterConfigs, (resource_type, name))?;
+    may_alter(context, (resource_type, name))?;
     if resource_type == TOPIC {
         let image = context.broker.image();
         let topic = context.broker.find_topic(&image, name)?;
@@ -255,6 +256,23 @@ async fn alter(
         },
         other => Err(unknown_type(other)),
     }
+}
+
+/// A denial is audited under the action that the request would have had.
+fn may_alter(context: &Context, (resource_type, name): (i8, &str)) -> Result<(), Failure> {
+    let broker = match resource_type {
+        TOPIC => context.broker.attempting(Action::TopicConfigure, name),
+        GROUP => context.broker.attempting(Action::GroupConfigure, name),
+        BROKER if name.is_empty() => {
+            context.broker.attempting(Action::ClusterDefaults, CLUSTER_NAME)
+        }
+        _ => context.broker.attempting(Action::BrokerConfigure, name),
+    };
+    may_configure(
+        &Context { broker, ..context.clone() },
+        Operation::AlterConfigs,
+        (resource_type, name),
+    )
 }
 
 /// Without a name, the resource is the default of all brokers.
@@ -306,7 +324,7 @@ async fn replace(
     configs: &[alter_configs_request::AlterableConfig],
     validate_only: bool,
 ) -> Result<(), Failure> {
-    may_configure(context, Operation::AlterConfigs, (resource_type, name))?;
+    may_alter(context, (resource_type, name))?;
     if resource_type == TOPIC {
         let named = configs.iter().map(|one| (one.name.as_str(), one.value.as_deref()));
         let set = topic_configs::settings(named, ErrorCode::InvalidRequest)?;

@@ -18,7 +18,9 @@ use tidemark_protocol::{
 
 use crate::{
     access::CLUSTER,
+    audit::Action,
     kafka::{Context, reply::refused},
+    service::audit::cluster::CLUSTER_NAME,
     service::cluster::elect_leaders::elect_leaders,
 };
 
@@ -45,7 +47,10 @@ pub(in crate::kafka) async fn elect(
         let needed = named.filter_map(|(topic, index)| find(&image, topic, index, election).ok());
         needed.collect::<BTreeSet<_>>()
     });
-    let may_elect = context.broker.require(Operation::Alter, CLUSTER);
+    let may_elect = context
+        .broker
+        .attempting(Action::PartitionElect, CLUSTER_NAME)
+        .require(Operation::Alter, CLUSTER);
     let elected = async {
         may_elect?;
         ask(&context, election, wanted, request.timeout_ms).await

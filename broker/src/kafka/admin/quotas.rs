@@ -19,7 +19,9 @@ use tidemark_protocol::{
 
 use crate::{
     access::CLUSTER,
+    audit::Action,
     kafka::{Context, TIMEOUT_MS, reply::refused},
+    service::audit::list,
 };
 
 /// Kafka's names of entities and rates.
@@ -147,7 +149,12 @@ pub(in crate::kafka) async fn alter(
     let image = context.broker.image();
     let quotas = &image.access().quotas;
     // Before anything in it is read.
-    let may_alter = context.broker.require(Operation::AlterConfigs, CLUSTER);
+    let entities = request.entries.iter().flat_map(|entry| &entry.entity);
+    let names = list(entities.map(|it| it.entity_name.as_deref().unwrap_or("*")));
+    let may_alter = context
+        .broker
+        .attempting(Action::QuotaConfigure, &names)
+        .require(Operation::AlterConfigs, CLUSTER);
     let change = |entry| may_alter.clone().and_then(|()| change(quotas, entry));
     let wanted: Vec<_> = request.entries.iter().map(change).collect();
     let changes: Vec<_> =

@@ -25,6 +25,7 @@ use super::{
     topic_batch::change_all,
 };
 use crate::{
+    audit::Action,
     kafka::{Context, distinct, reply::refused, signed, timeout_ms, unsigned},
     service::{
         self,
@@ -150,7 +151,10 @@ pub(in crate::kafka) async fn create_partitions(
             topic.assignments.iter().flatten().map(|one| brokers(&one.broker_ids)).collect();
         let is_placed = !replicas.is_empty();
         let partitions = add.partitions;
-        let may_alter = context.broker.require(Operation::Alter, service::topic(&add.name));
+        let may_alter = context
+            .broker
+            .attempting(Action::TopicAddPartitions, &add.name)
+            .require(Operation::Alter, service::topic(&add.name));
         let now = context.broker.image().topic(&add.name).map(|topic| topic.partition_count());
         let added = if let Err(failure) = may_alter {
             Err(failure)

@@ -22,8 +22,10 @@ use tidemark_protocol::{
 
 use crate::{
     access::CLUSTER,
+    audit::Action,
     kafka::{Context, TIMEOUT_MS, reply::refused},
     service::access::change_access,
+    service::audit::list,
 };
 
 /// In a filter: each resource type, pattern, operation or permission.
@@ -136,7 +138,9 @@ pub(in crate::kafka) async fn create(
         return CreateAclsResponse::default().with_results(vec![disabled; request.creations.len()]);
     }
     // Before anything in it is read.
-    let may_create = context.broker.require(Operation::Alter, CLUSTER);
+    let names = list(request.creations.iter().map(|it| it.resource_name.as_str()));
+    let may_create =
+        context.broker.attempting(Action::AclCreate, &names).require(Operation::Alter, CLUSTER);
     let rule = |asked| may_create.clone().and_then(|()| rule(context.version, asked));
     let rules: Vec<_> = request.creations.iter().map(rule).collect();
     let valid: Vec<_> = rules.iter().filter_map(|rule| rule.as_ref().ok().cloned()).collect();
@@ -197,7 +201,10 @@ pub(in crate::kafka) async fn delete(
         return DeleteAclsResponse::default()
             .with_filter_results(vec![disabled; request.filters.len()]);
     }
-    let may_delete = context.broker.require(Operation::Alter, CLUSTER);
+    let names =
+        list(request.filters.iter().map(|it| it.resource_name_filter.as_deref().unwrap_or(ANY)));
+    let may_delete =
+        context.broker.attempting(Action::AclDelete, &names).require(Operation::Alter, CLUSTER);
     let mut results = Vec::with_capacity(request.filters.len());
     for filter in &request.filters {
         let filter = read(context.version, filter);

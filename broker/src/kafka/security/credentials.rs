@@ -31,9 +31,11 @@ use tidemark_protocol::{
 use super::sasl;
 use crate::{
     access::CLUSTER,
+    audit::Action,
     kafka::{Context, TIMEOUT_MS, reply::refused},
     login::Sasl,
     service::access::change_access,
+    service::audit::list,
 };
 
 const NO_CREDENTIALS: &str = "this user has no credentials";
@@ -155,7 +157,13 @@ fn wanted(
     request: AlterUserScramCredentialsRequest,
 ) -> BTreeMap<StrBytes, Result<Change, Reason>> {
     let image = context.broker.image();
-    let may = context.broker.require_by(&image, Operation::Alter, CLUSTER);
+    let deleted = request.deletions.iter().map(|it| it.name.as_str());
+    let names = list(deleted.chain(request.upsertions.iter().map(|it| it.name.as_str())));
+    let may = context.broker.attempting(Action::UserPassword, &names).require_by(
+        &image,
+        Operation::Alter,
+        CLUSTER,
+    );
     let may = may.map_err(|failure| code_of(context, failure));
     let offered = sasl::offered(&context.broker, context.is_private);
     let takes_passwords = offered.iter().any(|sasl| matches!(sasl, Sasl::Scram(_)));

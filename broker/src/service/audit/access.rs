@@ -65,7 +65,8 @@ pub(crate) fn begin(broker: &Guarded, access: &Access, change: &AccessChange) ->
             rules.fold(attempt, |attempt, rule| attempt.with("acl", Some(Acl(&rule)), NONE))
         }
         AccessChange::AddRule(rule) => {
-            of_rule(Action::AclCreate, rule).with("acl", NONE, Some(Acl(rule)))
+            let before = access.rules.contains(rule).then_some(Acl(rule));
+            of_rule(Action::AclCreate, rule).with("acl", before, Some(Acl(rule)))
         }
         AccessChange::RemoveRule(rule) => {
             of_rule(Action::AclDelete, rule).with("acl", Some(Acl(rule)), NONE)

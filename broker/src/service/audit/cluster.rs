@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 
 use tidemark_controller::Image;
 use tidemark_protocol::{
-    ErrorCode, Failure, TopicId, TopicPartition,
+    ErrorCode, Failure, NodeId, TopicId, TopicPartition,
     messages::{
-        BrokerChange, ChangeBrokerRequest, ChangeMirrorRequest, ChangeMirrorResponse,
-        ChangeQuorumRequest, ElectLeadersRequest, ElectLeadersResponse, MirrorAction, MirrorConfig,
-        ReassignPartitionsRequest, ReassignPartitionsResponse, RestoreRequest, RestoreResponse,
-        RestoreStep, WriteMarkersRequest,
+        AuditCall, AuditStoreRequest, BrokerChange, ChangeBrokerRequest, ChangeMirrorRequest,
+        ChangeMirrorResponse, ChangeQuorumRequest, ElectLeadersRequest, ElectLeadersResponse,
+        MirrorAction, MirrorConfig, ReassignPartitionsRequest, ReassignPartitionsResponse,
+        RestoreRequest, RestoreResponse, RestoreStep, WriteMarkersRequest,
     },
 };
+use tokio::time::timeout;
 
-use super::{Attempt, NONE, list, partition_name, topic_name};
+use super::{Attempt, NONE, list, partition_name, topic_name, writer::FLUSH_TIMEOUT};
 use crate::{audit::Action, service::Guarded};
 
 /// The resource of an event that concerns the whole cluster.
@@ -37,6 +38,30 @@ pub(crate) fn change_quorum(broker: &Guarded, request: &ChangeQuorumRequest) -> 
     }
     let address = broker.control.peers().addresses().of(request.node);
     broker.audit(Action::ControllerRemove, &node).with("address", address, NONE)
+}
+
+/// Records that a node has left the cluster for good, possibly with events that it had not stored.
+pub(crate) fn note_lost_node(broker: &Guarded, node: NodeId) {
+    let reason = format!(
+        "node {node} was removed while it was down, and may not have stored its last events"
+    );
+    broker.audit_log.record(broker.audit_log.gap(&reason));
+}
+
+/// Searches no longer ask a removed controller, unless it is a broker too.
+pub(crate) async fn flush_removed_controller(broker: &Guarded, node: NodeId) {
+    let peers = broker.control.peers();
+    if node == broker.id
+        || broker.image().broker(node).is_some()
+        || peers.addresses().of(node).is_none()
+    {
+        return;
+    }
+    let request = AuditStoreRequest::new(AuditCall::Flush);
+    let flushed = timeout(FLUSH_TIMEOUT, peers.ask_added(node, &request, FLUSH_TIMEOUT)).await;
+    if !matches!(flushed, Ok(Ok(_))) {
+        note_lost_node(broker, node);
+    }
 }
 
 /// The events of a request with partitions of many topics: one for each topic.

@@ -6,8 +6,8 @@ use tidemark_coordinator::{groups::signed_offset, limits::ID_BYTES_MAX};
 use tidemark_protocol::{
     Offset, TopicId, TopicPartition,
     messages::{
-        ChangeQueueRecordsRequest, CommitOffsetsRequest, CommitRedriveRequest, GroupSeek,
-        MarkRedrivenRequest, RecordChange,
+        ChangeQueueRecordsRequest, CommitRedriveRequest, GroupMember, GroupSeek,
+        MarkRedrivenRequest, OffsetToCommit, RecordChange,
     },
 };
 use tidemark_queue::settings::find;
@@ -108,20 +108,24 @@ pub(crate) fn sought(attempt: &mut Attempt, seek: &GroupSeek) {
 /// A commit from outside the group, which is how Kafka's tools reset offsets. A consumer that assigns
 /// its own partitions commits in the same way, so a series of commits is recorded only at its start,
 /// and wherever an offset goes back.
-pub(crate) async fn commit(broker: &Guarded, request: &CommitOffsetsRequest) -> Option<Attempt> {
-    if request.member.as_ref().is_some_and(|member| member.epoch >= 0) {
+pub(crate) async fn commit(
+    broker: &Guarded,
+    (group, member): (&str, Option<&GroupMember>),
+    committed: &[OffsetToCommit],
+) -> Option<Attempt> {
+    if member.is_some_and(|member| member.epoch >= 0) {
         return None;
     }
-    let before = offsets(broker, &request.group).await;
-    let targets = request.offsets.iter();
+    let before = offsets(broker, group).await;
+    let targets = committed.iter();
     let targets = targets.map(|one| (one.partition, signed_offset::position(one.offset)));
     let moves = || targets.clone().map(|(id, after)| (before.get(&id).copied(), after));
     if moves().all(|(before, after)| before == after) {
         return None;
     }
-    let begins_series = broker.begins_series_of_commits(&request.group);
+    let begins_series = broker.begins_series_of_commits(group);
     (begins_series || moves().any(|(before, after)| after < before))
-        .then(|| changes(broker, (Action::GroupCommit, &request.group), &before, targets))
+        .then(|| changes(broker, (Action::GroupCommit, group), &before, targets))
 }
 
 pub(crate) fn configure(

@@ -30,13 +30,17 @@ type Directory = Arc<DataDir<Disk>>;
 /// down gracefully.
 pub(crate) async fn start(broker: &Arc<Broker>, data_dir: &Directory, was_clean: bool) {
     if !store::is_enabled(&broker.config) {
-        return;
+        return note_disabled(broker, data_dir).await;
     }
     let left = load(broker, data_dir).await;
     let is_first = left.is_none();
     let left = left.unwrap_or_default();
     let resumed = left.len() as u64;
+    let (open_gaps, left): (Vec<_>, _) = left.into_iter().partition(is_open_gap);
     broker.audit_log.resume(left);
+    for gap in open_gaps {
+        broker.audit_log.record(gap);
+    }
     if is_first {
         if let Err(error) = save(broker, data_dir, Vec::new()).await {
             tracing::info!(%error, "the audit log will not record a crash of this process");
@@ -50,6 +54,27 @@ pub(crate) async fn start(broker: &Arc<Broker>, data_dir: &Directory, was_clean:
         let work = Box::pin(write_all(&writing, &data_dir, resumed));
         writing.tasks.shutdown().or_stop(work).await;
     });
+}
+
+/// Leaves a gap event in the file for the next process that stores events.
+async fn note_disabled(broker: &Broker, data_dir: &Directory) {
+    if broker.tasks.sandbox.is_some() {
+        return;
+    }
+    let mut events = load(broker, data_dir).await.unwrap_or_default();
+    if events.iter().any(is_open_gap) {
+        return;
+    }
+    let reason = "the node ran with `audit_retention` set to 0, and stored no events";
+    events.push(broker.audit_log.gap(reason));
+    if let Err(error) = save(broker, data_dir, events).await {
+        tracing::info!(%error, "the audit log will not record that this process stored no events");
+    }
+}
+
+/// A gap that lasts until it is recorded, and so has no time and no number yet.
+fn is_open_gap(event: &AuditEvent) -> bool {
+    event.sequence == 0
 }
 
 /// `resumed`: the number of events at the front of the queue that are also in the file.
@@ -111,15 +136,7 @@ pub(crate) async fn flush(broker: &Broker) -> Result<Offset, Failure> {
 
 /// Saves what is not in the topic for the next process. The writer must have ended.
 pub(crate) async fn save_pending(broker: &Broker, data_dir: &Directory) -> Result<(), DiskError> {
-    let (log, image) = (&broker.audit_log, broker.image());
-    let mut events = log.take_pending();
-    if !store::is_enabled(&broker.config) && store::partition(&image).is_some() {
-        events = load(broker, data_dir).await.unwrap_or_default();
-        let mut gap = log.gap("the node ran with `audit_retention` set to 0, and stored no events");
-        (gap.time_ms, gap.last_ms) = (broker.clock.started_wall_ms(), broker.clock.wall_ms());
-        (gap.node, gap.run, gap.sequence) = (broker.id, gap.time_ms, 1);
-        events.push(gap);
-    }
+    let events = broker.audit_log.take_pending();
     if events.is_empty() { Ok(()) } else { save(broker, data_dir, events).await }
 }
 

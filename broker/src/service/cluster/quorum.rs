@@ -68,7 +68,14 @@ pub(crate) async fn change_quorum_anywhere(
 ) -> Result<ChangeQuorumResponse, Failure> {
     let wait = timeout(request.timeout_ms) + ANSWER_TIMEOUT;
     let attempt = audit::cluster::change_quorum(&broker, &request);
-    attempt.run(|broker| ask_active(broker, request, (Operation::Alter, wait), change_quorum)).await
+    let removed = request.add_at.is_none().then_some(request.node);
+    let response = attempt
+        .run(|broker| ask_active(broker, request, (Operation::Alter, wait), change_quorum))
+        .await?;
+    if let Some(node) = removed {
+        Box::pin(audit::cluster::flush_removed_controller(&broker, node)).await;
+    }
+    Ok(response)
 }
 
 pub(crate) async fn describe_quorum(

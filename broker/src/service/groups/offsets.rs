@@ -65,7 +65,9 @@ pub(crate) async fn begin_commit(
     request: CommitOffsetsRequest,
     committer: fn(Option<GroupMember>) -> Committer,
 ) -> impl Future<Output = Result<CommitOffsetsResponse, Failure>> + Send + use<> {
-    let attempt = audit::groups::commit(&broker, &request).await;
+    let attempt =
+        audit::groups::commit(&broker, (&request.group, request.member.as_ref()), &request.offsets)
+            .await;
     let broker = attempt.as_ref().map_or(broker, Attempt::broker);
     let committed = submit_commit(broker, request, committer).await;
     async move {

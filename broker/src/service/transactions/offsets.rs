@@ -17,6 +17,7 @@ use crate::{
     coordinators::topics::GROUPS,
     service::{
         Guarded,
+        audit::{self, Attempt},
         groups::{committer, in_words, partition_of_group},
         timeout, transactional_id,
     },
@@ -36,7 +37,16 @@ pub(crate) async fn commit_offsets_in_transaction(
     committer: fn(Option<GroupMember>) -> Committer,
 ) -> Result<CommitTransactionalOffsetsResponse, Failure> {
     let deadline = Instant::now() + timeout(request.timeout_ms);
-    let committing = commit(broker, request, committer, deadline);
+    let committing = async {
+        let who = (&*request.group, request.member.as_ref());
+        let attempt = audit::groups::commit(broker, who, &request.offsets).await;
+        let broker = attempt.as_ref().map_or_else(|| broker.clone(), Attempt::broker);
+        let outcome = commit(&broker, request, committer, deadline).await;
+        if let Some(attempt) = attempt {
+            attempt.end_all(outcome.as_ref().map(|response| &response.partitions[..]));
+        }
+        outcome
+    };
     timeout_at(deadline, committing).await.unwrap_or_else(|_elapsed| {
         Err(Failure::new(
             ErrorCode::Timeout,

@@ -216,7 +216,7 @@ async fn schema_id(
         None => None,
         Some(Schema::Id(id)) => Some(id),
         Some(Schema::Given(definition)) => {
-            let admin = call.session().await?.admin();
+            let admin = call.admin().await?;
             Some(admin.register_schema(&part.subject(topic), definition).await?.id)
         }
     })
