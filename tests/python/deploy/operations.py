@@ -161,6 +161,7 @@ def mistyped_setting(release: Release) -> None:
     pods = release.pods()
     assert "--default-partitions" in failure_of(lambda: release.apply(settings={"defualt_partitions": 6}))
     assert release.pods() == pods
+    assert "retention_ms" in failure_of(lambda: release.apply(topics={"orders": {"settings": {"retention_m": "1d"}}}))
 
 
 def host_names(release: Release) -> None:

@@ -12,7 +12,7 @@ is_current() {
 # Repeats a command until it succeeds. Unlike Helm, `kubectl apply` does not stop the Job of the previous values.
 await() {
   until "$@"; do
-    is_current || { echo "stopping, because newer values have been applied"; exit 1; }
+    is_current || { echo "stopping, because newer values have been applied"; exit 2; }
     sleep 1
   done
 }
@@ -88,7 +88,7 @@ user() {
   listed[$name]=1
   if [[ ! -f $password ]]; then
     echo "the Secret of user $name has been deleted; run \`helm upgrade\` to generate a new password"
-    return 1
+    exit 2
   elif ! grep -qxF "$name" <<< "$users"; then
     tidemark user create "$name" --password < "$password"
   elif ! password_is_current "$name" "$password"; then

@@ -71,6 +71,8 @@ data:
                   optional: {{ not $user.existingSecret }}
               {{- end }}
         {{- end }}
-  # A command can fail while a rolling restart is in progress.
-  backoffLimit: 2
+  # A command can fail while a rolling restart is in progress. Exit code 2 is for what a retry cannot cure, such as a bad value.
+  backoffLimit: 4
+  podFailurePolicy:
+    rules: [{action: FailJob, onExitCodes: {operator: In, values: [2]}}]
   activeDeadlineSeconds: 900
