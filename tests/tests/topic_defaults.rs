@@ -24,7 +24,7 @@ fn run(scenarios: &[&str]) -> Result<()> {
 
 #[test]
 fn defaults_are_set_by_kafkas_requests_and_by_the_command_line() -> Result<()> {
-    run(&["dynamic", "permissions"])
+    run(&["dynamic", "dead_letters", "permissions"])
 }
 
 #[test]

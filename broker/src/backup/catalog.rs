@@ -187,7 +187,7 @@ fn catalog_of(
             State::TopicSettings => next.topics = topics_of(context, image, before, now_ms),
             State::TopicDefaults => {
                 let dynamic = image.topic_defaults().set_in(DefaultSource::Dynamic);
-                next.topic_defaults = image.topic_defaults().effective();
+                next.set_topic_defaults(image.topic_defaults().effective(), node.clock.wall_ms());
                 next.dynamic_topic_defaults = dynamic.keys().cloned().collect();
             }
             State::GroupSettings => {

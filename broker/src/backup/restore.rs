@@ -96,7 +96,10 @@ impl Restore<'_> {
         response.group_partitions = self.groups_topic().map_or(0, |topic| topic.partitions);
         response.cut_ms = self.cut_ms();
         match &self.request.step {
-            RestoreStep::Plan { after } => response.topics = topics::page(self, after),
+            RestoreStep::Plan { after } => {
+                topic_defaults::announce(self);
+                response.topics = topics::page(self, after);
+            }
             RestoreStep::PlanTopic { name } => response.topics.push(topics::find(self, name)?),
             RestoreStep::Survey { topics } if topics.len() <= TOPICS_MAX => {
                 (response.topics, response.cut_ms) = Box::pin(topics::survey(self, topics)).await?;

@@ -63,6 +63,10 @@ pub struct Catalog {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub dynamic_topic_defaults: BTreeSet<String>,
+    /// Earlier defaults, oldest first, each with the time at which they were seen replaced, by a
+    /// broker's clock.
+    #[serde(default, skip_serializing_if = "is_default")]
+    earlier_topic_defaults: Vec<(TimestampMs, TopicSettings)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,6 +185,26 @@ impl CatalogTopic {
 }
 
 impl Catalog {
+    /// Replaces the topic defaults, and keeps the old ones in their history.
+    #[doc(hidden)]
+    pub fn set_topic_defaults(&mut self, defaults: TopicSettings, now_ms: TimestampMs) {
+        if defaults != self.topic_defaults {
+            let old = std::mem::replace(&mut self.topic_defaults, defaults);
+            // The first catalog has no predecessor.
+            self.earlier_topic_defaults.extend((self.metadata_index > 0).then_some((now_ms, old)));
+            let excess = self.earlier_topic_defaults.len().saturating_sub(VERSIONS_MAX);
+            self.earlier_topic_defaults.drain(..excess);
+        }
+    }
+
+    /// The topic defaults at a time, or the oldest ones that are known. `None`: the newest.
+    #[doc(hidden)]
+    pub fn topic_defaults_at(&self, at_ms: Option<TimestampMs>) -> &TopicSettings {
+        let mut earlier = self.earlier_topic_defaults.iter();
+        let then = earlier.find(|(until_ms, _)| at_ms.is_some_and(|at_ms| at_ms < *until_ms));
+        then.map_or(&self.topic_defaults, |(_, defaults)| defaults)
+    }
+
     /// The newest catalog of a cluster.
     pub async fn load(bucket: &Bucket, cluster_id: &str) -> Result<Option<Self>, BucketError> {
         let Intact { document, damage, .. } = Self::load_intact(bucket, cluster_id).await?;

@@ -12,13 +12,13 @@ import tempfile
 from pathlib import Path
 
 from accepted_requests import classic_joins, heartbeats, invalid_names, oldest_acls, replaced_settings, reported_settings
-from default_scenarios import configured, dynamic, large_batches, permissions
+from default_scenarios import configured, dead_letters, dynamic, large_batches, permissions
 from moved_topics import copied, mirrored, restored
 from nodes import Site
 
 DEADLINE_S = 600
 LOG_LINES_SHOWN = 25
-DEFAULTS = (dynamic, large_batches, configured, permissions, restored, mirrored, copied)
+DEFAULTS = (dynamic, large_batches, configured, dead_letters, permissions, restored, mirrored, copied)
 REQUESTS = (heartbeats, classic_joins, invalid_names, oldest_acls, replaced_settings, reported_settings)
 SCENARIOS = {it.__name__: it for it in DEFAULTS + REQUESTS}
 

@@ -1,6 +1,7 @@
 """Topics that move to a cluster with other defaults keep their records and their effective settings."""
 
 import json
+import time
 
 from config_calls import await_audit, await_setting, days, defaults, setting, values
 from nodes import Nodes, Site
@@ -33,6 +34,7 @@ def restored(site: Site) -> None:
     bucket = {"bucket_url": (site.directory / "bucket").as_uri(), "bucket_lag": "200ms"}
     with site.nodes("lost", 1, False, **bucket) as source:
         fill(source)
+        lost = json.loads(source.cli("cluster", "info", "-o", "json"))["cluster_id"]
         source.cli("bucket", "status", "--sync")
         source.cli("topic", "delete", "inheriting", "--yes")
         defaults(source, "--set", "retention_ms=1h", "--yes")
@@ -41,8 +43,16 @@ def restored(site: Site) -> None:
         defaults(source, "--set", "retention_ms=30d")
         source.cli("topic", "alter", "inheriting", "--unset", "retention_ms")
         source.cli("bucket", "status", "--sync")
+        before_mistake = str(int(time.time() * 1000))
+        defaults(source, "--set", "segment_ms=1s")
+        source.cli("bucket", "status", "--sync")
+    with site.nodes("earlier", 1, False, **bucket) as target:
+        planned = target.cli("cluster", "restore", lost, "--at", before_mistake, "--dry-run", "-o", "json")
+        target.cli("cluster", "restore", lost, "--at", before_mistake, "--yes")
+        assert values(target) == {"retention_ms": (days(30), "dynamic")}
+        assert f"retention_ms={days(30)}" in planned, planned
     with site.nodes("new", 1, False, topic_defaults=HOSTILE, **bucket) as target:
-        target.cli("cluster", "restore", "--yes")
+        target.cli("cluster", "restore", lost, "--yes")
         assert values(target)["retention_ms"] == (days(30), "dynamic")
         await_audit(target, "retention_ms", None, days(30))
         check(target, "inheriting", "cluster")

@@ -47,8 +47,8 @@ impl TopicDefaults {
         agreed
     }
 
-    /// Whether a configured value stays after all brokers have dropped it, because the built-in default
-    /// deletes more. A missing file or variable must not delete records.
+    /// Whether a configured value stays after all brokers have dropped it, because the next value
+    /// in precedence deletes more. A missing file or variable must not delete records.
     fn is_retained(&self, name: &str) -> bool {
         let config = |value: Option<&String>| {
             let mut given = TopicSettings::new();
@@ -60,7 +60,8 @@ impl TopicDefaults {
             TopicConfig::new(&settings::understood(&given), &given)
                 .expect("stored values are valid")
         };
-        !DataRisk::between(&config(self.configured.get(name)), &config(None)).is_empty()
+        !DataRisk::between(&config(self.configured.get(name)), &config(self.copied.get(name)))
+            .is_empty()
     }
 }
 
@@ -91,7 +92,7 @@ impl Image {
             } else if votes.contains_key(&None) && defaults.is_retained(name) {
                 warnings.push(format!(
                     "no broker has {name} in `topic_defaults` any more, but it stays at {current}, \
-                     because the built-in default deletes more; configure it again, or run `tidemark \
+                     because the value that would replace it deletes more; configure it again, or run `tidemark \
                      cluster defaults --unset {name}`"
                 ));
             }

@@ -68,15 +68,10 @@ impl Image {
     }
 
     /// This image as it would be after the change, apart from the states of partitions. Fails if the
-    /// controller would refuse the change.
+    /// controller would refuse the change at feature level 4.
     #[doc(hidden)]
     pub fn after_defaults_change(&self, change: &ChangeTopicDefaults) -> Result<Self, Failure> {
         let after = self.with_topic_defaults(self.next_defaults(change)?)?;
-        // Applications change defaults too, and must not end the possibility of a downgrade.
-        if after.topic_defaults != self.topic_defaults && !self.has_feature(&TOPIC_DEFAULTS) {
-            let message = format!("{TOPIC_DEFAULTS}; run `tidemark cluster upgrade` first");
-            return Err(Failure::new(ErrorCode::InvalidConfig, message));
-        }
         if matches!(change, ChangeTopicDefaults::Alter { may_delete: false, .. })
             && let Some((topic, _)) = self.topics_at_risk(&after).next()
         {
@@ -90,6 +85,16 @@ impl Image {
         Ok(after)
     }
 
+    /// Applications change defaults too, so a change must not end the possibility of a downgrade.
+    #[doc(hidden)]
+    pub fn require_topic_defaults(&self) -> Result<(), Failure> {
+        if self.has_feature(&TOPIC_DEFAULTS) {
+            return Ok(());
+        }
+        let message = format!("{TOPIC_DEFAULTS}; run `tidemark cluster upgrade` first");
+        Err(Failure::new(ErrorCode::InvalidConfig, message))
+    }
+
     pub(crate) fn decide_topic_defaults(
         &self,
         change: &ChangeTopicDefaults,
@@ -98,6 +103,7 @@ impl Image {
         if after.topic_defaults == self.topic_defaults {
             return Ok(Vec::new());
         }
+        self.require_topic_defaults()?;
         let mut records = self.raised_minimums(&after.topic_defaults);
         records.push(Record::TopicDefaultsChanged(TopicDefaults::clone(&after.topic_defaults)));
         for changed in after.topics_unshared(self) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     image::{Image, Topic},
-    settings::TopicConfig,
+    settings::{TopicConfig, TopicDurability},
 };
 
 /// One way in which new settings delete records.
@@ -22,6 +22,8 @@ pub enum DataRisk {
     TombstoneRetentionMs(u64),
     /// A replica that lacks committed records can now become leader.
     UncleanElection,
+    /// Writes are no longer fsynced before they are acknowledged.
+    MemoryDurability,
 }
 
 impl DataRisk {
@@ -39,6 +41,10 @@ impl DataRisk {
             risks.push(Self::Compaction);
         } else if after.cleanup_policy.compact {
             risks.extend(lowered(|it| Some(it.min_compaction_lag_ms)).map(Self::CompactionLagMs));
+            if after.durability == TopicDurability::Memory && before.durability != after.durability
+            {
+                risks.push(Self::MemoryDurability);
+            }
             risks
                 .extend(lowered(|it| Some(it.delete_retention_ms)).map(Self::TombstoneRetentionMs));
         }

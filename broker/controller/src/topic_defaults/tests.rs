@@ -311,6 +311,18 @@ fn a_missing_configuration_deletes_nothing() {
 }
 
 #[test]
+fn a_missing_configuration_does_not_uncover_a_shorter_retention_of_a_mirror() {
+    let mut cluster = Cluster::new();
+    cluster.publish(&[1, 2, 3], &[("retention_ms", "3d")]);
+    cluster.follow("copy", &[], &[]);
+    let defaults = of(&[("retention_ms", "1")]);
+    cluster.submit(&ChangeTopicDefaults::Copy { mirror: EAST.to_owned(), defaults });
+    cluster.create("orders", &[]);
+    cluster.publish(&[1, 2, 3], &[]);
+    assert_eq!(cluster.days("orders"), Some(3));
+}
+
+#[test]
 fn the_removal_of_a_broker_completes_an_agreement() {
     let (mut cluster, configured) = (Cluster::new(), [("retention_ms", "1")]);
     cluster.publish(&[1, 2], &configured);

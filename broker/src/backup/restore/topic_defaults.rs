@@ -16,16 +16,29 @@ use crate::{
     },
 };
 
+/// Names the defaults in the plan, which a dry run shows too.
+pub(super) fn announce(restore: &Restore<'_>) {
+    let theirs = restore.catalog.topic_defaults_at(restore.request.at_ms);
+    if !restore.is_own_backup() && !theirs.is_empty() {
+        let all: Vec<_> = theirs.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        restore.report.warn(format!(
+            "the restore includes the source's topic defaults, which new topics inherit: {}",
+            all.join(", ")
+        ));
+    }
+}
+
 /// Sets the source's defaults as dynamic ones. A value that this cluster has from the same or a stronger
 /// source is kept, and so are the records of its topics.
 pub(super) async fn restore(restore: &Restore<'_>) -> Result<(), Failure> {
     let Restore { broker, catalog, request, report, .. } = restore;
-    if restore.is_own_backup() || catalog.topic_defaults.is_empty() {
+    let theirs = catalog.topic_defaults_at(request.at_ms);
+    if restore.is_own_backup() || theirs.is_empty() {
         return Ok(());
     }
     let image = latest_image(broker, request.timeout_ms).await?;
     let (mut changes, here) = (settings::SettingChanges::new(), image.topic_defaults());
-    for (name, value) in &catalog.topic_defaults {
+    for (name, value) in theirs {
         let was_dynamic = catalog.dynamic_topic_defaults.contains(name);
         match here.values(name).next() {
             Some((_, ours)) if ours == value => {}
@@ -50,7 +63,7 @@ pub(super) async fn restore(restore: &Restore<'_>) -> Result<(), Failure> {
         Err(failure)
             if matches!(failure.code, ErrorCode::InvalidConfig | ErrorCode::InvalidRequest) =>
         {
-            let all = catalog.topic_defaults.iter().map(|(name, it)| format!(" --set {name}={it}"));
+            let all = theirs.iter().map(|(name, it)| format!(" --set {name}={it}"));
             report.warn(format!(
                 "the topic defaults were not restored, but restored topics keep their values ({}); \
                  `tidemark cluster defaults{}` sets them",

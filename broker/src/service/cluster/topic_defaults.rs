@@ -29,6 +29,8 @@ use crate::{
 
 /// Most topics at risk that a response lists.
 const LISTED_MAX: usize = 1_000;
+/// Most that a warning names.
+const WARNED_MAX: usize = 20;
 
 /// Serves [`TopicDefaultsRequest`].
 pub(crate) async fn topic_defaults(
@@ -119,11 +121,9 @@ fn describe(
         }
     }
     response.warnings = after.configured_defaults_warnings();
-    if !after.has_feature(&TOPIC_DEFAULTS) && !broker.config.added.topic_defaults.is_empty() {
-        response.warnings.push(format!(
-            "`topic_defaults` is not in effect yet: {TOPIC_DEFAULTS}; run `tidemark cluster \
-             upgrade`"
-        ));
+    if let Err(failure) = before.require_topic_defaults() {
+        response.warnings.extend(waiting_for_upgrade(broker, before));
+        response.warnings.extend((!changes.is_empty()).then_some(failure.message));
     }
     if !changes.is_empty() {
         long_scan(before.topic_count(), || {
@@ -131,6 +131,34 @@ fn describe(
         });
     }
     response
+}
+
+/// What this broker's `topic_defaults` will do once the feature level allows it.
+fn waiting_for_upgrade(broker: &Guarded, image: &Image) -> Option<String> {
+    let configured = Some(&broker.config.added.topic_defaults).filter(|it| !it.is_empty())?;
+    let changes = configured.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
+    let changes: SettingChanges = changes.collect();
+    let change = ChangeTopicDefaults::Alter { changes: changes.clone(), may_delete: true };
+    let mut preview = TopicDefaultsResponse::default();
+    long_scan(image.topic_count(), || {
+        // Values that conflict with a topic do not take effect.
+        if let Ok(after) = image.after_defaults_change(&change) {
+            add_topics(broker, (image, &after), &changes, &mut preview);
+        }
+    });
+    let waits = format!(
+        "`topic_defaults` is not in effect until `tidemark cluster upgrade`: {TOPIC_DEFAULTS}"
+    );
+    let first = preview.at_risk.iter().take(WARNED_MAX);
+    let first: Vec<_> =
+        first.map(|it| format!("{} ({})", it.name, it.effects.join("; "))).collect();
+    Some(match preview.topics_at_risk {
+        0 => waits,
+        count => format!(
+            "{waits}. It can then permanently delete records, in {count} of the topics: {}",
+            first.join(", ")
+        ),
+    })
 }
 
 fn describe_default(defaults: &TopicDefaults, setting: &Setting) -> TopicDefault {
@@ -183,6 +211,7 @@ fn describe_risk(risk: DataRisk) -> String {
         DataRisk::Compaction => "only the last record of each key is kept".to_owned(),
         DataRisk::CompactionLagMs(ms) => format!("records older than {} are compacted", age(ms)),
         DataRisk::TombstoneRetentionMs(ms) => format!("tombstones are deleted after {}", age(ms)),
+        DataRisk::MemoryDurability => "a power loss can lose acknowledged records".to_owned(),
         DataRisk::UncleanElection => "a replica that lacks records can become leader".to_owned(),
     }
 }

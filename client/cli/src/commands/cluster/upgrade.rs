@@ -79,6 +79,12 @@ pub(super) async fn run(session: &Session, args: &UpgradeArgs) -> Result<Exit, C
             .with_hint("upgrade all nodes first")
     })?;
     let (from, mut to) = (levels.cluster, target(&levels, args.level)?);
+    if from < DEFAULT_LEVEL_MIN && to >= DEFAULT_LEVEL_MIN {
+        // Configured defaults wait for this level, and can delete records. Not every user may read them.
+        for warning in admin.topic_defaults().await.unwrap_or_default().warnings {
+            output::note(format_args!("warning: {warning}"));
+        }
+    }
     if to > from && !args.consent.dry_run {
         if !args.consent.yes {
             output::note(format_args!(

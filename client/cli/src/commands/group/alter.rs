@@ -210,7 +210,10 @@ async fn prepare_dead_letters(admin: &Admin, topic: &str) -> Result<(), CliError
         }
         Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
             let new = NewTopic::new(topic).setting(ACCEPTS_DEAD_LETTERS, "true");
-            admin.create_topic(new.setting("retention_ms", "unlimited")).await?;
+            // No default of the cluster may delete a letter.
+            let new =
+                new.setting("retention_ms", "unlimited").setting("retention_bytes", "unlimited");
+            admin.create_topic(new.setting("cleanup_policy", "delete")).await?;
             output::note(format_args!("created topic {topic}"));
         }
         Err(error) => return Err(error.into()),
