@@ -57,17 +57,21 @@ pub(crate) struct Progress {
 }
 
 impl AuditLog {
-    /// `has_topic`: whether a writer will take the events.
+    /// `retention_bytes`: the size of the topic, if a writer will take the events.
     pub(crate) fn new(
         node: NodeId,
-        has_topic: bool,
+        retention_bytes: Option<u64>,
         (clock, metrics, tasks): (&Clock, &Metrics, &Tasks),
     ) -> Self {
         Self {
             node,
             clock: clock.clone(),
             metrics: metrics.clone(),
-            queue: Mutex::new(Queue::new(node, clock.started_wall_ms(), has_topic)),
+            queue: Mutex::new(Queue::new(
+                node,
+                clock.started_wall_ms(),
+                retention_bytes.map(budget),
+            )),
             lines: Arc::default(),
             is_simulated: tasks.sandbox.is_some(),
             recorded: Notify::new(),
@@ -187,6 +191,11 @@ impl AuditLog {
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The bytes of events that one user may cause in an hour by one action on groups.
+fn budget(retention_bytes: u64) -> usize {
+    usize::try_from(retention_bytes / 512).unwrap_or(usize::MAX).max(64 << 10)
 }
 
 /// The sender of a request, as the audit log names it.

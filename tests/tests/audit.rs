@@ -32,7 +32,8 @@ fn events_name_the_real_caller_and_only_administrators_read_them() -> Result<()>
 
 #[test]
 fn no_client_changes_the_topic_and_floods_are_counted() -> Result<()> {
-    run("protection")
+    run("protection")?;
+    run("busy_consumer")
 }
 
 #[test]

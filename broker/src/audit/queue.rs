@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    hash::{DefaultHasher, Hash as _, Hasher as _},
+    hash::{DefaultHasher, Hash, Hasher as _},
 };
 
 use tidemark_protocol::{
@@ -29,13 +29,19 @@ const INTERVAL_MS: u64 = 60_000;
 /// Most distinct rejected requests in an interval, in all and from one address.
 const KINDS_MAX: usize = 1_000;
 const KINDS_OF_ADDRESS_MAX: usize = 200;
+/// The period of a user's budget for each action on groups, and the most budgets that are kept apart.
+const BUDGET_INTERVAL_MS: u64 = 60 * 60 * 1000;
+const BUDGETS_MAX: usize = 1_000;
 
 #[derive(Debug)]
 pub(super) struct Queue {
     node: NodeId,
     run: TimestampMs,
-    /// Without a topic, events are only returned for the log.
-    has_topic: bool,
+    /// `None`: there is no topic, and events are only returned for the log.
+    budget_bytes: Option<usize>,
+    /// When the budgets' period began, and what is spent by the hash of a user and an action.
+    budget_ms: u64,
+    spent_bytes: BTreeMap<u64, usize>,
     sequence: u64,
     events: VecDeque<AuditEvent>,
     bytes: usize,
@@ -52,11 +58,13 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub(super) fn new(node: NodeId, run: TimestampMs, has_topic: bool) -> Self {
+    pub(super) fn new(node: NodeId, run: TimestampMs, budget_bytes: Option<usize>) -> Self {
         Self {
             node,
             run,
-            has_topic,
+            budget_bytes,
+            budget_ms: 0,
+            spent_bytes: BTreeMap::new(),
             sequence: 0,
             events: VecDeque::new(),
             bytes: 0,
@@ -76,6 +84,10 @@ impl Queue {
         (now_ms, wall_ms): (u64, TimestampMs),
     ) -> Vec<AuditEvent> {
         let mut logged = self.summarize(now_ms, false);
+        if now_ms >= self.budget_ms + BUDGET_INTERVAL_MS {
+            self.budget_ms = now_ms;
+            self.spent_bytes.clear();
+        }
         shorten(&mut event);
         let key = hash(&event);
         (event.time_ms, event.last_ms) = (wall_ms, wall_ms);
@@ -154,10 +166,31 @@ impl Queue {
             empty.count = 0;
             count(self.overflow.get_or_insert(empty), &event);
             self.dropped += event.count;
-        } else if self.has_topic {
+        } else if self.budget_bytes.is_some() && self.spend(&event) {
             self.enqueue(event.clone());
         }
         event
+    }
+
+    /// Any consumer may change its own group, and must not fill the topic by that. Returns whether the
+    /// event is within the budget of its user and action, and otherwise counts it as a gap.
+    fn spend(&mut self, event: &AuditEvent) -> bool {
+        if !event.action.starts_with("group.") || event.outcome == AuditOutcome::Denied {
+            return true;
+        }
+        let key = hash(&(&event.actor.user, &event.actor.user_type, &event.action));
+        let has_room = self.spent_bytes.len() < BUDGETS_MAX || self.spent_bytes.contains_key(&key);
+        let spent = self.spent_bytes.entry(if has_room { key } else { 0 }).or_default();
+        if Some(*spent) < self.budget_bytes {
+            *spent += size(event);
+            return true;
+        }
+        let reason = "a user has changed groups too often, and further events are only in the log";
+        let mut summary = gap(node_actor(self.node), reason);
+        summary.count = 0;
+        count(self.repeats.entry(hash(&summary)).or_insert(summary), event);
+        self.dropped += event.count;
+        false
     }
 
     fn enqueue(&mut self, event: AuditEvent) {
@@ -218,9 +251,9 @@ fn count(summary: &mut AuditEvent, event: &AuditEvent) {
     summary.last_ms = summary.last_ms.max(event.last_ms);
 }
 
-fn hash(event: &AuditEvent) -> u64 {
+fn hash(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    event.hash(&mut hasher);
+    value.hash(&mut hasher);
     hasher.finish()
 }
 
@@ -274,7 +307,7 @@ mod tests {
 
     #[test]
     fn repeats_are_counted_until_the_interval_ends() {
-        let mut queue = Queue::new(1, 0, true);
+        let mut queue = Queue::new(1, 0, Some(1 << 20));
         for now_ms in 0..5_u8 {
             queue.add(event(1, "orders", AuditOutcome::Denied), (now_ms.into(), now_ms.into()));
         }
@@ -286,7 +319,7 @@ mod tests {
 
     #[test]
     fn a_flood_from_one_address_is_counted_and_hides_no_other() {
-        let mut queue = Queue::new(1, 0, true);
+        let mut queue = Queue::new(1, 0, Some(1 << 20));
         for number in 0..5_000 {
             queue.add(event(1, &number.to_string(), AuditOutcome::Denied), (0, 0));
         }
@@ -301,7 +334,7 @@ mod tests {
 
     #[test]
     fn a_full_queue_reports_what_it_has_dropped() {
-        let (mut queue, name) = (Queue::new(1, 0, true), "x".repeat(100_000));
+        let (mut queue, name) = (Queue::new(1, 0, Some(1 << 20)), "x".repeat(100_000));
         for _ in 0..10_000 {
             assert_eq!(queue.add(event(1, &name, AuditOutcome::Success), (0, 0)).len(), 1);
         }
@@ -317,7 +350,7 @@ mod tests {
     fn a_large_change_is_split_and_loses_nothing() {
         let mut reset = event(1, "billing", AuditOutcome::Success);
         reset.changes = vec![AuditChange::new("orders/0".to_owned(), None, None); 150];
-        let parts = Queue::new(1, 0, true).add(reset, (0, 0));
+        let parts = Queue::new(1, 0, Some(1 << 20)).add(reset, (0, 0));
         assert_eq!(parts.iter().map(|it| it.changes.len()).collect::<Vec<_>>(), [64, 64, 22]);
     }
 }

@@ -182,7 +182,7 @@ metrics! {
     AUDIT_PENDING = Kind::Gauge, "tidemark_audit_pending_events" []
         "Audit events that this node has yet to store in the audit topic.";
     AUDIT_DROPPED = Kind::Counter, "tidemark_audit_dropped_events_total" []
-        "Audit events that were replaced by a gap event, because the node's queue was full or too many distinct requests were rejected.";
+        "Audit events that were replaced by a gap event, because the node's queue was full or a client caused too many.";
 
     CONNECTIONS = Kind::Gauge, "tidemark_connections" []
         "Open connections on the data port.";

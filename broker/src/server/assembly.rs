@@ -210,9 +210,13 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
         transactions: HostTask::new(Arc::clone(&coordinators), transactions),
         registry: HostTask::new(Arc::clone(&coordinators), registry),
     };
-    let has_topic = store::is_enabled(&node.config);
-    let audit_log =
-        Arc::new(AuditLog::new(node.id, has_topic, (&node.clock, &node.metrics, &node.tasks)));
+    let retention_bytes =
+        store::is_enabled(&node.config).then_some(node.config.added.audit_retention_bytes);
+    let audit_log = Arc::new(AuditLog::new(
+        node.id,
+        retention_bytes,
+        (&node.clock, &node.metrics, &node.tasks),
+    ));
     let logins = Logins::new(&node.clock, &node.metrics, &node.tasks, Arc::clone(&audit_log));
     let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
     let (places, read_buffers) = (Places::default(), BufferPool::new(Arc::clone(&node.memory)));

@@ -6,8 +6,8 @@ It needs the packages of the gateway's scenarios. `cargo test audit::` installs 
 """
 
 from gateway_suite import run
-from guarantees import callers, cluster, disabled, protection, restarts, stalled_log
+from guarantees import busy_consumer, callers, cluster, disabled, protection, restarts, stalled_log
 from walk import walk
 
 if __name__ == "__main__":
-    run({it.__name__: it for it in (walk, callers, protection, restarts, disabled, stalled_log, cluster)}, __doc__)
+    run({it.__name__: it for it in (walk, callers, protection, busy_consumer, restarts, disabled, stalled_log, cluster)}, __doc__)

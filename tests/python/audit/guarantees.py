@@ -179,6 +179,18 @@ def disabled(site: Site) -> None:
         assert "audit_retention" in " ".join(report(nodes)["gaps"])
 
 
+def busy_consumer(site: Site) -> None:
+    with site.nodes("busy", audit_retention_bytes="1MiB") as nodes, contextlib.closing(Kafka(nodes.ports[1])) as kafka:
+        nodes.create_topic("orders")
+        nodes.cli("consume", "orders", "--group", "other", "-e")
+        for offset in range(400, 0, -1):
+            kafka.commit("rewinding", "orders", offset)
+        nodes.cli("group", "delete", "rewinding", "--yes")
+        found = report(nodes, "--resource", "rewinding")
+        assert len(found["events"]) < 200 and found["events"][-1]["action"] == "group.delete", len(found["events"])
+        assert "too often" in found["gaps"][0]
+
+
 def stalled_log(site: Site) -> None:
     """Nothing reads the broker's standard error."""
     port = reserve_port()
