@@ -4,6 +4,9 @@
 //! (decoding), `service` (routing) and `partitions` (appends and reads). Each module imports only
 //! those below it: `tests/tests/tidy.rs` lists the layers.
 
+// Proving that the future of an HTTP request is `Send` descends through the gateway and the client.
+#![recursion_limit = "256"]
+
 pub mod server;
 // For the simulator of clusters.
 #[cfg(feature = "simulation")]
