@@ -17,6 +17,7 @@ pub(crate) mod progress;
 pub(crate) mod promote;
 mod source;
 pub(crate) mod standby;
+mod stored;
 mod supervisor;
 mod topics;
 pub(crate) mod verify;

@@ -63,3 +63,8 @@ fn a_forced_promotion_reports_the_problems_from_before_the_outage() -> Result<()
 fn users_and_acls_follow_the_source_again_after_an_adoption() -> Result<()> {
     fail_back("users")
 }
+
+#[test]
+fn a_source_that_is_put_back_to_a_snapshot_stops_the_copy() -> Result<()> {
+    fail_back("snapshot")
+}

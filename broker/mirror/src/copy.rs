@@ -1,14 +1,14 @@
 //! Copies one partition, for one local leader epoch.
 //!
 //! The position is the end of the local log, so there is no checkpoint. Whenever the leader of either
-//! side is new, the copy fetches its last batch again and checks that the source still has it.
+//! side is new or a fetch has failed, the copy fetches its last batch again and checks that the source still has it.
 //! Without topic ids and leader epochs, no response shows that the log is still the same. The copy of
 //! such an *anonymous* source checks its last batch before every append.
 
 use bytes::Bytes;
 use tidemark_protocol::{
     Offset, TimestampMs,
-    batch::{Batch, BatchError, BatchHeader, NO_PRODUCER_ID, fillers},
+    batch::{Batch, BatchError, BatchHeader, NO_PRODUCER_ID, fillers, is_barrier},
 };
 
 use crate::{Halt, compare::Comparison, kafka::Fetched};
@@ -380,13 +380,21 @@ impl PartitionCopy {
             let producer = (it.producer_id, it.producer_epoch, it.base_sequence);
             (it.base_offset, it.last_offset_delta, it.is_control(), producer)
         };
-        // One leader writes an epoch, and it only appends.
+        // One leader writes an epoch, and it only appends, unless its disk was put back to a snapshot.
+        if has_epoch && covers && theirs.crc != last.crc && theirs.record_count > 0 {
+            return Ok(self.is_accepted((theirs.base_offset, theirs.crc)));
+        }
         let is_same = has_epoch
             || (!has_epochs && covers && theirs.crc == last.crc && origin(theirs) == origin(&last));
         let is_rewritten = |it: &BatchHeader| is_thinned(it) || it.delete_horizon().is_some();
         let may_be_compacted = !covers
             || theirs.record_count == 0
             || (origin(theirs) == origin(&last) && (is_rewritten(theirs) || is_rewritten(&last)));
+        // The source was promoted at this very offset, so it had copied all of this log.
+        let is_promotion = |it: &Batch| it.header.base_offset == self.position && is_barrier(it);
+        if may_be_compacted && standing.complete_ms.is_none() && batches.iter().any(is_promotion) {
+            return Ok(true);
+        }
         // A converted batch has another CRC after compaction or with another compressor, and since
         // Kafka 4.0 compaction converts messages itself.
         let is_plain = last.producer_id == NO_PRODUCER_ID && theirs.producer_id == NO_PRODUCER_ID;

@@ -13,8 +13,7 @@ use tidemark_controller::{
 use tidemark_coordinator::registry::Catalog;
 use tidemark_mirror::{
     kafka::{
-        Config, DescribeConfigs, DescribeLogDirs, Fetch, Limit, ListGroups, OffsetFetch,
-        SourceTopic, Wanted, code,
+        Config, DescribeConfigs, Fetch, Limit, ListGroups, OffsetFetch, SourceTopic, Wanted, code,
     },
     parse,
 };
@@ -24,7 +23,7 @@ use tidemark_protocol::{
     messages::{ChangeMirrorResponse, MirrorConfig, MirrorTopic},
     wildcard,
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::{
     Mirrors, access,
@@ -33,14 +32,13 @@ use super::{
     progress::{gather, halted},
     some_of,
     standby::{self, Part},
+    stored::{hidden, sizes},
     topics,
 };
 use crate::coordinators::topics::{GROUPS, ensure};
 
 /// How long the first batches of topics are sampled for.
 const SAMPLING_TIME: Duration = Duration::from_secs(20);
-/// How long the sizes are waited for. Some hosted services never respond.
-const SIZES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Below this, an outage of ordinary length makes the copy of a compacted topic stale.
 const TOMBSTONES_KEPT_MS_MIN: u64 = 3_600_000;
 /// Broker settings without a counterpart, and what that means.
@@ -359,24 +357,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// The size of the largest replica of each partition, by topic.
-    async fn sizes(&mut self) -> Result<BTreeMap<String, BTreeMap<PartitionIndex, u64>>, String> {
-        let mut sizes: BTreeMap<String, BTreeMap<PartitionIndex, u64>> = BTreeMap::new();
-        for broker in self.client.brokers() {
-            let described = timeout(SIZES_TIMEOUT, self.client.call(broker, DescribeLogDirs)).await;
-            let late = |_| format!("broker {broker} has not responded to DescribeLogDirs");
-            for (topic, partitions) in described.map_err(late)?? {
-                let known = sizes.entry(topic).or_default();
-                for (partition, bytes) in partitions {
-                    known.entry(partition).and_modify(|it| *it = bytes.max(*it)).or_insert(bytes);
-                }
-            }
-        }
-        Ok(sizes)
-    }
-
     async fn inspect_sizes(&mut self, config: &MirrorConfig) -> Result<(), String> {
-        let sizes = match self.sizes().await {
+        let sizes = match sizes(&mut self.client).await {
             Ok(sizes) => sizes,
             Err(why) => {
                 let warning =
@@ -390,7 +372,7 @@ impl Check<'_> {
                            the groups that it may describe are copied";
             self.response.warnings.push(warning.to_owned());
         }
-        self.note_hidden(config, sizes.keys());
+        self.response.warnings.extend(hidden(&self.client.cluster, config, &sizes));
         let mut needed = 0_u64;
         for (name, topic) in &mut self.topics {
             topic.size_bytes = sizes

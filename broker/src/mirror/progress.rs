@@ -77,7 +77,7 @@ fn add_findings(state: &State, response: &mut MirrorProgressResponse) {
             )
         });
         let unverified = machine.unverified_at.map(|offset| {
-            format!("{name}: unverified, because the source has removed offset {offset}, the last one copied before a leader changed; run `tidemark mirror verify`")
+            format!("{name}: unverified, because the source has removed offset {offset}, the last one copied before an interruption; run `tidemark mirror verify`")
         });
         response.warnings.extend(missed.into_iter().chain(unverified));
     }
@@ -182,8 +182,9 @@ pub(super) fn halted<'a>(
 ) -> Vec<String> {
     let with_cure = |(name, problem)| {
         format!(
-            "{problem}; keep the copy with `tidemark mirror promote {mirror} --force --topics \
-             {name}`, or replace it with `tidemark mirror resync {mirror} {name}`"
+            "{problem}; replace the copy with `tidemark mirror resync {mirror} {name}`, or keep it, \
+             without the source's later records, with `tidemark mirror promote {mirror} --force \
+             --topics {name}`"
         )
     };
     stopped(image, topics).map(with_cure).collect()

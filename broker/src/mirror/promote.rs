@@ -22,7 +22,7 @@ use super::{
     inventory,
     offsets::{self, Reading},
     progress::{FINDINGS_MAX, Gathered, gather, halted, recheck, stopped, summary},
-    some_of, standby,
+    some_of, standby, stored,
     supervisor::own_epoch,
     topics,
 };
@@ -109,6 +109,12 @@ pub(crate) async fn promote(
     if !client.cluster.id.is_empty() && !force {
         let inspecting = inventory::left_behind(&mut client, &image, &mirror.config);
         left_behind = timeout(INVENTORY_TIMEOUT, inspecting).await.ok();
+        if patterns.is_empty() {
+            let sizes = timeout(INVENTORY_TIMEOUT, stored::sizes(&mut client)).await;
+            let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
+            let hidden = stored::hidden(&client.cluster, &mirror.config, &sizes);
+            promotion.response.warnings.extend(hidden);
+        }
     }
     let left_behind = left_behind.unwrap_or_else(|| vec![inventory::uninspected(&mirror.config)]);
     let (mut response, mut seen) = (promotion.response, BTreeSet::new());

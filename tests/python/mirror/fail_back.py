@@ -5,6 +5,9 @@
 It needs confluent-kafka and tests/python/bucket on the module path.
 """
 
+import shutil
+import signal
+
 from confluent_kafka import Producer
 from processes import PATIENCE_S, wait_until
 from standby_state import Cluster, main
@@ -67,6 +70,27 @@ def known_problems(east: Cluster, west: Cluster) -> None:
     west.says("mirror promote east --force --yes", "decoded wrongly")
 
 
+def snapshot(east: Cluster, west: Cluster) -> None:
+    """The source is put back to a snapshot of its disk, with the same ids and epochs, while the copy is stalled."""
+    east.run("topic create orders -p 1")
+    west.run("mirror start east")
+    east.kill()
+    shutil.copytree(east.directory / "east", east.directory / "snapshot")
+    east.start()
+    east.run("produce orders --value old")
+    wait_until("the copy", lambda: west.run("consume orders -e") == "old\n")
+    west.process.send_signal(signal.SIGSTOP)
+    east.kill()
+    shutil.rmtree(east.directory / "east")
+    (east.directory / "snapshot").rename(east.directory / "east")
+    east.start()
+    for value in ("new", "newer"):
+        east.run(f"produce orders --value {value}")
+    west.process.send_signal(signal.SIGCONT)
+    wait_until("the halt", lambda: "orders/0 has stopped" in west.findings("problems") or "newer" in west.run("consume orders -e"))
+    assert west.run("consume orders -e") == "old\n"
+
+
 def users(east: Cluster, west: Cluster) -> None:
     """Users and ACLs that a mirror has copied follow the source again after a promotion and an adoption."""
     east.run("topic create orders")
@@ -87,4 +111,4 @@ def users(east: Cluster, west: Cluster) -> None:
 
 
 if __name__ == "__main__":
-    main(lost_records, deleted_state, known_problems, users)
+    main(lost_records, deleted_state, known_problems, snapshot, users)

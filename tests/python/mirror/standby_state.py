@@ -60,7 +60,8 @@ class Cluster:
         log.touch()
         count = log.read_text().count("is ready") + 1
         command = [str(self.programs / "tidemarkd"), *(f"--{name}={value}" for name, value in self.flags.items())]
-        await_output(self.stack.enter_context(running(command, log, {})), log, "is ready", count)
+        self.process = self.stack.enter_context(running(command, log, {}))
+        await_output(self.process, log, "is ready", count)
 
     def kill(self) -> None:
         self.stack.close()

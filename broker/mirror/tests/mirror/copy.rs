@@ -242,3 +242,23 @@ fn a_removed_record_proves_a_deletion_only_if_its_transaction_has_committed() {
         assert_eq!(keys.first(), None);
     }
 }
+
+#[test]
+fn another_batch_in_the_same_epoch_is_compared_record_by_record() {
+    let mut copy = copied();
+    copy.distrust();
+    assert_eq!(take(&mut copy, 1, 0..4, &[batch(0, 1, "xyz"), batch(3, 1, "d")]), Ok(None));
+    assert_eq!(copy.audit(3), Some(Audit::Records(Some(0))));
+}
+
+#[test]
+fn the_barrier_at_its_end_matches_an_adopted_log_whose_last_batch_is_compacted_at_the_source() {
+    for (offset, is_matched) in [(2, true), (3, false)] {
+        let mut next = tidemark_protocol::batch::barrier(0).bytes().to_vec();
+        stamp(&mut next, offset, 1);
+        let mut copy = PartitionCopy::new(2, Some(BatchHeader::parse(&batch(0, 1, "ab")).unwrap()));
+        let planned =
+            copy.fetched(1, Fetched::new(0, 9, next.into()), (0, 0), Standing::new(None, Some(9)));
+        assert_eq!(planned.err(), (!is_matched).then_some(Halt::Unmatched(1)));
+    }
+}

@@ -1,7 +1,7 @@
 //! What a mirror's options leave out, replace or take over.
 
-use tidemark_controller::{ChangeMirror, MirrorPhase, names::quote};
-use tidemark_protocol::{limits::REQUEST_PARTITIONS_MAX, messages::MirrorConfig};
+use tidemark_controller::{ChangeMirror, MirrorPhase};
+use tidemark_protocol::messages::MirrorConfig;
 
 use super::{Check, note};
 use crate::mirror::topics;
@@ -48,32 +48,4 @@ impl Check<'_> {
             note(&mut self.warnings, &topic.name, finding);
         }
     }
-
-    /// `stored` has the topics on the source's disks, which includes those that its metadata hides.
-    pub(super) fn note_hidden<'a>(
-        &mut self,
-        config: &MirrorConfig,
-        stored: impl Iterator<Item = &'a String>,
-    ) {
-        let described = &self.client.cluster.topics;
-        let hidden = stored.filter(|name| {
-            !described.contains_key(name.as_str())
-                && !KAFKA_INTERNAL.contains(&name.as_str())
-                && topics::is_selected(config, name)
-        });
-        for name in hidden.take(REQUEST_PARTITIONS_MAX) {
-            let finding = "the source's user may not describe it, so it is not copied; grant the \
-                           ACLs `Read` and `DescribeConfigs` there, or exclude it";
-            note(&mut self.warnings, &quote(name), finding);
-        }
-    }
 }
-
-/// Only the metadata marks these as internal.
-const KAFKA_INTERNAL: &[&str] = &[
-    "__consumer_offsets",
-    "__transaction_state",
-    "__share_group_state",
-    "__cluster_metadata",
-    "__remote_log_metadata",
-];

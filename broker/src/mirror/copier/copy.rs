@@ -238,7 +238,8 @@ impl Copy {
 
     /// `is_lasting`: whether another attempt is unlikely to help.
     pub(super) fn fail(&mut self, problem: String, is_lasting: bool) {
-        self.interrupted();
+        // The source may come back from a snapshot of its disk, with the same ids and epochs.
+        self.machine.iter_mut().for_each(PartitionCopy::distrust);
         self.is_absent = false;
         let now = Instant::now();
         let known = self.problem.as_ref().map(|(_, shown_at)| *shown_at);

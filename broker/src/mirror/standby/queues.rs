@@ -133,6 +133,9 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
             it.has_members && it.topics.iter().any(|(id, _)| copies.contains_key(id))
         };
         active.extend(theirs.is_some_and(is_active).then(|| quote(group)));
+        if let Some(theirs) = theirs.filter(|_| round.mode == Mode::Final) {
+            report_read_only_letters(round, &image, theirs, &copies);
+        }
         for queue in &mut update.queues {
             if queue.summary.revision.is_some() {
                 let id = TopicPartition { topic_id: queue.source_id, ..queue.id };
@@ -169,6 +172,24 @@ fn report_groups(round: &mut Round<'_>, own: Vec<String>, active: Vec<String>) {
         warnings.push(format!(
             "share group {} has members at the source; the jobs that they finish later are repeated here",
             some_of(active)
+        ));
+    }
+}
+
+fn report_read_only_letters(
+    round: &mut Round<'_>,
+    image: &Image,
+    queues: &GroupQueues,
+    promoted: &BTreeMap<TopicId, Copied<'_>>,
+) {
+    let stays =
+        |it: &&String| is_copying(image, round.name, it) && !round.topics.contains(it.as_str());
+    if let Some(topic) = queues.dead_letter_topic.as_ref().filter(stays)
+        && queues.topics.iter().any(|(id, _)| promoted.contains_key(id))
+    {
+        round.findings.warnings.push(format!(
+            "the failed jobs of share group {} wait until its dead-letter topic {topic} is promoted too",
+            quote(&queues.group)
         ));
     }
 }

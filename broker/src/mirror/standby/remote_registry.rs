@@ -3,8 +3,13 @@
 //! Every round asks for the next id, and so finds new schemas at once. Everything else is found by reading
 //! the whole registry again, after a pause in proportion to its size.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
+use tidemark_controller::names::quote;
 use tidemark_coordinator::registry::Catalog;
 use tidemark_formats::confluent::{ConfigBody, Remote, RemoteError, SchemaBody};
 use tidemark_protocol::{
@@ -20,6 +25,7 @@ use super::{
     Mode, Obstacle,
     schema_source::{Definition, Listing},
 };
+use crate::mirror::some_of;
 
 /// The average traffic of reading the registry again.
 const BYTES_PER_SECOND: u64 = 2_000;
@@ -55,12 +61,21 @@ struct Contents {
     settings: BTreeMap<String, RegistrySettings>,
     versions: BTreeMap<(String, u32), SchemaVersion>,
     definitions: BTreeMap<SchemaId, Definition>,
+    /// The settings that Tidemark does not have, such as default rules.
+    unsupported: BTreeSet<String>,
     is_listed: bool,
 }
 
 impl RemoteRegistry {
     pub(super) fn definition(&self, id: &SchemaId) -> Option<&Definition> {
         self.contents.definitions.get(id)
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        let names = &self.contents.unsupported;
+        (!names.is_empty()).then(|| {
+            format!("these settings of the source's registry do not exist here: {}", some_of(names))
+        })
     }
 
     pub(super) async fn update(
@@ -183,6 +198,7 @@ impl Contents {
         }
         for (scope, config) in settings {
             let scope = subject::scope(&scope).map_err(|it| it.message)?;
+            self.unsupported.extend(config.unsupported().map(quote));
             self.settings.insert(scope, config.settings()?);
         }
         Ok(())

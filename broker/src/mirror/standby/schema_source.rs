@@ -94,7 +94,9 @@ impl SchemaSource {
         let source = Source::read(&round.mirrors.node, &round.config.source).await?;
         if let Some(endpoint) = source.registry() {
             let remote = self.remote.get_or_insert_default();
-            return remote.update(endpoint, round.mode, &mut self.listing).await.map(|()| true);
+            remote.update(endpoint, round.mode, &mut self.listing).await?;
+            round.findings.warnings.extend(remote.warning());
+            return Ok(true);
         }
         let topics: Vec<&str> = round.client.cluster.topics.keys().map(|it| &**it).collect();
         let visible = state_digest(&topics);
