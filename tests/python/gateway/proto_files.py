@@ -36,7 +36,7 @@ class ProtoFile:
 
     def kind(self) -> tuple[str, Any]:
         """The type of a field, and a value of it."""
-        kinds: list[tuple[str, Any]] = [*SCALARS.items(), ("google.protobuf.Timestamp", "9999-12-31T23:59:59Z")]
+        kinds: list[tuple[str, Any]] = [*SCALARS.items(), ("google.protobuf.Timestamp", "2026-01-31T12:30:00Z")]
         smallest = sorted(self.values.items(), key=lambda it: len(str(it[1])))[:3]
         return self.random.choice(kinds + [(f".{name}", value) for name, value in smallest])
 

@@ -9,6 +9,7 @@ use tidemark_protocol::{
     messages::{RegistryCall, RegistryResponse, SchemaKey, SchemaType, StoredSchema},
     subject::context_of,
 };
+use tokio::time::Instant;
 
 use super::Call;
 use crate::registry::Candidate;
@@ -30,8 +31,12 @@ impl Call<'_> {
         if state.schema.is_some() || candidate.definition.schema_type == SchemaType::Avro {
             return Ok(());
         }
-        let registry = &self.broker.registry;
+        let (registry, began) = (&self.broker.registry, Instant::now());
         for (version, id) in state.live.iter().rev().take(COMPARED_VERSIONS_MAX).copied() {
+            // A registration needs time for its checks, and a second version of a schema is harmless.
+            if !is_look_up && began.elapsed() > self.deadline.saturating_duration_since(began) / 2 {
+                break;
+            }
             let comparing = async {
                 let stored =
                     registry.schema(SchemaKey::Id(id), context_of(subject), self.deadline).await?;
