@@ -111,6 +111,14 @@ impl Candidate {
         }
     }
 
+    /// Whether it must not be found as a version with placeholders. Java skips map entries in its
+    /// message indexes when it normalizes, and readers of such a version count them.
+    pub(crate) fn skips_entries(&self, normalize: bool) -> bool {
+        normalize
+            && self.definition.schema_type == SchemaType::Protobuf
+            && self.parsed.as_ref().is_ok_and(|it| !it.schema.needs_placeholders())
+    }
+
     pub(crate) fn digests(&self) -> SchemaDigests {
         let SchemaDefinition { schema_type, text, references, metadata, rules, .. } =
             &self.definition;

@@ -74,6 +74,16 @@ def a_message_follows_a_map(nodes: Nodes) -> None:
     assert "Cancelled" in nodes.http("GET", "/v1/topics/events/records?decode=true").json()["records"][1]["warning"]
 
 
+def java_skips_entries_when_it_normalizes(nodes: Nodes) -> None:
+    order = protobuf(f"{PROTO3}message Order {{ map<string, string> labels = 2; string id = 1; message Created {{}} }}")
+    counting = register(nodes, "normalized", order)
+    expect(nodes, [("POST /subjects/normalized?normalize=true", order, "error 40403")])
+    (skipping,) = {nodes.http("POST", "/subjects/normalized/versions?normalize=true", order).json()["id"] for _ in range(2)}
+    found = nodes.http("POST", "/subjects/normalized?normalize=true", order).json()
+    assert (found["id"], found["version"]) == (skipping, 2) and "Placeholder" not in found["schema"], found
+    assert_found(nodes, "normalized", order, counting)
+
+
 def java_prints_oneofs_last(nodes: Nodes) -> None:
     fields = {"first": "string id = 1;", "oneof": "oneof method { string card = 2; }", "last": "int64 cents = 4;"}
     written, by_java, changed = (
@@ -201,6 +211,7 @@ def cases(site: Site) -> None:
             connect_names_options_without_their_import,
             a_service_has_many_methods,
             a_message_follows_a_map,
+            java_skips_entries_when_it_normalizes,
             java_prints_oneofs_last,
             unsupported_settings_are_refused,
             a_union_keeps_its_branch,

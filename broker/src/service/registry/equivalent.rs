@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{RegistryCall, RegistryResponse, SchemaKey, SchemaType, StoredSchema},
@@ -22,7 +23,7 @@ impl Call<'_> {
     pub(super) async fn find_equivalent(
         &self,
         subject: &str,
-        candidate: &Candidate,
+        (candidate, normalize): (&Candidate, bool),
         state: &mut RegistryResponse,
         is_look_up: bool,
     ) -> Result<(), Failure> {
@@ -44,7 +45,8 @@ impl Call<'_> {
                     return Ok(None);
                 }
                 let its = registry.parsed(Arc::clone(&stored), self.deadline).await?;
-                if !parsed.schema.matches(&its, is_look_up) {
+                let miscounts = candidate.skips_entries(normalize) && its.needs_placeholders();
+                if miscounts || !parsed.schema.matches(&its, is_look_up) {
                     return Ok(None);
                 }
                 let (subject, version) = (subject.to_owned(), Some(version));
@@ -52,7 +54,7 @@ impl Call<'_> {
                     .await
                     .map(Some)
             };
-            match Box::pin(comparing).await {
+            match comparing.boxed().await {
                 Ok(Some(found)) if found.versions.first().is_some_and(|it| it.id == id) => {
                     (state.versions, state.schema) = (found.versions, found.schema);
                     break;

@@ -1,5 +1,8 @@
 //! Looks up, registers and imports schemas.
 
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
@@ -25,7 +28,12 @@ impl Call<'_> {
         let mut candidate = self.candidate(&subject, definition, true).await?;
         candidate.use_text(false);
         let mut found = self.inspect(&subject, &candidate, normalize, deleted).await?;
-        self.find_equivalent(&subject, &candidate, &mut found, true).await?;
+        if found.schema.is_none() && candidate.skips_entries(normalize) {
+            // A version with placeholders may have hidden the normalized one.
+            candidate.use_text(true);
+            found = self.inspect(&subject, &candidate, normalize, deleted).await?;
+        }
+        self.find_equivalent(&subject, (&candidate, normalize), &mut found, true).await?;
         if found.schema.is_some() {
             found.live.clear();
             return Ok(found);
@@ -33,7 +41,8 @@ impl Call<'_> {
         self.direct(RegistryCall::Version { subject: subject.clone(), version: None, deleted })
             .await?;
         candidate.parsed?;
-        let message = format!("subject {subject:?} does not have this schema; register it");
+        let how = if normalize { " with `normalize`" } else { "" };
+        let message = format!("subject {subject:?} does not have this schema; register it{how}");
         Err(Failure::new(ErrorCode::UnknownSchema, message))
     }
 
@@ -45,10 +54,16 @@ impl Call<'_> {
         deleted: bool,
     ) -> Result<RegistryResponse, Failure> {
         let (subject, digests) = (subject.to_owned(), candidate.digests());
-        self.broker
-            .registry
-            .store(StoreCall::Inspect { subject, digests, normalize, deleted }, self.deadline)
-            .await
+        let (registry, call) =
+            (&self.broker.registry, StoreCall::Inspect { subject, digests, normalize, deleted });
+        let mut state = registry.store(call, self.deadline).await?;
+        if candidate.skips_entries(normalize)
+            && let Some(stored) = state.schema.clone()
+            && registry.parsed(Arc::new(stored), self.deadline).boxed().await?.needs_placeholders()
+        {
+            (state.schema, state.versions) = (None, Vec::new());
+        }
+        Ok(state)
     }
 
     /// Starts again whenever the subject changes between the check and the write.
@@ -80,7 +95,7 @@ impl Call<'_> {
         if state.schema.is_none() && self.inherit(subject, &mut candidate, &state).await? {
             state = self.inspect(subject, &candidate, normalize, false).await?;
         }
-        self.find_equivalent(subject, &candidate, &mut state, false).await?;
+        self.find_equivalent(subject, (&candidate, normalize), &mut state, false).await?;
         let (live, effective) = (std::mem::take(&mut state.live), state.effective);
         if state.schema.is_some() {
             return Ok(state);
