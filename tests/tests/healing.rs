@@ -12,6 +12,7 @@ use tidemark_tests::{
 
 use crate::{
     addresses::{start_together, three_nodes},
+    bucket::eventually,
     runbooks::{TOPIC, begin},
 };
 
@@ -40,8 +41,12 @@ fn a_controller_without_its_vote_is_ready_but_not_caught_up() -> Result<()> {
         cluster.terminate(3)?;
         cluster.start_all()?;
         cluster.await_health(3, None)?;
-        let probe = http::get(cluster.broker(3)?.http_address(), "/health/caught-up")?;
-        ensure!(probe.status == 503 && probe.body.contains("vote"), "{}", probe.body);
+        // Until its replica of the audit topic is in sync, that is the reason.
+        eventually("the missing vote", || {
+            let probe = http::get(cluster.broker(3)?.http_address(), "/health/caught-up")?;
+            ensure!(probe.status == 503, "{}", probe.body);
+            Ok(probe.body.contains("vote"))
+        })?;
         let address = cluster.place(3)?.advertised.to_string();
         let health = cluster.cli().run(&["cluster", "health"]);
         let cure = format!("`tidemark cluster add-controller 3 {address}`");

@@ -86,10 +86,12 @@ fn every_client_and_a_new_broker_get_all_topics() -> Result<()> {
             // The broker opens the partitions in the background, and no event tells when it is done.
             let deadline = Instant::now() + 2 * PATIENCE;
             let mut dirs = admin.describe_log_dirs(None).await?.dirs;
-            while dirs[0].topics.len() < TOPICS && Instant::now() < deadline {
+            // One more is the audit log.
+            while dirs[0].topics.len() <= TOPICS && Instant::now() < deadline {
                 dirs = admin.describe_log_dirs(None).await?.dirs;
             }
-            ensure!(dirs[0].topics.iter().map(|topic| &topic.name).eq(&names));
+            let stored = dirs[0].topics.iter().map(|topic| &topic.name);
+            ensure!(stored.filter(|name| !tidemark_protocol::is_internal_topic(name)).eq(&names));
             let by_name = admin.metadata(Some(names.clone())).await?.topics;
             ensure!(by_name.iter().map(|topic| &topic.name).eq(&names));
             ensure!(admin.topic_names(by_name.iter().map(|topic| topic.id)).await?.len() == TOPICS);

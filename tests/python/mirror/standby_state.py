@@ -206,12 +206,13 @@ def queues(east: Cluster, west: Cluster) -> None:
     west.run("group redrive mailer --yes")
     assert west.work("mailer", more="-n 1") == ["wrong"]
 
+    west.run("produce jobs", "back\n")
     east.run("mirror start west --adopt --yes")
     east.run("mirror promote west")
     # The offset of this promotion's barrier counts as available until a worker has passed it.
     start, records = west.unfinished("mailer")[0]
     assert east.unfinished("mailer") == [(start, {**records, "available": records["available"] + 1})]
-    assert east.work("indexer") == ["wrong"]
+    assert east.work("indexer") == ["back"]
 
 
 def users(east: Cluster, west: Cluster) -> None:
