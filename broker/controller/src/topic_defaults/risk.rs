@@ -41,15 +41,14 @@ impl DataRisk {
             risks.push(Self::Compaction);
         } else if after.cleanup_policy.compact {
             risks.extend(lowered(|it| Some(it.min_compaction_lag_ms)).map(Self::CompactionLagMs));
-            if after.durability == TopicDurability::Memory && before.durability != after.durability
-            {
-                risks.push(Self::MemoryDurability);
-            }
             risks
                 .extend(lowered(|it| Some(it.delete_retention_ms)).map(Self::TombstoneRetentionMs));
         }
         if after.unclean_leader_election && !before.unclean_leader_election {
             risks.push(Self::UncleanElection);
+        }
+        if after.durability == TopicDurability::Memory && before.durability != after.durability {
+            risks.push(Self::MemoryDurability);
         }
         risks
     }
