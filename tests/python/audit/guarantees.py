@@ -112,7 +112,8 @@ def protection(site: Site) -> None:
     with site.nodes("protection", log_level="error") as nodes, contextlib.closing(Kafka(nodes.ports[1])) as kafka:
         assert search(nodes) == []
         nodes.create_topic("orders")
-        assert len(search(nodes)) == 1 and "topic.create" in log_of(nodes)
+        assert len(search(nodes)) == 1
+        wait_until("the log line", lambda: "topic.create" in log_of(nodes))
         assert nodes.cli("topic", "list", "--internal", "-o", "name").split() == ["orders"]
         assert "no action matches" in nodes.cli("audit", "--action", "topic.remove", fails=True)
 
@@ -145,7 +146,8 @@ def restarts(site: Site) -> None:
     with site.nodes("restarts", initial_feature_level="3") as nodes:
         nodes.create_topic("early")
         assert "cluster upgrade" in nodes.cli("audit", fails=True)
-        assert 'resource="early"' in log_of(nodes) and not (site.directory / "restarts-1/topics" / TOPIC).exists()
+        wait_until("the log line", lambda: 'resource="early"' in log_of(nodes))
+        assert not (site.directory / "restarts-1/topics" / TOPIC).exists()
         nodes.cli("cluster", "upgrade", "--yes")
         found = report(nodes)
         assert "before the cluster reached feature level 4" in found["gaps"][0], found

@@ -151,6 +151,7 @@ fn rights_are_given_and_taken_away() -> Result<()> {
     ensure!(access["enforced"] == true, "{access}");
     cli.done(&["cluster", "enforce-access", "--off", "--yes"]);
     cli.done(&["cluster", "enforce-access", "--yes"]);
+    await_log(&broker, "access changed: ACLs are not enforced")?;
     let log = broker.log();
     for what in [
         "user \"shop\" has a new password for SCRAM-SHA-256",
