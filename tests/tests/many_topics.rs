@@ -3,7 +3,6 @@
 use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
-    time::Instant,
 };
 
 use anyhow::{Context as _, Result, ensure};
@@ -17,7 +16,7 @@ use tidemark_protocol::{
     messages::{CreateTopicRequest, MetadataRequest, TopicSettings},
 };
 use tidemark_tests::{
-    cluster::{self, ClusterConfig, PATIENCE},
+    cluster::{self, ClusterConfig},
     http,
     process::Broker,
     raw::Raw,
@@ -83,15 +82,9 @@ fn every_client_and_a_new_broker_get_all_topics() -> Result<()> {
         ensure!(kafka_topics(broker)? == TOPICS);
 
         cluster.ask(async |admin| {
-            // The broker opens the partitions in the background, and no event tells when it is done.
-            let deadline = Instant::now() + 2 * PATIENCE;
-            let mut dirs = admin.describe_log_dirs(None).await?.dirs;
-            // One more is the audit log.
-            while dirs[0].topics.len() <= TOPICS && Instant::now() < deadline {
-                dirs = admin.describe_log_dirs(None).await?.dirs;
-            }
-            let stored = dirs[0].topics.iter().map(|topic| &topic.name);
-            ensure!(stored.filter(|name| !tidemark_protocol::is_internal_topic(name)).eq(&names));
+            // Any node would do without an id, also the controller, which has no partitions.
+            let dirs = admin.describe_log_dirs(Some(2)).await?.dirs;
+            ensure!(dirs[0].topics.iter().map(|topic| &topic.name).eq(&names));
             let by_name = admin.metadata(Some(names.clone())).await?.topics;
             ensure!(by_name.iter().map(|topic| &topic.name).eq(&names));
             ensure!(admin.topic_names(by_name.iter().map(|topic| topic.id)).await?.len() == TOPICS);
