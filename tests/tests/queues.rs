@@ -207,10 +207,10 @@ fn another_client_acknowledges_a_receipt_and_the_outcome_survives_the_leader() -
     })
 }
 
-/// Runs a suite of `tests/python/queues/commands.py`.
+/// Runs a suite of `tests/python/queues/queue_commands.py`.
 fn run_suite(name: &str) -> Result<()> {
     let (scripts, broker) = (repository::root().join("tests/python"), program("tidemarkd"));
-    let mut suite = python("queues/commands.py", &[])?;
+    let mut suite = python("queues/queue_commands.py", &[])?;
     suite.env("PYTHONPATH", env::join_paths([scripts.join("bucket"), scripts.join("gateway")])?);
     check_script(&suite.arg(broker.parent().context("in a folder")?).arg(name).output()?)
 }

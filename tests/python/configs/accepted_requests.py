@@ -4,9 +4,9 @@ import json
 import struct
 
 from config_calls import BUILT_IN, OF_TOPIC, Configs, await_setting
+from config_wire import Response, array, call, compact, string
 from nodes import Nodes, Site
 from processes import wait_until
-from wire import Response, array, call, compact, string
 
 COORDINATOR_NOT_READY = (14, 15, 16)
 UNKNOWN_TOPIC, INVALID_TOPIC = 3, 17

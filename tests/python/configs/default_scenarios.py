@@ -17,10 +17,10 @@ from config_calls import (
     setting,
     values,
 )
+from config_wire import APPEND, DELETE, SET, alter_defaults, describe_defaults, replace_defaults
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from nodes import Nodes, Site
 from processes import PATIENCE_S, wait_until
-from wire import APPEND, DELETE, SET, alter_defaults, describe_defaults, replace_defaults
 
 
 def send(nodes: Nodes, topic: str, payloads: list[bytes], timestamp_ms: int = 0) -> list[int]:

@@ -38,7 +38,8 @@ class ProtoFile:
         """The type of a field, and a value of it."""
         kinds: list[tuple[str, Any]] = [*SCALARS.items(), ("google.protobuf.Timestamp", "2026-01-31T12:30:00Z")]
         smallest = sorted(self.values.items(), key=lambda it: len(str(it[1])))[:3]
-        return self.random.choice(kinds + [(f".{name}", value) for name, value in smallest])
+        kind, value = self.random.choice(kinds + [(f".{name}", value) for name, value in smallest])
+        return kind, value
 
     def message(self, scope: str, depth: int) -> str:
         name, first, numbers = self.name("M"), self.name("id"), itertools.count(2)

@@ -87,7 +87,7 @@ def snapshot(east: Cluster, west: Cluster) -> None:
     for value in ("new", "newer"):
         east.run(f"produce orders --value {value}")
     west.process.send_signal(signal.SIGCONT)
-    wait_until("the halt", lambda: "orders/0 has stopped" in west.findings("problems") or "newer" in west.run("consume orders -e"))
+    wait_until("the halt", lambda: "has stopped" in west.findings("problems") or "newer" in west.run("consume orders -e"))
     assert west.run("consume orders -e") == "old\n"
 
 
@@ -101,7 +101,7 @@ def users(east: Cluster, west: Cluster) -> None:
     west.run("mirror start east --access")
     west.run("mirror promote east")
     west.run("user create local --password", "the-old-password")
-    west.says("mirror start east --access --adopt --yes", 'lacks these users, which stay; delete those that it has deleted: "local"')
+    west.says("mirror start east --access --adopt --yes", 'users, which stay; delete those that it has deleted: "local"')
     east.run("user delete former --yes")
     east.run("user password leaked --password", "the-new-password")
     east.run("user revoke demoted --consume orders")

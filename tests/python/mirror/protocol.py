@@ -212,7 +212,8 @@ def idle_topics(pair: Pair) -> None:
 
 
 def main() -> None:
-    scenario = {it.__name__: it for it in (oldest, recreated, recreated_alike, trimmed, quota, compacted, idle, idle_topics)}[sys.argv[2]]
+    scenarios = (oldest, recreated, recreated_alike, trimmed, quota, compacted, idle, idle_topics)
+    scenario = {it.__name__: it for it in scenarios}[sys.argv[2]]
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         scenario(Pair(Path(sys.argv[1]).resolve(), Path(directory), stack))
     print("ok")

@@ -1,4 +1,4 @@
-"""Queues through the command line and HTTP: `commands.py PROGRAMS SCENARIO...`. Prints `ok` at the end.
+"""Queues through the command line and HTTP: `queue_commands.py PROGRAMS SCENARIO...`. Prints `ok` at the end.
 
 It needs tests/python/bucket and tests/python/gateway on the module path.
 """
