@@ -230,11 +230,11 @@ impl EffectiveSettings {
     }
 
     /// See [`settings::describe`]. An inherited value has the source `cluster`, and a minimum ISR size
-    /// that nobody has set has the source `replicas`.
+    /// that is not set has the source `replicas`.
     pub fn describe(&self) -> Vec<SettingValue> {
         let mut described = settings::describe(&self.shown());
         for setting in described.iter_mut().filter(|it| it.source != "default") {
-            // A value that nobody has set follows from another one.
+            // A value that is not set is derived from another one.
             let origin = match setting.name.as_str() {
                 name if self.given.contains_key(name) => name,
                 "segment_bytes" => "max_batch_bytes",

@@ -58,7 +58,7 @@ impl Access {
     /// to see them.
     ///
     /// The cluster's internal topics need a rule that names them: the right to read all topics is not the right to
-    /// read the offsets of all groups. Whoever may alter the cluster may also read the audit topic.
+    /// read the offsets of all groups. The ACL `alter cluster` also allows reading the audit topic.
     pub fn allows(
         &self,
         asker: Asker<'_>,

@@ -58,7 +58,7 @@ pub(super) fn entries(broker: &Broker) -> Vec<Entry> {
 }
 
 /// Applies the operations, all of which [`find`] knows. With `replaces`, the dynamic defaults that they
-/// do not name are removed. As with Kafka, nobody is asked before records are deleted.
+/// do not name are removed. As with Kafka, deleting records needs no confirmation.
 pub(super) async fn alter(
     broker: &Guarded,
     configs: &[(&'static Setting, &AlterableConfig)],

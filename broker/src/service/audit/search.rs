@@ -228,7 +228,7 @@ fn scan(
                 found.gaps.push("some events have a format that this node cannot read".to_owned());
                 continue;
             };
-            // Whatever the filters: nobody knows what is missing, and after a crash not since when.
+            // Filters do not apply, because the missing events and their times are unknown.
             if event.action == AuditEvent::GAP && event.last_ms >= query.since_ms {
                 found.gaps.push(describe_gap(&event, now_ms));
             }
