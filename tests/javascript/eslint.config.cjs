@@ -7,5 +7,5 @@ const BROWSER = `Blob FormData URL URLSearchParams addEventListener clearTimeout
 module.exports = [
   configs.recommended,
   { files: ["tests/**"], languageOptions: { globals: readOnly("Buffer console process") } },
-  { files: ["client/console/web/*.js"], languageOptions: { globals: readOnly(BROWSER) } },
+  { files: ["broker/console/web/*.js"], languageOptions: { globals: readOnly(BROWSER) } },
 ];

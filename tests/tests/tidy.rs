@@ -24,9 +24,9 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
     ("tls", "client/tls", &[]),
     ("client", "client", &["protocol", "tls"]),
     ("formats", "client/formats", &["client", "protocol", "schema"]),
-    ("api", "client/api", &["client", "formats", "protocol"]),
+    ("api", "broker/gateway", &["client", "formats", "protocol"]),
     ("cli", "client/cli", &["bucket", "client", "formats", "protocol", "storage", "tls"]),
-    ("console", "client/console", &["client", "formats", "protocol"]),
+    ("console", "broker/console", &["client", "formats", "protocol"]),
     (
         "broker",
         "broker",

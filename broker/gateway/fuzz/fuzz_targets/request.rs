@@ -1,4 +1,4 @@
-//! See `client/api/src/fuzz.rs`.
+//! See `broker/gateway/src/fuzz.rs`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
