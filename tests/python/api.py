@@ -15,6 +15,7 @@ from pathlib import Path
 
 FIRST_RELEASE = "87e1a3f"
 RELEASES = (FIRST_RELEASE, "710ffec4", "f786c966")
+TEST_CRATES = ("tests", "benches", "checker", "sim", "tidy")
 ROOT = Path(__file__).resolve().parents[2]
 WORK = ROOT / "target/api"
 KNOWN = ROOT / "tests/data/api-differences.txt"
@@ -30,7 +31,8 @@ def documented(source: Path) -> dict[str, dict]:
     # One for each tree: in a shared one, Cargo takes the crates of one tree for those of another.
     build = WORK / f"build-{source.name}"
     settings = {"CARGO_TARGET_DIR": str(build), "RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": flags}
-    command = "cargo doc --no-deps --lib --workspace --exclude tidemark-tests --exclude tidemark-benches"
+    command = "cargo doc --no-deps --lib --workspace"
+    command += "".join(f" --exclude tidemark-{name}" for name in TEST_CRATES)
     if source.name == FIRST_RELEASE:
         # It optimizes all dependencies, also those that only run while it is documented.
         command += ' --config profile.dev.package."*".opt-level=0'

@@ -4,28 +4,25 @@
 //! delays: a broker prints a line when it is ready, and all other state is polled through its
 //! ports.
 
-pub mod checker;
 pub mod cli;
 pub mod cluster;
 pub mod conformance;
 pub mod effort;
 pub mod faults;
-pub mod history;
 pub mod http;
 pub mod image;
 pub mod isolation;
 pub mod network;
-pub mod oracle;
 pub mod port;
 pub mod process;
 pub mod proxy;
-pub mod random;
 pub mod raw;
-pub mod repository;
-pub mod sim;
 pub mod tools;
 pub mod up;
 pub mod workload;
+
+pub use tidemark_checker::{checker, history, random};
+pub use tidemark_tidy::repository;
 
 #[doc(hidden)]
 pub use self::conformance as judge;

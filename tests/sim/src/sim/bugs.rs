@@ -5,17 +5,18 @@
 //! then selects which bug a process enables.
 
 use std::{
-    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     time::{Duration, Instant},
 };
 
-use crate::repository::{read, root, tracked};
+pub use tidemark_tidy::mutants::names;
+use tidemark_tidy::{
+    mutants::apply_patches,
+    repository::{root, tracked},
+};
 
-/// Where the patches are.
-const PATCHES: &str = "tests/mutants/";
 /// The variable that names the bug of a process.
 const CHOICE: &str = "TIDEMARK_BUG";
 
@@ -25,47 +26,6 @@ pub struct Hunted {
     /// Where the bug was found, or that it was not.
     pub outcome: String,
     pub took: Duration,
-}
-
-/// The names of all known bugs: what the patches ask for.
-pub fn names() -> BTreeSet<String> {
-    let patches = patches().into_iter().map(|path| read(&path));
-    let asked = patches.flat_map(|patch| {
-        let names = patch.split("is_put_back(\"").skip(1);
-        let names = names.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned()));
-        names.collect::<Vec<_>>()
-    });
-    asked.collect()
-}
-
-/// The patches, in the order in which they are applied.
-pub fn patches() -> Vec<String> {
-    let is_patch = |path: &String| path.starts_with(PATCHES);
-    let mut patches: Vec<_> = tracked(".patch").into_iter().filter(is_patch).collect();
-    patches.sort_unstable();
-    patches
-}
-
-/// Applies all patches to the copy of the source in `copy`.
-///
-/// # Errors
-/// When a patch does not apply any more: the message says which, and how to renew it.
-pub fn apply_patches(copy: &Path) -> io::Result<()> {
-    for patch in patches() {
-        let output = Command::new("git")
-            .args(["apply", "--whitespace=nowarn"])
-            .arg(root().canonicalize()?.join(&patch))
-            .current_dir(copy)
-            // The copy may lie inside a repository, which is not what is patched.
-            .env("GIT_CEILING_DIRECTORIES", copy.parent().unwrap_or(copy))
-            .output()?;
-        if !output.status.success() {
-            let why = String::from_utf8_lossy(&output.stderr);
-            let cure = "tests/mutants/README.md says how to renew it";
-            return Err(io::Error::other(format!("{patch} does not apply; {cure}\n{why}")));
-        }
-    }
-    Ok(())
 }
 
 /// A build of the simulator that has all known bugs to choose from.
@@ -94,7 +54,7 @@ impl BuggyBuild {
             }
         }
         let status = Command::new(env!("CARGO"))
-            .args(["build", "--profile", "sim", "-p", "tidemark-tests", "--bin", "sim"])
+            .args(["build", "--profile", "sim", "-p", "tidemark-sim", "--bin", "sim"])
             .current_dir(&source)
             .env("CARGO_TARGET_DIR", folder.join("build"))
             .status()?;

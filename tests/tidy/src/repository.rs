@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf, process::Command};
 
 /// Its folder.
 pub fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 /// A file of it, as text.

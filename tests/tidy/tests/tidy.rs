@@ -3,9 +3,9 @@
 use std::{fs, path::Path, process::Command};
 
 use serde_json::Value;
-use tidemark_tests::{
+use tidemark_tidy::{
+    mutants,
     repository::{read, root, tracked},
-    sim::bugs,
 };
 
 /// A crate, its folder, and the crates of this workspace that it may depend on. Anything else
@@ -455,7 +455,7 @@ fn the_dependency_tree_is_one_we_may_ship() {
 #[test]
 fn every_known_bug_can_be_put_back() {
     let copy = tempfile::tempdir().expect("a folder that goes away");
-    let patches = bugs::patches();
+    let patches = mutants::patches();
     for patch in &patches {
         let text = read(patch);
         let (description, _) = text.split_once("\ndiff ").expect("a patch has differences");
@@ -471,8 +471,8 @@ fn every_known_bug_can_be_put_back() {
                 .unwrap_or_else(|error| panic!("{patch}: {path}: {error}"));
         }
     }
-    bugs::apply_patches(copy.path()).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(bugs::names().len(), 118, "known bugs are added, and none is forgotten");
+    mutants::apply_patches(copy.path()).unwrap_or_else(|error| panic!("{error}"));
+    assert_eq!(mutants::names().len(), 118, "known bugs are added, and none is forgotten");
 }
 
 fn names_a_file(token: &str) -> bool {

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use tidemark_tests::sim::{
+use tidemark_sim::sim::{
     batch::Batch,
     run::{Options, explain, keep_panics, run},
 };
@@ -14,7 +14,7 @@ const SEEDS: u64 = 21;
 const TIMEOUT: Duration = Duration::from_mins(5);
 const OPTIONS: Options = Options {
     seconds: 12,
-    verbosity: tidemark_tests::sim::trace::Verbosity::Hash,
+    verbosity: tidemark_sim::sim::trace::Verbosity::Hash,
     mirror: false,
     queues: false,
 };

@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::Parser;
-use tidemark_tests::sim::{
+use tidemark_sim::sim::{
     batch::Batch,
     bucket::has_bucket,
     bugs::{self, BuggyBuild},

@@ -1,0 +1,49 @@
+//! The patches in `tests/mutants/`, which put known bugs back into a copy of the source.
+
+use std::{collections::BTreeSet, io, path::Path, process::Command};
+
+use crate::repository::{read, root, tracked};
+
+/// Where the patches are.
+const PATCHES: &str = "tests/mutants/";
+
+/// The names of all known bugs: what the patches ask for.
+pub fn names() -> BTreeSet<String> {
+    let patches = patches().into_iter().map(|path| read(&path));
+    let asked = patches.flat_map(|patch| {
+        let names = patch.split("is_put_back(\"").skip(1);
+        let names = names.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned()));
+        names.collect::<Vec<_>>()
+    });
+    asked.collect()
+}
+
+/// The patches, in the order in which they are applied.
+pub fn patches() -> Vec<String> {
+    let is_patch = |path: &String| path.starts_with(PATCHES);
+    let mut patches: Vec<_> = tracked(".patch").into_iter().filter(is_patch).collect();
+    patches.sort_unstable();
+    patches
+}
+
+/// Applies all patches to the copy of the source in `copy`.
+///
+/// # Errors
+/// When a patch does not apply any more: the message says which, and how to renew it.
+pub fn apply_patches(copy: &Path) -> io::Result<()> {
+    for patch in patches() {
+        let output = Command::new("git")
+            .args(["apply", "--whitespace=nowarn"])
+            .arg(root().canonicalize()?.join(&patch))
+            .current_dir(copy)
+            // The copy may lie inside a repository, which is not what is patched.
+            .env("GIT_CEILING_DIRECTORIES", copy.parent().unwrap_or(copy))
+            .output()?;
+        if !output.status.success() {
+            let why = String::from_utf8_lossy(&output.stderr);
+            let cure = "tests/mutants/README.md says how to renew it";
+            return Err(io::Error::other(format!("{patch} does not apply; {cure}\n{why}")));
+        }
+    }
+    Ok(())
+}
