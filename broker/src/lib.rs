@@ -2,7 +2,7 @@
 //!
 //! A request passes through [`server`] (accepting), `connection` (framing), `native` or `kafka`
 //! (decoding), `service` (routing) and `partitions` (appends and reads). Each module imports only
-//! those below it: `tests/tidy/tests/tidy.rs` lists the layers.
+//! those below it: `tests/tidy/tests/tidy/layers.rs` lists the layers.
 
 // Proving that the future of an HTTP request is `Send` descends through the gateway and the client.
 #![recursion_limit = "256"]

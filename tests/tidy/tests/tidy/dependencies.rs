@@ -1,0 +1,104 @@
+//! Third-party crates: their reasons, licences and advisories.
+
+use std::process::Command;
+
+use serde_json::Value;
+use tidemark_tidy::repository::{read, root, tracked};
+
+const LICENSES: &[&str] = &[
+    "Apache-2.0",
+    "Apache-2.0 WITH LLVM-exception",
+    "MIT",
+    "MIT-0",
+    "BSD-2-Clause",
+    "BSD-3-Clause",
+    "ISC",
+    "Unicode-3.0",
+    "Unlicense",
+    "Zlib",
+    "BSL-1.0",
+    "CC0-1.0",
+    "0BSD",
+];
+
+#[test]
+fn every_shared_dependency_is_pinned_used_and_has_a_reason() {
+    let manifest = read("Cargo.toml");
+    let section = manifest.split_once("[workspace.dependencies]").expect("present").1;
+    let section = section.split_once("\n[").expect("more sections follow").0;
+    let manifests: Vec<String> = tracked("Cargo.toml").iter().map(|path| read(path)).collect();
+    for line in section.lines().filter(|line| !line.starts_with('#') && line.contains('=')) {
+        let name = line.split([' ', '=']).next().expect("split yields at least one");
+        let used = format!("\n{name}.workspace");
+        let inline = format!("\n{name} = {{ workspace = true");
+        let is_used = manifests.iter().any(|text| text.contains(&used) || text.contains(&inline));
+        assert!(is_used, "{name} is in the table and used nowhere");
+        if !line.contains("path =") {
+            assert!(line.contains(" # "), "{name}: say why it is here");
+            assert!(!line.contains('*'), "{name}: pin a version");
+        }
+    }
+}
+
+#[test]
+fn cargo_install_builds_as_the_workspace_does() {
+    let installer = read("deploy/cargo/Cargo.toml");
+    let profile = &installer[installer.find("[profile.release]").expect("present")..];
+    assert!(read("Cargo.toml").contains(&format!("{profile}\n#")), "the release profiles differ");
+}
+
+/// `raft` brings `protobuf` 2.28 along, which can be made to recurse without end by what it parses (RUSTSEC-2024-0437).
+/// So nothing is parsed with it: messages and entries have our own encodings.
+#[test]
+fn nothing_of_ours_parses_protobuf() {
+    for path in tracked("Cargo.toml") {
+        assert!(!read(&path).contains("protobuf ="), "{path} must not depend on protobuf");
+    }
+    let parsing = [concat!("parse_from", "_bytes"), concat!("merge_from", "_bytes")];
+    for path in tracked(".rs").iter().filter(|path| !path.starts_with("tests/")) {
+        let text = read(path);
+        assert!(!parsing.iter().any(|name| text.contains(name)), "{path} parses protobuf");
+    }
+}
+
+/// A scan should report only new advisories. An exception goes when its crate leaves the tree.
+#[test]
+fn known_advisories_are_recorded_with_a_reason() {
+    let (locked, exceptions) = (read("Cargo.lock"), read(".cargo/deny.toml"));
+    for (id, name, version) in
+        [("RUSTSEC-2024-0437", "protobuf", "2."), ("RUSTSEC-2025-0057", "fxhash", "")]
+    {
+        let is_locked = locked.contains(&format!("name = \"{name}\"\nversion = \"{version}"));
+        let is_recorded = exceptions.contains(&format!("id = \"{id}\", reason = \"{name} "));
+        assert_eq!(is_recorded, is_locked, ".cargo/deny.toml and Cargo.lock disagree about {id}");
+    }
+}
+
+/// What `cargo deny` checks of licences, sources and bans, without installing it.
+#[test]
+fn the_dependency_tree_is_one_we_may_ship() {
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--format-version", "1", "--locked"])
+        .args(["--filter-platform=x86_64-unknown-linux-gnu"])
+        .args(["--filter-platform=aarch64-unknown-linux-gnu"])
+        .current_dir(root())
+        .output()
+        .expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
+    for package in metadata["packages"].as_array().expect("a list of packages") {
+        let name = package["name"].as_str().expect("packages have names");
+        let Some(source) = package["source"].as_str() else { continue };
+        assert!(
+            source.starts_with("registry+https://github.com/rust-lang/crates.io-index"),
+            "{name}: {source}"
+        );
+        assert!(!["openssl-sys", "native-tls"].contains(&name), "{name} is banned");
+        let license = package["license"].as_str().unwrap_or("");
+        let alternatives = license.split(" OR ").flat_map(|part| part.split('/'));
+        let is_allowed = |term: &str| {
+            term.split(" AND ").all(|one| LICENSES.contains(&one.trim_matches(['(', ')', ' '])))
+        };
+        assert!({ alternatives }.any(is_allowed), "{name}: licence {license:?}");
+    }
+}

@@ -1,0 +1,178 @@
+//! Which crate may depend on which, and which module of the broker may import which.
+
+use tidemark_tidy::repository::{read, root, tracked};
+
+/// A crate, its folder, and the crates of this workspace that it may depend on. Anything else
+/// fails.
+const ARROWS: &[(&str, &str, &[&str])] = &[
+    ("protocol", "protocol", &[]),
+    ("schema", "protocol/schema", &[]),
+    ("storage", "storage", &["protocol"]),
+    ("bucket", "storage/bucket", &["protocol"]),
+    ("replication", "broker/replication", &["protocol"]),
+    ("coordinator", "broker/coordinator", &["protocol"]),
+    ("mirror", "broker/mirror", &["protocol"]),
+    ("queue", "broker/queue", &["protocol"]),
+    ("source", "broker/source", &["protocol", "tls"]),
+    ("controller", "broker/controller", &["protocol", "storage"]),
+    ("tls", "client/tls", &[]),
+    ("client", "client", &["protocol", "tls"]),
+    ("formats", "client/formats", &["client", "protocol", "schema"]),
+    ("api", "broker/gateway", &["client", "formats", "protocol"]),
+    ("cli", "client/cli", &["bucket", "client", "formats", "protocol", "storage", "tls"]),
+    ("console", "broker/console", &["client", "formats", "protocol"]),
+    (
+        "broker",
+        "broker",
+        &[
+            "api",
+            "bucket",
+            "console",
+            "controller",
+            "coordinator",
+            "formats",
+            "mirror",
+            "protocol",
+            "queue",
+            "replication",
+            "schema",
+            "source",
+            "storage",
+            "tls",
+        ],
+    ),
+];
+
+/// The crates without I/O, clocks and threads.
+const PURE: &[&str] = &[
+    "protocol",
+    "protocol/schema",
+    "broker/replication",
+    "broker/coordinator",
+    "broker/mirror",
+    "broker/queue",
+];
+
+/// The modules of `broker/src`, from the ground up: each may import only those before it.
+const BROKER_LAYERS: &[&str] = &[
+    "config",
+    "inventory",
+    "process",
+    "metrics",
+    "memory",
+    "disk",
+    "access",
+    "audit",
+    "login",
+    "quotas",
+    "tls",
+    "cluster",
+    "partitions",
+    "bucket",
+    "node",
+    "elections",
+    "background",
+    "replicas",
+    "coordinators",
+    "lag",
+    "registry",
+    "mirror",
+    "queues",
+    "connection",
+    "broker",
+    "service",
+    "backup",
+    "kafka",
+    "native",
+    "api",
+    "server",
+    "program",
+    "simulation",
+    "fuzz",
+    "first_release",
+];
+
+#[test]
+fn crates_depend_only_along_the_arrows() {
+    for (name, folder, allowed) in
+        ARROWS.iter().filter(|(_, folder, _)| root().join(folder).exists())
+    {
+        let manifest = read(&format!("{folder}/Cargo.toml"));
+        for section in ["\n[dependencies]", "\n[build-dependencies]"] {
+            let rest = manifest.split_once(section).map_or("", |(_, rest)| rest);
+            let lines = rest.split_once("\n[").map_or(rest, |(lines, _)| lines).lines();
+            for ours in lines.filter_map(|line| line.strip_prefix("tidemark-")) {
+                let ours = ours.split(['.', ' ', '=']).next().unwrap_or("");
+                assert!(allowed.contains(&ours), "{name} must not depend on {ours}");
+            }
+        }
+    }
+}
+
+#[test]
+fn pure_crates_have_no_runtime() {
+    for folder in PURE.iter().filter(|folder| root().join(folder).exists()) {
+        let manifest = read(&format!("{folder}/Cargo.toml"));
+        let (manifest, _) = manifest.split_once("[dev-dependencies]").unwrap_or((&manifest, ""));
+        for banned in ["tokio", "rand", "mio", "memmap2", "rustix"] {
+            let named =
+                manifest.lines().any(|line| line.split(['.', ' ', '=']).next() == Some(banned));
+            assert!(!named, "{folder} must not depend on {banned}");
+        }
+        assert!(root().join(folder).join("clippy.toml").exists(), "{folder} bans clocks and files");
+    }
+}
+
+#[test]
+fn modules_of_the_broker_import_only_those_below() {
+    let layer = |name: &str| BROKER_LAYERS.iter().position(|layer| *layer == name);
+    for path in tracked(".rs").iter().filter(|path| path.starts_with("broker/src/")) {
+        let inside = path.trim_start_matches("broker/src/").trim_end_matches(".rs");
+        let own = inside.split('/').next().unwrap_or("");
+        // Tests may look at anything.
+        if ["lib", "bin"].contains(&own) || inside.contains("test") {
+            continue;
+        }
+        let own_layer = layer(own).unwrap_or_else(|| panic!("{path}: give {own} its layer"));
+        let text = read(path);
+        let (text, _) = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&text, ""));
+        for name in imported_modules(text) {
+            let imported = layer(&name).unwrap_or(usize::MAX);
+            assert!(imported <= own_layer, "{path} imports crate::{name}, which is above {own}");
+        }
+    }
+}
+
+/// The first segment of every path that begins with `crate::`, those in braces included.
+fn imported_modules(text: &str) -> Vec<String> {
+    let code: Vec<_> = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    let code = code.join("\n");
+    let first = |path: &str| {
+        let is_name = |c: char| c.is_alphanumeric() || c == '_';
+        path.trim_start().chars().take_while(|c| is_name(*c)).collect::<String>()
+    };
+    let mut names = Vec::new();
+    for path in code.split("crate::").skip(1) {
+        let Some(list) = path.strip_prefix('{') else {
+            names.push(first(path));
+            continue;
+        };
+        let (mut depth, mut from) = (0, 0);
+        for (at, c) in list.char_indices() {
+            match c {
+                '{' => depth += 1,
+                '}' if depth > 0 => depth -= 1,
+                ',' | '}' if depth == 0 => {
+                    names.push(first(&list[from..at]));
+                    from = at + 1;
+                    if c == '}' {
+                        break;
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+    names.retain(|name| !name.is_empty());
+    names
+}
