@@ -66,15 +66,7 @@ pub fn program(name: &str) -> PathBuf {
         } else {
             // Builds the programs that these tests run, with the features of `cargo test --workspace`. With others Cargo
             // would compile all of the product a second time.
-            build.args([
-                "test",
-                "--workspace",
-                "--no-run",
-                "--test",
-                "process",
-                "--test",
-                "partial",
-            ]);
+            build.args(["test", "--workspace", "--no-run", "--test", "broker", "--test", "cli"]);
         }
         // Cargo has set these for this test. `ring` watches them, so they would have it and all that
         // uses it compiled again, now and at the next build.

@@ -1,0 +1,11 @@
+//! Tests of command evaluation, rejections, and the plans derived from images.
+
+mod access;
+mod brokers;
+mod cluster;
+mod elections;
+mod in_sync;
+mod plan;
+mod reassignment;
+mod topics;
+mod upgrade;

@@ -1,0 +1,13 @@
+//! The group coordinator over a log in memory.
+
+mod classic;
+mod damaged_logs;
+mod decision_size;
+mod limits;
+mod members;
+mod mirrored;
+mod mixed;
+mod random_requests;
+mod shares;
+mod transactional;
+mod world;

@@ -1,0 +1,81 @@
+//! Sample messages for users and ACLs.
+
+use tidemark_protocol::messages::*;
+
+use super::samples::{Sample, added_api, api, failure, part};
+
+pub(crate) fn all(all: &mut Vec<Sample>) {
+    let rule = Rule {
+        resource: ResourceKind::Topic,
+        pattern: Pattern::Prefixed,
+        name: "orders".to_owned(),
+        user: "shop".to_owned(),
+        host: "*".to_owned(),
+        operation: Operation::Write,
+        permission: Permission::Allow,
+    };
+    part(all, &rule);
+    let verifier = Verifier {
+        mechanism: Mechanism::ScramSha256,
+        iterations: 4096,
+        salt: vec![1; 16],
+        stored_key: vec![2; 32],
+        server_key: vec![3; 32],
+    };
+    // Its `Debug` leaves the keys out.
+    let fields = ["mechanism", "iterations", "salt", "stored_key", "server_key"];
+    let fields = fields.map(str::to_owned).to_vec();
+    all.push(Sample { structure: "Verifier".to_owned(), fields, header: None });
+    let entity =
+        QuotaEntity { user: Some("shop".to_owned()), client_id: Some(String::new()), ip: None };
+    part(all, &entity);
+    let quota = Quota {
+        producer_byte_rate: Some(1_000_000),
+        consumer_byte_rate: None,
+        connection_creation_rate: None,
+    };
+    part(all, &quota);
+    let change = ChangeAccessRequest {
+        remove_rules: vec![rule.clone()],
+        remove_users: vec!["old".to_owned()],
+        remove_verifiers: vec![("shop".to_owned(), Mechanism::ScramSha512)],
+        set_verifiers: vec![("shop".to_owned(), verifier)],
+        add_rules: vec![rule.clone()],
+        enforced: Some(true),
+        timeout_ms: 30_000,
+        set_quotas: vec![(entity.clone(), quota)],
+    };
+    api(all, &change, ChangeAccessResponse { changes: vec![Ok(()), Err(failure())] });
+
+    let user = UserDescription {
+        name: "shop".to_owned(),
+        verifiers: vec![(Mechanism::ScramSha256, 4096)],
+    };
+    part(all, &user);
+    let refusal = AccessRefusal {
+        user: "shop".to_owned(),
+        host: "10.0.0.1".to_owned(),
+        operation: Operation::Read,
+        resource: ResourceKind::Topic,
+        name: "orders".to_owned(),
+        count: 7,
+        last_ms: 1_700_000_000_000,
+    };
+    part(all, &refusal);
+    let answer = DescribeAccessResponse {
+        enforced: true,
+        users: vec![user],
+        rules: vec![rule],
+        quotas: vec![(entity, quota)],
+        refusals: vec![refusal],
+        may: vec![true],
+    };
+    let may = vec![(Operation::Write, ResourceKind::Topic, "orders".to_owned())];
+    api(all, &DescribeAccessRequest { user: Some("shop".to_owned()), may }, answer);
+
+    let message = b"n,,n=shop,r=rOprNGfwEbeRWgbNEkqO".to_vec();
+    let login = AuthenticateRequest { mechanism: Mechanism::ScramSha256, message };
+    api(all, &login, AuthenticateResponse { message: b"r=,s=,i=4096".to_vec() });
+    let user = ActForRequest::user("shop", [10, 0, 0, 1].into());
+    added_api(all, &user, ActForResponse::default());
+}
