@@ -380,20 +380,17 @@ impl Ghost {
         Ok(())
     }
 
-    /// Where compaction may have removed or merged records, takes the committed records for the
-    /// log's content. Where those may be lost and overwritten, it takes what the replica had
-    /// before.
+    /// Replaces records that compaction may have removed or merged with the committed ones. It uses
+    /// the replica's earlier records instead if committed records may have been lost, or if the
+    /// committed record is unknown because the leader's copy counted as corrupt at the commit.
     pub(super) fn trust(&self, key: ReplicaKey, from: Offset, held: &mut Held) {
         let Some(truth) = self.truths.get(&key.1) else { return };
-        let Some(until) = self.compacted.get(&key.1) else { return };
-        held.trust(
-            from,
-            truth.marks.iter().copied().take(usize::try_from(*until).expect("a log in memory")),
-        );
-        if self.is_beyond_promise(key.1)
-            && let Some(shadow) = self.replicas.get(&key)
-        {
-            held.trust(from, (0..*until).map(|offset| shadow.mark(offset)));
+        let Some(&until) = self.compacted.get(&key.1) else { return };
+        let earlier = |offset| self.replicas.get(&key)?.mark(offset);
+        let committed = 0..until.min(truth.end());
+        held.trust(from, committed.map(|offset| truth.mark(offset).or_else(|| earlier(offset))));
+        if self.is_beyond_promise(key.1) {
+            held.trust(from, (0..until).map(earlier));
         }
     }
 
