@@ -291,6 +291,21 @@ groups:
           summary: "Objects in the backup of {{ $labels.instance }} were not verified for {{ $value | humanizeDuration }}"
           description: Corruption in the bucket could go unnoticed until a restore. `tidemark bucket verify URL --deep` reads all objects now.
 
+      - alert: TidemarkAuditBehind
+        expr: tidemark_audit_pending_events > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot store its audit events"
+          description: Until it can, they are only in its log. `tidemark audit` prints the reason.
+
+      - alert: TidemarkAuditEventsDropped
+        expr: increase(tidemark_audit_dropped_events_total[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} left events out of the audit log"
+          description: A client may be flooding it with rejected requests. `tidemark audit --action audit.gap` prints the reason.
+
       - alert: TidemarkMirrorStopped
         expr: tidemark_mirror_problems > 0
         for: 5m

@@ -68,6 +68,7 @@ actions! {
     NodeRequest = "node.request",
     AuditSearch = "audit.search",
     AuditGap = AuditEvent::GAP,
+    AuditHeartbeat = "audit.heartbeat",
 }
 
 impl Action {

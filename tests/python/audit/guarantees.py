@@ -170,6 +170,13 @@ def restarts(site: Site) -> None:
         nodes.start(1)
         wait_until("the retention", lambda: "retention has deleted" in " ".join(report(nodes, *since)["gaps"]))
 
+        stop(nodes, 1)
+        nodes.flags = {"audit_retention": "8s"}
+        nodes.start(1)
+        wait_until("the last change to expire", lambda: not report(nodes, "--since", "1h")["events"])
+        wait_until("a quiet period to be complete", lambda: report(nodes, "--since", "1s")["complete"])
+        assert not report(nodes, "--since", "1h")["complete"]
+
 
 def disabled(site: Site) -> None:
     with site.nodes("disabled", audit_retention="0s") as nodes:

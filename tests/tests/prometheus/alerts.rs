@@ -130,6 +130,8 @@ const NODE_FAULTS: &[Fault] = &[
     ("BackupCutBehind", "tidemark_bucket_cut_lag_seconds", "631", 15),
     ("BackupDamaged", "tidemark_bucket_damaged_objects", "1", 15),
     ("BackupUnverified", "tidemark_bucket_verified_age_seconds", "1209601", 30),
+    ("AuditBehind", "tidemark_audit_pending_events", "1", 15),
+    ("AuditEventsDropped", "tidemark_audit_dropped_events_total", "0 1", 1),
     ("MirrorStopped", "tidemark_mirror_problems", "1", 5),
     ("MirrorBehind", "tidemark_mirror_lag_seconds", "301", 15),
     ("QueueStalled", "tidemark_queue_stalled", "1", 10),

@@ -232,7 +232,8 @@ fn scan(
             if event.action == AuditEvent::GAP && event.last_ms >= query.since_ms {
                 found.gaps.push(describe_gap(&event, now_ms));
             }
-            if query.matches(&event) {
+            let is_hidden = query.action.is_none() && event.action == Action::AuditHeartbeat.name();
+            if query.matches(&event) && !is_hidden {
                 found.events.push(event);
             }
         }

@@ -26,6 +26,7 @@ use crate::{
         shard::{self, AppendRequest},
         view::PartitionView,
     },
+    service::list_offsets,
 };
 
 /// The first level at which every node knows the topic and its name.
@@ -47,14 +48,21 @@ pub(super) fn partition(image: &Image) -> Option<TopicPartition> {
     image.topic(AUDIT_TOPIC).map(|topic| TopicPartition { topic_id: topic.id, partition: 0 })
 }
 
+fn retention_ms(config: &Config) -> u64 {
+    u64::try_from(config.added.audit_retention.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn segment_ms(config: &Config) -> u64 {
+    (retention_ms(config) / SEGMENTS).max(SEGMENT_MS_MIN)
+}
+
 /// The settings that follow from this node's configuration.
 fn retention(config: &Config) -> TopicSettings {
-    let retention_ms = u64::try_from(config.added.audit_retention.as_millis()).unwrap_or(u64::MAX);
     let retention_bytes = config.added.audit_retention_bytes;
     let settings = [
-        ("retention_ms", retention_ms),
+        ("retention_ms", retention_ms(config)),
         ("retention_bytes", retention_bytes),
-        ("segment_ms", (retention_ms / SEGMENTS).max(SEGMENT_MS_MIN)),
+        ("segment_ms", segment_ms(config)),
         ("segment_bytes", (retention_bytes / SEGMENTS).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)),
     ];
     settings.into_iter().map(|(name, value)| (name.to_owned(), value.to_string())).collect()
@@ -89,6 +97,18 @@ pub(super) async fn apply_retention(broker: &Broker) {
     match broker.change_metadata(Command::AlterTopic(command), TIMEOUT_MS).await {
         Ok(_) => broker.audit_log.record(event),
         Err(failure) => tracing::debug!(%failure, "cannot change the audit topic's retention yet"),
+    }
+}
+
+/// Records a heartbeat if this node leads the topic and it has no recent event. A search is complete
+/// only if an event from before its period remains, which retention would otherwise delete.
+pub(super) async fn record_heartbeat(broker: &Broker) {
+    let Ok(view) = view(broker) else { return };
+    let (Ok(_), Ok(end)) = (view.leader_epoch(None), view.latest_offset()) else { return };
+    let since_ms = broker.clock.wall_ms().saturating_sub_unsigned(segment_ms(&broker.config));
+    if let Ok(None) = list_offsets::search(broker, &view, since_ms, end).await {
+        let (actor, action) = (node_actor(broker.id), Action::AuditHeartbeat.name());
+        broker.audit_log.record(AuditEvent::new(actor, action, "", AuditOutcome::Success));
     }
 }
 

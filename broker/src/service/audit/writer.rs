@@ -93,6 +93,7 @@ async fn write_all(broker: &Broker, data_dir: &Directory, mut resumed: u64) {
             }
             if timeout(TICK, log.recorded.notified()).await.is_err() {
                 store::apply_retention(broker).await;
+                store::record_heartbeat(broker).await;
             }
         } else if broker.image().feature_level() < store::LEVEL {
             log.complete(count, None);
