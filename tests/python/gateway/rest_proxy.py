@@ -19,9 +19,9 @@ def read(nodes: Nodes, topic: str) -> list[Any]:
 def fields_are_stored_or_refused(nodes: Nodes) -> None:
     nodes.create_topic("fields")
     good = {"key": "k", "value": 1, "timestamp": 5, "headers": [{"key": "h", "value": "dg=="}]}
-    assert "`Value`" in post(nodes, "fields", "json", {"records": [good, {"key": "k", "Value": 1}]}, 422)["message"]
-    post(nodes, "fields", "json", {"records": [good], "partition": 0}, 422)
-    post(nodes, "fields", "json", {"records": [good], "value_schema_id": 1}, 422)
+    assert "`Value`" in post(nodes, "fields", "json", {"records": [good, {"key": "k", "Value": 1}]}, 400)["message"]
+    post(nodes, "fields", "json", {"records": [good], "partition": 0}, 400)
+    post(nodes, "fields", "json", {"records": [good], "value_schema_id": 1}, 400)
     post(nodes, "fields?partition=0", "json", {"records": [good]}, 400)
     post(nodes, "fields", "json", {"records": [good, {"key": "k", "value": None}], "value_schema": None})
     first, second = read(nodes, "fields")
@@ -39,7 +39,7 @@ def the_path_can_name_a_partition(nodes: Nodes) -> None:
     nodes.create_topic("placed", partitions=3)
     written = post(nodes, "placed/partitions/2", "binary", {"records": [{"key": it, "value": it} for it in ("YQ==", "Yg==")]})
     assert [(it["partition"], it["offset"]) for it in written["offsets"]] == [(2, 0), (2, 1)]
-    post(nodes, "placed/partitions/2", "json", {"records": [{"value": 1, "partition": 1}]}, 422)
+    post(nodes, "placed/partitions/2", "json", {"records": [{"value": 1, "partition": 1}]}, 400)
     post(nodes, "placed/partitions/3", "json", {"records": [{"value": 1}]}, 400)
 
 

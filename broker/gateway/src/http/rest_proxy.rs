@@ -123,8 +123,10 @@ pub(super) async fn produce(
         Ok(written) => json_response(StatusCode::OK, &written),
         Err(error) => {
             let failure = error.failure();
+            // Invalid records of the other formats have got 400 since release f786c966.
+            let has_schema = matches!(format_of(parts), Ok(Format::Schema(_)));
             let status = match failure.code {
-                ErrorCode::InvalidBatch | ErrorCode::InvalidSchema => {
+                ErrorCode::InvalidBatch | ErrorCode::InvalidSchema if has_schema => {
                     StatusCode::UNPROCESSABLE_ENTITY
                 }
                 ErrorCode::IncompatibleSchema => StatusCode::CONFLICT,
