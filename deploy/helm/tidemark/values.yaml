@@ -151,6 +151,10 @@ podSecurityContext:
 # something that differs at each apply, such as a commit ID.
 jobNameSeed: ""
 
+# Makes the generated CA and passwords ordinary resources of the release, as `helm install --no-hooks` and Argo CD's
+# `ignoreDifferences` need. `helm rollback` then brings back old ones.
+secretsInRelease: false
+
 podDisruptionBudget:
   enabled: true
 

@@ -135,6 +135,11 @@ class Chart(unittest.TestCase):
         for name in ("Secret/shop-tidemark-user-app", "Secret/shop-tidemark-cluster-ca", "ConfigMap/shop-tidemark-ca"):
             self.assertEqual(resources[name]["metadata"].get("annotations", {}).get("helm.sh/hook"), "pre-install,pre-upgrade")
 
+    def test_secrets_in_the_release_need_no_hooks(self) -> None:
+        resources = render(users={"app": {"admin": True}}, secretsInRelease=True)
+        for name in ("Secret/shop-tidemark-user-app", "Secret/shop-tidemark-cluster-ca", "ConfigMap/shop-tidemark-ca"):
+            self.assertNotIn("helm.sh/hook", resources[name]["metadata"]["annotations"])
+
     def test_the_guard_checks_what_the_brokers_start_with(self) -> None:
         defaults = {"cleanup_policy": "compact, delete", "segment_bytes": 2**30}
         resources = render(settings={"default_partitions": 6}, topicDefaults=defaults)

@@ -199,7 +199,7 @@ annotations:
 {{- end -}}
 
 {{/*
-Not empty if this revision contains a kept object nevertheless. Revisions of chart 0.1.0 contain them all, and Helm deletes what
+Not empty if this revision contains a kept object nevertheless, as with `secretsInRelease`. Revisions of chart 0.1.0 contain them all, and Helm deletes what
 leaves a release unless it is marked as kept. So an object stays for one more revision, which marks it. Takes the root context, the
 object's kind, and the suffix of its name.
 */}}
@@ -208,7 +208,9 @@ object's kind, and the suffix of its name.
 {{- $name := include "tidemark.name" $ -}}
 {{- $previous := (lookup "v1" "ConfigMap" $.Release.Namespace (printf "%s-provisioning" $name)).data | default dict -}}
 {{- $isOldChart := and $previous (not (hasKey $previous "keptInRevision")) -}}
-{{- if or $isOldChart (get $previous "keptInRevision" | splitList " " | has (last .)) -}}
+{{- if $.Values.secretsInRelease -}}
+true
+{{- else if or $isOldChart (get $previous "keptInRevision" | splitList " " | has (last .)) -}}
 {{- with lookup "v1" (index . 1) $.Release.Namespace (print $name (last .)) -}}
 {{- if or $isOldChart (not (dig "metadata" "annotations" "helm.sh/resource-policy" "" .)) }}true{{ end -}}
 {{- end -}}
