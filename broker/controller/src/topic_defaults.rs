@@ -38,6 +38,7 @@ pub const TOPIC_DEFAULTS: Feature = Feature::new(FeatureLevel::V4, "cluster-wide
 
 /// Where a default was set, in order of precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum DefaultSource {
     /// By a client's request.
     Dynamic,

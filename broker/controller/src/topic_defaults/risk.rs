@@ -9,6 +9,7 @@ use crate::{
 
 /// One way in which new settings delete records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum DataRisk {
     /// Records are deleted at this age, which is lower than before.
     RetentionMs(u64),

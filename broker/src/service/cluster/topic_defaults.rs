@@ -213,5 +213,6 @@ fn describe_risk(risk: DataRisk) -> String {
         DataRisk::TombstoneRetentionMs(ms) => format!("tombstones are deleted after {}", age(ms)),
         DataRisk::MemoryDurability => "a power loss can lose acknowledged records".to_owned(),
         DataRisk::UncleanElection => "a replica that lacks records can become leader".to_owned(),
+        other => format!("{other:?}"),
     }
 }
