@@ -1,8 +1,8 @@
 //! Identifies the caller of a request, and authorizes the request.
 
-mod places;
 mod readers;
 mod refusals;
+mod slots;
 
 use std::{
     fmt::{self, Display, Formatter},
@@ -20,9 +20,9 @@ use tidemark_protocol::{
 };
 
 pub(crate) use self::{
-    places::{Allowance, Place, Places},
     readers::readers,
     refusals::Refusals,
+    slots::{AnonymousAccess, ConnectionSlot, ConnectionSlots},
 };
 
 /// The cluster, as rules name it.

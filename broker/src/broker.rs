@@ -10,7 +10,7 @@ use std::{
 use tidemark_protocol::Failure;
 
 use crate::{
-    access::{Allowance, Caller, Identity, Place, Places, Refusals},
+    access::{AnonymousAccess, Caller, ConnectionSlot, ConnectionSlots, Identity, Refusals},
     audit::AuditLog,
     connection::BufferPool,
     coordinators::Coordinators,
@@ -44,7 +44,7 @@ pub(crate) struct Broker {
     pub(crate) refusals: Refusals,
     pub(crate) audit_log: Arc<AuditLog>,
     pub(crate) logins: Arc<Logins>,
-    pub(crate) places: Places,
+    pub(crate) slots: ConnectionSlots,
     pub(crate) read_buffers: BufferPool,
     /// The source of fetch session ids.
     pub(crate) fetch_sessions_created: AtomicU32,
@@ -90,21 +90,21 @@ impl Broker {
     }
 
     /// What clients may do that have not logged in.
-    pub(crate) fn allowance(&self) -> Allowance {
-        self.places.allowance(self.image().access())
+    pub(crate) fn anonymous_access(&self) -> AnonymousAccess {
+        self.slots.anonymous_access(self.image().access())
     }
 
     /// Sends a client away that has not logged in, if there is one, where clients are to log in.
-    pub(crate) fn makes_room(&self) -> bool {
-        self.image().access().enforced && self.places.make_room()
+    pub(crate) fn evict_unauthenticated(&self) -> bool {
+        self.image().access().enforced && self.slots.evict_unauthenticated()
     }
 
     /// Has the client keep its place for as long as its login counts.
-    pub(crate) fn seat(&self, caller: &Caller, place: &Place) {
-        place.log_in(&caller.identity);
+    pub(crate) fn mark_authenticated(&self, caller: &Caller, slot: &ConnectionSlot) {
+        slot.mark_authenticated(&caller.identity);
         // The password may have changed while the client logged in.
         if caller.identity.has_lapsed(self.image().access()) {
-            place.leave();
+            slot.close();
         }
     }
 

@@ -35,12 +35,12 @@ use self::{
     usage::Usage,
 };
 pub(crate) use self::{
-    handler::{Begun, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply},
+    handler::{FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started},
     read_buffer::BufferPool,
     stream::{Stream, TlsSession},
 };
 use crate::{
-    access::{Allowance, Place},
+    access::{AnonymousAccess, ConnectionSlot},
     config::Config,
     memory::{Lease, Memory},
     metrics::Timing,
@@ -91,9 +91,9 @@ pub(crate) struct Limits {
 
 /// An unauthenticated peer. Tighter limits apply if it is required to authenticate.
 struct Unauthenticated {
-    /// When `allowance` last changed.
+    /// When `access` last changed.
     since: Instant,
-    allowance: Allowance,
+    access: AnonymousAccess,
 }
 
 impl Limits {
@@ -180,7 +180,7 @@ pub(crate) struct Connection<D: ProtocolHandler> {
     draining: Option<Closed>,
     limits: Limits,
     unauthenticated: Option<Unauthenticated>,
-    place: Option<Place>,
+    slot: Option<ConnectionSlot>,
     ticks: Ticks,
     /// No request starts before this time, because the client has exceeded its quota.
     paused_until: Option<Instant>,
@@ -215,17 +215,17 @@ impl<D: ProtocolHandler> Connection<D> {
             draining: None,
             limits,
             unauthenticated: None,
-            place: None,
+            slot: None,
             ticks: Ticks::start(limits),
             paused_until: None,
         }
     }
 
     /// Holds a connection slot until the connection ends. The peer starts out unauthenticated.
-    pub(crate) fn with_place(self, place: Place) -> Self {
+    pub(crate) fn with_slot(self, slot: ConnectionSlot) -> Self {
         let unauthenticated =
-            Unauthenticated { since: Instant::now(), allowance: self.handler.allowance() };
-        Self { unauthenticated: Some(unauthenticated), place: Some(place), ..self }
+            Unauthenticated { since: Instant::now(), access: self.handler.anonymous_access() };
+        Self { unauthenticated: Some(unauthenticated), slot: Some(slot), ..self }
     }
 
     /// Runs until the peer disconnects or a limit closes the connection, or until `stop` completes
@@ -295,8 +295,8 @@ impl<D: ProtocolHandler> Connection<D> {
             return;
         }
         self.unauthenticated = None;
-        if let Some(place) = &self.place {
-            self.handler.seat(place);
+        if let Some(slot) = &self.slot {
+            self.handler.mark_authenticated(slot);
         }
     }
 
@@ -306,23 +306,23 @@ impl<D: ProtocolHandler> Connection<D> {
         if self.draining.is_some() || self.handler.knows_peer() {
             return;
         }
-        let allowance = self.handler.allowance();
-        if self.unauthenticated.as_ref().is_none_or(|known| known.allowance != allowance) {
-            self.unauthenticated = Some(Unauthenticated { since: Instant::now(), allowance });
+        let access = self.handler.anonymous_access();
+        if self.unauthenticated.as_ref().is_none_or(|known| known.access != access) {
+            self.unauthenticated = Some(Unauthenticated { since: Instant::now(), access });
         }
     }
 
     /// Whether the peer must authenticate before it can do anything else.
     fn has_to_log_in(&self) -> bool {
-        self.unauthenticated.as_ref().is_some_and(|peer| peer.allowance == Allowance::Nothing)
+        self.unauthenticated.as_ref().is_some_and(|peer| peer.access == AnonymousAccess::None)
     }
 
     /// Rejects an oversized frame from an unauthenticated peer before memory is allocated for it.
     fn check_unauthenticated_frame(&self) -> Result<(), Closed> {
-        let most = match self.unauthenticated.as_ref().map(|peer| peer.allowance) {
-            Some(Allowance::Nothing) => UNAUTHENTICATED_FRAME_BYTES_MAX,
-            Some(Allowance::Reading) => READER_FRAME_BYTES_MAX,
-            Some(Allowance::Writing) | None => return Ok(()),
+        let most = match self.unauthenticated.as_ref().map(|peer| peer.access) {
+            Some(AnonymousAccess::None) => UNAUTHENTICATED_FRAME_BYTES_MAX,
+            Some(AnonymousAccess::Read) => READER_FRAME_BYTES_MAX,
+            Some(AnonymousAccess::Write) | None => return Ok(()),
         };
         let claimed = claimed_bytes(&self.buffer.received).unwrap_or(0);
         if claimed <= most {
@@ -398,7 +398,7 @@ impl<D: ProtocolHandler> Connection<D> {
             }
             let begun = self.handler.begin(request).await;
             let leases = self.intake.take_leases();
-            if let Begun::Reply { held_bytes, pending } = begun {
+            if let Started::Reply { held_bytes, pending } = begun {
                 let (held_bytes, pending) = holding(held_bytes, pending, leases);
                 self.in_flight_bytes += held_bytes;
                 self.unanswered.begun(order);

@@ -137,7 +137,7 @@ pub(crate) struct Start<'a, C: Coordinator> {
 /// How a request ended.
 type Outcome<C> = Result<<C as Coordinator>::Response, Failure>;
 type Reply<C> = oneshot::Sender<Outcome<C>>;
-type Visit<C> = Box<dyn FnOnce(Result<&mut C, Failure>) + Send>;
+type Visitor<C> = Box<dyn FnOnce(Result<&mut C, Failure>) + Send>;
 
 /// What the host is asked.
 enum Ask<C: Coordinator> {
@@ -147,9 +147,9 @@ enum Ask<C: Coordinator> {
         reply: Reply<C>,
     },
     /// Something about the machine that leaves no record.
-    Visit {
+    WithMachine {
         partition: PartitionIndex,
-        visit: Visit<C>,
+        visit: Visitor<C>,
     },
 }
 
@@ -266,7 +266,7 @@ impl<C: Coordinator> Handle<C> {
             // An error: the caller has given up.
             drop(reply.send(machine.map(visit)));
         });
-        let ask = Ask::Visit { partition, visit };
+        let ask = Ask::WithMachine { partition, visit };
         self.asks.send(ask).await.map_err(|_closed| stopping())?;
         answer.await.map_err(|_dropped| stopping())?
     }

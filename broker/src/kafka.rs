@@ -59,9 +59,9 @@ use self::{
     transactions::producer_id,
 };
 use crate::{
-    access::{Allowance, Caller, Identity, Place},
+    access::{AnonymousAccess, Caller, ConnectionSlot, Identity},
     broker::Broker,
-    connection::{Begun, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply},
+    connection::{FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started},
     metrics::Timing,
     service::{self, Guarded, HIDDEN, fetch::Redirects, throttle::Reservation},
 };
@@ -117,7 +117,7 @@ impl KafkaHandler {
         }
     }
 
-    async fn begin_request(&mut self, request: Request) -> Begun {
+    async fn begin_request(&mut self, request: Request) -> Started {
         match request.api.key {
             ApiKey::Produce => produce::begin(self, request).await,
             ApiKey::Fetch => fetch::begin(self, request),
@@ -188,7 +188,7 @@ impl KafkaHandler {
         }
     }
 
-    fn begin_share_request(&mut self, request: Request) -> Begun {
+    fn begin_share_request(&mut self, request: Request) -> Started {
         match request.api.key {
             ApiKey::ShareFetch | ApiKey::ShareAcknowledge => share::fetch::begin(self, request),
             ApiKey::ShareGroupHeartbeat => self.answer(request, share::groups::heartbeat),
@@ -201,9 +201,9 @@ impl KafkaHandler {
     }
 
     /// Closes the connection, because this protocol has no error for what was asked.
-    fn closing(&self, reason: String) -> Begun {
+    fn closing(&self, reason: String) -> Started {
         self.log_closing(&reason);
-        Begun::Reply { held_bytes: 0, pending: Pending::Ready(Reply::closing(reason)) }
+        Started::Reply { held_bytes: 0, pending: Pending::Ready(Reply::closing(reason)) }
     }
 
     /// The client cannot be told, so the log is.
@@ -222,7 +222,7 @@ impl KafkaHandler {
     }
 
     /// Answers a request with one future.
-    fn answer<M, R, F>(&self, request: Request, handler: impl FnOnce(Context, M) -> F) -> Begun
+    fn answer<M, R, F>(&self, request: Request, handler: impl FnOnce(Context, M) -> F) -> Started
     where
         M: Decodable + Message,
         R: Encodable + HeaderVersion + Message + 'static,
@@ -241,7 +241,7 @@ impl KafkaHandler {
         &self,
         request: Request,
         handler: impl FnOnce(Context, M) -> F,
-    ) -> Begun
+    ) -> Started
     where
         M: Decodable + Message,
         R: Encodable + HeaderVersion + Message + 'static,
@@ -263,9 +263,9 @@ fn pending<R: Encodable + HeaderVersion + Message + 'static>(
     replier: Replier,
     held_bytes: usize,
     answer: impl Future<Output = R> + Send + 'static,
-) -> Begun {
+) -> Started {
     let reply = async move { replier.reply(&answer.await) };
-    Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(reply)) }
+    Started::Reply { held_bytes, pending: Pending::Waiting(Box::pin(reply)) }
 }
 
 impl ProtocolHandler for KafkaHandler {
@@ -322,7 +322,7 @@ impl ProtocolHandler for KafkaHandler {
         }
     }
 
-    async fn begin(&mut self, incoming: Incoming) -> Begun {
+    async fn begin(&mut self, incoming: Incoming) -> Started {
         match sasl::begin(self, incoming) {
             Ok(begun) => begun,
             Err(request) => self.begin_request(request).await,
@@ -340,12 +340,12 @@ impl ProtocolHandler for KafkaHandler {
         self.broker.caller().identity != Identity::Anonymous
     }
 
-    fn allowance(&self) -> Allowance {
-        self.broker.allowance()
+    fn anonymous_access(&self) -> AnonymousAccess {
+        self.broker.anonymous_access()
     }
 
-    fn seat(&self, place: &Place) {
-        self.broker.seat(self.broker.caller(), place);
+    fn mark_authenticated(&self, slot: &ConnectionSlot) {
+        self.broker.mark_authenticated(self.broker.caller(), slot);
     }
 
     fn tick(&mut self) {

@@ -24,7 +24,7 @@ pub(crate) use self::{
     authorization::of_authorization,
     host::Logins,
     issuer::{IssuerConfig, Issuers},
-    session::{Answer, Session, Told},
+    session::{Answer, SaslResponse, Session},
 };
 use self::{plain::PasswordCheck, scram::Scram, token::PendingToken};
 use crate::access::Identity;

@@ -62,7 +62,7 @@ pub(crate) struct Memory {
     /// Objects from the bucket, until the last response with a part of one is sent. This pool and the
     /// next two have no capacity without a bucket.
     pub(crate) bucket_reads: Pool,
-    /// Chapters of manifests. Nothing waits for it: the cache evicts to stay within it.
+    /// Manifest pages. Nothing waits for it: the cache evicts to stay within it.
     pub(crate) bucket_index: Pool,
     /// Objects that are being uploaded or restored.
     pub(crate) bucket_writes: Pool,

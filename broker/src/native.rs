@@ -48,10 +48,10 @@ use tokio::sync::{mpsc, oneshot};
 pub(crate) use self::handshake::{GreetError, greet};
 use self::{reply::Replier, subscribe::Subscriptions};
 use crate::{
-    access::{Allowance, Caller, Identity, Place},
+    access::{AnonymousAccess, Caller, ConnectionSlot, Identity},
     broker::Broker,
     cluster::copies::Process,
-    connection::{Begun, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply},
+    connection::{FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started},
     coordinators::markers::write_markers,
     login::Session,
     metrics::Timing,
@@ -165,7 +165,7 @@ impl NativeHandler {
     }
 
     #[expect(clippy::too_many_lines, reason = "a line for each API, and none forgotten")]
-    async fn begin_request(&mut self, frame: Frame) -> Begun {
+    async fn begin_request(&mut self, frame: Frame) -> Started {
         self.settle();
         let received_at = self.broker.clock.now();
         let Some(api) = Api::from_number(frame.api) else {
@@ -274,7 +274,7 @@ impl NativeHandler {
     }
 
     /// Begins a request whose number is not one of [`Api`].
-    async fn begin_added(&mut self, frame: &Frame) -> Begun {
+    async fn begin_added(&mut self, frame: &Frame) -> Started {
         let api = AddedApi::from_number(frame.api);
         match api.inspect(|api| audit::note_if_for_nodes(self, *api)) {
             Some(AddedApi::DeclareActor) => audit::declare_actor(self, frame),
@@ -331,7 +331,7 @@ impl NativeHandler {
         frame: &Frame,
         received_at: Instant,
         verb: impl FnOnce(Arc<Broker>, R) -> F,
-    ) -> Begun
+    ) -> Started
     where
         R: Request,
         F: Future<Output = Result<R::Response, Failure>> + Send + 'static,
@@ -345,7 +345,7 @@ impl NativeHandler {
         frame: &Frame,
         received_at: Instant,
         verb: impl FnOnce(Guarded, R) -> F,
-    ) -> Begun
+    ) -> Started
     where
         R: Request,
         F: Future<Output = Result<R::Response, Failure>> + Send + 'static,
@@ -357,7 +357,7 @@ impl NativeHandler {
         };
         let answer = verb(self.broker.clone(), request);
         let pending = async move { replier.reply::<R>(&answer.await, Vec::new()) };
-        Begun::Reply {
+        Started::Reply {
             held_bytes: frame.wire_bytes(),
             pending: Pending::Waiting(Box::pin(pending)),
         }
@@ -369,22 +369,22 @@ impl NativeHandler {
         frame: &Frame,
         received_at: Instant,
         verb: impl FnOnce(R) -> Result<R::Response, Failure>,
-    ) -> Begun {
+    ) -> Started {
         let replier = Replier::new(&self.broker, R::API, frame.correlation, received_at);
         let request = match frame.message::<R>() {
             Ok(request) => request,
             Err(error) => return replier.refuse(&invalid_header(&error)),
         };
         let reply = replier.reply::<R>(&verb(request), Vec::new());
-        Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
+        Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
     }
 
-    fn credit(&mut self, frame: &Frame) -> Begun {
+    fn credit(&mut self, frame: &Frame) -> Started {
         match frame.message::<CreditHeader>() {
             Ok(credit) => self.subscriptions.add_credit(frame.correlation, credit.bytes),
             Err(error) => return closing(error.to_string()),
         }
-        Begun::Silent
+        Started::Silent
     }
 
     /// Cancels a waiting fetch or a subscription. Any other request is answered soon anyway.
@@ -440,7 +440,7 @@ impl ProtocolHandler for NativeHandler {
     }
 
     /// Credit and cancel frames are not requests, and get no reply.
-    async fn begin(&mut self, frame: Frame) -> Begun {
+    async fn begin(&mut self, frame: Frame) -> Started {
         if self.admitted == Admitted::NodesOnly
             && !self.is_node()
             && frame.api != Api::Introduce.number()
@@ -455,7 +455,7 @@ impl ProtocolHandler for NativeHandler {
             FrameKind::Credit => self.credit(&frame),
             FrameKind::Cancel => {
                 self.cancel(frame.correlation);
-                Begun::Silent
+                Started::Silent
             }
             _ => self.begin_request(frame).await,
         }
@@ -475,12 +475,12 @@ impl ProtocolHandler for NativeHandler {
             || (self.is_introduced && !self.broker.demands_certificates())
     }
 
-    fn allowance(&self) -> Allowance {
-        self.broker.allowance()
+    fn anonymous_access(&self) -> AnonymousAccess {
+        self.broker.anonymous_access()
     }
 
-    fn seat(&self, place: &Place) {
-        self.broker.seat(self.broker.caller(), place);
+    fn mark_authenticated(&self, slot: &ConnectionSlot) {
+        self.broker.mark_authenticated(self.broker.caller(), slot);
     }
 
     fn has_subscriptions(&self) -> bool {
@@ -493,15 +493,15 @@ impl ProtocolHandler for NativeHandler {
     }
 }
 
-fn closing(reason: String) -> Begun {
-    Begun::Reply { held_bytes: 0, pending: Pending::Ready(Reply::closing(reason)) }
+fn closing(reason: String) -> Started {
+    Started::Reply { held_bytes: 0, pending: Pending::Ready(Reply::closing(reason)) }
 }
 
-fn refuse_unknown(frame: &Frame) -> Begun {
+fn refuse_unknown(frame: &Frame) -> Started {
     let message = format!("unknown API number {}", frame.api);
     let failure = Failure::new(ErrorCode::UnsupportedApi, message);
     let reply = reply::encode_failure(frame.api, frame.correlation, &failure);
-    Begun::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
+    Started::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
 }
 
 fn invalid_header(error: &tidemark_protocol::frame::FrameError) -> Failure {

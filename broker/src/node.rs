@@ -87,7 +87,7 @@ pub(crate) struct Node {
     /// Since when newer metadata is being applied, while it is.
     pub(crate) behind_since: watch::Sender<Option<Instant>>,
     /// This broker's registration with the controller.
-    pub(crate) standing: watch::Receiver<RegistrationState>,
+    pub(crate) registration: watch::Receiver<RegistrationState>,
     /// The state that this broker asks the controller for.
     pub(crate) wanted: watch::Sender<WantedState>,
     pub(crate) connections: AtomicU64,
@@ -167,19 +167,19 @@ impl Node {
 
     /// Waits until the broker is registered, and returns its epoch.
     pub(crate) async fn registered_epoch(&self) -> Result<BrokerEpoch, Failure> {
-        let mut standing = self.standing.clone();
-        let registered = standing.wait_for(|standing| standing.epoch.is_some()).await;
+        let mut registration = self.registration.clone();
+        let registered = registration.wait_for(|state| state.epoch.is_some()).await;
         registered
             .ok()
-            .and_then(|standing| standing.epoch)
+            .and_then(|state| state.epoch)
             .ok_or_else(|| Failure::new(ErrorCode::NotReady, "the broker is stopping"))
     }
 
     /// Waits until the broker's registration no longer has this epoch.
     pub(crate) async fn registration_ended(&self, epoch: BrokerEpoch) {
-        let mut standing = self.standing.clone();
+        let mut registration = self.registration.clone();
         // An error means that the broker is stopping.
-        drop(standing.wait_for(|standing| standing.epoch != Some(epoch)).await);
+        drop(registration.wait_for(|state| state.epoch != Some(epoch)).await);
     }
 
     /// Opens a connection to another node. Returns it with the pushes that arrive over it.

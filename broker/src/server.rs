@@ -256,7 +256,7 @@ impl Server {
         }
         let (following, stop) = (Arc::clone(broker), broker.tasks.shutdown().clone());
         broker.tasks.spawn("places", async move {
-            following.places.follow(following.images.clone(), stop).await;
+            following.slots.watch_credentials(following.images.clone(), stop).await;
         });
         let api = broker.config.added.api.then(|| {
             let (own, hosts) =

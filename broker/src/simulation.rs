@@ -113,7 +113,7 @@ impl SimBroker {
         for _ in 0..ROUNDS_MAX {
             self.executor.round();
             // As a network thread does, which leaves what may block to the shard's own thread.
-            self.shards.iter_mut().for_each(Shard::visit);
+            self.shards.iter_mut().for_each(Shard::combine);
             self.shards.retain_mut(Shard::wake);
             self.run_controller();
             let spawned = std::mem::take(&mut lock(&self.sandbox.state).spawned);

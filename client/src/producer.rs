@@ -146,14 +146,14 @@ impl Producer {
     /// The first failure since the last flush, even if the record's own [`Delivery`] reported it
     /// already.
     pub async fn flush(&self) -> Result<(), ProduceError> {
-        let hurry = self.shared.hurry();
+        let guard = self.shared.skip_linger();
         for queue in self.shared.queues() {
             for outcome in queue.outcomes() {
                 // The failure itself is recorded elsewhere; only the end of the wait matters here.
                 drop(outcome.done().await);
             }
         }
-        drop(hurry);
+        drop(guard);
         self.shared.take_failure().map_or(Ok(()), Err)
     }
 
@@ -215,7 +215,7 @@ impl Producer {
             permit.forget();
             return Ok(());
         }
-        let _hurry = self.shared.hurry();
+        let _guard = self.shared.skip_linger();
         self.shared.room.acquire_many(bytes).await?.forget();
         Ok(())
     }

@@ -24,7 +24,7 @@ use tokio_util::either::Either;
 
 use super::{Api, budget::Ledger};
 use crate::{
-    access::{Caller, Place},
+    access::{Caller, ConnectionSlot},
     broker::Broker,
     connection::Closed,
     process::tasks::{Shutdown, Tasks},
@@ -86,7 +86,7 @@ pub(super) struct Peer {
     pub(super) caller: Caller,
     pub(super) is_encrypted: bool,
     pub(super) version: Version,
-    pub(super) place: Place,
+    pub(super) slot: ConnectionSlot,
     /// Started when the connection is to close.
     pub(super) leave: Shutdown,
     pub(super) ledger: Ledger,
@@ -117,11 +117,11 @@ pub(crate) async fn serve(
     api: &Arc<Api>,
     (socket, version): (Socket, Version),
     (caller, address): (Caller, SocketAddr),
-    (leave, place): (Shutdown, Place),
+    (leave, slot): (Shutdown, ConnectionSlot),
 ) -> Option<Closed> {
     let (broker, is_encrypted) = (&api.broker, matches!(socket, Either::Right(_)));
     let ledger = Ledger::new(broker.memory.api.clone());
-    let peer = Arc::new(Peer { caller, is_encrypted, version, place, leave, ledger });
+    let peer = Arc::new(Peer { caller, is_encrypted, version, slot, leave, ledger });
     let shared = (Arc::clone(api), Arc::clone(&peer));
     let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         let (api, peer) = shared.clone();

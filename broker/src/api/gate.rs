@@ -24,7 +24,7 @@ use super::{
     connection::{Peer, Version},
 };
 use crate::{
-    access::{Allowance, Caller, Identity},
+    access::{AnonymousAccess, Caller, Identity},
     login::{self, Login, Step},
     process::tasks::Shutdown,
     service::Guarded,
@@ -93,8 +93,8 @@ impl Api {
             (caller.identity, until_ms) = (accepted.identity, accepted.until_ms);
         }
         if caller.identity != Identity::Anonymous {
-            broker.seat(&caller, &peer.place);
-        } else if broker.allowance() == Allowance::Nothing {
+            broker.mark_authenticated(&caller, &peer.slot);
+        } else if broker.anonymous_access() == AnonymousAccess::None {
             let message =
                 "authentication required: send a user's password or a token over https://";
             return refuse(message);

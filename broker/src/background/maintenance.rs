@@ -18,7 +18,7 @@ use crate::{
     partitions::{
         flusher::Flusher,
         orphans::OrphanedLogs,
-        shard::{Command, Noted},
+        shard::{CheckpointBatch, Command},
     },
     process::tasks::Shutdown,
 };
@@ -74,7 +74,7 @@ impl Maintenance {
         self.data_dir.begin_checkpoints();
         let mut logs = self.node.partitions.not_open_checkpoints();
         let ask = |partitions, reply| Command::Checkpoints { partitions, reply };
-        let note = |some: Noted| {
+        let note = |some: CheckpointBatch| {
             logs.extend(some.checkpoints);
             summaries.extend(some.summaries);
         };

@@ -26,7 +26,7 @@ pub(crate) struct Registration {
     state: RegistrationState,
     /// When the next request is due; `None` while an answer is awaited.
     next_ms: Option<u64>,
-    news: News,
+    unreported: Unreported,
     /// The last answer did not let this broker take part.
     is_fenced: bool,
     failures: u32,
@@ -38,7 +38,7 @@ pub(crate) struct Registration {
 
 /// What the controller does not know yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum News {
+enum Unreported {
     None,
     /// Newer metadata was followed. Only a fenced broker hurries to say so: it waits for nothing
     /// else.
@@ -68,7 +68,7 @@ impl Registration {
             session_timeout_ms,
             state: RegistrationState::default(),
             next_ms: Some(now_ms),
-            news: News::None,
+            unreported: Unreported::None,
             is_fenced: true,
             failures: 0,
             timeouts: 0,
@@ -87,7 +87,7 @@ impl Registration {
         if self.wake_at_ms(now_ms).is_none_or(|at_ms| now_ms < at_ms) {
             return None;
         }
-        (self.next_ms, self.news) = (None, News::None);
+        (self.next_ms, self.unreported) = (None, Unreported::None);
         let Some(broker_epoch) = self.state.epoch else {
             return Some(ControllerRequest::Register(self.register.clone()));
         };
@@ -107,10 +107,10 @@ impl Registration {
 
     /// When the next request is due; `None` while the answer to the last one is awaited.
     pub(crate) fn wake_at_ms(&self, now_ms: u64) -> Option<u64> {
-        let is_urgent = match self.news {
-            News::None => false,
-            News::Followed => self.is_fenced,
-            News::Urgent => true,
+        let is_urgent = match self.unreported {
+            Unreported::None => false,
+            Unreported::Followed => self.is_fenced,
+            Unreported::Urgent => true,
         };
         self.next_ms.map(|next_ms| if is_urgent { now_ms } else { next_ms })
     }
@@ -118,12 +118,12 @@ impl Registration {
     /// Something has changed that the controller should learn at once, or there is another
     /// controller.
     pub(crate) fn hurry(&mut self) {
-        self.news = News::Urgent;
+        self.unreported = Unreported::Urgent;
     }
 
     /// The partitions here are as newer metadata says.
     pub(crate) fn followed(&mut self) {
-        self.news = self.news.max(News::Followed);
+        self.unreported = self.unreported.max(Unreported::Followed);
     }
 
     /// The controller has registered this broker, or has not.

@@ -383,7 +383,7 @@ impl Step<'_> {
             let wall_ms = handle.state().cut_ms.max(now.wall_ms.saturating_sub(millis(kept)));
             let before = Moment::new(store_ms, wall_ms);
             match next.expire_history_before(&handle.bucket, self.writer.dir(), before).await {
-                // The sweep finds that chapter too.
+                // The sweep finds that manifest page too.
                 Err(error) if error.is_damage() => {}
                 expired => expired?,
             }

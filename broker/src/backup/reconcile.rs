@@ -160,7 +160,7 @@ impl Step<'_> {
             let retention = Retention::new(config.retention_ms, config.retention_bytes);
             let (bucket, now_ms) = (&self.context.handle.bucket, self.context.node.clock.wall_ms());
             let expired = match retention.last_expired(bucket, next, next.start, now_ms).await {
-                // Retention passes a lost chapter when all of it has expired.
+                // Retention passes a lost manifest page when all of it has expired.
                 Err(error) if error.is_damage() => None,
                 expired => expired?,
             };

@@ -111,7 +111,7 @@ impl Step<'_> {
             entry.set_marks(&marks);
             next.push(entry);
         }
-        // Otherwise marks would fill many chapters, and every sweep downloads those.
+        // Otherwise marks would fill many manifest pages, and every sweep downloads those.
         let timing = self.context.handle.timing;
         let before_ms = self.now().wall_ms - millis(timing.grace);
         for entry in &mut next.entries {

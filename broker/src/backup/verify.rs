@@ -50,7 +50,7 @@ impl Step<'_> {
         }
         let mut needed = self.copier.jobs.uploaded();
         if inspected.damaged.is_empty() {
-            // Every chapter has just been read, and these are all their entries.
+            // Every manifest page has just been read, and these are all their entries.
             needed.extend(manifest.chapters.iter().chain(&inspected.present));
         }
         match self.copier.sweeper.sweep_listed(bucket, self.writer, listed, &needed).await {

@@ -26,7 +26,7 @@ use tidemark_protocol::{
 use tokio::sync::{oneshot, watch};
 
 pub(crate) use self::runner::{Runner, RunnerConfig};
-use crate::{cluster::metadata_exchange::MetadataNews, process::tasks::Shutdown};
+use crate::{cluster::metadata_exchange::MetadataUpdate, process::tasks::Shutdown};
 
 /// Most waiting messages. Beyond it commands are refused as overloaded, and quorum messages are
 /// dropped.
@@ -86,7 +86,7 @@ pub(super) enum Message {
     Followed {
         from_index: u64,
         previous_term: u64,
-        reply: oneshot::Sender<MetadataNews>,
+        reply: oneshot::Sender<MetadataUpdate>,
     },
     Status {
         reply: oneshot::Sender<QuorumStatus>,
@@ -189,7 +189,7 @@ impl ControllerHandle {
         &self,
         from_index: u64,
         previous_term: u64,
-    ) -> Result<MetadataNews, Failure> {
+    ) -> Result<MetadataUpdate, Failure> {
         self.ask(|reply| Message::Followed { from_index, previous_term, reply }).await
     }
 

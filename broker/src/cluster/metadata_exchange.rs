@@ -14,7 +14,7 @@ use crate::disk::Disk;
 
 /// What a node has yet to learn that has applied the metadata up to some index.
 #[derive(Clone, Debug)]
-pub(crate) struct MetadataNews {
+pub(crate) struct MetadataUpdate {
     pub(crate) leader: Option<NodeId>,
     term: u64,
     committed_index: u64,
@@ -24,7 +24,7 @@ pub(crate) struct MetadataNews {
     snapshot: Option<LatestSnapshot>,
 }
 
-impl MetadataNews {
+impl MetadataUpdate {
     /// Everything from `from_index` on, about `bytes_max` of it. `previous_term`: of the last entry
     /// that the node has.
     pub(crate) fn since(

@@ -22,28 +22,28 @@ use tokio::{
 use super::peers::Peers;
 
 /// How long it matters that a broker has gone: by then the controller has decided, or cannot.
-const NEWS: Duration = Duration::from_secs(1);
+const FAILOVER_WINDOW: Duration = Duration::from_secs(1);
 /// How long a broker may take for a sign of life.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a fenced broker is still named among the brokers. librdkafka forgets where the
 /// partitions of a broker went that it does not find there; most are back before it notices.
-const NAMED: Duration = Duration::from_mins(1);
+const FENCED_LISTED_FOR: Duration = Duration::from_mins(1);
 
 /// What is known of one broker.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct Probe {
     /// When it was asked.
     at: Instant,
     /// Since when it has not answered.
-    gone_since: Option<Instant>,
+    down_since: Option<Instant>,
 }
 
 /// The last look at a broker. Requests that come meanwhile wait for the next one, and share it.
-type LastLook = Arc<tokio::sync::Mutex<Option<Look>>>;
+type LastProbe = Arc<tokio::sync::Mutex<Option<Probe>>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Presence {
-    looks: Mutex<HashMap<BrokerId, LastLook>>,
+    probes: Mutex<HashMap<BrokerId, LastProbe>>,
     /// Since when this broker has known others to be fenced.
     fenced: Mutex<HashMap<BrokerId, Instant>>,
 }
@@ -54,29 +54,29 @@ impl Presence {
     pub(crate) async fn has_just_gone(&self, peers: &Peers, broker: BrokerId) -> bool {
         let asked = Instant::now();
         let last = {
-            let mut looks = self.looks();
-            Arc::clone(looks.entry(broker).or_default())
+            let mut probes = self.probes();
+            Arc::clone(probes.entry(broker).or_default())
         };
         let mut last = last.lock().await;
-        if last.is_none_or(|look| look.at < asked) {
+        if last.is_none_or(|probe| probe.at < asked) {
             let at = Instant::now();
-            let known = last.and_then(|look| look.gone_since);
-            let is_there = if known.is_some_and(|since| since.elapsed() > NEWS) {
+            let known = last.and_then(|probe| probe.down_since);
+            let is_up = if known.is_some_and(|since| since.elapsed() > FAILOVER_WINDOW) {
                 peers.is_connected(broker)
             } else {
-                answers(peers, broker).await
+                responds(peers, broker).await
             };
-            let gone_since = if is_there { None } else { known.or(Some(at)) };
-            *last = Some(Look { at, gone_since });
+            let down_since = if is_up { None } else { known.or(Some(at)) };
+            *last = Some(Probe { at, down_since });
         }
-        let gone_since = last.and_then(|look| look.gone_since);
-        gone_since.is_some_and(|since| since.elapsed() <= NEWS)
+        let down_since = last.and_then(|probe| probe.down_since);
+        down_since.is_some_and(|since| since.elapsed() <= FAILOVER_WINDOW)
     }
 
     /// Whether clients should still find a fenced broker in the list of brokers.
     pub(crate) fn is_named(&self, broker: BrokerId) -> bool {
         // One that is not noted yet was fenced just now.
-        self.fenced().get(&broker).is_none_or(|since| since.elapsed() < NAMED)
+        self.fenced().get(&broker).is_none_or(|since| since.elapsed() < FENCED_LISTED_FOR)
     }
 
     /// Notes since when brokers are fenced, for as long as the metadata changes. Of one that is back
@@ -88,7 +88,7 @@ impl Presence {
                 let is_fenced = |id: BrokerId| image.broker(id).is_some_and(|broker| broker.fenced);
                 let mut fenced = self.fenced();
                 for (id, _) in fenced.extract_if(|id, _| !is_fenced(*id)) {
-                    self.looks().remove(&id);
+                    self.probes().remove(&id);
                 }
                 for broker in image.brokers().filter(|broker| broker.fenced) {
                     fenced.entry(broker.id).or_insert_with(Instant::now);
@@ -100,8 +100,8 @@ impl Presence {
         }
     }
 
-    fn looks(&self) -> MutexGuard<'_, HashMap<BrokerId, LastLook>> {
-        self.looks.lock().unwrap_or_else(PoisonError::into_inner)
+    fn probes(&self) -> MutexGuard<'_, HashMap<BrokerId, LastProbe>> {
+        self.probes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn fenced(&self) -> MutexGuard<'_, HashMap<BrokerId, Instant>> {
@@ -119,23 +119,23 @@ pub(crate) async fn leaders_decided(
     let deciding = async {
         loop {
             let others = leaders(&images.borrow_and_update()).into_iter().filter(|id| *id != me);
-            let looks: FuturesUnordered<_> = others.map(|id| peers.has_just_gone(id)).collect();
-            let all_there = looks.all(|has_gone| async move { !has_gone });
+            let probes: FuturesUnordered<_> = others.map(|id| peers.has_just_gone(id)).collect();
+            let all_up = probes.all(|has_gone| async move { !has_gone });
             tokio::select! {
                 biased;
-                all_there = all_there => if all_there || images.changed().await.is_err() { return },
+                all_up = all_up => if all_up || images.changed().await.is_err() { return },
                 // A broker that is frozen does not answer, and is replaced meanwhile.
                 changed = images.changed() => if changed.is_err() { return },
             }
         }
     };
-    timeout(NEWS, deciding).await.ok();
+    timeout(FAILOVER_WINDOW, deciding).await.ok();
 }
 
-async fn answers(peers: &Peers, broker: BrokerId) -> bool {
+async fn responds(peers: &Peers, broker: BrokerId) -> bool {
     let asking =
-        async { peers.link(broker).await?.ask(&MetadataRequest::NO_TOPICS, ANSWER_TIMEOUT).await };
-    timeout(ANSWER_TIMEOUT, asking).await.is_ok_and(|answer| answer.is_ok())
+        async { peers.link(broker).await?.ask(&MetadataRequest::NO_TOPICS, PROBE_TIMEOUT).await };
+    timeout(PROBE_TIMEOUT, asking).await.is_ok_and(|response| response.is_ok())
 }
 
 #[cfg(test)]
@@ -186,12 +186,12 @@ mod tests {
         assert!((&mut waiting).now_or_never().is_none(), "the controller has not decided");
         images_in.send_replace(image(3));
         waiting.await;
-        assert!(began.elapsed() < NEWS, "the decision ends the wait");
+        assert!(began.elapsed() < FAILOVER_WINDOW, "the decision ends the wait");
 
         images_in.send_replace(image(2));
         decided().await;
-        assert!(began.elapsed() >= NEWS, "it hoped for a decision");
-        tokio::time::advance(ANSWER_TIMEOUT).await;
+        assert!(began.elapsed() >= FAILOVER_WINDOW, "it hoped for a decision");
+        tokio::time::advance(PROBE_TIMEOUT).await;
         assert!(!peers.has_just_gone(2).await, "it is no news any more");
     }
 
@@ -210,7 +210,7 @@ mod tests {
         let mut following = Box::pin(presence.follow(images));
         assert!((&mut following).now_or_never().is_none());
         assert!(presence.has_just_gone(&peers, 2).await);
-        tokio::time::advance(NEWS * 2).await;
+        tokio::time::advance(FAILOVER_WINDOW * 2).await;
         assert!(!presence.has_just_gone(&peers, 2).await, "it is no news any more");
 
         let mut back = Image::clone(&image(2));
@@ -236,7 +236,7 @@ mod tests {
         let (_images, images) = watch::channel(image(2));
         assert!(presence.follow(images).now_or_never().is_none());
         assert!(presence.is_named(2));
-        tokio::time::advance(NAMED).await;
+        tokio::time::advance(FENCED_LISTED_FOR).await;
         assert!(!presence.is_named(2));
     }
 }

@@ -9,7 +9,7 @@ use tidemark_storage::disk::FileSlice;
 
 use super::Closed;
 use crate::{
-    access::{Allowance, Place},
+    access::{AnonymousAccess, ConnectionSlot},
     memory::Lease,
     metrics::Timing,
 };
@@ -37,7 +37,7 @@ pub(crate) trait ProtocolHandler: Send {
     /// Starts a request, and does everything that must happen before the next one may start. The
     /// connection is blocked while this waits, for example for room in a bounded queue. The future
     /// in the result completes the request.
-    fn begin(&mut self, request: Self::Request) -> impl Future<Output = Begun> + Send;
+    fn begin(&mut self, request: Self::Request) -> impl Future<Output = Started> + Send;
 
     /// Called with the timings of responses that are about to be sent.
     fn sends(&self, _timings: &[Timing]) {}
@@ -51,10 +51,10 @@ pub(crate) trait ProtocolHandler: Send {
     }
 
     /// The permissions of an unauthenticated peer.
-    fn allowance(&self) -> Allowance;
+    fn anonymous_access(&self) -> AnonymousAccess;
 
     /// Exempts the connection from eviction while its credentials remain valid.
-    fn seat(&self, place: &Place);
+    fn mark_authenticated(&self, slot: &ConnectionSlot);
 
     /// Called every few seconds, to expire state of the connection.
     fn tick(&mut self) {}
@@ -149,7 +149,7 @@ impl Unanswered {
 pub(crate) struct FramingError(pub(crate) String);
 
 /// The result of starting a request.
-pub(crate) enum Begun {
+pub(crate) enum Started {
     /// The request has no response.
     Silent,
     /// The request has a response. `held_bytes` is an upper bound on the memory that both use until

@@ -51,7 +51,7 @@ pub(crate) struct Host<C: Coordinator> {
 
 /// What the host sees of its broker.
 #[derive(Clone, Copy)]
-pub(crate) struct Surroundings<'a> {
+pub(crate) struct BrokerView<'a> {
     pub(crate) image: &'a Image,
     pub(crate) partitions: &'a PartitionRegistry,
 }
@@ -217,10 +217,10 @@ impl<C: Coordinator> Host<C> {
     }
 
     /// Does what is due, and has everything that was decided appended.
-    pub(crate) fn turn(&mut self, now: Now, around: Surroundings<'_>) {
+    pub(crate) fn turn(&mut self, now: Now, broker: BrokerView<'_>) {
         if now.mono_ms >= self.next_look_ms {
             self.next_look_ms = now.mono_ms + LOOK_INTERVAL_MS;
-            self.look(now, around);
+            self.look(now, broker);
         }
         for at in 0..self.slots.len() {
             if matches!(self.slots[at].state, State::Pausing { until_ms, .. } if until_ms <= now.mono_ms)
@@ -230,7 +230,7 @@ impl<C: Coordinator> Host<C> {
         }
         if self.metadata_due_ms.is_some_and(|due_ms| now.mono_ms >= due_ms) {
             self.metadata_due_ms = None;
-            self.pass_on_metadata(around.image);
+            self.pass_on_metadata(broker.image);
         }
         for at in 0..self.slots.len() {
             if let State::Serving(active) = &mut self.slots[at].state
@@ -291,8 +291,8 @@ impl<C: Coordinator> Host<C> {
     }
 
     /// Finds the partitions whose logs are open here.
-    fn look(&mut self, now: Now, around: Surroundings<'_>) {
-        let Some(topic) = around.image.topic(C::TOPIC) else { return };
+    fn look(&mut self, now: Now, broker: BrokerView<'_>) {
+        let Some(topic) = broker.image.topic(C::TOPIC) else { return };
         while self.slots.len() < topic.partition_count() as usize {
             self.slots.push(Slot {
                 partition: None,
@@ -304,7 +304,7 @@ impl<C: Coordinator> Host<C> {
             });
         }
         for (at, partition) in (0..self.slots.len()).zip(0..) {
-            let view = around.partitions.get(TopicPartition { topic_id: topic.id, partition });
+            let view = broker.partitions.get(TopicPartition { topic_id: topic.id, partition });
             let known = self.slots[at].partition.as_ref().map(|(view, _)| view);
             if let Some(view) = view
                 && !known.is_some_and(|known| Arc::ptr_eq(known, &view))

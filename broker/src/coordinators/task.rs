@@ -20,7 +20,7 @@ use tokio::{
 
 use super::{
     Ask, CarryOut, Coordinators, Mailbox,
-    host::{Action, Host, Load, Surroundings, Ticket},
+    host::{Action, BrokerView, Host, Load, Ticket},
     load::{Loaded, Replay, Unloadable},
     stopping,
 };
@@ -135,7 +135,7 @@ impl<C: CarryOut> HostTask<C> {
                 self.share_memory();
                 self.host.request(now, partition, request, reply);
             }
-            Ask::Visit { partition, visit } => visit(self.host.machine(partition)),
+            Ask::WithMachine { partition, visit } => visit(self.host.machine(partition)),
         }
     }
 
@@ -167,8 +167,8 @@ impl<C: CarryOut> HostTask<C> {
     async fn turn(&mut self) {
         self.share_memory();
         let image = self.node.image();
-        let around = Surroundings { image: &image, partitions: &self.node.partitions };
-        self.host.turn(now(&self.node), around);
+        let broker = BrokerView { image: &image, partitions: &self.node.partitions };
+        self.host.turn(now(&self.node), broker);
         self.act().await;
         self.mailbox.counts.set(self.host.tally());
     }

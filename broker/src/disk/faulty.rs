@@ -17,7 +17,7 @@ use tidemark_storage::{
 };
 
 /// How long a test waits for calls to be held up.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The fault of files whose path contains a text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,11 +37,11 @@ pub(crate) enum Fault {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FaultyDisk {
     real: RealDisk,
-    lever: Arc<Lever>,
+    switch: Arc<FaultSwitch>,
 }
 
 #[derive(Debug, Default)]
-struct Lever {
+struct FaultSwitch {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -57,20 +57,20 @@ struct State {
 
 impl FaultyDisk {
     pub(crate) fn set(&self, fault: Fault) {
-        self.lever.lock().fault = fault;
-        self.lever.changed.notify_all();
+        self.switch.lock().fault = fault;
+        self.switch.changed.notify_all();
     }
 
     pub(crate) fn failures(&self) -> usize {
-        self.lever.lock().failures
+        self.switch.lock().failures
     }
 
     /// Completes when so many calls wait for the fault to change.
     pub(crate) async fn holds_up(&self, calls: usize) {
-        let lever = Arc::clone(&self.lever);
+        let switch = Arc::clone(&self.switch);
         let wait = move || {
             let is_missing = |state: &mut State| state.waiting < calls;
-            let waited = lever.changed.wait_timeout_while(lever.lock(), PATIENCE, is_missing);
+            let waited = switch.changed.wait_timeout_while(switch.lock(), WAIT_TIMEOUT, is_missing);
             waited.expect("no panic while it is held").1.timed_out()
         };
         let timed_out = tokio::task::spawn_blocking(wait).await.expect("it does not panic");
@@ -78,11 +78,11 @@ impl FaultyDisk {
     }
 
     fn file(&self, path: &Path, real: MappedFile) -> FaultyFile {
-        FaultyFile { real, path: path.to_owned(), lever: Arc::clone(&self.lever) }
+        FaultyFile { real, path: path.to_owned(), switch: Arc::clone(&self.switch) }
     }
 }
 
-impl Lever {
+impl FaultSwitch {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no panic while it is held")
     }
@@ -98,10 +98,10 @@ impl Lever {
     }
 
     fn before_sync(&self, path: &Path) -> Result<()> {
-        let strikes = |part| path.to_string_lossy().contains(part);
+        let affects = |part| path.to_string_lossy().contains(part);
         let mut state =
-            self.wait_while(|fault| matches!(fault, Fault::SyncsWait(part) if strikes(part)));
-        if matches!(state.fault, Fault::SyncsFail(part) if strikes(part)) {
+            self.wait_while(|fault| matches!(fault, Fault::SyncsWait(part) if affects(part)));
+        if matches!(state.fault, Fault::SyncsFail(part) if affects(part)) {
             state.failures += 1;
             let source = io::Error::from_raw_os_error(5);
             return Err(DiskError::Io {
@@ -139,9 +139,9 @@ impl Disk for FaultyDisk {
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<DirEntry>> {
-        let strikes = |part| dir.to_string_lossy().contains(part);
-        let held_up = |fault| matches!(fault, Fault::ListsWait(part) if strikes(part));
-        drop(self.lever.wait_while(held_up));
+        let affects = |part| dir.to_string_lossy().contains(part);
+        let held_up = |fault| matches!(fault, Fault::ListsWait(part) if affects(part));
+        drop(self.switch.wait_while(held_up));
         self.real.list(dir)
     }
 
@@ -190,7 +190,7 @@ impl Disk for FaultyDisk {
 pub(crate) struct FaultyFile {
     real: MappedFile,
     path: PathBuf,
-    lever: Arc<Lever>,
+    switch: Arc<FaultSwitch>,
 }
 
 impl DiskFile for FaultyFile {
@@ -228,13 +228,14 @@ impl DiskFile for FaultyFile {
 
     fn read_stored(&self, range: Range<u64>) -> Result<Bytes> {
         let stored = self.real.read_stored(range)?;
-        let strikes = |part| self.path.to_string_lossy().contains(part);
-        let is_lost = matches!(self.lever.lock().fault, Fault::StoredIsLost(part) if strikes(part));
+        let affects = |part| self.path.to_string_lossy().contains(part);
+        let is_lost =
+            matches!(self.switch.lock().fault, Fault::StoredIsLost(part) if affects(part));
         Ok(if is_lost { vec![0; stored.len()].into() } else { stored })
     }
 
     fn sync(&self, range: Range<u64>) -> Result<()> {
-        self.lever.before_sync(&self.path)?;
+        self.switch.before_sync(&self.path)?;
         self.real.sync(range)
     }
 

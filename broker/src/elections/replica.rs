@@ -22,7 +22,7 @@ pub(crate) async fn describe_logs(
     let applied = assigned.wait_for(|index| *index >= request.metadata_index);
     // Each log names its leader epoch, so the caller can tell whether the metadata was new enough.
     drop(tokio::time::timeout(METADATA_TIMEOUT, applied).await);
-    let broker_epoch = node.standing.borrow().epoch;
+    let broker_epoch = node.registration.borrow().epoch;
     let broker_epoch = broker_epoch.ok_or_else(|| not_ready("the broker is not registered"))?;
     let mut by_shard: BTreeMap<usize, Vec<TopicPartition>> = BTreeMap::new();
     for id in &request.partitions {

@@ -7,14 +7,14 @@ use tidemark_protocol::kafka::{
 };
 
 use super::{KafkaHandler, admin::features, reply::Replier, standby};
-use crate::connection::{Begun, Pending};
+use crate::connection::{Pending, Started};
 
 /// The first version whose response lists cluster features.
 const WITH_FEATURES: i16 = 3;
 
 /// Answers at once. A client that asks in an unknown, newer version gets the error in version 0,
 /// whatever its request says, and asks again (KIP-511).
-pub(super) fn answer(handler: &mut KafkaHandler, request: &Request) -> Begun {
+pub(super) fn answer(handler: &mut KafkaHandler, request: &Request) -> Started {
     handler.is_mirror = request.client_id.as_deref() == Some(tidemark_mirror::kafka::CLIENT_ID);
     if let Some((cluster, node)) = request.meant_node()
         && (cluster, u32::try_from(node)) != (&*handler.broker.cluster_id, Ok(handler.broker.id))
@@ -37,9 +37,9 @@ pub(super) fn answer(handler: &mut KafkaHandler, request: &Request) -> Begun {
     reply(handler, request, &response)
 }
 
-fn reply(handler: &KafkaHandler, request: &Request, response: &ApiVersionsResponse) -> Begun {
+fn reply(handler: &KafkaHandler, request: &Request, response: &ApiVersionsResponse) -> Started {
     let reply = Replier::new(&handler.broker, request).reply(response);
-    Begun::Reply { held_bytes: request.wire_bytes, pending: Pending::Ready(reply) }
+    Started::Reply { held_bytes: request.wire_bytes, pending: Pending::Ready(reply) }
 }
 
 fn row(api: &Api) -> ApiVersion {

@@ -35,7 +35,7 @@ use super::{
     signed,
 };
 use crate::{
-    connection::{Begun, Pending, Reply},
+    connection::{Pending, Reply, Started},
     memory::{CONNECTION_RESERVE_BYTES, Lease},
     metrics::Protocol,
     partitions::reads::{Barriers, FetchSet},
@@ -57,7 +57,7 @@ enum Scope {
     Session(Box<Session>, SessionSlot),
 }
 
-pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Begun {
+pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Started {
     let replier = Replier::new(&handler.broker, &request);
     let mut header = FetchHeader::new(request.version, request.correlation);
     let (held_bytes, context) = (request.wire_bytes, handler.context(&request));
@@ -70,7 +70,7 @@ pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Begun {
         Ok(found) => found,
         Err(error) => {
             let reply = replier.reply(&FetchResponse::default().with_error_code(error.code()));
-            return Begun::Reply { held_bytes, pending: Pending::Ready(reply) };
+            return Started::Reply { held_bytes, pending: Pending::Ready(reply) };
         }
     };
     header.session_id = scope.session_id();
@@ -126,7 +126,7 @@ pub(super) fn begin(handler: &KafkaHandler, request: Request) -> Begun {
     };
     // Records are mapped. Converted ones have a lease for what exceeds the reserve.
     let held_bytes = held_bytes + magic.map_or(0, |_| CONNECTION_RESERVE_BYTES);
-    Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
 }
 
 impl Scope {

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     broker::Broker,
-    connection::{Begun, Pending, Reply},
+    connection::{Pending, Reply, Started},
     metrics::Protocol,
     service::{
         Guarded,
@@ -38,7 +38,7 @@ const WITH_TOPIC_IDS: i16 = 13;
 /// The first version in which every transaction has its own epoch (KIP-890).
 const WITH_EPOCH_PER_TRANSACTION: i16 = 12;
 
-pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Begun {
+pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Started {
     let replier = Replier::new(&handler.broker, &request);
     let (header, held_bytes) = ((request.version, request.correlation), request.wire_bytes);
     let (context, image) = (handler.context(&request), handler.broker.image());
@@ -50,7 +50,7 @@ pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Begun
         let refusals =
             partition_data.iter().map(|it| ProducedPartition::failed(index(it.partition), code));
         let answer = ProduceAnswer::new(header, &topics, refusals).finish(0, &[]);
-        return Begun::Reply { held_bytes, pending: Pending::Ready(replier.whole(answer)) };
+        return Started::Reply { held_bytes, pending: Pending::Ready(replier.whole(answer)) };
     };
     let charge =
         ProduceCharge::new((&handler.broker, &image), context.quota_id(), held_bytes, reservation);
@@ -86,7 +86,7 @@ pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Begun
         let answer = ProduceAnswer::new(header, &topics, partitions);
         replier.whole(answer.finish(milliseconds(pause), &leaders.endpoints())).with_pause(pause)
     };
-    Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
 }
 
 /// Parses the request. The returned topics are kept for the response, so they must not reference

@@ -15,7 +15,7 @@ use tidemark_protocol::{
 
 use super::KafkaHandler;
 use crate::{
-    connection::{Begun, FramingError, Pending, Reply},
+    connection::{FramingError, Pending, Reply, Started},
     service::standby::read_state,
 };
 
@@ -59,7 +59,7 @@ fn cut(buffer: &mut BytesMut, length: usize) -> Result<Option<Request>, FramingE
     open().map(Some).ok_or_else(malformed)
 }
 
-pub(super) fn begin(handler: &KafkaHandler, Request { correlation, body }: Request) -> Begun {
+pub(super) fn begin(handler: &KafkaHandler, Request { correlation, body }: Request) -> Started {
     let (broker, is_encrypted) = (handler.broker.clone(), handler.is_encrypted);
     let request = messagepack::decode::<StateRequest>(&body, REQUEST_PARTITIONS_MAX);
     let reply = async move {
@@ -79,7 +79,7 @@ pub(super) fn begin(handler: &KafkaHandler, Request { correlation, body }: Reque
         frame.put_slice(&body);
         Reply::new(frame.freeze(), Vec::new())
     };
-    Begun::Reply { held_bytes: body.len(), pending: Pending::Waiting(Box::pin(reply)) }
+    Started::Reply { held_bytes: body.len(), pending: Pending::Waiting(Box::pin(reply)) }
 }
 
 #[cfg(test)]

@@ -35,14 +35,14 @@ struct Known {
 
 /// What the client is told of a login that is not refused.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct SaslResponse {
     pub(crate) message: Vec<u8>,
     /// The client has to log in again within so many milliseconds; 0: it need not.
     pub(crate) lifetime_ms: i64,
 }
 
 /// The mechanism's answer to a message, or why the login is refused, for the client.
-pub(crate) type Answer = BoxFuture<'static, Result<Told, String>>;
+pub(crate) type Answer = BoxFuture<'static, Result<SaslResponse, String>>;
 
 impl Session {
     /// Begins a login, in place of one in progress. `issuer`: whose tokens the cluster takes.
@@ -97,7 +97,10 @@ impl Session {
         let end = match login.next(message, access, &nonce()) {
             Step::Challenge(challenge) => {
                 self.attempt = Some((sasl, login));
-                return Some(Box::pin(ready(Ok(Told { message: challenge, lifetime_ms: 0 }))));
+                return Some(Box::pin(ready(Ok(SaslResponse {
+                    message: challenge,
+                    lifetime_ms: 0,
+                }))));
             }
             Step::End(end) => end,
         };
@@ -116,7 +119,7 @@ impl Session {
             // The receiver is gone only with the connection.
             tell.send(Known { identity, until_ms }).ok();
             let lifetime_ms = until_ms.map_or(0, |until| logins.remaining_ms(until));
-            Ok(Told { message: last, lifetime_ms })
+            Ok(SaslResponse { message: last, lifetime_ms })
         }))
     }
 }

@@ -15,14 +15,14 @@ use super::{NativeHandler, invalid_header, reply::encode_added};
 use crate::{
     access::Identity,
     audit::Action,
-    connection::{Begun, Pending},
+    connection::{Pending, Started},
     service::Guarded,
 };
 
 /// Longest user name, in bytes. It leaves room for the subjects of certificates.
 const NAME_BYTES_MAX: usize = 16 << 10;
 
-pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame) -> Started {
     let outcome = match user(&handler.broker, frame) {
         Ok((identity, address)) => {
             handler.broker.act_for(identity, address);
@@ -36,7 +36,7 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame) -> Begun {
     };
     let reply = encode_added::<ActForRequest>(&handler.broker, frame.correlation, &outcome);
     let reply = if outcome.is_ok() { reply } else { reply.refusing_login() };
-    Begun::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
+    Started::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
 }
 
 /// The user that the request names and its address, if the caller may act for it.

@@ -11,7 +11,7 @@ use super::{NativeHandler, invalid_header, mirror::answer, reply::encode_added};
 use crate::{
     access::Identity,
     audit::{self, Action},
-    connection::{Begun, Pending, ProtocolHandler as _},
+    connection::{Pending, ProtocolHandler as _, Started},
     service::{
         Guarded,
         audit::{search::search, store},
@@ -22,11 +22,11 @@ use crate::{
 const PROTOCOLS: [&str; 4] = ["native", "http", "grpc", "console"];
 const USER_TYPES: [&str; 5] = ["user", "external", "anonymous", "administrator", "node"];
 
-pub(super) fn begin_search(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn begin_search(handler: &NativeHandler, frame: &Frame) -> Started {
     answer(handler, frame, search)
 }
 
-pub(super) fn begin_store(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn begin_store(handler: &NativeHandler, frame: &Frame) -> Started {
     let is_node = handler.is_node();
     answer(handler, frame, move |broker, request: AuditStoreRequest| async move {
         if !is_node {
@@ -37,13 +37,13 @@ pub(super) fn begin_store(handler: &NativeHandler, frame: &Frame) -> Begun {
     })
 }
 
-pub(super) fn declare_actor(handler: &mut NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn declare_actor(handler: &mut NativeHandler, frame: &Frame) -> Started {
     let outcome = declared(&handler.broker, frame).map(|actor| {
         handler.broker.declare_actor(actor);
         DeclareActorResponse::default()
     });
     let reply = encode_added::<DeclareActorRequest>(&handler.broker, frame.correlation, &outcome);
-    Begun::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
+    Started::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
 }
 
 /// A node without certificates cannot tell its gateway from other clients. It believes them all, as

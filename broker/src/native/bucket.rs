@@ -10,10 +10,10 @@ use tidemark_protocol::{
 use super::{NativeHandler, mirror::answer};
 use crate::{
     backup::{describe::describe_bucket, progress, restore},
-    connection::{Begun, ProtocolHandler as _},
+    connection::{ProtocolHandler as _, Started},
 };
 
-pub(super) fn begin(handler: &NativeHandler, api: AddedApi, frame: &Frame) -> Begun {
+pub(super) fn begin(handler: &NativeHandler, api: AddedApi, frame: &Frame) -> Started {
     let broker = &handler.broker;
     let from_node = if handler.is_node() {
         // Without its ACLs, a starting broker cannot tell whether a node needs a certificate.

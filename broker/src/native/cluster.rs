@@ -18,13 +18,13 @@ use super::{
 };
 use crate::{
     cluster::snapshot_chunks,
-    connection::{Begun, Pending, ProtocolHandler as _},
+    connection::{Pending, ProtocolHandler as _, Started},
     service::cluster::{describe_node, internode},
 };
 
 /// A quorum message gets no reply. One that cannot be decoded is dropped, because its sender
 /// repeats it.
-pub(super) fn quorum_message(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn quorum_message(handler: &NativeHandler, frame: &Frame) -> Started {
     match frame.message::<QuorumMessageRequest>() {
         Ok(request) => {
             internode::quorum_message(
@@ -36,21 +36,25 @@ pub(super) fn quorum_message(handler: &NativeHandler, frame: &Frame) -> Begun {
         }
         Err(error) => tracing::warn!(%error, "cannot decode a quorum message"),
     }
-    Begun::Silent
+    Started::Silent
 }
 
 pub(super) fn controller_command(
     handler: &NativeHandler,
     frame: &Frame,
     received_at: Instant,
-) -> Begun {
+) -> Started {
     handler.answer_node(frame, received_at, |broker, request| {
         internode::controller_command(broker, handler.peer_level, request)
     })
 }
 
 /// From now on the broker that sent this heartbeat is fenced when the connection closes.
-pub(super) fn heartbeat(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Begun {
+pub(super) fn heartbeat(
+    handler: &mut NativeHandler,
+    frame: &Frame,
+    received_at: Instant,
+) -> Started {
     handler.has_heartbeats = true;
     let replier = Replier::new(&handler.broker, Api::Heartbeat, frame.correlation, received_at);
     let request: HeartbeatRequest = match frame.message() {
@@ -63,11 +67,11 @@ pub(super) fn heartbeat(handler: &mut NativeHandler, frame: &Frame, received_at:
         let answer = internode::heartbeat(&broker, level, connection, request).await;
         replier.reply::<HeartbeatRequest>(&answer, Vec::new())
     };
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
 }
 
 /// Only for nodes: it makes this one connect to an address of the caller's choice.
-pub(super) fn probe_address(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn probe_address(handler: &NativeHandler, frame: &Frame) -> Started {
     let request = if handler.is_node() {
         frame.message::<ProbeAddressRequest>().map_err(|error| invalid_header(&error))
     } else {
@@ -79,21 +83,21 @@ pub(super) fn probe_address(handler: &NativeHandler, frame: &Frame) -> Begun {
         let outcome = async { Ok(internode::probe_address(&broker, &request?).await) }.await;
         encode_added::<ProbeAddressRequest>(&broker, correlation, &outcome)
     };
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
 }
 
-pub(super) fn describe_node(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn describe_node(handler: &NativeHandler, frame: &Frame) -> Started {
     let (broker, request) = (&handler.broker, frame.message().map_err(|it| invalid_header(&it)));
     let outcome = request.and_then(|request| describe_node::describe_node(broker, &request));
     let reply = encode_added::<DescribeNodeRequest>(broker, frame.correlation, &outcome);
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
 }
 
 pub(super) fn fetch_metadata(
     handler: &mut NativeHandler,
     frame: &Frame,
     received_at: Instant,
-) -> Begun {
+) -> Started {
     let replier = Replier::new(&handler.broker, Api::FetchMetadata, frame.correlation, received_at);
     let (request, snapshot_position) = match frame.message::<PagedFetchMetadataRequest>() {
         Ok(request) => request.split(),
@@ -116,5 +120,5 @@ pub(super) fn fetch_metadata(
             Err(failure) => replier.reply::<PagedFetchMetadataRequest>(&Err(failure), Vec::new()),
         }
     };
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
 }

@@ -9,26 +9,26 @@ use tidemark_protocol::{
 
 use super::{NativeHandler, invalid_header, reply::encode_added};
 use crate::{
-    connection::{Begun, Pending, ProtocolHandler as _},
+    connection::{Pending, ProtocolHandler as _, Started},
     elections::replica,
     service::{Guarded, cluster::elect_leaders::plan_elections},
 };
 
-pub(super) fn describe_logs(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn describe_logs(handler: &NativeHandler, frame: &Frame) -> Started {
     let describe = async |broker: Guarded, request: DescribeLogsRequest| {
         replica::describe_logs(&broker, &request).await
     };
     begin(handler, frame, require_node(handler), describe)
 }
 
-pub(super) fn raise_log_starts(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn raise_log_starts(handler: &NativeHandler, frame: &Frame) -> Started {
     let raise = async |broker: Guarded, request: RaiseLogStartsRequest| {
         replica::raise_log_starts(&broker, &request).await
     };
     begin(handler, frame, require_node(handler), raise)
 }
 
-pub(super) fn plan(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn plan(handler: &NativeHandler, frame: &Frame) -> Started {
     let broker = &handler.broker;
     let allowed = broker.require_rules(&broker.caller().identity);
     begin(handler, frame, allowed.and_then(|()| broker.require_metadata()), plan_elections)
@@ -44,7 +44,7 @@ fn begin<R, F>(
     frame: &Frame,
     allowed: Result<(), Failure>,
     verb: impl FnOnce(Guarded, R) -> F,
-) -> Begun
+) -> Started
 where
     R: AddedRequest,
     F: Future<Output = Result<R::Response, Failure>> + Send + 'static,
@@ -56,5 +56,5 @@ where
         let outcome = async { responding?.await }.await;
         encode_added::<R>(&broker, correlation, &outcome)
     };
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
 }

@@ -11,7 +11,7 @@ use tidemark_protocol::{
 
 use super::{NativeHandler, invalid_header, reply::Replier};
 use crate::{
-    connection::{Begun, Pending},
+    connection::{Pending, Started},
     metrics::Protocol,
     service::{
         fetch::{self, ReadFrom},
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Begun {
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Started {
     let replier = Replier::new(&handler.broker, Api::Fetch, frame.correlation, received_at);
     let (mut request, rack) = match frame.message::<RackFetchRequest>() {
         Ok(request) => request.into_parts(),
@@ -52,5 +52,5 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Ins
         replier.reply::<FetchRequest>(&Ok(fetched.response), fetched.payload).with_pause(pause)
     };
     // The payload is mapped, not held in memory.
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
 }

@@ -6,7 +6,7 @@ use tidemark_protocol::{frame::Frame, message::Api, messages::GroupHeartbeatRequ
 
 use super::{NativeHandler, invalid_header, reply::Replier};
 use crate::{
-    connection::{Begun, Pending},
+    connection::{Pending, Started},
     service::groups::heartbeat,
 };
 
@@ -14,7 +14,7 @@ pub(super) fn begin_heartbeat(
     handler: &NativeHandler,
     frame: &Frame,
     received_at: Instant,
-) -> Begun {
+) -> Started {
     let replier =
         Replier::new(&handler.broker, Api::GroupHeartbeat, frame.correlation, received_at);
     let request: GroupHeartbeatRequest = match frame.message() {
@@ -26,5 +26,5 @@ pub(super) fn begin_heartbeat(
         let answer = heartbeat::heartbeat(broker, request).await;
         replier.reply::<GroupHeartbeatRequest>(&answer, Vec::new())
     };
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
 }

@@ -7,11 +7,11 @@ use tidemark_protocol::{
 
 use super::{NativeHandler, invalid_header};
 use crate::{
-    connection::{Begun, Pending, Reply},
+    connection::{Pending, Reply, Started},
     service::cluster::describe_history::describe_history,
 };
 
-pub(super) fn begin(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn begin(handler: &NativeHandler, frame: &Frame) -> Started {
     let broker = &handler.broker;
     let outcome = broker.require_rules(&broker.caller().identity).and_then(|()| {
         describe_history(broker, &frame.message().map_err(|error| invalid_header(&error))?)
@@ -20,5 +20,5 @@ pub(super) fn begin(handler: &NativeHandler, frame: &Frame) -> Begun {
     broker.metrics.requests().added(AddedApi::DescribeHistory, error);
     let head = encode_head(FrameKind::Response, frame.api, frame.correlation, &outcome, 0);
     let reply = Reply::new(head.expect("an hour of samples is far below every limit"), Vec::new());
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
 }

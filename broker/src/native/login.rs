@@ -11,7 +11,7 @@ use tidemark_protocol::{
 
 use super::{NativeHandler, invalid_header, reply::Replier};
 use crate::{
-    connection::{Begun, Pending, Reply},
+    connection::{Pending, Reply, Started},
     login::Sasl,
 };
 
@@ -19,7 +19,7 @@ pub(super) fn authenticate(
     handler: &mut NativeHandler,
     frame: &Frame,
     received_at: Instant,
-) -> Begun {
+) -> Started {
     let api = AuthenticateRequest::API;
     let replier = Replier::new(&handler.broker, api, frame.correlation, received_at);
     let request = match frame.message::<AuthenticateRequest>() {
@@ -39,7 +39,7 @@ pub(super) fn authenticate(
     let held_bytes = frame.wire_bytes();
     if handler.session.is_refused() {
         let reason = "the client tries another login after a refused one".to_owned();
-        return Begun::Reply { held_bytes, pending: Pending::Ready(Reply::closing(reason)) };
+        return Started::Reply { held_bytes, pending: Pending::Ready(Reply::closing(reason)) };
     }
     if !handler.session.is_in_progress() {
         handler.session.begin(Sasl::Scram(request.mechanism), None);
@@ -53,5 +53,5 @@ pub(super) fn authenticate(
         let reply = replier.reply::<AuthenticateRequest>(&outcome, Vec::new());
         if outcome.is_ok() { reply } else { reply.refusing_login() }
     };
-    Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(reply)) }
+    Started::Reply { held_bytes, pending: Pending::Waiting(Box::pin(reply)) }
 }

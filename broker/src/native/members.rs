@@ -21,12 +21,12 @@ use super::{NativeHandler, reply::Replier};
 use crate::{
     access::{CLUSTER, Caller, Identity},
     audit::Action,
-    connection::{Begun, Pending, ProtocolHandler as _, Reply},
+    connection::{Pending, ProtocolHandler as _, Reply, Started},
     node::Node,
 };
 
 /// Notes that the client is a node of this cluster, if it is, and which feature level it supports.
-pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Started {
     let introduction = frame.message::<Introduction>();
     if let Ok(Introduction { feature_level, .. }) = &introduction {
         handler.peer_level = feature_level.and_then(FeatureLevel::new).unwrap_or(FeatureLevel::V2);
@@ -50,7 +50,7 @@ pub(super) fn introduce(handler: &mut NativeHandler, frame: &Frame) -> Begun {
         }
         Err(error) => tracing::warn!(%error, "cannot decode a node's handshake"),
     }
-    Begun::Silent
+    Started::Silent
 }
 
 /// Refuses a request [for nodes](is_for_nodes) if another client sends it.
@@ -59,14 +59,14 @@ pub(super) fn refuse_others(
     api: Api,
     frame: &Frame,
     received_at: Instant,
-) -> Option<Begun> {
+) -> Option<Started> {
     let refuse_as = |code, message: String| {
         if code == ErrorCode::NotAuthorized {
             handler.broker.deny(Action::NodeRequest, api.name(), Failure::new(code, &*message));
         }
         if matches!(api, Api::QuorumMessage | Api::ReplicaPositions) {
             // They have no answer.
-            return Some(Begun::Silent);
+            return Some(Started::Silent);
         }
         let replier = Replier::new(&handler.broker, api, frame.correlation, received_at);
         Some(replier.refuse(&Failure::new(code, message)))
@@ -94,7 +94,7 @@ pub(super) fn refuse_others(
         // one for ever, since it never learns that messages without an answer are dropped.
         let reason = "a node has connected without a certificate, and the cluster demands one now";
         let pending = Pending::Ready(Reply::closing(reason.to_owned()));
-        return Some(Begun::Reply { held_bytes: 0, pending });
+        return Some(Started::Reply { held_bytes: 0, pending });
     }
     let cure = if handler.broker.demands_certificates() {
         "they need its `cluster.pem`: set `security_dir` on the requesting node"

@@ -11,11 +11,11 @@ use tidemark_protocol::{
 use super::{NativeHandler, invalid_header, reply::Replier};
 use crate::{
     access::CLUSTER,
-    connection::{Begun, Pending},
+    connection::{Pending, Started},
     service::pages::paged_metadata,
 };
 
-pub(super) fn begin(handler: &NativeHandler, frame: &Frame, received_at: Instant) -> Begun {
+pub(super) fn begin(handler: &NativeHandler, frame: &Frame, received_at: Instant) -> Started {
     let broker = &handler.broker;
     let replier = Replier::new(broker, Api::Metadata, frame.correlation, received_at);
     // Earlier releases ignored whatever stands where the cursor is now.
@@ -31,5 +31,5 @@ pub(super) fn begin(handler: &NativeHandler, frame: &Frame, received_at: Instant
     }
     let response = Ok(paged_metadata(broker, request));
     let reply = replier.reply::<PagedMetadataRequest>(&response, Vec::new());
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(reply) }
 }

@@ -9,7 +9,7 @@ use tidemark_protocol::{
 
 use super::{NativeHandler, invalid_header, reply::encode_added};
 use crate::{
-    connection::{Begun, Pending, ProtocolHandler as _},
+    connection::{Pending, ProtocolHandler as _, Started},
     mirror::{offsets, progress, standby::queue_store},
     service::{
         Guarded,
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-pub(super) fn begin(handler: &NativeHandler, api: AddedApi, frame: &Frame) -> Begun {
+pub(super) fn begin(handler: &NativeHandler, api: AddedApi, frame: &Frame) -> Started {
     let from_node = handler.is_node().then_some(()).ok_or_else(|| {
         Failure::new(ErrorCode::NotAuthorized, format!("only nodes may send {}", api.name()))
     });
@@ -55,7 +55,7 @@ pub(super) fn answer<R, F>(
     handler: &NativeHandler,
     frame: &Frame,
     verb: impl FnOnce(Guarded, R) -> F,
-) -> Begun
+) -> Started
 where
     R: AddedRequest,
     F: Future<Output = Result<R::Response, Failure>> + Send + 'static,
@@ -67,5 +67,5 @@ where
         let outcome = async { work?.await }.await;
         encode_added::<R>(&broker, correlation, &outcome)
     };
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
 }

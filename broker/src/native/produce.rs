@@ -11,7 +11,7 @@ use tidemark_protocol::{
 
 use super::{NativeHandler, invalid_header, reply::Replier};
 use crate::{
-    connection::{Begun, Pending, Reply},
+    connection::{Pending, Reply, Started},
     metrics::Protocol,
     service::{
         produce::{self, PartitionData, Produce, is_authorized},
@@ -23,7 +23,7 @@ pub(super) async fn begin(
     handler: &mut NativeHandler,
     frame: Frame,
     received_at: Instant,
-) -> Begun {
+) -> Started {
     let replier = Replier::new(&handler.broker, Api::Produce, frame.correlation, received_at);
     let (held_bytes, reservation) = (frame.wire_bytes(), handler.reservation.take());
     let request: ProduceRequest = match frame.message() {
@@ -35,7 +35,7 @@ pub(super) async fn begin(
         Ok(produce) => produce,
         Err(failure) if acks == Acks::None => {
             replier.count_failure(&failure);
-            return Begun::Silent;
+            return Started::Silent;
         }
         Err(failure) => return replier.refuse(&failure),
     };
@@ -57,7 +57,7 @@ pub(super) async fn begin(
         let response = Ok(ProduceResponse { partitions });
         replier.reply::<ProduceRequest>(&response, Vec::new()).with_pause(pause)
     };
-    Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
 }
 
 fn split(frame: Frame, request: ProduceRequest, received_at: Instant) -> Result<Produce, Failure> {

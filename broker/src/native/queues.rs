@@ -13,7 +13,7 @@ use super::{
     reply::{encode_added_with, encode_failure},
 };
 use crate::{
-    connection::{Begun, Pending, ProtocolHandler as _},
+    connection::{Pending, ProtocolHandler as _, Started},
     queues::{measure, store},
     service::{
         queues::{acknowledge, administer, fetch, membership, records, redrive, settings},
@@ -22,8 +22,8 @@ use crate::{
 };
 
 /// `None` if the API is not one of share groups.
-pub(super) fn begin(handler: &NativeHandler, api: AddedApi, frame: &Frame) -> Option<Begun> {
-    let begin: fn(&NativeHandler, &Frame) -> Begun = match api {
+pub(super) fn begin(handler: &NativeHandler, api: AddedApi, frame: &Frame) -> Option<Started> {
+    let begin: fn(&NativeHandler, &Frame) -> Started = match api {
         AddedApi::QueueHeartbeat => |it, frame| answer(it, frame, membership::queue_heartbeat),
         AddedApi::QueueFetch => begin_fetch,
         AddedApi::QueueAcknowledge => |it, frame| answer(it, frame, acknowledge::acknowledge),
@@ -53,7 +53,7 @@ pub(super) fn begin(handler: &NativeHandler, api: AddedApi, frame: &Frame) -> Op
     let Err(failure) = admit(handler, api) else { return Some(begin(handler, frame)) };
     handler.broker.metrics.requests().added(api, Some(failure.code));
     let reply = encode_failure(frame.api, frame.correlation, &failure);
-    Some(Begun::Reply { held_bytes: 0, pending: Pending::Ready(reply) })
+    Some(Started::Reply { held_bytes: 0, pending: Pending::Ready(reply) })
 }
 
 fn admit(handler: &NativeHandler, api: AddedApi) -> Result<(), Failure> {
@@ -67,7 +67,7 @@ fn admit(handler: &NativeHandler, api: AddedApi) -> Result<(), Failure> {
     handler.broker.require_metadata()
 }
 
-fn begin_fetch(handler: &NativeHandler, frame: &Frame) -> Begun {
+fn begin_fetch(handler: &NativeHandler, frame: &Frame) -> Started {
     let (broker, correlation) = (handler.broker.clone(), frame.correlation);
     let request = frame.message::<QueueFetchRequest>().map_err(|error| invalid_header(&error));
     let pending = async move {
@@ -82,5 +82,5 @@ fn begin_fetch(handler: &NativeHandler, frame: &Frame) -> Begun {
             .with_pause(pause)
     };
     // The payload is mapped, or has a lease of its own.
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
 }

@@ -8,17 +8,17 @@ use tidemark_protocol::{
 
 use super::{NativeHandler, mirror::answer};
 use crate::{
-    connection::{Begun, ProtocolHandler as _},
+    connection::{ProtocolHandler as _, Started},
     service::registry::serve,
 };
 
-pub(super) fn begin(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn begin(handler: &NativeHandler, frame: &Frame) -> Started {
     answer(handler, frame, |broker, request: RegistryRequest| async move {
         serve(&broker, request).await
     })
 }
 
-pub(super) fn begin_store(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn begin_store(handler: &NativeHandler, frame: &Frame) -> Started {
     let is_node = handler.is_node();
     answer(handler, frame, move |broker, request: RegistryStoreRequest| async move {
         if !is_node {

@@ -24,7 +24,7 @@ use super::{NativeHandler, invalid_header, reply::encode_added};
 use crate::{
     access::{CLUSTER, Identity},
     cluster::dial::{self, Protection},
-    connection::{Begun, Pending, Reply},
+    connection::{Pending, Reply, Started},
     memory::Memory,
     process::{sandbox::Halves, tasks::Shutdown},
     service::Guarded,
@@ -49,23 +49,23 @@ impl Drop for Relay {
 
 impl Relay {
     /// The frame counts as in flight until it is written. Its response arrives as a push.
-    pub(super) fn forward(&self, frame: Frame) -> Begun {
+    pub(super) fn forward(&self, frame: Frame) -> Started {
         let (held_bytes, (written, is_written)) = (frame.wire_bytes(), oneshot::channel());
         drop(self.frames.send((frame, written)));
         let pending = async move {
             is_written.await.map_or_else(|_| Reply::relay_ended(), |()| Reply::nothing())
         };
-        Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
+        Started::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
     }
 }
 
-pub(super) async fn begin(handler: &mut NativeHandler, frame: &Frame) -> Begun {
+pub(super) async fn begin(handler: &mut NativeHandler, frame: &Frame) -> Started {
     let outcome = open(&handler.broker, frame).await.map(|halves| {
         handler.relay = halves.map(|halves| start(handler, halves));
         RelayResponse::default()
     });
     let reply = encode_added::<RelayRequest>(&handler.broker, frame.correlation, &outcome);
-    Begun::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
+    Started::Reply { held_bytes: 0, pending: Pending::Ready(reply) }
 }
 
 /// Connects to the wanted broker as the client's user. `None`: it is this one.

@@ -4,11 +4,11 @@ use tidemark_protocol::{ErrorCode, Failure, frame::Frame, messages::ReadReplicaR
 
 use super::{NativeHandler, invalid_header, reply::encode_added_with};
 use crate::{
-    connection::{Begun, Pending, ProtocolHandler as _},
+    connection::{Pending, ProtocolHandler as _, Started},
     service::cluster::read_replica::read_replica,
 };
 
-pub(super) fn begin(handler: &NativeHandler, frame: &Frame) -> Begun {
+pub(super) fn begin(handler: &NativeHandler, frame: &Frame) -> Started {
     let (broker, correlation) = (handler.broker.clone(), frame.correlation);
     let request = if handler.is_node() {
         frame.message::<ReadReplicaRequest>().map_err(|error| invalid_header(&error))
@@ -28,5 +28,5 @@ pub(super) fn begin(handler: &NativeHandler, frame: &Frame) -> Begun {
         encode_added_with::<ReadReplicaRequest>(&broker, correlation, &outcome, payload)
     };
     // The payload has a lease of its own.
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Waiting(Box::pin(pending)) }
 }

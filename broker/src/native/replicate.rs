@@ -16,7 +16,7 @@ use super::{
     reply::{Replier, encode_push},
 };
 use crate::{
-    connection::{Begun, Pending, Reply},
+    connection::{Pending, Reply, Started},
     replicas::{ReplicaPushes, Session, push::Push},
 };
 
@@ -32,7 +32,7 @@ impl Drop for Stream {
     }
 }
 
-pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Begun {
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Started {
     let replier = Replier::new(&handler.broker, Api::Replicate, frame.correlation, received_at);
     let request: ReplicateRequest = match frame.message() {
         Ok(request) => request,
@@ -61,7 +61,7 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Ins
     let response = response.when_placed(move || {
         answered.send(()).ok();
     });
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(response) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(response) }
 }
 
 fn check(handler: &NativeHandler, request: &ReplicateRequest) -> Result<(), Failure> {
@@ -78,13 +78,13 @@ fn check(handler: &NativeHandler, request: &ReplicateRequest) -> Result<(), Fail
 }
 
 /// Positions get no reply and take effect in order.
-pub(super) async fn positions(handler: &mut NativeHandler, frame: Frame) -> Begun {
+pub(super) async fn positions(handler: &mut NativeHandler, frame: Frame) -> Started {
     let request: AwaitedPositionsRequest = match frame.message() {
         Ok(request) => request,
         Err(error) => {
             tracing::warn!(%error, "positions of a follower cannot be decoded");
             handler.stream = None;
-            return Begun::Silent;
+            return Started::Silent;
         }
     };
     if let Some(stream) = &handler.stream
@@ -92,7 +92,7 @@ pub(super) async fn positions(handler: &mut NativeHandler, frame: Frame) -> Begu
     {
         stream.session.positions(&handler.broker, request).await;
     }
-    Begun::Silent
+    Started::Silent
 }
 
 struct NativePushes {

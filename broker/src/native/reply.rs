@@ -11,7 +11,7 @@ use tidemark_protocol::{
 use tidemark_storage::disk::FileSlice;
 
 use crate::{
-    connection::{Begun, Pending, Reply},
+    connection::{Pending, Reply, Started},
     metrics::Timing,
     service::Guarded,
 };
@@ -53,10 +53,10 @@ impl Replier {
     }
 
     /// Refuses a request without beginning it.
-    pub(super) fn refuse(self, failure: &Failure) -> Begun {
+    pub(super) fn refuse(self, failure: &Failure) -> Started {
         self.count_failure(failure);
         let reply = encode_failure(self.api.number(), self.correlation, failure);
-        Begun::Reply { held_bytes: 0, pending: Pending::Ready(self.time(reply)) }
+        Started::Reply { held_bytes: 0, pending: Pending::Ready(self.time(reply)) }
     }
 
     /// Counts an error of the request, or of one partition in it.

@@ -8,7 +8,7 @@ use std::time::Instant;
 use tidemark_protocol::{Failure, frame::Frame, message::Api, messages::MetadataRequest};
 
 use super::{NativeHandler, reply::Replier};
-use crate::connection::Begun;
+use crate::connection::Started;
 
 /// Refuses a client's request, with an error that clients retry, if the node lacks the metadata to answer it.
 pub(super) fn refuse_too_early(
@@ -16,7 +16,7 @@ pub(super) fn refuse_too_early(
     api: Api,
     frame: &Frame,
     received_at: Instant,
-) -> Option<Begun> {
+) -> Option<Started> {
     let failure = check(handler, api, frame).err()?;
     Some(Replier::new(&handler.broker, api, frame.correlation, received_at).refuse(&failure))
 }

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     broker::Broker,
-    connection::{Begun, Pending, Reply},
+    connection::{Pending, Reply, Started},
     process::tasks::Shutdown,
     service::subscribe::{self, Credit, Gone, Pushes},
 };
@@ -88,7 +88,7 @@ impl Drop for Subscriptions {
     }
 }
 
-pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Begun {
+pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Instant) -> Started {
     let replier = Replier::new(&handler.broker, Api::Subscribe, frame.correlation, received_at);
     let (request, rack) = match frame.message::<RackSubscribeRequest>() {
         Ok(request) => request.into_parts(),
@@ -121,7 +121,7 @@ pub(super) fn begin(handler: &mut NativeHandler, frame: &Frame, received_at: Ins
     let response = response.when_placed(move || {
         answered.send(()).ok();
     });
-    Begun::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(response) }
+    Started::Reply { held_bytes: frame.wire_bytes(), pending: Pending::Ready(response) }
 }
 
 fn may_begin(subscriptions: &Subscriptions, correlation: u32) -> Result<(), Failure> {

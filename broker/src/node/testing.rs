@@ -32,7 +32,7 @@ pub(crate) fn node(
     (clock, metrics, health, disk_watch): (Clock, Metrics, Health, DiskWatch),
 ) -> (Arc<Node>, Senders) {
     let (images_in, images) = watch::channel(Arc::new(image));
-    let (leader, assigned, standing) =
+    let (leader, assigned, registration) =
         (watch::channel(None), watch::channel(0), watch::channel(RegistrationState::default()));
     let addresses = Addresses::new(BTreeMap::<NodeId, String>::new(), images.clone());
     let (peers, _losses) = Peers::new(tasks.clone(), addresses);
@@ -57,12 +57,12 @@ pub(crate) fn node(
         assigned: assigned.1,
         is_current: watch::Sender::new(true),
         behind_since: watch::Sender::new(None),
-        standing: standing.1,
+        registration: registration.1,
         wanted: watch::Sender::new(WantedState::Active),
         connections: AtomicU64::default(),
         sources: Arc::default(),
         tls: None,
         listeners: Vec::new(),
     };
-    (Arc::new(node), (images_in, assigned.0, standing.0))
+    (Arc::new(node), (images_in, assigned.0, registration.0))
 }

@@ -83,7 +83,7 @@ impl FlushedSender {
     /// Delivers the completion and runs the shard, if it still exists.
     pub(super) fn send(&self, completion: Completion) {
         if self.completions.send(completion).is_ok() {
-            self.executor.work();
+            self.executor.try_combine();
         }
     }
 }

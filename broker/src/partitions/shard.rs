@@ -160,7 +160,7 @@ pub(crate) enum Command {
     /// Take part in the repair of a log. Dropped if the partition is not here.
     Repair { partition: TopicPartition, command: Box<RepairCommand> },
     /// Return the checkpoints of a few partitions.
-    Checkpoints { partitions: Vec<TopicPartition>, reply: oneshot::Sender<Noted> },
+    Checkpoints { partitions: Vec<TopicPartition>, reply: oneshot::Sender<CheckpointBatch> },
     /// Answer pending requests, flush and close every log, and end.
     Close { reply: oneshot::Sender<Closed> },
 }
@@ -170,7 +170,7 @@ pub(crate) type LogCheckpoint = (TopicPartition, Checkpoint);
 
 /// Checkpoints and summaries of a few logs.
 #[derive(Debug, Default)]
-pub(crate) struct Noted {
+pub(crate) struct CheckpointBatch {
     pub(crate) checkpoints: Vec<LogCheckpoint>,
     /// To run where blocking is allowed.
     pub(crate) summaries: Vec<SummaryJob>,
@@ -312,14 +312,14 @@ impl Shard {
         if self.closing.is_some() {
             return !self.end_if_flushed();
         }
-        self.keep_time();
+        self.fire_timers();
         self.begin_flushes();
         true
     }
 
     /// Handles what has arrived, on any thread, up to the first command that may block. Timers and
     /// closing may block too, and are left to [`Self::wake`].
-    pub(crate) fn visit(&mut self) {
+    pub(crate) fn combine(&mut self) {
         if self.closing.is_none() {
             self.context.may_block = false;
             self.handle_arrived();
@@ -328,7 +328,7 @@ impl Shard {
     }
 
     fn handle_arrived(&mut self) {
-        self.context.look_at_clock();
+        self.context.read_clock();
         for _ in 0..COMMANDS_PER_WAKE_MAX {
             match self.flushes.try_recv() {
                 Ok(Completion::Flush(flushed)) => self.flushed(flushed),
@@ -512,7 +512,7 @@ impl Shard {
     }
 
     /// Handles expired timers.
-    fn keep_time(&mut self) {
+    fn fire_timers(&mut self) {
         let now = self.context.now;
         if now >= self.next_background_flush {
             self.next_background_flush = now + self.config.flush_interval;
@@ -556,21 +556,21 @@ impl Shard {
         self.commit_journal();
     }
 
-    fn checkpoints(&mut self, ids: &[TopicPartition]) -> Noted {
-        let mut noted = Noted::default();
+    fn checkpoints(&mut self, ids: &[TopicPartition]) -> CheckpointBatch {
+        let mut batch = CheckpointBatch::default();
         for id in ids {
             let Some(partition) = self.partitions.get_mut(id) else { continue };
-            noted.checkpoints.push((*id, partition.checkpoint(false)));
+            batch.checkpoints.push((*id, partition.checkpoint(false)));
             // Where there are many partitions, early summaries cost more than they save, so one at
             // a time.
-            noted.summaries.extend(partition.summary_job(noted.summaries.is_empty()));
+            batch.summaries.extend(partition.summary_job(batch.summaries.is_empty()));
         }
-        noted
+        batch
     }
 }
 
 impl ShardContext {
-    fn look_at_clock(&mut self) {
+    fn read_clock(&mut self) {
         self.now = self.clock.now();
         self.now_ms = self.clock.monotonic_ms_at(self.now);
         self.wall_ms = u64::try_from(self.clock.wall_ms()).unwrap_or(0);

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::{Server, ServerError, control_plane::ControlPlane, starting::Start};
 use crate::{
-    access::{Places, Refusals},
+    access::{ConnectionSlots, Refusals},
     audit::AuditLog,
     background::{assignments::AssignmentsTask, journal},
     broker::Broker,
@@ -111,7 +111,7 @@ impl Server {
         let (shards, shard_handles) = (0..environment.shards).map(shard).unzip();
 
         let (assigned_in, assigned) = watch::channel(0);
-        let (standing_in, standing) = watch::channel(RegistrationState::default());
+        let (registration_in, registration) = watch::channel(RegistrationState::default());
         let memory = Memory::of(&config);
         let stored = (&*data_dir, plane.controller.as_ref().map(Runner::log_end_index));
         let handle = |it| BucketHandle::new(it, stored, &config, (&memory, &metrics, &tasks));
@@ -135,7 +135,7 @@ impl Server {
             assigned,
             is_current: watch::Sender::new(false),
             behind_since: watch::Sender::new(None),
-            standing,
+            registration,
             wanted: watch::Sender::new(WantedState::Active),
             connections: AtomicU64::new(LOCAL_CONNECTION),
             sources: Arc::default(),
@@ -156,7 +156,7 @@ impl Server {
                 assignments,
                 checkpoints,
                 files,
-                standing: standing_in,
+                registration: registration_in,
                 isr_changes,
                 verifications,
             },
@@ -219,7 +219,8 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
     ));
     let logins = Logins::new(&node.clock, &node.metrics, &node.tasks, Arc::clone(&audit_log));
     let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
-    let (places, read_buffers) = (Places::default(), BufferPool::new(Arc::clone(&node.memory)));
+    let (slots, read_buffers) =
+        (ConnectionSlots::default(), BufferPool::new(Arc::clone(&node.memory)));
     let registry = Arc::new(Registry::new(Arc::clone(&coordinators)));
     let broker = Broker {
         mirrors: Arc::new(Mirrors::new(
@@ -237,7 +238,7 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
         refusals,
         audit_log,
         logins,
-        places,
+        slots,
         fetch_sessions_created: 0.into(),
         read_buffers,
     };

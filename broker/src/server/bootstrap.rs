@@ -28,19 +28,19 @@ use tokio::{
 };
 
 use crate::{
-    access::{Allowance, Identity, Place},
+    access::{AnonymousAccess, ConnectionSlot, Identity},
     cluster::{dial::Protection, peer::Peer},
     config::Config,
     connection::{
-        Begun, BufferPool, Closed, Connection, FramingError, Limits, Order, PUSHES_QUEUED_MAX,
-        Pending, ProtocolHandler, Reply,
+        BufferPool, Closed, Connection, FramingError, Limits, Order, PUSHES_QUEUED_MAX, Pending,
+        ProtocolHandler, Reply, Started,
     },
     memory::Memory,
     process::{
         health::{Health, Reason},
         tasks::{Shutdown, Tasks},
     },
-    server::greeting::{Greeted, Opened, Spoken, begin},
+    server::greeting::{Greeted, Opened, Protocol, begin},
     tls::Tls,
 };
 
@@ -59,7 +59,7 @@ pub(crate) struct Membership {
 
 /// This node, before it belongs to a cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Newcomer {
+pub(crate) struct JoiningNode {
     pub(crate) me: VoterId,
     /// The id that this node would give a new cluster.
     pub(crate) cluster_id: String,
@@ -68,7 +68,7 @@ pub(crate) struct Newcomer {
     pub(crate) is_controller: bool,
 }
 
-impl Newcomer {
+impl JoiningNode {
     /// Whether there are no other nodes to ask.
     pub(crate) fn is_alone(&self) -> bool {
         self.controllers.keys().all(|node| *node == self.me.node)
@@ -98,15 +98,15 @@ impl Newcomer {
 /// Finds out which cluster this node belongs to, and answers other nodes on `listeners` meanwhile.
 /// `None`: the node was told to stop.
 pub(crate) async fn join(
-    newcomer: &Newcomer,
+    joiner: &JoiningNode,
     listeners: &[TcpListener],
     (config, tls): (&Config, Option<&Arc<Tls>>),
     health: &Health,
     shutdown: &Shutdown,
 ) -> Option<Membership> {
-    if newcomer.is_alone() {
-        let voters = Some(vec![newcomer.me]);
-        return Some(Membership { cluster_id: newcomer.cluster_id.clone(), voters });
+    if joiner.is_alone() {
+        let voters = Some(vec![joiner.me]);
+        return Some(Membership { cluster_id: joiner.cluster_id.clone(), voters });
     }
     // Connections of this stage end with it.
     let tasks = Tasks::new(shutdown.child());
@@ -117,8 +117,8 @@ pub(crate) async fn join(
     }
     let joining = async {
         tokio::select! {
-            membership = ask_around(newcomer, &tasks, tls, health) => membership,
-            never = answer_all(newcomer, listeners, (config, tls), &tasks) => never,
+            membership = ask_around(joiner, &tasks, tls, health) => membership,
+            never = answer_all(joiner, listeners, (config, tls), &tasks) => never,
         }
     };
     let membership = shutdown.or_stop(joining).await;
@@ -130,19 +130,19 @@ pub(crate) async fn join(
 }
 
 async fn ask_around(
-    newcomer: &Newcomer,
+    joiner: &JoiningNode,
     tasks: &Tasks,
     tls: Option<&Arc<Tls>>,
     health: &Health,
 ) -> Membership {
     let mut said = String::new();
     loop {
-        let others = newcomer.controllers.iter().filter(|(node, _)| **node != newcomer.me.node);
+        let others = joiner.controllers.iter().filter(|(node, _)| **node != joiner.me.node);
         let asked = others.map(|(node, address)| async move {
-            (*node, ask(newcomer, tasks, tls, (*node, address)).await)
+            (*node, ask(joiner, tasks, tls, (*node, address)).await)
         });
         let answers = join_all(asked).await;
-        match conclude(newcomer, &answers) {
+        match conclude(joiner, &answers) {
             Ok(membership) => return membership,
             Err(why) => {
                 // Logged once, not ten times a second for as long as it lasts.
@@ -158,7 +158,7 @@ async fn ask_around(
 }
 
 async fn ask(
-    newcomer: &Newcomer,
+    joiner: &JoiningNode,
     tasks: &Tasks,
     tls: Option<&Arc<Tls>>,
     (node, address): (NodeId, &str),
@@ -169,7 +169,7 @@ async fn ask(
         tls.map_or(Protection::Plain, |tls| Protection::Tls { tls, node, or_plain: false });
     let connected = Peer::connect(tasks, address, protection).await;
     let (peer, _pushes) = connected.map_err(|error| unreachable(error.to_string()))?;
-    let answered = peer.ask(&newcomer.request(), HELLO_TIMEOUT).await;
+    let answered = peer.ask(&joiner.request(), HELLO_TIMEOUT).await;
     let (response, _payload) = answered.map_err(|failure| unreachable(failure.message))?;
     if response.node != node {
         return Err(unreachable(format!("it is node {}", response.node)));
@@ -179,32 +179,32 @@ async fn ask(
 
 /// Draws the conclusion from the answers, or says what is missing.
 fn conclude(
-    newcomer: &Newcomer,
+    joiner: &JoiningNode,
     answers: &[(NodeId, Result<QuorumHelloResponse, String>)],
 ) -> Result<Membership, String> {
     let begun = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
     if let Some((cluster_id, voters)) =
         begun.clone().find_map(|answer| Some((&answer.cluster_id, answer.voters.as_ref()?)))
     {
-        let voters = voters.contains(&newcomer.me).then(|| voters.clone());
+        let voters = voters.contains(&joiner.me).then(|| voters.clone());
         return Ok(Membership { cluster_id: cluster_id.clone(), voters });
     }
     if let Some(problem) = answers.iter().find_map(|(_, answer)| answer.as_ref().err()) {
         return Err(format!("waiting for all controllers: {problem}"));
     }
-    let ours: Vec<NodeId> = newcomer.controllers.keys().copied().collect();
+    let ours: Vec<NodeId> = joiner.controllers.keys().copied().collect();
     if let Some(other) = begun.clone().find(|answer| answer.controllers != ours) {
         return Err(format!(
             "node {} is configured with controllers {:?}, this node with {ours:?}",
             other.node, other.controllers
         ));
     }
-    if !newcomer.controllers.contains_key(&newcomer.me.node) {
+    if !joiner.controllers.contains_key(&joiner.me.node) {
         return Err("waiting for the controllers to form a quorum".to_owned());
     }
     let mut members: BTreeMap<NodeId, (DirectoryId, &str)> =
         begun.map(|answer| (answer.node, (answer.directory, answer.cluster_id.as_str()))).collect();
-    members.insert(newcomer.me.node, (newcomer.me.directory, &newcomer.cluster_id));
+    members.insert(joiner.me.node, (joiner.me.directory, &joiner.cluster_id));
     let (_, (_, cluster_id)) = members.first_key_value().expect("this node is among them");
     let cluster_id = (*cluster_id).to_owned();
     let voters =
@@ -213,12 +213,12 @@ fn conclude(
 }
 
 async fn answer_all<T>(
-    newcomer: &Newcomer,
+    joiner: &JoiningNode,
     listeners: &[TcpListener],
     (config, tls): (&Config, Option<&Arc<Tls>>),
     tasks: &Tasks,
 ) -> T {
-    let newcomer = Arc::new(newcomer.clone());
+    let joiner = Arc::new(joiner.clone());
     let limits = (Limits::of(config), BufferPool::new(Memory::of(config)));
     loop {
         let (accepted, ..) = select_all(listeners.iter().map(|it| Box::pin(it.accept()))).await;
@@ -226,7 +226,7 @@ async fn answer_all<T>(
             Ok((stream, _peer)) => {
                 let serve = serve(
                     stream,
-                    Arc::clone(&newcomer),
+                    Arc::clone(&joiner),
                     tls.cloned(),
                     limits.clone(),
                     tasks.shutdown().clone(),
@@ -243,14 +243,14 @@ async fn answer_all<T>(
 
 async fn serve(
     stream: TcpStream,
-    newcomer: Arc<Newcomer>,
+    joiner: Arc<JoiningNode>,
     tls: Option<Arc<Tls>>,
     limits: (Limits, BufferPool),
     shutdown: Shutdown,
 ) {
     let Ok(reached) = stream.local_addr() else { return };
     let greeting = begin(stream, (tls.as_deref(), false), reached, |_| None);
-    let Greeted { stream, spoken, received, identity } = match shutdown.or_stop(greeting).await {
+    let Greeted { stream, protocol, received, identity } = match shutdown.or_stop(greeting).await {
         Some(Ok(Ok(Opened::Framed(greeted)))) => greeted,
         Some(Ok(Err(error))) => {
             tracing::debug!(%error, "connection refused before this node belonged to a cluster");
@@ -259,11 +259,11 @@ async fn serve(
         _ => return,
     };
     // Kafka's clients try again.
-    let Spoken::Native = spoken else { return };
+    let Protocol::Native = protocol else { return };
     let (_pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
     let is_asked_by_node = tls.is_none() || matches!(identity, Identity::Node(_));
     let decoder = FrameDecoder::new(FRAME_BYTES_MAX);
-    let handler = HelloHandler { newcomer, decoder, is_asked_by_node };
+    let handler = HelloHandler { joiner, decoder, is_asked_by_node };
     let connection = Connection::new(stream, received, handler, pushes_out, limits);
     let closed = connection.run(shutdown.started().map(|()| Closed::Stopping)).await;
     tracing::debug!(reason = %closed, "connection closed before this node belonged to a cluster");
@@ -271,7 +271,7 @@ async fn serve(
 
 /// The protocol handler of a node that belongs to no cluster yet.
 struct HelloHandler {
-    newcomer: Arc<Newcomer>,
+    joiner: Arc<JoiningNode>,
     decoder: FrameDecoder,
     /// Others learn nothing. Without certificates each client could be a node.
     is_asked_by_node: bool,
@@ -292,33 +292,33 @@ impl ProtocolHandler for HelloHandler {
         Order::Beside
     }
 
-    async fn begin(&mut self, request: Frame) -> Begun {
+    async fn begin(&mut self, request: Frame) -> Started {
         let api = Api::from_number(request.api);
         let is_one_way =
             matches!(api, Some(Api::QuorumMessage | Api::ReplicaPositions | Api::Introduce));
         if is_one_way || request.kind != FrameKind::Request {
-            return Begun::Silent;
+            return Started::Silent;
         }
         let outcome = if api == Some(Api::QuorumHello) && self.is_asked_by_node {
-            Ok(self.newcomer.response())
+            Ok(self.joiner.response())
         } else {
             let message = "this node does not belong to a cluster yet";
             Err(Failure::new(ErrorCode::NotReady, message))
         };
         let head = encode_head(FrameKind::Response, request.api, request.correlation, &outcome, 0);
         let head = head.expect("a handful of nodes is far below every limit");
-        Begun::Reply { held_bytes: 0, pending: Pending::Ready(Reply::new(head, Vec::new())) }
+        Started::Reply { held_bytes: 0, pending: Pending::Ready(Reply::new(head, Vec::new())) }
     }
 
     fn knows_peer(&mut self) -> bool {
         true
     }
 
-    fn allowance(&self) -> Allowance {
-        Allowance::Writing
+    fn anonymous_access(&self) -> AnonymousAccess {
+        AnonymousAccess::Write
     }
 
-    fn seat(&self, _place: &Place) {}
+    fn mark_authenticated(&self, _slot: &ConnectionSlot) {}
 
     fn has_subscriptions(&self) -> bool {
         false
@@ -337,9 +337,9 @@ mod tests {
         VoterId { node, directory: DirectoryId([directory; 16]) }
     }
 
-    fn newcomer(node: NodeId) -> Newcomer {
+    fn joiner(node: NodeId) -> JoiningNode {
         let directory = u8::try_from(node).unwrap();
-        Newcomer {
+        JoiningNode {
             me: voter(node, directory),
             cluster_id: format!("cluster-of-{node}"),
             controllers: [1, 2, 3].map(|node| (node, format!("host-{node}:9092"))).into(),
@@ -350,13 +350,13 @@ mod tests {
     type Answers = Vec<(NodeId, Result<QuorumHelloResponse, String>)>;
 
     fn fresh(nodes: &[NodeId]) -> Answers {
-        nodes.iter().map(|node| (*node, Ok(newcomer(*node).response()))).collect()
+        nodes.iter().map(|node| (*node, Ok(joiner(*node).response()))).collect()
     }
 
     #[test]
     fn nodes_that_have_heard_all_others_begin_the_same_cluster() {
-        let one = conclude(&newcomer(1), &fresh(&[2, 3])).unwrap();
-        let three = conclude(&newcomer(3), &fresh(&[1, 2])).unwrap();
+        let one = conclude(&joiner(1), &fresh(&[2, 3])).unwrap();
+        let three = conclude(&joiner(3), &fresh(&[1, 2])).unwrap();
         assert_eq!(one, three);
         assert_eq!(one.cluster_id, "cluster-of-1");
         assert_eq!(one.voters, Some(vec![voter(1, 1), voter(2, 2), voter(3, 3)]));
@@ -366,7 +366,7 @@ mod tests {
     fn a_node_that_has_not_heard_all_others_waits() {
         let mut answers = fresh(&[2]);
         answers.push((3, Err("node 3 at host-3:9092: connection refused".to_owned())));
-        let why = conclude(&newcomer(1), &answers).unwrap_err();
+        let why = conclude(&joiner(1), &answers).unwrap_err();
         assert!(why.contains("node 3"), "{why}");
     }
 
@@ -374,7 +374,7 @@ mod tests {
     fn nodes_that_are_configured_differently_do_not_begin() {
         let mut answers = fresh(&[2, 3]);
         answers[1].1.as_mut().unwrap().controllers = vec![1, 3];
-        let why = conclude(&newcomer(1), &answers).unwrap_err();
+        let why = conclude(&joiner(1), &answers).unwrap_err();
         assert!(why.contains("[1, 3]"), "{why}");
     }
 
@@ -385,7 +385,7 @@ mod tests {
         begun.cluster_id = "ours".to_owned();
         begun.voters = Some(vec![voter(1, 99), voter(2, 2), voter(3, 3)]);
         answers.push((3, Err("down".to_owned())));
-        let joined = conclude(&newcomer(1), &answers).unwrap();
+        let joined = conclude(&joiner(1), &answers).unwrap();
         assert_eq!(joined, Membership { cluster_id: "ours".to_owned(), voters: None });
     }
 
@@ -396,7 +396,7 @@ mod tests {
         begun.cluster_id = "ours".to_owned();
         begun.voters = Some(vec![voter(1, 1), voter(2, 2), voter(3, 3)]);
         let voters = begun.voters.clone();
-        let joined = conclude(&newcomer(1), &answers).unwrap();
+        let joined = conclude(&joiner(1), &answers).unwrap();
         assert_eq!(joined, Membership { cluster_id: "ours".to_owned(), voters });
     }
 }

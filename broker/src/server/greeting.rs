@@ -39,7 +39,7 @@ const READ_BYTES: usize = 4 << 10;
 /// A connection that has shown its protocol.
 pub(crate) struct Greeted {
     pub(crate) stream: Stream,
-    pub(crate) spoken: Spoken,
+    pub(crate) spoken: Protocol,
     /// What was read beyond that.
     pub(crate) received: BytesMut,
     pub(crate) identity: Identity,
@@ -52,7 +52,7 @@ pub(super) enum Opened {
 }
 
 /// The framed protocol of a connection.
-pub(crate) enum Spoken {
+pub(crate) enum Protocol {
     Native,
     Kafka,
 }
@@ -95,9 +95,9 @@ pub(super) async fn begin(
 /// Native clients get a handshake.
 async fn begin_plain(mut socket: TcpStream, first: Option<u8>) -> Result<Greeted, GreetError> {
     let (spoken, received) = if first.is_some_and(|first| first <= KAFKA_FIRST_BYTE_MAX) {
-        (Spoken::Kafka, BytesMut::new())
+        (Protocol::Kafka, BytesMut::new())
     } else {
-        (Spoken::Native, greet(&mut socket, BytesMut::new()).await?)
+        (Protocol::Native, greet(&mut socket, BytesMut::new()).await?)
     };
     Ok(Greeted { stream: socket.into(), spoken, received, identity: Identity::Anonymous })
 }
@@ -134,13 +134,13 @@ async fn begin_secure(
 /// request.
 pub(crate) async fn detect(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-) -> Result<(Spoken, BytesMut), GreetError> {
+) -> Result<(Protocol, BytesMut), GreetError> {
     let mut received = BytesMut::with_capacity(READ_BYTES);
     if stream.read_buf(&mut received).await? == 0 {
         return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
     }
     if received[0] <= KAFKA_FIRST_BYTE_MAX {
-        return Ok((Spoken::Kafka, received));
+        return Ok((Protocol::Kafka, received));
     }
-    Ok((Spoken::Native, greet(stream, received).await?))
+    Ok((Protocol::Native, greet(stream, received).await?))
 }

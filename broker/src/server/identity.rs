@@ -14,7 +14,7 @@ use crate::{
     disk::{Disk, probe},
     process::{health::Health, tasks::Shutdown},
     server::{
-        bootstrap::{self, Membership, Newcomer},
+        bootstrap::{self, JoiningNode, Membership},
         new_cluster,
     },
     tls::Tls,
@@ -59,7 +59,7 @@ pub(super) async fn join(
     let me = VoterId { node: identity.node_id, directory };
     let is_controller = config.roles.is_controller();
     let membership = if identity.cluster_id.is_empty() {
-        let newcomer = Newcomer {
+        let joiner = JoiningNode {
             me,
             cluster_id: uuid::Uuid::new_v4().to_string(),
             controllers: config.controllers.clone(),
@@ -68,7 +68,7 @@ pub(super) async fn join(
         if let Some(tls) = tls {
             tls.enforce().await;
         }
-        let joining = bootstrap::join(&newcomer, listeners, (config, tls), health, shutdown);
+        let joining = bootstrap::join(&joiner, listeners, (config, tls), health, shutdown);
         let Some(membership) = joining.await else { return Ok(None) };
         Some(membership)
     } else {

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use crate::{
-    access::{Allowance, Caller, Identity, Place},
+    access::{AnonymousAccess, Caller, ConnectionSlot, Identity},
     api::{self, Api},
     broker::Broker,
     config::Config,
@@ -30,7 +30,7 @@ use crate::{
     native::{GreetError, NativeHandler},
     process::tasks::Shutdown,
     quotas::Admitted,
-    server::greeting::{Greeted, Opened, Spoken, begin},
+    server::greeting::{Greeted, Opened, Protocol, begin},
 };
 
 /// Connections that the kernel queues until the broker accepts them.
@@ -120,7 +120,7 @@ fn admit(
 ) {
     let connections = broker.metrics.connections();
     let (count, max) = (connections.open_count(), u64::from(broker.config.max_connections));
-    let is_full = count >= max && !broker.makes_room();
+    let is_full = count >= max && !broker.evict_unauthenticated();
     // Clients that were sent away may not have gone yet.
     if count >= max + RESERVED_FOR_NODES {
         return refuse_more(broker, peer);
@@ -129,7 +129,7 @@ fn admit(
     let (broker, nodes) = (Arc::clone(broker), Arc::clone(nodes));
     let tasks = broker.tasks.clone();
     let leave = tasks.shutdown().child();
-    let place = broker.places.enter(peer.ip(), leave.clone());
+    let slot = broker.slots.acquire(peer.ip(), leave.clone());
     tasks.spawn("connection", async move {
         if is_full {
             let is_node = nodes.include(&broker, peer.ip());
@@ -139,7 +139,7 @@ fn admit(
         }
         let admission = await_connection_quota(&broker, &nodes, peer);
         if let Some(Some(admitted)) = broker.tasks.shutdown().or_stop(admission).await {
-            serve((broker, api), (stream, peer), (open, admitted), (leave, place)).await;
+            serve((broker, api), (stream, peer), (open, admitted), (leave, slot)).await;
         }
     });
 }
@@ -177,7 +177,7 @@ async fn serve(
     (broker, api): (Arc<Broker>, Option<Arc<Api>>),
     (stream, peer): (TcpStream, SocketAddr),
     (open, admitted): (OpenConnection, Admitted),
-    (leave, place): (Shutdown, Place),
+    (leave, slot): (Shutdown, ConnectionSlot),
 ) {
     let _open = open;
     let connections = broker.metrics.connections();
@@ -191,7 +191,7 @@ async fn serve(
     };
     let silence = |identity: &Identity| {
         let must_log_in =
-            *identity == Identity::Anonymous && broker.allowance() == Allowance::Nothing;
+            *identity == Identity::Anonymous && broker.anonymous_access() == AnonymousAccess::None;
         (!must_log_in).then_some(broker.config.idle_timeout)
     };
     let greeting = begin(stream, (broker.tls.as_deref(), api.is_some()), local_address, silence);
@@ -204,7 +204,7 @@ async fn serve(
             };
             let caller = Caller { local_address, peer_ip: peer.ip(), identity };
             let serving =
-                api::connection::serve(&api, (socket, version), (caller, peer), (leave, place));
+                api::connection::serve(&api, (socket, version), (caller, peer), (leave, slot));
             return ended(
                 &broker,
                 peer,
@@ -217,15 +217,15 @@ async fn serve(
             return connections.rejected(Rejection::Preface);
         }
     };
-    serve_requests(&broker, greeted, (local_address, peer, admitted), (leave, place)).await;
+    serve_requests(&broker, greeted, (local_address, peer, admitted), (leave, slot)).await;
 }
 
 /// Serves a connection that has shown its protocol, until it ends.
 pub(crate) async fn serve_requests(
     broker: &Arc<Broker>,
-    Greeted { stream, spoken, received, identity }: Greeted,
+    Greeted { stream, protocol, received, identity }: Greeted,
     (local_address, peer, admitted): (SocketAddr, SocketAddr, Admitted),
-    (leave, place): (Shutdown, Place),
+    (leave, slot): (Shutdown, ConnectionSlot),
 ) {
     let caller = Caller { local_address, peer_ip: peer.ip(), identity };
     let limits = (Limits::of(&broker.config), broker.read_buffers.clone());
@@ -234,22 +234,24 @@ pub(crate) async fn serve_requests(
         stopped(broker)
     };
     let (pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
-    let closed = match spoken {
-        Spoken::Native => {
+    let closed = match protocol {
+        Protocol::Native => {
             let mut handler = NativeHandler::new(Arc::clone(broker), caller, pushes_in);
             handler.admitted = admitted;
             Connection::new(stream, received, handler, pushes_out, limits)
-                .with_place(place)
+                .with_slot(slot)
                 .run(stop)
                 .await
         }
-        Spoken::Kafka if admitted == Admitted::NodesOnly => return refuse_over_quota(broker, peer),
-        Spoken::Kafka => {
+        Protocol::Kafka if admitted == Admitted::NodesOnly => {
+            return refuse_over_quota(broker, peer);
+        }
+        Protocol::Kafka => {
             // Nothing is pushed to Kafka clients.
             let is_encrypted = matches!(stream, Stream::Tls(_));
             let handler = KafkaHandler::new(Arc::clone(broker), caller, is_encrypted);
             Connection::new(stream, received, handler, pushes_out, limits)
-                .with_place(place)
+                .with_slot(slot)
                 .run(stop)
                 .await
         }

@@ -42,7 +42,7 @@ pub(crate) struct Start {
     pub(crate) assignments: AssignmentsTask,
     pub(super) checkpoints: Checkpoints,
     pub(super) files: SegmentFiles,
-    pub(crate) standing: watch::Sender<RegistrationState>,
+    pub(crate) registration: watch::Sender<RegistrationState>,
     pub(super) isr_changes: IsrChanges,
     pub(super) verifications: mpsc::UnboundedReceiver<Verification>,
 }
@@ -94,7 +94,7 @@ impl Server {
             drop(broker.control.leader_changes().wait_for(Option::is_some).await);
             self.become_current().await;
         }
-        self.tell_standing_by().await;
+        self.log_if_not_voter().await;
         let shutdown = broker.tasks.shutdown().clone();
         broker.tasks.spawn("currency", readiness::run(Arc::clone(&broker.node), shutdown));
         readiness::check_caught_up(broker, false).await;
@@ -130,10 +130,10 @@ impl Server {
         for view in broker.partitions.all() {
             view.candidacy.set_clean(clean_epoch.is_some());
         }
-        let registration = self.registration(address, clean_epoch);
-        let Start { assignments, files, standing, isr_changes, verifications, .. } = start;
+        let request = self.register_request(address, clean_epoch);
+        let Start { assignments, files, registration, isr_changes, verifications, .. } = start;
         let member =
-            RegistrationTask::new(node(), registration, standing, broker.wanted.subscribe());
+            RegistrationTask::new(node(), request, registration, broker.wanted.subscribe());
         tasks.spawn("assignments", assignments.run(broker.images.clone(), shutdown()));
         tasks.spawn("groups", hosts.groups);
         tasks.spawn("transactions", hosts.transactions);
@@ -199,7 +199,7 @@ impl Server {
     }
 
     /// What this broker registers with the controller.
-    fn registration(
+    fn register_request(
         &self,
         address: SocketAddr,
         previous_broker_epoch: Option<BrokerEpoch>,
@@ -240,9 +240,9 @@ impl Server {
     /// Waits until the controller has admitted this broker and its partitions match the metadata.
     async fn joined(&self) {
         let broker = &self.broker;
-        let mut standing = broker.standing.clone();
+        let mut registration = broker.registration.clone();
         // Errors mean that the broker was told to stop while it starts.
-        drop(standing.wait_for(|standing| standing.active).await);
+        drop(registration.wait_for(|state| state.active).await);
         let index = broker.image().metadata_index();
         drop(broker.assigned.clone().wait_for(|assigned| *assigned >= index).await);
         // The metadata is now at least as new as what this broker knew before it stopped.
@@ -257,7 +257,7 @@ impl Server {
 
     /// Logs that this node has the controller role but is no controller: its operator may expect it
     /// to be one.
-    async fn tell_standing_by(&self) {
+    async fn log_if_not_voter(&self) {
         let broker = &self.broker;
         let Some(local) = broker.control.local() else { return };
         let Ok(status) = local.status().await else { return };

@@ -25,8 +25,8 @@ impl Server {
         let leaving = async {
             if !is_alone && broker.config.roles.is_broker() {
                 broker.wanted.send_replace(WantedState::ShutDown);
-                let mut standing = broker.standing.clone();
-                drop(standing.wait_for(|standing| standing.may_shut_down).await);
+                let mut registration = broker.registration.clone();
+                drop(registration.wait_for(|state| state.may_shut_down).await);
             }
             self.hand_over_quorum().await;
         };
@@ -56,7 +56,7 @@ impl Server {
     /// Stops everything else, once the connections were told to stop.
     pub(crate) async fn stop(self) -> Result<(), ServerError> {
         let broker = Arc::clone(&self.broker);
-        let broker_epoch = broker.standing.borrow().epoch;
+        let broker_epoch = broker.registration.borrow().epoch;
         let committer = self.flusher.committer().cloned();
         let (closed, data_dir) = self.take_apart().await;
         if closed.unclean > 0 {

@@ -38,11 +38,11 @@ const REMEMBERED_MAX: usize = 10_000;
 
 /// See the module. The requests of a connection share it, so a clone touches nothing that other connections use.
 #[derive(Clone, Debug)]
-pub(crate) struct Guarded(Arc<Visit>);
+pub(crate) struct Guarded(Arc<CallerContext>);
 
 /// A caller at a broker.
 #[derive(Debug)]
-struct Visit {
+struct CallerContext {
     broker: Arc<Broker>,
     caller: Caller,
     /// Whether an anonymous caller gets the code of the denied resource instead of `NotAuthenticated`.
@@ -109,7 +109,7 @@ impl Guarded {
         purpose: Option<Purpose>,
     ) -> Self {
         let (remembered, commits) = Default::default();
-        Self(Arc::new(Visit {
+        Self(Arc::new(CallerContext {
             broker,
             caller,
             names_resource,

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::Guarded;
 use crate::{
-    access::{Allowance, Identity},
+    access::{AnonymousAccess, Identity},
     metrics::connections::Traffic,
     quotas::{Account, DELAY_MAX},
 };
@@ -48,7 +48,9 @@ pub(crate) fn reserve_produce(
 ) -> Option<BoxFuture<'static, ()>> {
     let image = broker.image();
     let account = account(broker, &image, client_id, Traffic::Produced)?;
-    if broker.caller().identity == Identity::Anonymous && broker.allowance() != Allowance::Writing {
+    if broker.caller().identity == Identity::Anonymous
+        && broker.anonymous_access() != AnonymousAccess::Write
+    {
         // The request will be refused, and must not delay those that share the quota.
         return None;
     }

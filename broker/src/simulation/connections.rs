@@ -88,11 +88,11 @@ impl SimBroker {
         let ((reader, writer), broker) = (self.add_stream(connection), Arc::clone(&self.broker));
         self.broker.tasks.spawn("connection", async move {
             let (mut stream, leave) = (join(reader, writer), broker.tasks.shutdown().child());
-            let place = broker.places.enter(ADDRESS.ip(), leave.clone());
-            if let Some(Ok((spoken, received))) = leave.or_stop(detect(&mut stream)).await {
+            let slot = broker.slots.acquire(ADDRESS.ip(), leave.clone());
+            if let Some(Ok((protocol, received))) = leave.or_stop(detect(&mut stream)).await {
                 let stream = Stream::Simulated(stream.into_inner());
-                let greeted = Greeted { stream, spoken, received, identity };
-                serve_requests(&broker, greeted, (ADDRESS, peer, Admitted::Anyone), (leave, place))
+                let greeted = Greeted { stream, protocol, received, identity };
+                serve_requests(&broker, greeted, (ADDRESS, peer, Admitted::Anyone), (leave, slot))
                     .await;
             }
         });

@@ -42,12 +42,12 @@ impl SimBroker {
     }
 
     pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
-        self.broker.standing.borrow().epoch
+        self.broker.registration.borrow().epoch
     }
 
     /// Whether it is registered and not fenced.
     pub fn is_active(&self) -> bool {
-        self.broker.standing.borrow().active
+        self.broker.registration.borrow().active
     }
 
     pub fn is_terminated(&self) -> bool {

@@ -123,7 +123,7 @@ impl Process {
     }
 
     fn registered(&self, epoch: BrokerEpoch) {
-        self.start.standing.send_modify(|standing| standing.epoch = Some(epoch));
+        self.start.registration.send_modify(|state| state.epoch = Some(epoch));
     }
 
     fn follow(&mut self, image: &Image) {

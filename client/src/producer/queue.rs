@@ -264,15 +264,15 @@ impl PartitionQueue {
         (delivery, tell)
     }
 
-    /// When the next batch can be sent. With `hurry`, an open batch does not linger.
-    pub(super) fn readiness(&self, now: Instant, hurry: bool, linger: Duration) -> Readiness {
+    /// When the next batch can be sent. With `skip_linger`, an open batch does not linger.
+    pub(super) fn readiness(&self, now: Instant, skip_linger: bool, linger: Duration) -> Readiness {
         let mut state = self.state();
         if !state.in_flight.is_empty() {
             return Readiness::InFlight;
         }
         let lingers_until = match (state.closed.front(), &state.open) {
             (Some(_), _) => now,
-            (None, Some(_)) if hurry => now,
+            (None, Some(_)) if skip_linger => now,
             (None, Some(open)) => open.opened + linger,
             (None, None) => {
                 state.listed = false;

@@ -133,8 +133,8 @@ impl Sender {
         let shared = &self.shared;
         let note = |error: &ProduceError| shared.note_failure(error);
         shared.free_buffer(&queue.expire(now, config.delivery_timeout, note));
-        let hurry = self.shared.is_hurried();
-        match queue.readiness(now, hurry, config.linger) {
+        let skip_linger = self.shared.skips_linger();
+        match queue.readiness(now, skip_linger, config.linger) {
             Readiness::Idle => return false,
             Readiness::InFlight => {}
             Readiness::At(at) => round.wake_by(at),

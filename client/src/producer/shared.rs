@@ -35,7 +35,7 @@ pub(super) struct Shared {
     /// once.
     arrivals: Mutex<Vec<Arc<PartitionQueue>>>,
     /// How many callers wait for buffer space or for a flush. Unless 0, batches do not linger.
-    hurried: AtomicUsize,
+    linger_skips: AtomicUsize,
     /// The first failure since the last flush.
     failure: Mutex<Option<ProduceError>>,
     pub(super) identity: Identity,
@@ -57,7 +57,7 @@ impl Shared {
             topics: RwLock::default(),
             orphans: Mutex::default(),
             arrivals: Mutex::default(),
-            hurried: AtomicUsize::new(0),
+            linger_skips: AtomicUsize::new(0),
             failure: Mutex::default(),
             identity: Identity::default(),
             transactional_id,
@@ -162,15 +162,15 @@ impl Shared {
         std::mem::take(&mut *self.arrivals.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(super) fn is_hurried(&self) -> bool {
-        self.hurried.load(Ordering::Acquire) > 0
+    pub(super) fn skips_linger(&self) -> bool {
+        self.linger_skips.load(Ordering::Acquire) > 0
     }
 
     /// Makes the sender send batches without lingering until the guard is dropped.
-    pub(super) fn hurry(&self) -> Hurry<'_> {
-        self.hurried.fetch_add(1, Ordering::AcqRel);
+    pub(super) fn skip_linger(&self) -> SkipLinger<'_> {
+        self.linger_skips.fetch_add(1, Ordering::AcqRel);
         self.wake.notify_one();
-        Hurry(self)
+        SkipLinger(self)
     }
 
     /// Fails batches that were not written, and frees their buffer space.
@@ -215,12 +215,12 @@ impl Shared {
     }
 }
 
-/// The guard that [`Shared::hurry`] returns.
+/// The guard that [`Shared::skip_linger`] returns.
 #[derive(Debug)]
-pub(super) struct Hurry<'a>(&'a Shared);
+pub(super) struct SkipLinger<'a>(&'a Shared);
 
-impl Drop for Hurry<'_> {
+impl Drop for SkipLinger<'_> {
     fn drop(&mut self) {
-        self.0.hurried.fetch_sub(1, Ordering::AcqRel);
+        self.0.linger_skips.fetch_sub(1, Ordering::AcqRel);
     }
 }

@@ -33,7 +33,7 @@ pub fn sealed(content: &[u8]) -> Bytes {
     [head.as_bytes(), content, b"}"].concat().into()
 }
 
-/// A manifest, two chapters and an earlier manifest, as readers and a new leader use them.
+/// A manifest, two pages and an earlier manifest, as readers and a new leader use them.
 pub fn manifest(data: &[u8]) -> bool {
     drop(Manifest::decode(NAMES[0], data));
     let documents = data.split(|byte| *byte == b'\n').map(sealed);
@@ -132,7 +132,7 @@ pub fn cut(data: &[u8]) -> bool {
             wanted.number_min = cut.manifest_number(id).unwrap_or(0);
             let bucket = Bucket::new(Arc::new(Objects(Mutex::default())));
             let plan = now(restore::plan(&bucket, DIR, wanted)).expect("this store never fails");
-            now(plan.borrow(&bucket, DIR, "d/topics/t/0")).expect("it has no objects to lose");
+            now(plan.commit(&bucket, DIR, "d/topics/t/0")).expect("it has no objects to lose");
             now(bucket.manifest("d/topics/t/0")).expect("a restore writes a valid manifest");
             let mut next = cut.clone();
             next.add_trims(id, &[(NOW_MS, 10)]);

@@ -16,7 +16,7 @@ use crate::{
 
 /// Small enough for one request and for a cache in memory, large enough that requests cost little.
 const OBJECT_BYTES: u64 = 8 << 20;
-const CHAPTER_ENTRIES: usize = 128;
+const PAGE_ENTRIES: usize = 128;
 /// Attempts to create an object that the store calls existing, but does not have (S3's status 409).
 const CREATE_ATTEMPTS: usize = 3;
 
@@ -26,7 +26,7 @@ pub struct Bucket {
     store: Arc<dyn Store>,
     random: Arc<dyn Fn() -> u64 + Send + Sync>,
     object_bytes: u64,
-    pub(crate) chapter_entries: usize,
+    pub(crate) page_entries: usize,
 }
 
 impl fmt::Debug for Bucket {
@@ -38,18 +38,18 @@ impl fmt::Debug for Bucket {
 impl Bucket {
     pub fn new(store: Arc<dyn Store>) -> Self {
         let random = Arc::new(|| RandomState::new().hash_one(()));
-        Self { store, random, object_bytes: OBJECT_BYTES, chapter_entries: CHAPTER_ENTRIES }
+        Self { store, random, object_bytes: OBJECT_BYTES, page_entries: PAGE_ENTRIES }
     }
 
-    /// For simulations: a seeded source of names, and small objects and chapters.
+    /// For simulations: a seeded source of names, and small objects and pages.
     #[must_use]
     pub fn scaled_down(
         self,
         random: impl Fn() -> u64 + Send + Sync + 'static,
         object_bytes: u64,
-        chapter_entries: usize,
+        page_entries: usize,
     ) -> Self {
-        Self { random: Arc::new(random), object_bytes, chapter_entries, ..self }
+        Self { random: Arc::new(random), object_bytes, page_entries, ..self }
     }
 
     /// Puts another store in front of this one, for example to count requests.
@@ -125,31 +125,31 @@ impl Bucket {
         Object::parse(entry, content, !layout::is_in(&entry.object, dir))
     }
 
-    /// Stores entries in a chapter, and returns the entry that stands for them.
-    pub(crate) async fn put_chapter(
+    /// Stores entries in a page, and returns the entry that refers to it.
+    pub(crate) async fn put_page(
         &self,
         dir: &str,
         entries: &[Entry],
     ) -> Result<Entry, BucketError> {
-        let mut chapter = Entry::spanning(entries);
-        chapter.object = format!("{dir}/chapters/{:020}-{}.json", chapter.base, self.unique());
-        self.create(&chapter.object, document::encode(&entries)).await?;
-        Ok(chapter)
+        let mut page = Entry::spanning(entries);
+        page.object = format!("{dir}/chapters/{:020}-{}.json", page.base, self.unique());
+        self.create(&page.object, document::encode(&entries)).await?;
+        Ok(page)
     }
 
-    /// The entries that a chapter stands for.
-    pub async fn chapter(&self, chapter: &Entry) -> Result<Vec<Entry>, BucketError> {
-        manifest::decode_chapter(chapter, &self.get(&chapter.object, document::BYTES_MAX).await?)
+    /// Downloads a manifest page, and returns its entries.
+    pub async fn chapter(&self, page: &Entry) -> Result<Vec<Entry>, BucketError> {
+        manifest::decode_page(page, &self.get(&page.object, document::BYTES_MAX).await?)
     }
 
-    /// The entries from the one that holds `offset` to the end of its chapter, or of the manifest.
+    /// The entries from the one that holds `offset` to the end of its page, or of the manifest.
     pub async fn entries_from(
         &self,
         manifest: &Manifest,
         offset: Offset,
     ) -> Result<Vec<Entry>, BucketError> {
         let mut entries = match Entry::from_offset(&manifest.chapters, offset).first() {
-            Some(chapter) => self.chapter(chapter).await?,
+            Some(page) => self.chapter(page).await?,
             None => manifest.entries.clone(),
         };
         entries.retain(|entry| entry.end > offset);
@@ -159,8 +159,8 @@ impl Bucket {
     /// All entries of data objects, in order.
     pub async fn entries(&self, manifest: &Manifest) -> Result<Vec<Entry>, BucketError> {
         let mut entries = Vec::new();
-        for chapter in &manifest.chapters {
-            entries.extend(self.chapter(chapter).await?);
+        for page in &manifest.chapters {
+            entries.extend(self.chapter(page).await?);
         }
         entries.extend_from_slice(&manifest.entries);
         Ok(entries)
@@ -198,7 +198,7 @@ impl Bucket {
         Ok(names)
     }
 
-    /// Like [`Self::referenced`]. It does not read a chapter that is in `names` already.
+    /// Like [`Self::referenced`]. It does not read a page that is in `names` already.
     pub(crate) async fn add_all_referenced(
         &self,
         dir: &str,
@@ -221,9 +221,9 @@ impl Bucket {
     ) -> Result<(), BucketError> {
         names.insert(layout::numbered(&layout::manifests(dir), manifest.number));
         names.extend(manifest.entries.iter().map(|entry| entry.object.clone()));
-        for chapter in &manifest.chapters {
-            if names.insert(chapter.object.clone()) {
-                names.extend(self.chapter(chapter).await?.into_iter().map(|entry| entry.object));
+        for page in &manifest.chapters {
+            if names.insert(page.object.clone()) {
+                names.extend(self.chapter(page).await?.into_iter().map(|entry| entry.object));
             }
         }
         Ok(())

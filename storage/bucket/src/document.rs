@@ -1,4 +1,4 @@
-//! The JSON envelope of manifests, chapters and catalogs: a format version and a checksum.
+//! The JSON envelope of manifests, pages and catalogs: a format version and a checksum.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

@@ -22,7 +22,7 @@ const PARTITION_BYTES_MAX: u64 = 1 << 52;
 /// An entry with this many marks is not uploaded again with later records.
 const MARKS_MAX: usize = 256;
 
-/// A data object, or a chapter: a separate document with older entries, which keeps manifests small.
+/// A data object, or a manifest page: a separate document with older entries, which keeps manifests small.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Entry {
@@ -30,7 +30,7 @@ pub struct Entry {
     /// The offsets that count. The object may hold more.
     pub base: Offset,
     pub end: Offset,
-    /// The size of the data object, or of all those of the chapter.
+    /// The size of the data object, or of all those of the page.
     pub bytes: u64,
     /// Of a data object.
     pub crc32c: u32,
@@ -48,7 +48,7 @@ pub struct Entry {
     /// The aborted transactions with records in a data object.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aborted: Vec<AbortedRecords>,
-    /// Empty if an earlier release wrote it. A chapter has one for all its entries.
+    /// Empty if an earlier release wrote it. A page has one for all its entries.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub marks: Vec<Mark>,
@@ -66,7 +66,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The chapters and then the entries cover the offsets up to `end` without a gap. Those below `start`
+/// The pages and then the entries cover the offsets up to `end` without a gap. Those below `start`
 /// are deleted, and kept only for restores to an earlier time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -82,8 +82,9 @@ pub struct Manifest {
     pub topic: String,
     pub start: Offset,
     pub end: Offset,
+    /// The manifest pages, oldest first. The released format calls them chapters.
     pub chapters: Vec<Entry>,
-    /// Empty only if there are no chapters either.
+    /// Empty only if there are no pages either.
     pub entries: Vec<Entry>,
     pub(crate) starts: Vec<PastStart>,
     pub(crate) superseded: Vec<Superseded>,
@@ -124,7 +125,7 @@ impl Entry {
 
     /// The summary of consecutive entries, without a name.
     pub(crate) fn spanning(entries: &[Self]) -> Self {
-        let (first, last) = entries.first().zip(entries.last()).expect("a chapter is not empty");
+        let (first, last) = entries.first().zip(entries.last()).expect("a page is not empty");
         let times = |time: fn(&Self) -> TimestampMs| entries.iter().map(time);
         Self {
             base: first.base,
@@ -174,7 +175,7 @@ impl Manifest {
             return Err("its start is outside its entries");
         }
         if self.entries.is_empty() && !self.chapters.is_empty() {
-            return Err("it has chapters but no entries");
+            return Err("it has pages but no entries");
         }
         if self.starts.len().max(self.superseded.len()) > HISTORY_MAX {
             return Err("its history is too long");
@@ -189,17 +190,17 @@ impl Manifest {
         check_sequence(self.spans(), first, self.end)
     }
 
-    /// The chapters and then the entries.
+    /// The pages and then the entries.
     pub fn spans(&self) -> impl DoubleEndedIterator<Item = &Entry> {
         self.chapters.iter().chain(&self.entries)
     }
 
-    /// The size of the objects with records from the start on, to the precision of a chapter.
+    /// The size of the objects with records from the start on, to the precision of a page.
     pub fn size_bytes(&self) -> u64 {
         self.spans().filter(|span| span.end > self.start).map(|span| span.bytes).sum()
     }
 
-    /// The greatest timestamp from the start on, to the precision of a chapter.
+    /// The greatest timestamp from the start on, to the precision of a page.
     pub fn max_timestamp(&self) -> TimestampMs {
         let live = self.spans().filter(|span| span.end > self.start);
         live.map(|span| span.max_timestamp).max().unwrap_or(NO_TIMESTAMP)
@@ -234,7 +235,7 @@ impl Manifest {
         taken
     }
 
-    /// Replaces the entries or the chapter that have the same offsets as `entries`.
+    /// Replaces the entries or the page that have the same offsets as `entries`.
     ///
     /// # Panics
     /// If there are none.
@@ -250,20 +251,20 @@ impl Manifest {
             let from = all.partition_point(|it| it.base < base);
             all.splice(from..all.partition_point(|it| it.base < end), entries);
         };
-        let Some(chapter) = self.chapters.iter_mut().find(|chapter| chapter.end >= end) else {
+        let Some(page) = self.chapters.iter_mut().find(|page| page.end >= end) else {
             splice(&mut self.entries, entries);
             return Ok(());
         };
-        let is_whole = (chapter.base, chapter.end) == (base, end);
-        let mut all = if is_whole { Vec::new() } else { bucket.chapter(chapter).await? };
+        let is_whole = (page.base, page.end) == (base, end);
+        let mut all = if is_whole { Vec::new() } else { bucket.chapter(page).await? };
         splice(&mut all, entries);
-        *chapter = bucket.put_chapter(dir, &all).await?;
+        *page = bucket.put_page(dir, &all).await?;
         Ok(())
     }
 
     /// Removes the offsets from `end` on, which is the end of a batch and at least the first offset.
     pub async fn truncate(&mut self, bucket: &Bucket, end: Offset) -> Result<(), BucketError> {
-        if let Some(at) = self.chapters.iter().position(|chapter| chapter.end >= end) {
+        if let Some(at) = self.chapters.iter().position(|page| page.end >= end) {
             self.entries = bucket.chapter(&self.chapters[at]).await?;
             self.chapters.truncate(at);
         }
@@ -279,34 +280,34 @@ impl Manifest {
         Ok(())
     }
 
-    /// Removes the chapters and entries that end at or below `offset`.
+    /// Removes the pages and entries that end at or below `offset`.
     pub(crate) fn forget_below(&mut self, offset: Offset) {
-        self.chapters.retain(|chapter| chapter.end > offset);
+        self.chapters.retain(|page| page.end > offset);
         self.entries.retain(|entry| entry.end > offset);
     }
 
-    /// Moves the oldest entries into chapters while there are too many.
+    /// Moves the oldest entries into pages while there are too many.
     pub(crate) async fn seal(&mut self, bucket: &Bucket, dir: &str) -> Result<(), BucketError> {
-        let limit = bucket.chapter_entries;
+        let limit = bucket.page_entries;
         let weight = |entries: &[Entry]| entries.iter().map(Entry::weight).sum::<usize>();
         while self.entries.len() > 1 && weight(&self.entries) > 2 * limit {
             let most = self.entries.len() - 1;
             let count = (1..most).find(|n| weight(&self.entries[..*n]) >= limit).unwrap_or(most);
-            self.chapters.push(bucket.put_chapter(dir, &self.entries[..count]).await?);
+            self.chapters.push(bucket.put_page(dir, &self.entries[..count]).await?);
             self.entries.drain(..count);
         }
         Ok(())
     }
 }
 
-pub(crate) fn decode_chapter(chapter: &Entry, bytes: &[u8]) -> Result<Vec<Entry>, BucketError> {
-    let entries: Vec<Entry> = document::decode(&chapter.object, bytes)?;
-    let checked = check_sequence(entries.iter(), chapter.base, chapter.end);
+pub(crate) fn decode_page(page: &Entry, bytes: &[u8]) -> Result<Vec<Entry>, BucketError> {
+    let entries: Vec<Entry> = document::decode(&page.object, bytes)?;
+    let checked = check_sequence(entries.iter(), page.base, page.end);
     let checked = checked.and_then(|()| check_sizes(&entries)).and_then(|()| {
         let bytes: u64 = entries.iter().map(|entry| entry.bytes).sum();
-        if bytes == chapter.bytes { Ok(()) } else { Err("its sizes differ from the manifest") }
+        if bytes == page.bytes { Ok(()) } else { Err("its sizes differ from the manifest") }
     });
-    checked.map_err(|problem| BucketError::corrupt(&chapter.object, problem))?;
+    checked.map_err(|problem| BucketError::corrupt(&page.object, problem))?;
     Ok(entries)
 }
 

@@ -148,9 +148,9 @@ pub struct Object {
 }
 
 impl Object {
-    /// Verifies the content, which may be anything. A borrowed object has the leader epochs of
-    /// another partition; they become 0, so that clients do not wait for a leader of such an epoch.
-    pub fn parse(entry: &Entry, content: Bytes, is_borrowed: bool) -> Result<Self, BucketError> {
+    /// Verifies the content, which may be anything. An object that a restore has inherited has
+    /// another partition's leader epochs. They become 0, so that clients do not wait for such a leader.
+    pub fn parse(entry: &Entry, content: Bytes, is_inherited: bool) -> Result<Self, BucketError> {
         let corrupt = |problem: String| BucketError::corrupt(&entry.object, problem);
         if content.len() as u64 != entry.bytes || crc32c(&content) != entry.crc32c {
             return Err(corrupt("its size or checksum does not match the manifest".to_owned()));
@@ -168,7 +168,7 @@ impl Object {
             if index.last().is_none_or(|(_, last)| at - last >= INDEX_INTERVAL_BYTES) {
                 index.push((header.base_offset, at));
             }
-            if is_borrowed {
+            if is_inherited {
                 stamp(&mut content[at..], header.base_offset, 0);
             }
             (at, next) = (at + header.batch_bytes, header.next_offset());

@@ -150,7 +150,7 @@ impl Plan {
 
     /// Writes the first manifest of the partition in `to`, which refers to the objects of the one in
     /// `from`. Returns that manifest.
-    pub async fn borrow(
+    pub async fn commit(
         self,
         bucket: &Bucket,
         from: &str,
@@ -192,7 +192,7 @@ pub async fn borrow(
     if let Some(damage) = plan.damage.take() {
         return Err(damage);
     }
-    plan.borrow(bucket, from, to).await
+    plan.commit(bucket, from, to).await
 }
 
 /// Whether a `read_committed` consumer gets the records of a batch of this entry.

@@ -34,10 +34,10 @@ impl Retention {
             self.ms.is_some_and(|ms| age_ms > ms)
                 || self.bytes.is_some_and(|max| bytes.saturating_sub(entry.bytes) >= max)
         };
-        let (chapters_end, mut last) = (manifest.chapters.last().map_or(0, |it| it.end), None);
+        let (pages_end, mut last) = (manifest.chapters.last().map_or(0, |it| it.end), None);
         for span in spans {
             if !goes(span, bytes) {
-                if span.end <= chapters_end {
+                if span.end <= pages_end {
                     for entry in bucket.chapter(span).await? {
                         if entry.end > from && !goes(&entry, bytes) {
                             break;

@@ -29,7 +29,7 @@ impl Sweeper {
     }
 
     /// Like [`Self::sweep`], by a new listing of the partition. It spares the objects of `needed`,
-    /// such as uploads that are not committed yet. A chapter among them is not read again, so its
+    /// such as uploads that are not committed yet. A manifest page among them is not read again, so its
     /// entries must be among them too.
     #[doc(hidden)]
     pub async fn sweep_listed(

@@ -20,7 +20,7 @@ pub struct Verified {
 pub struct Inspected {
     /// Those whose objects exist with their sizes.
     pub present: Vec<Entry>,
-    /// The others, and the chapters that cannot be read.
+    /// The others, and the manifest pages that cannot be read.
     pub damaged: Vec<(Entry, BucketError)>,
 }
 
@@ -78,24 +78,24 @@ pub fn lost_manifest(
 }
 
 /// Compares a manifest with a listing of its partition that is no older, and lists the directories that
-/// it borrows from.
+/// it was restored from.
 #[doc(hidden)]
 pub async fn inspect(
     bucket: &Bucket,
     manifest: &Manifest,
     listed: &[Listed],
 ) -> Result<Inspected, BucketError> {
-    let mut borrowed = Vec::new();
+    let mut inherited = Vec::new();
     for dir in &manifest.borrowed {
-        borrowed.extend(bucket.list(dir).await?);
+        inherited.extend(bucket.list(dir).await?);
     }
     let sizes: BTreeMap<_, _> =
-        listed.iter().chain(&borrowed).map(|it| (it.name.as_str(), it.bytes)).collect();
+        listed.iter().chain(&inherited).map(|it| (it.name.as_str(), it.bytes)).collect();
     let (mut inspected, mut entries) = (Inspected::default(), Vec::new());
-    for chapter in &manifest.chapters {
-        match bucket.chapter(chapter).await {
+    for page in &manifest.chapters {
+        match bucket.chapter(page).await {
             Ok(some) => entries.extend(some),
-            Err(error) if error.is_damage() => inspected.damaged.push((chapter.clone(), error)),
+            Err(error) if error.is_damage() => inspected.damaged.push((page.clone(), error)),
             Err(error) => return Err(error),
         }
     }

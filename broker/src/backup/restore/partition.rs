@@ -50,7 +50,7 @@ pub(super) async fn outline(
     };
     if let Some(topic_id) = to {
         let to = layout::partition(&broker.cluster_id, TopicPartition { topic_id, partition });
-        Box::pin(plan.borrow(bucket, &from, &to)).await?;
+        Box::pin(plan.commit(bucket, &from, &to)).await?;
     }
     Ok(outline)
 }

@@ -29,7 +29,7 @@ use tokio::{
 use super::{Committed, ControllerHandle, INBOX_MAX, Message, publish, voter};
 use crate::cluster::controller::keepalive::Keepalive;
 use crate::{
-    cluster::{metadata_exchange::MetadataNews, peers::Peers},
+    cluster::{metadata_exchange::MetadataUpdate, peers::Peers},
     disk::{Disk, watch::DiskWatch},
     metrics::{Metrics, cluster::QuorumState},
     process::{
@@ -336,7 +336,7 @@ impl Runner {
             Message::Followed { from_index, previous_term, reply } => {
                 // The caller may have given up; the same holds below.
                 let (quorum, known) = (self.machine.quorum(), (from_index, previous_term));
-                drop(reply.send(MetadataNews::since(
+                drop(reply.send(MetadataUpdate::since(
                     quorum,
                     known,
                     self.config.followed_bytes_max(),

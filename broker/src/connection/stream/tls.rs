@@ -172,11 +172,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        access::{Allowance, Place},
+        access::{AnonymousAccess, ConnectionSlot},
         config::Config,
         connection::{
-            Begun, BufferPool, Closed, Connection, FramingError, Limits, Order, Pending,
-            ProtocolHandler, Reply, Stream,
+            BufferPool, Closed, Connection, FramingError, Limits, Order, Pending, ProtocolHandler,
+            Reply, Started, Stream,
         },
         memory::Memory,
         process::clock::Clock,
@@ -205,23 +205,23 @@ mod tests {
             Order::Beside
         }
 
-        async fn begin(&mut self, request: Bytes) -> Begun {
+        async fn begin(&mut self, request: Bytes) -> Started {
             let reply = Reply::new(
                 Bytes::new(),
                 request.chunks(1000).map(|part| Bytes::copy_from_slice(part).into()).collect(),
             );
-            Begun::Reply { held_bytes: request.len(), pending: Pending::Ready(reply) }
+            Started::Reply { held_bytes: request.len(), pending: Pending::Ready(reply) }
         }
 
         fn knows_peer(&mut self) -> bool {
             true
         }
 
-        fn allowance(&self) -> Allowance {
-            Allowance::Writing
+        fn anonymous_access(&self) -> AnonymousAccess {
+            AnonymousAccess::Write
         }
 
-        fn seat(&self, _place: &Place) {}
+        fn mark_authenticated(&self, _slot: &ConnectionSlot) {}
 
         fn has_subscriptions(&self) -> bool {
             false

@@ -19,9 +19,9 @@ use tidemark_protocol::kafka::{
 use crate::{
     access::Caller,
     broker::Broker,
-    connection::{Begun, FramingError, Pending, Reply},
+    connection::{FramingError, Pending, Reply, Started},
     kafka::{Context, KafkaHandler, standby},
-    login::{self, Answer, Sasl, Session, Told},
+    login::{self, Answer, Sasl, SaslResponse, Session},
     service::Guarded,
 };
 
@@ -62,7 +62,7 @@ pub(in crate::kafka) fn offered(broker: &Broker, is_private: bool) -> Vec<Sasl> 
 pub(in crate::kafka) fn begin(
     handler: &mut KafkaHandler,
     incoming: Incoming,
-) -> Result<Begun, Request> {
+) -> Result<Started, Request> {
     handler.logins.apply_completed(&mut handler.broker);
     let request = match incoming {
         Incoming::Message(message) => return Ok(take_bare(handler, &message)),
@@ -92,7 +92,7 @@ pub(in crate::kafka) fn begin(
     };
     if known.is_err() {
         // Not every request has an error that clients retry. This way they go on as if the broker were still down.
-        return Ok(Begun::Reply { held_bytes: 0, pending: Pending::Ready(Reply::too_early()) });
+        return Ok(Started::Reply { held_bytes: 0, pending: Pending::Ready(Reply::too_early()) });
     }
     match request.api.key {
         ApiKey::SaslHandshake => Ok(shake_hands(handler, request)),
@@ -105,7 +105,7 @@ pub(in crate::kafka) fn begin(
     }
 }
 
-fn shake_hands(handler: &mut KafkaHandler, request: Request) -> Begun {
+fn shake_hands(handler: &mut KafkaHandler, request: Request) -> Started {
     let are_bare = request.version < WITH_REQUESTS;
     let offered = offered(&handler.broker, handler.is_private);
     let mut chosen = None;
@@ -149,7 +149,7 @@ fn without_logins(context: &Context, request: &SaslHandshakeRequest) -> SaslHand
     SaslHandshakeResponse::default().with_error_code(ResponseError::IllegalSaslState.code())
 }
 
-fn authenticate(handler: &mut KafkaHandler, request: Request) -> Begun {
+fn authenticate(handler: &mut KafkaHandler, request: Request) -> Started {
     let mut logins = std::mem::take(&mut handler.logins);
     let begun = handler.answer(request, |context, request: SaslAuthenticateRequest| {
         let answer = logins.take(&context.broker, context.broker.caller(), &request.auth_bytes);
@@ -160,7 +160,7 @@ fn authenticate(handler: &mut KafkaHandler, request: Request) -> Begun {
                 None if has_logins => (ResponseError::IllegalSaslState, NO_MECHANISM.to_owned()),
                 None => (ResponseError::IllegalSaslState, NO_LOGIN.to_owned()),
                 Some(answer) => match answer.await {
-                    Ok(Told { message, lifetime_ms }) => {
+                    Ok(SaslResponse { message, lifetime_ms }) => {
                         let response = response.with_auth_bytes(message.into());
                         return response.with_session_lifetime_ms(lifetime_ms);
                     }
@@ -175,7 +175,7 @@ fn authenticate(handler: &mut KafkaHandler, request: Request) -> Begun {
     begun
 }
 
-fn take_bare(handler: &mut KafkaHandler, message: &Bytes) -> Begun {
+fn take_bare(handler: &mut KafkaHandler, message: &Bytes) -> Started {
     let answer = handler.logins.take(&handler.broker, handler.broker.caller(), message);
     let answer = answer.expect("only a login in progress has bare messages");
     let reply = async move {
@@ -190,7 +190,7 @@ fn take_bare(handler: &mut KafkaHandler, message: &Bytes) -> Begun {
         Reply::new(framed.freeze(), Vec::new())
     };
     let held_bytes = PREFIX_BYTES + message.len();
-    Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(reply)) }
+    Started::Reply { held_bytes, pending: Pending::Waiting(Box::pin(reply)) }
 }
 
 impl Logins {

@@ -22,7 +22,7 @@ use tidemark_storage::disk::FileSlice;
 
 use super::session::{CLOSING_EPOCH, Member, OPENING_EPOCH, Update};
 use crate::{
-    connection::{Begun, Pending, Reply},
+    connection::{Pending, Reply, Started},
     kafka::{
         Context, KafkaHandler, code_by_id, fetch::with_files, leaders::Leaders, milliseconds,
         partition, reply::refused, unsigned,
@@ -66,7 +66,7 @@ struct Accepted {
     named: Vec<(TopicPartition, Option<Result<Uncommitted, Failure>>)>,
 }
 
-pub(in crate::kafka) fn begin(handler: &mut KafkaHandler, request: Request) -> Begun {
+pub(in crate::kafka) fn begin(handler: &mut KafkaHandler, request: Request) -> Started {
     let (replier, context, held_bytes) = handler.open(&request);
     let (api, correlation, limits_records) =
         (request.api.key, request.correlation, request.limits_records());
@@ -98,7 +98,7 @@ pub(in crate::kafka) fn begin(handler: &mut KafkaHandler, request: Request) -> B
         });
         replier.finish(reply).with_pause(pause)
     };
-    Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
 }
 
 fn decode(request: Request) -> Result<Asked, RequestError> {

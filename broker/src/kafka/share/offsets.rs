@@ -29,7 +29,7 @@ use tidemark_protocol::{
 use uuid::Uuid;
 
 use crate::{
-    connection::{Begun, Pending},
+    connection::{Pending, Started},
     kafka::{Context, KafkaHandler, distinct, partition, reply::refused, signed},
     partitions::view::unknown_partition,
     service::{self, queues::administer},
@@ -38,7 +38,7 @@ use crate::{
 /// No such offset, epoch or lag.
 const NONE: i8 = -1;
 
-pub(in crate::kafka) fn describe(handler: &KafkaHandler, request: Request) -> Begun {
+pub(in crate::kafka) fn describe(handler: &KafkaHandler, request: Request) -> Started {
     let ((replier, context, held_bytes), correlation) =
         (handler.open(&request), request.correlation);
     let request: DescribeShareGroupOffsetsRequest = match request.decode() {
@@ -52,7 +52,7 @@ pub(in crate::kafka) fn describe(handler: &KafkaHandler, request: Request) -> Be
         }
         replier.whole(encode_share_offsets(&response, &lags, context.version, correlation))
     };
-    Begun::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
+    Started::Reply { held_bytes, pending: Pending::Waiting(Box::pin(pending)) }
 }
 
 /// Appends the lag of each partition in the result to `lags`.

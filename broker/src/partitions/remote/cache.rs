@@ -39,11 +39,11 @@ const DAMAGE_KEPT: Duration = Duration::from_secs(15);
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest that a search waits for one object, well below the timeouts of Kafka's clients.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Estimated memory for an entry of a chapter, and for one of its aborted transactions.
+/// Estimated memory for an entry of a manifest page, and for one of its aborted transactions.
 const ENTRY_BYTES: usize = 256;
 const ABORTED_BYTES: usize = 24;
 
-/// An object's name, and whether it is borrowed, which changes its content.
+/// An object's name, and whether a restore has inherited it, which changes its content.
 type Key = (String, bool);
 
 #[derive(Debug)]
@@ -74,10 +74,10 @@ enum Slot {
 #[derive(Clone, Debug)]
 enum Item {
     Object(Arc<Object>),
-    Chapter { entries: Arc<[Entry]>, _lease: Arc<Lease> },
+    Page { entries: Arc<[Entry]>, _lease: Arc<Lease> },
 }
 
-/// What to download: a data object for the partition in a directory, or else a chapter.
+/// What to download: a data object for the partition in a directory, or else a manifest page.
 struct Wanted {
     entry: Entry,
     dir: Option<Arc<str>>,
@@ -116,14 +116,14 @@ impl Cache {
         })
     }
 
-    /// Like [`Self::object`], for a chapter.
-    pub(super) fn chapter(
+    /// Like [`Self::object`], for a manifest page.
+    pub(super) fn page(
         self: &Arc<Self>,
-        chapter: &Entry,
+        page: &Entry,
         view: &Arc<PartitionView>,
     ) -> Result<Option<Arc<[Entry]>>, Failure> {
-        Ok(match self.get(None, chapter, view)? {
-            Some(Item::Chapter { entries, .. }) => Some(entries),
+        Ok(match self.get(None, page, view)? {
+            Some(Item::Page { entries, .. }) => Some(entries),
             _ => None,
         })
     }
@@ -258,7 +258,7 @@ impl Cache {
                 entries.iter().map(|it| ENTRY_BYTES + it.aborted.len() * ABORTED_BYTES).sum();
             evict(&mut self.lock(), (&self.memory.bucket_index, true), bytes);
             let lease = Arc::new(self.memory.bucket_index.charge(bytes));
-            return Ok((Item::Chapter { entries: entries.into(), _lease: lease }, bytes));
+            return Ok((Item::Page { entries: entries.into(), _lease: lease }, bytes));
         };
         let bytes = size_of_object(&entry);
         let lease = match lease {
@@ -300,13 +300,13 @@ fn size_of_object(entry: &Entry) -> usize {
     usize::try_from(entry.bytes).expect("manifests are checked for the sizes of objects")
 }
 
-/// Evicts data objects, or else chapters, least recently used first, until `bytes` more fit their pool.
-fn evict(slots: &mut BTreeMap<Key, Slot>, (pool, chapters): (&Pool, bool), bytes: usize) {
+/// Evicts data objects, or else manifest pages, least recently used first, until `bytes` more fit their pool.
+fn evict(slots: &mut BTreeMap<Key, Slot>, (pool, pages): (&Pool, bool), bytes: usize) {
     let mut excess = (pool.used_bytes() + bytes).saturating_sub(pool.capacity_bytes());
     while excess > 0 {
         let candidates = slots.iter().filter_map(|(key, slot)| match slot {
             Slot::Ready { item, bytes, used, .. } if slot.is_evictable() => {
-                (matches!(item, Item::Chapter { .. }) == chapters).then_some((*used, key, *bytes))
+                (matches!(item, Item::Page { .. }) == pages).then_some((*used, key, *bytes))
             }
             _ => None,
         });

@@ -36,12 +36,12 @@ impl PartitionView {
         max_bytes: usize,
     ) -> Result<Option<RemoteBatches>, Failure> {
         let Source { dir, manifest, cache } = self.source()?;
-        let chapters = Entry::from_offset(&manifest.chapters, start);
-        let chapter;
-        let entries = if let Some(span) = chapters.first() {
-            let Some(loaded) = cache.chapter(span, self)? else { return Ok(None) };
-            chapter = loaded;
-            Entry::from_offset(&chapter, start)
+        let pages = Entry::from_offset(&manifest.chapters, start);
+        let page;
+        let entries = if let Some(span) = pages.first() {
+            let Some(loaded) = cache.page(span, self)? else { return Ok(None) };
+            page = loaded;
+            Entry::from_offset(&page, start)
         } else {
             Entry::from_offset(&manifest.entries, start)
         };
@@ -103,7 +103,7 @@ impl PartitionView {
             |it: &&Entry| it.end > start && it.base < end && it.max_timestamp >= timestamp_ms;
         for (at, span) in manifest.spans().enumerate().filter(|(_, span)| may_have(span)) {
             let entries: Arc<[Entry]> = if at < manifest.chapters.len() {
-                cache.loaded(|| cache.chapter(span, self)).await?
+                cache.loaded(|| cache.page(span, self)).await?
             } else {
                 Arc::new([span.clone()])
             };

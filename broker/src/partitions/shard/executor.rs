@@ -35,7 +35,7 @@ pub(crate) type PendingWork = protocol::PendingWork<Shard>;
 impl Command {
     /// Whether its sender visits the shard. The others open, sync or delete files, or touch every
     /// partition. Some `LeaderAnswer`s block too, but only the shard can tell which.
-    pub(super) fn is_quick(&self) -> bool {
+    pub(super) fn is_combinable(&self) -> bool {
         match self {
             Self::Produce(_)
             | Self::Verified(_)
@@ -77,7 +77,7 @@ impl Shard {
                 let partition = self.partitions.get(&answer.partition());
                 partition.is_some_and(|partition| answer.may_block(&partition.log))
             }
-            command => !command.is_quick(),
+            command => !command.is_combinable(),
         }
     }
 }
@@ -87,8 +87,8 @@ impl protocol::Work for Shard {
         self.context.clock.now()
     }
 
-    fn visit(&mut self) {
-        Self::visit(self);
+    fn combine(&mut self) {
+        Self::combine(self);
     }
 
     fn wake(&mut self) -> bool {
@@ -192,7 +192,7 @@ mod tests {
         let ((leave, left), (entered, has_entered)) = (mpsc::channel::<()>(), oneshot::channel());
         let executor = Arc::clone(&busy.executor);
         let visitor = thread::spawn(move || {
-            let _place = executor.enter();
+            let _place = executor.lock();
             entered.send(()).unwrap();
             left.recv().unwrap_err();
         });
@@ -213,7 +213,7 @@ mod tests {
         // Its thread is not called for this.
         let (reply, closed) = oneshot::channel();
         handle.mailbox.try_send(Command::Close { reply }).unwrap();
-        handle.executor.work();
+        handle.executor.try_combine();
         assert_eq!(closed.await.unwrap().unclean, 0);
         thread.join().unwrap();
     }

@@ -19,12 +19,12 @@ pub(crate) struct ShardHandle {
 impl ShardHandle {
     /// Waits for room in the mailbox, which slows down the producers of a busy shard. May do the work itself.
     pub(crate) async fn send(&self, command: Command) -> Result<(), Failure> {
-        let is_quick = command.is_quick();
+        let is_combinable = command.is_combinable();
         self.put(command).await?;
-        if is_quick {
-            self.executor.work();
+        if is_combinable {
+            self.executor.try_combine();
         } else {
-            self.executor.call_thread();
+            self.executor.wake_thread();
         }
         Ok(())
     }
@@ -32,13 +32,13 @@ impl ShardHandle {
     /// Like [`Self::send`], but the work may wait until the result is dropped, so that further requests can join this one.
     pub(crate) async fn enqueue(&self, request: AppendRequest) -> Result<PendingWork, Failure> {
         self.put(Command::Produce(request)).await?;
-        Ok(self.executor.work_later())
+        Ok(self.executor.combine_later())
     }
 
     async fn put(&self, command: Command) -> Result<(), Failure> {
         let Err(refused) = self.mailbox.try_send(command) else { return Ok(()) };
         // All that fills the mailbox may be waiting for this very sender to go on.
-        self.executor.call_thread();
+        self.executor.wake_thread();
         self.mailbox.send(refused.into_inner()).await.map_err(|_closed| stopping())
     }
 
@@ -46,7 +46,7 @@ impl ShardHandle {
     #[cfg(test)]
     pub(crate) fn send_now(&self, command: Command) {
         self.mailbox.try_send(command).expect("there is room");
-        self.executor.call_thread();
+        self.executor.wake_thread();
     }
 
     /// Sends a command with a reply channel, and waits for the reply.
@@ -73,9 +73,9 @@ impl ShardBatch {
         shard: &ShardHandle,
         command: Command,
     ) -> Result<(), Failure> {
-        assert!(command.is_quick(), "{command:?} is for the shard's own thread");
+        assert!(command.is_combinable(), "{command:?} is for the shard's own thread");
         shard.put(command).await?;
-        self.pending.push(shard.executor.work_later());
+        self.pending.push(shard.executor.combine_later());
         Ok(())
     }
 }

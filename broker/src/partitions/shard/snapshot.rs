@@ -52,8 +52,8 @@ impl Partition {
     fn glance(&self) -> ReplicaFingerprint {
         let mut members = u64::from(self.replica.config().min_insync_replicas);
         for follower in self.replica.followers() {
-            let standing = u64::from(follower.is_in_sync) << 1 | u64::from(follower.is_proposed);
-            members = members.wrapping_mul(31).wrapping_add(u64::from(follower.id) << 2 | standing);
+            let flags = u64::from(follower.is_in_sync) << 1 | u64::from(follower.is_proposed);
+            members = members.wrapping_mul(31).wrapping_add(u64::from(follower.id) << 2 | flags);
         }
         ReplicaFingerprint {
             offsets: [

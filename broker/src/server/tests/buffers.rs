@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     access::{Caller, Identity},
-    connection::{Begun, Pending, ProtocolHandler},
+    connection::{Pending, ProtocolHandler, Started},
     disk::{Fault, FaultyDisk},
     kafka::KafkaHandler,
     native::NativeHandler,
@@ -35,7 +35,7 @@ async fn frees_buffer(mut handler: impl ProtocolHandler, frame: &[&[u8]]) -> boo
     let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
     buffer.put_slice(&frame.concat());
     let request = handler.decode(&mut buffer).unwrap().unwrap();
-    let Begun::Reply { pending: Pending::Waiting(mut reply), .. } = handler.begin(request).await
+    let Started::Reply { pending: Pending::Waiting(mut reply), .. } = handler.begin(request).await
     else {
         panic!("it is refused");
     };

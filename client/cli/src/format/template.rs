@@ -43,12 +43,12 @@ pub(crate) struct RecordView<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Template {
     pieces: Vec<Piece>,
-    manner: Manner,
+    rendering: Rendering,
 }
 
 /// What applies to all records that are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Manner {
+pub(crate) struct Rendering {
     /// Escape control characters in the records, but not those of the format.
     pub terminal: bool,
     /// Print a missing key or value as `NULL`, and its size as -1.
@@ -84,11 +84,11 @@ enum Encoding {
 impl Template {
     /// Appends the formatted `record`, the `number`th that is printed.
     pub(crate) fn render(&self, record: &RecordView<'_>, number: u64, out: &mut Vec<u8>) {
-        render(&self.pieces, record, (number, self.manner), out);
+        render(&self.pieces, record, (number, self.rendering), out);
     }
 
-    pub(crate) fn set_manner(&mut self, manner: Manner) {
-        self.manner = manner;
+    pub(crate) fn set_rendering(&mut self, rendering: Rendering) {
+        self.rendering = rendering;
     }
 }
 
@@ -99,7 +99,7 @@ impl FromStr for Template {
         let mut chars = text.chars().peekable();
         let pieces = compile(&mut chars, None)
             .map_err(|problem| format!("{problem}. Formats can contain:\n{LANGUAGE}"))?;
-        Ok(Self { pieces, manner: Manner::default() })
+        Ok(Self { pieces, rendering: Rendering::default() })
     }
 }
 
@@ -196,7 +196,7 @@ fn encoding(chars: &mut Peekable<Chars<'_>>) -> Result<Encoding, String> {
 fn render(
     pieces: &[Piece],
     record: &RecordView<'_>,
-    (number, manner): (u64, Manner),
+    (number, rendering): (u64, Rendering),
     out: &mut Vec<u8>,
 ) {
     for piece in pieces {
@@ -206,8 +206,8 @@ fn render(
             Piece::Partition => decimal(record.partition, out),
             Piece::Offset => decimal(record.offset, out),
             Piece::Number => decimal(number, out),
-            Piece::Key(encoding) => encode(record.key, *encoding, manner, out),
-            Piece::Value(encoding) => encode(record.value, *encoding, manner, out),
+            Piece::Key(encoding) => encode(record.key, *encoding, rendering, out),
+            Piece::Value(encoding) => encode(record.value, *encoding, rendering, out),
             Piece::TimestampMs => decimal(record.timestamp_ms, out),
             Piece::Rfc3339 => {
                 out.extend_from_slice(quantity::timestamp(record.timestamp_ms).as_bytes());
@@ -216,7 +216,7 @@ fn render(
                 let text = jiff::fmt::strtime::format(format, &at(record.timestamp_ms, zone));
                 out.extend_from_slice(text.unwrap_or_default().as_bytes());
             }
-            Piece::Headers => headers(record.headers, manner, out),
+            Piece::Headers => headers(record.headers, rendering, out),
             Piece::HeaderCount => decimal(record.headers.len(), out),
             Piece::EachHeader(pieces) => {
                 for header in record.headers {
@@ -225,44 +225,44 @@ fn render(
                         value: header.value.as_deref(),
                         ..*record
                     };
-                    render(pieces, &inner, (number, manner), out);
+                    render(pieces, &inner, (number, rendering), out);
                 }
             }
         }
     }
 }
 
-fn headers(headers: &[RecordHeader], manner: Manner, out: &mut Vec<u8>) {
+fn headers(headers: &[RecordHeader], rendering: Rendering, out: &mut Vec<u8>) {
     for (at, header) in headers.iter().enumerate() {
         if at > 0 {
             out.push(b',');
         }
-        raw(header.key.as_bytes(), manner, out);
+        raw(header.key.as_bytes(), rendering, out);
         out.push(b'=');
-        raw(header.value.as_deref().unwrap_or_default(), manner, out);
+        raw(header.value.as_deref().unwrap_or_default(), rendering, out);
     }
 }
 
-fn raw(bytes: &[u8], manner: Manner, out: &mut Vec<u8>) {
-    if manner.terminal {
+fn raw(bytes: &[u8], rendering: Rendering, out: &mut Vec<u8>) {
+    if rendering.terminal {
         escape::visible_bytes(bytes, out);
     } else {
         out.extend_from_slice(bytes);
     }
 }
 
-fn encode(bytes: Option<&[u8]>, encoding: Encoding, manner: Manner, out: &mut Vec<u8>) {
+fn encode(bytes: Option<&[u8]>, encoding: Encoding, rendering: Rendering, out: &mut Vec<u8>) {
     match (encoding, bytes) {
-        (Encoding::Len, None) if manner.null => out.extend_from_slice(b"-1"),
+        (Encoding::Len, None) if rendering.null => out.extend_from_slice(b"-1"),
         (Encoding::Len, bytes) => decimal(bytes.map_or(0, <[u8]>::len), out),
         (Encoding::Json, bytes) => {
             let text = bytes.map(String::from_utf8_lossy);
             let json = serde_json::to_vec(&text).expect("a string into memory cannot fail");
-            raw(&json, manner, out);
+            raw(&json, rendering, out);
         }
-        (_, None) if manner.null => out.extend_from_slice(b"NULL"),
+        (_, None) if rendering.null => out.extend_from_slice(b"NULL"),
         (_, None) => {}
-        (Encoding::Raw, Some(bytes)) => raw(bytes, manner, out),
+        (Encoding::Raw, Some(bytes)) => raw(bytes, rendering, out),
         (Encoding::Hex, Some(bytes)) => encoding::hex(bytes, out),
         (Encoding::Base64, Some(bytes)) => encoding::base64(bytes, out),
     }
@@ -352,7 +352,7 @@ mod tests {
         template.render(&tombstone, 1, &mut out);
         assert_eq!(out, b"[||0|null|]");
         let mut named: Template = "[%k|%v|%V]".parse().unwrap();
-        named.set_manner(Manner { null: true, terminal: false });
+        named.set_rendering(Rendering { null: true, terminal: false });
         out.clear();
         named.render(&tombstone, 1, &mut out);
         assert_eq!(out, b"[NULL|NULL|-1]");
@@ -370,7 +370,7 @@ mod tests {
             headers: &[],
         };
         let mut template: Template = r"\x1b[1m%k %v".parse().unwrap();
-        template.set_manner(Manner { terminal: true, null: false });
+        template.set_rendering(Rendering { terminal: true, null: false });
         let mut out = Vec::new();
         template.render(&record, 1, &mut out);
         assert_eq!(out, b"\x1b[1m\\x1b[2J \\xff\n");

@@ -160,19 +160,19 @@ impl Manifest {
             let entries = bucket.chapter(first).await?;
             let kept = Entry::from_offset(&entries, oldest);
             if kept.len() < entries.len() {
-                *first = bucket.put_chapter(dir, kept).await?;
+                *first = bucket.put_page(dir, kept).await?;
             }
         }
         if !self.borrowed.is_empty() {
             let entries = bucket.entries(self).await?;
             let names = self.chapters.iter().chain(&entries).map(|entry| entry.object.as_str());
             let dirs: BTreeSet<_> = names.filter_map(layout::partition_of).collect();
-            self.borrowed.retain(|borrowed| dirs.contains(borrowed.as_str()));
+            self.borrowed.retain(|source| dirs.contains(source.as_str()));
         }
         Ok(())
     }
 
-    /// Forgets the superseded manifests that are missing or corrupt, or have such a chapter. Returns why.
+    /// Forgets the superseded manifests that are missing or corrupt, or have such a page. Returns why.
     #[doc(hidden)]
     pub async fn forget_damaged_history(
         &mut self,

@@ -4,7 +4,7 @@ use tidemark_bucket::{BucketError, Catalog, CatalogTopic, CatalogWriter, Manifes
 use tidemark_protocol::{TopicId, messages::TopicSettings};
 
 use crate::rig::{
-    CHAPTER_ENTRIES, DIR, Fault, GRACE_MS, append, assert_holds, bucket, lead, sweep, upload,
+    DIR, Fault, GRACE_MS, PAGE_ENTRIES, append, assert_holds, bucket, lead, sweep, upload,
 };
 
 #[tokio::test(start_paused = true)]
@@ -99,12 +99,12 @@ async fn a_store_that_allows_one_write_per_second_and_name_passes_the_check() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn chapters_keep_a_manifest_short_and_can_be_cut() {
+async fn pages_keep_a_manifest_short_and_can_be_cut() {
     let (bucket, _) = bucket();
     let mut writer = lead(&bucket, DIR, 1).await;
     for _ in 0..30 {
         append(&bucket, &mut writer, 1).await;
-        assert!(writer.manifest().entries.len() <= 2 * CHAPTER_ENTRIES);
+        assert!(writer.manifest().entries.len() <= 2 * PAGE_ENTRIES);
     }
     assert_holds(&bucket, DIR, 0..60).await;
     for offset in 0..60 {

@@ -12,7 +12,7 @@ use crate::rig::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn retention_is_exact_to_the_object_also_inside_chapters() {
+async fn retention_is_exact_to_the_object_also_inside_pages() {
     let (bucket, store) = bucket();
     let mut writer = lead(&bucket, DIR, 1).await;
     append(&bucket, &mut writer, 20).await;

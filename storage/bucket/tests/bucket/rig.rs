@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 pub(crate) const DIR: &str = "old/topics/a/0";
 pub(crate) const GRACE_MS: u64 = 10_000;
-pub(crate) const CHAPTER_ENTRIES: usize = 4;
+pub(crate) const PAGE_ENTRIES: usize = 4;
 const EPOCH_MS: TimestampMs = 1_700_000_000_000;
 
 /// What happens to one conditional write.
@@ -61,12 +61,12 @@ struct State {
 
 type Reply<'a, T> = BoxFuture<'a, Result<T, BucketError>>;
 
-/// A bucket with small chapters, and its store.
+/// A bucket with small pages, and its store.
 pub(crate) fn bucket() -> (Bucket, Arc<Memory>) {
     let memory = Arc::new(Memory { began: Instant::now(), state: Mutex::default() });
     let count = AtomicU64::new(0);
     let random = move || count.fetch_add(1, Ordering::Relaxed);
-    (Bucket::new(memory.clone()).scaled_down(random, 1 << 20, CHAPTER_ENTRIES), memory)
+    (Bucket::new(memory.clone()).scaled_down(random, 1 << 20, PAGE_ENTRIES), memory)
 }
 
 impl Memory {

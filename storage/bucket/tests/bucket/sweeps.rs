@@ -101,7 +101,7 @@ async fn a_restore_that_outlasts_the_grace_period_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sweep_deletes_nothing_while_a_chapter_is_unreadable() {
+async fn a_sweep_deletes_nothing_while_a_page_is_unreadable() {
     let (bucket, store) = bucket();
     let (mut writer, mut sweeper) = (lead(&bucket, DIR, 1).await, Sweeper::default());
     append(&bucket, &mut writer, 10).await;

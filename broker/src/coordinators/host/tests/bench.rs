@@ -13,7 +13,7 @@ use tidemark_storage::{LogIdentity, disk::SimDisk};
 use tokio::sync::oneshot;
 
 use super::{
-    super::{Host, State, Surroundings},
+    super::{BrokerView, Host, State},
     driver::Driver,
 };
 use crate::{
@@ -234,7 +234,7 @@ impl Bench {
     pub(super) fn turn(&mut self) {
         let now = self.now();
         let Self { driver, image, partitions, clock, metrics, .. } = self;
-        for command in driver.turn(now, Surroundings { image, partitions }, (clock, metrics)) {
+        for command in driver.turn(now, BrokerView { image, partitions }, (clock, metrics)) {
             self.tell(command);
         }
         self.work();

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use tidemark_coordinator::Now;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use super::super::{Action, Host, Load, Surroundings, Ticket};
+use super::super::{Action, BrokerView, Host, Load, Ticket};
 use crate::{
     coordinators::{
         load::{Replay, Unloadable},
@@ -55,10 +55,10 @@ impl Driver {
     pub(super) fn turn(
         &mut self,
         now: Now,
-        around: Surroundings<'_>,
+        broker: BrokerView<'_>,
         (clock, metrics): (&Clock, &Metrics),
     ) -> Vec<Command> {
-        let index = around.image.metadata_index();
+        let index = broker.image.metadata_index();
         if std::mem::replace(&mut self.metadata_index, index) != index {
             self.host.metadata_changed(now);
             self.host.assignments_changed(now);
@@ -70,7 +70,7 @@ impl Driver {
         self.read_on(now, metrics);
         let mut commands = Vec::new();
         for _ in 0..TURNS_AT_ONCE_MAX {
-            self.host.turn(now, around);
+            self.host.turn(now, broker);
             self.act(now, clock, &mut commands);
             if self.host.wake_at_ms() > now.mono_ms {
                 return commands;

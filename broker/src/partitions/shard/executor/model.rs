@@ -17,7 +17,7 @@ use loom::{
     thread,
 };
 
-use self::protocol::{Executor, SLOW, Work, serve};
+use self::protocol::{Executor, SLOW_PASS, Work, serve};
 
 /// Preemptions in one execution. Each further one makes the check about ten times as long.
 const PREEMPTIONS_MAX: usize = 2;
@@ -67,7 +67,7 @@ mod sync {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     /// Like a marker.
-    Quick,
+    Combinable,
     /// Like a produce request, whose sender does the work later.
     Enqueued,
     /// Like a leader's response that truncates: only the shard finds out that it blocks.
@@ -105,9 +105,9 @@ impl Shard {
                 None => {}
                 Some(Kind::FoundBlocking | Kind::Blocking) => self.deferred += 1,
                 Some(Kind::Timed) => self.timers += 1,
-                Some(Kind::Quick | Kind::Enqueued) => self.done.send(()).unwrap(),
+                Some(Kind::Combinable | Kind::Enqueued) => self.done.send(()).unwrap(),
                 Some(Kind::Stalling) => {
-                    self.stalled += 2 * SLOW;
+                    self.stalled += 2 * SLOW_PASS;
                     self.done.send(()).unwrap();
                 }
             }
@@ -120,7 +120,7 @@ impl Work for Shard {
         self.start + self.stalled
     }
 
-    fn visit(&mut self) {
+    fn combine(&mut self) {
         self.take_commands();
     }
 
@@ -144,9 +144,11 @@ impl Work for Shard {
 fn send(executor: &Arc<Executor<Shard>>, slot: &AtomicBool, kind: Kind) {
     slot.store(true, Ordering::Release);
     match kind {
-        Kind::Enqueued => drop(executor.work_later()),
-        Kind::Blocking => executor.call_thread(),
-        Kind::Quick | Kind::FoundBlocking | Kind::Stalling | Kind::Timed => executor.work(),
+        Kind::Enqueued => drop(executor.combine_later()),
+        Kind::Blocking => executor.wake_thread(),
+        Kind::Combinable | Kind::FoundBlocking | Kind::Stalling | Kind::Timed => {
+            executor.try_combine()
+        }
     }
 }
 
@@ -185,30 +187,30 @@ fn check(kinds: [Kind; 2]) {
 
 #[test]
 fn two_quick_commands_are_done() {
-    check([Kind::Quick, Kind::Quick]);
+    check([Kind::Combinable, Kind::Combinable]);
 }
 
 #[test]
 fn an_enqueued_command_is_done() {
-    check([Kind::Quick, Kind::Enqueued]);
+    check([Kind::Combinable, Kind::Enqueued]);
 }
 
 #[test]
 fn a_command_for_the_shards_thread_is_done() {
-    check([Kind::Quick, Kind::Blocking]);
+    check([Kind::Combinable, Kind::Blocking]);
 }
 
 #[test]
 fn a_command_that_a_visitor_has_deferred_is_done() {
-    check([Kind::Quick, Kind::FoundBlocking]);
+    check([Kind::Combinable, Kind::FoundBlocking]);
 }
 
 #[test]
 fn a_command_is_done_while_the_disk_is_slow() {
-    check([Kind::Stalling, Kind::Quick]);
+    check([Kind::Stalling, Kind::Combinable]);
 }
 
 #[test]
 fn a_timer_that_a_visitor_has_set_fires() {
-    check([Kind::Quick, Kind::Timed]);
+    check([Kind::Combinable, Kind::Timed]);
 }

@@ -12,18 +12,18 @@ use std::{
 use super::sync::{AtomicBool, Mutex, MutexGuard, Thread, current, fence, park_timeout};
 
 /// Times that a thread which has brought work looks for more. After that the shard's thread goes on.
-const LOOKS_MAX: usize = 3;
+const PASSES_MAX: usize = 3;
 /// Work that takes longer means that the disk is slow.
-pub(super) const SLOW: Duration = Duration::from_millis(20);
+pub(super) const SLOW_PASS: Duration = Duration::from_millis(20);
 /// How long the shard's thread then works alone.
-const ALONE: Duration = Duration::from_secs(1);
+const COMBINING_PAUSE: Duration = Duration::from_secs(1);
 
 /// What the protocol needs of a shard.
 pub(crate) trait Work {
     fn now(&self) -> Instant;
 
     /// Handles queued work up to the first item that may block. Any thread may call it.
-    fn visit(&mut self);
+    fn combine(&mut self);
 
     /// Handles queued work and expired timers, on the shard's thread. Returns whether the shard
     /// continues.
@@ -38,21 +38,21 @@ pub(crate) trait Work {
 
 pub(crate) struct Executor<W> {
     /// Empty before the shard has its thread, once it has ended, and in a simulation.
-    shard: Mutex<Option<Manned<W>>>,
+    shard: Mutex<Option<Attached<W>>>,
     /// Whether something was sent since a thread has last begun to look for it.
-    has_news: Flag,
+    has_work: Flag,
     /// Whether the shard's thread was called since it has last begun to look.
-    is_called: Flag,
+    wake_requested: Flag,
     thread: OnceLock<Thread>,
 }
 
 /// A shard that has a thread.
-pub(super) struct Manned<W> {
+pub(super) struct Attached<W> {
     shard: W,
     /// When the thread looks again, if it is not called before.
-    thread_looks_at: Instant,
+    thread_wakes_at: Instant,
     /// Until when no other thread works here.
-    alone_until: Option<Instant>,
+    combining_paused_until: Option<Instant>,
 }
 
 /// A flag that many threads set and one clears. The thread that clears it sees everything that the
@@ -77,8 +77,8 @@ impl Flag {
 
 impl<W> Default for Executor<W> {
     fn default() -> Self {
-        let (has_news, is_called) = (Flag::default(), Flag::default());
-        Self { shard: Mutex::new(None), has_news, is_called, thread: OnceLock::new() }
+        let (has_work, wake_requested) = (Flag::default(), Flag::default());
+        Self { shard: Mutex::new(None), has_work, wake_requested, thread: OnceLock::new() }
     }
 }
 
@@ -99,106 +99,106 @@ impl<W: Work> fmt::Debug for PendingWork<W> {
 
 impl<W: Work> Drop for PendingWork<W> {
     fn drop(&mut self) {
-        if self.0.is_announced() {
-            self.0.work();
+        if self.0.is_work_published() {
+            self.0.try_combine();
         }
     }
 }
 
 impl<W: Work> Executor<W> {
-    pub(crate) fn work_later(self: &Arc<Self>) -> PendingWork<W> {
-        self.announce();
+    pub(crate) fn combine_later(self: &Arc<Self>) -> PendingWork<W> {
+        self.publish();
         PendingWork(Arc::clone(self))
     }
 
     /// Does what was just sent to the shard, unless another thread is there: that one looks again
     /// before it leaves. Work that may block goes to the shard's thread.
-    pub(crate) fn work(&self) {
-        self.announce();
-        for _ in 0..LOOKS_MAX {
-            let mut place = match self.shard.try_lock() {
-                Ok(place) => place,
+    pub(crate) fn try_combine(&self) {
+        self.publish();
+        for _ in 0..PASSES_MAX {
+            let mut guard = match self.shard.try_lock() {
+                Ok(guard) => guard,
                 Err(TryLockError::WouldBlock) => return,
                 // The shard's thread meets the same, and ends with it.
-                Err(TryLockError::Poisoned(_)) => return self.call_thread(),
+                Err(TryLockError::Poisoned(_)) => return self.wake_thread(),
             };
-            let Some(manned) = &mut *place else { return };
-            let began = manned.shard.now();
-            if manned.alone_until.is_some_and(|until| began < until) {
-                drop(place);
-                return self.call_thread();
+            let Some(attached) = &mut *guard else { return };
+            let began = attached.shard.now();
+            if attached.combining_paused_until.is_some_and(|until| began < until) {
+                drop(guard);
+                return self.wake_thread();
             }
-            manned.alone_until = None;
-            self.has_news.take();
-            manned.shard.visit();
-            let ended = manned.shard.now();
-            if ended.duration_since(began) > SLOW {
-                manned.alone_until = Some(ended + ALONE);
+            attached.combining_paused_until = None;
+            self.has_work.take();
+            attached.shard.combine();
+            let ended = attached.shard.now();
+            if ended.duration_since(began) > SLOW_PASS {
+                attached.combining_paused_until = Some(ended + COMBINING_PAUSE);
             }
-            let is_thread_late = manned.shard.wake_at() < manned.thread_looks_at;
-            let is_left = manned.shard.has_more();
-            drop(place);
-            if is_thread_late || is_left {
-                return self.call_thread();
+            let has_earlier_timer = attached.shard.wake_at() < attached.thread_wakes_at;
+            let has_more = attached.shard.has_more();
+            drop(guard);
+            if has_earlier_timer || has_more {
+                return self.wake_thread();
             }
-            if !self.is_announced() {
+            if !self.is_work_published() {
                 return;
             }
         }
-        self.call_thread();
+        self.wake_thread();
     }
 
     /// Leaves what was just sent to the shard's thread.
-    pub(crate) fn call_thread(&self) {
-        self.announce();
-        self.is_called.set();
+    pub(crate) fn wake_thread(&self) {
+        self.publish();
+        self.wake_requested.set();
         if let Some(thread) = self.thread.get() {
             thread.unpark();
         }
     }
 
     /// Gives the shard this thread.
-    fn man(&self, shard: W) {
+    fn attach(&self, shard: W) {
         assert!(self.thread.set(current()).is_ok(), "a shard has one thread");
-        let thread_looks_at = shard.now();
-        *self.enter() = Some(Manned { shard, thread_looks_at, alone_until: None });
+        let thread_wakes_at = shard.now();
+        *self.lock() = Some(Attached { shard, thread_wakes_at, combining_paused_until: None });
     }
 
     /// Lets the shard's thread do what there is. Returns when it has to look again, or `None` if the shard has ended.
-    fn attend(&self) -> Option<Instant> {
-        let mut place = self.enter();
-        let manned = place.as_mut()?;
-        self.has_news.take();
-        if !manned.shard.wake() {
+    fn run_on_own_thread(&self) -> Option<Instant> {
+        let mut guard = self.lock();
+        let attached = guard.as_mut()?;
+        self.has_work.take();
+        if !attached.shard.wake() {
             // The shard is dropped after the lock: its partitions have handles of it.
-            let ended = place.take();
-            drop(place);
+            let ended = guard.take();
+            drop(guard);
             drop(ended);
             return None;
         }
-        let (looks_at, is_left) = (manned.shard.wake_at(), manned.shard.has_more());
-        manned.thread_looks_at = looks_at;
-        drop(place);
-        if is_left || self.is_announced() {
-            self.call_thread();
+        let (wakes_at, has_more) = (attached.shard.wake_at(), attached.shard.has_more());
+        attached.thread_wakes_at = wakes_at;
+        drop(guard);
+        if has_more || self.is_work_published() {
+            self.wake_thread();
         }
-        Some(looks_at)
+        Some(wakes_at)
     }
 
-    pub(super) fn enter(&self) -> MutexGuard<'_, Option<Manned<W>>> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Option<Attached<W>>> {
         self.shard.lock().expect("work on a shard does not panic")
     }
 
-    fn announce(&self) {
-        self.has_news.set();
+    fn publish(&self) {
+        self.has_work.set();
         // Before the look at the lock: either this thread gets it, or the one that has it sees the news.
         fence(Ordering::SeqCst);
     }
 
     /// Called after the lock was given back.
-    fn is_announced(&self) -> bool {
+    fn is_work_published(&self) -> bool {
         fence(Ordering::SeqCst);
-        self.has_news.is_set()
+        self.has_work.is_set()
     }
 }
 
@@ -206,18 +206,18 @@ impl<W: Work> Executor<W> {
 pub(super) fn serve<W: Work>(shards: Vec<(Arc<Executor<W>>, W)>, now: impl Fn() -> Instant) {
     let mut executors = Vec::with_capacity(shards.len());
     for (executor, shard) in shards {
-        executor.man(shard);
+        executor.attach(shard);
         executors.push((executor, now()));
     }
-    while let Some(next) = executors.iter().map(|(_, looks_at)| *looks_at).min() {
-        if !executors.iter().any(|(executor, _)| executor.is_called.is_set()) {
+    while let Some(next) = executors.iter().map(|(_, wakes_at)| *wakes_at).min() {
+        if !executors.iter().any(|(executor, _)| executor.wake_requested.is_set()) {
             park_timeout(next.saturating_duration_since(now()));
         }
-        executors.retain_mut(|(executor, looks_at)| {
-            if !executor.is_called.take() && now() < *looks_at {
+        executors.retain_mut(|(executor, wakes_at)| {
+            if !executor.wake_requested.take() && now() < *wakes_at {
                 return true;
             }
-            executor.attend().map(|next| *looks_at = next).is_some()
+            executor.run_on_own_thread().map(|next| *wakes_at = next).is_some()
         });
     }
 }

@@ -22,7 +22,7 @@ fn a_visitor_appends_what_the_leader_sends() {
     let mut pair = replicated();
     let _produced = pair.produce(1, 3, Acks::All);
     pair.deliver_from(1);
-    pair[2].visit();
+    pair[2].combine();
     assert_eq!(pair.ends(2).log_end_offset, 5);
 }
 
@@ -34,7 +34,7 @@ fn a_visitor_does_not_truncate() {
     pair.lead(2, 2, &[2]);
     pair.deliver_from(1);
     pair.deliver_from(2);
-    pair[1].visit();
+    pair[1].combine();
     assert_eq!(pair.ends(1).log_end_offset, 7);
     pair[1].wake();
     assert_eq!(pair.ends(1).log_end_offset, 2);
@@ -45,7 +45,7 @@ fn a_visitor_does_not_follow_the_leaders_log_start() {
     let mut pair = replicated();
     pair[1].trim(Some(1)).unwrap();
     pair.deliver_from(1);
-    pair[2].visit();
+    pair[2].combine();
     assert_eq!(pair.ends(2).log_start_offset, 0);
     pair[2].wake();
     assert_eq!(pair.ends(2).log_start_offset, 1);
@@ -59,7 +59,7 @@ fn a_visitor_stops_at_a_blocking_command_and_nothing_overtakes_it() {
     pair[1].tell(Command::Trim { partition: ID, before: Some(1), reply });
     let _behind = pair.produce(1, 1, Acks::All);
     for _ in 0..2 {
-        pair[1].visit();
+        pair[1].combine();
         let ends = pair.ends(1);
         assert_eq!((ends.log_start_offset, ends.log_end_offset), (0, 3));
     }

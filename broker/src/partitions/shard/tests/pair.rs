@@ -172,9 +172,9 @@ impl Node {
     }
 
     /// Takes the turn of a network thread, which must not sync anything.
-    pub(super) fn visit(&mut self) {
+    pub(super) fn combine(&mut self) {
         let before = self.disk.operations();
-        self.shard.visit();
+        self.shard.combine();
         let count = usize::try_from(self.disk.operations() - before).unwrap();
         let done: Vec<_> = self.disk.trace().into_iter().rev().take(count).collect();
         assert!(!done.iter().any(|line| line.contains("sync")), "a visitor blocks: {done:#?}");
@@ -183,7 +183,7 @@ impl Node {
     /// Does everything there is to do, flushes included.
     pub(super) fn work(&mut self) {
         loop {
-            self.visit();
+            self.combine();
             self.shard.wake();
             let flushes = self.flusher.take_waiting();
             if flushes.is_empty() {

@@ -11,7 +11,7 @@ use crate::{
     process::tasks::Shutdown,
     quotas::Admitted,
     server::{
-        greeting::{Greeted, Spoken},
+        greeting::{Greeted, Protocol},
         listener::serve_requests,
     },
 };
@@ -22,15 +22,15 @@ async fn connect_as_remote(broker: &TestBroker) -> Kafka {
     let client = Kafka::connect(listener.local_addr().unwrap()).await;
     let greeted = Greeted {
         stream: listener.accept().await.unwrap().0.into(),
-        spoken: Spoken::Kafka,
+        protocol: Protocol::Kafka,
         received: BytesMut::new(),
         identity: Identity::Anonymous,
     };
     let addresses = (broker.address, SocketAddr::from(([192, 0, 2, 1], 1)), Admitted::Anyone);
     let (broker, leave) = (broker.inner(), Shutdown::new());
-    let place = broker.places.enter(addresses.1.ip(), leave.clone());
+    let slot = broker.slots.acquire(addresses.1.ip(), leave.clone());
     broker.tasks.clone().spawn("connection", async move {
-        serve_requests(&broker, greeted, addresses, (leave, place)).await;
+        serve_requests(&broker, greeted, addresses, (leave, slot)).await;
     });
     client
 }

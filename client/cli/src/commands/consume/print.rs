@@ -23,7 +23,7 @@ use crate::{
     exit::{CliError, Exit},
     format::{
         escape,
-        template::{Manner, RecordView, Template},
+        template::{RecordView, Rendering, Template},
     },
 };
 
@@ -69,7 +69,7 @@ impl Printer {
         let stdout = io::stdout().lock();
         let terminal = stdout.is_terminal();
         if let Style::Template(template) = &mut style {
-            template.set_manner(Manner { terminal, null });
+            template.set_rendering(Rendering { terminal, null });
         }
         Self {
             terminal,

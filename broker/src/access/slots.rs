@@ -1,0 +1,222 @@
+//! Connection slots: evicts connections at the limit, and closes those whose credentials are no
+//! longer valid.
+//!
+//! When all slots are taken, a new client replaces an unauthenticated one: the oldest from the
+//! address with the most such connections. A client that authenticates promptly is therefore
+//! admitted, no matter how many others never do.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    net::IpAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use tidemark_controller::{Access, Image, access::ANONYMOUS};
+use tidemark_protocol::messages::{Operation, Permission, Rule};
+use tokio::sync::watch;
+
+use super::{Identity, network};
+use crate::process::tasks::Shutdown;
+
+/// Between two log lines about clients that are sent away.
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
+
+/// What clients may do that have not logged in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AnonymousAccess {
+    None,
+    /// Some can read, and none can write.
+    Read,
+    /// Some can write, or rules are not enforced.
+    Write,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionSlots {
+    /// What rules allow without a login, and which rules this is true for.
+    anonymous: Mutex<Option<(Arc<Access>, AnonymousAccess)>>,
+    registry: Arc<Mutex<Registry>>,
+}
+
+#[derive(Debug, Default)]
+struct Registry {
+    next_id: u64,
+    /// Of clients that have not logged in, by address and in the order in which they came.
+    unauthenticated: HashMap<IpAddr, BTreeMap<u64, Shutdown>>,
+    /// Of the others.
+    known: HashMap<u64, (Identity, Shutdown)>,
+    /// When an eviction of unauthenticated clients was last logged.
+    logged_at: Option<Instant>,
+}
+
+/// The place of a connection. Once it was dropped, the connection cannot be sent away.
+#[derive(Debug)]
+pub(crate) struct ConnectionSlot {
+    registry: Arc<Mutex<Registry>>,
+    address: IpAddr,
+    id: u64,
+}
+
+impl ConnectionSlots {
+    /// What a client may do before it logs in.
+    ///
+    /// The answer is the same for all addresses and requests, so that one look at the rules is enough until they change.
+    /// Evaluating 100,000 ACLs for each unauthenticated client would cost more than serving it.
+    pub(crate) fn anonymous_access(&self, access: &Arc<Access>) -> AnonymousAccess {
+        if !access.enforced {
+            return AnonymousAccess::Write;
+        }
+        let mut known = lock(&self.anonymous);
+        if let Some((acls, level)) = &*known
+            && Arc::ptr_eq(acls, access)
+        {
+            return *level;
+        }
+        let level = evaluate(access.rules.iter());
+        *known = Some((Arc::clone(access), level));
+        level
+    }
+
+    /// Takes a place for a connection that ends when `close` is started.
+    pub(crate) fn acquire(&self, client: IpAddr, close: Shutdown) -> ConnectionSlot {
+        let address = network(client);
+        let mut registry = lock(&self.registry);
+        let id = registry.next_id;
+        registry.next_id += 1;
+        registry.unauthenticated.entry(address).or_default().insert(id, close);
+        ConnectionSlot { registry: Arc::clone(&self.registry), address, id }
+    }
+
+    /// Evicts one unauthenticated connection. Returns whether there was one.
+    pub(crate) fn evict_unauthenticated(&self) -> bool {
+        let mut registry = lock(&self.registry);
+        let busiest =
+            registry.unauthenticated.iter_mut().max_by_key(|(_, connections)| connections.len());
+        let Some((address, connections)) = busiest else { return false };
+        let (address, count) = (*address, connections.len());
+        let Some((id, close)) = connections.pop_first() else { return false };
+        registry.remove_if_empty(address);
+        tracing::debug!(%address, number = id, "a client that has not logged in is sent away");
+        close.start();
+        if registry.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            registry.logged_at = Some(Instant::now());
+            tracing::warn!(
+                %address,
+                count,
+                "`max_connections` reached; closing unauthenticated connections, starting with \
+                 the address that has the busiest"
+            );
+        }
+        true
+    }
+
+    /// Sends clients away whose logins count no longer, as the metadata change, until shutdown.
+    pub(crate) async fn watch_credentials(
+        &self,
+        mut images: watch::Receiver<Arc<Image>>,
+        stop: Shutdown,
+    ) {
+        let mut known = Arc::clone(images.borrow().access());
+        let watching = async {
+            loop {
+                let changed = images.wait_for(|image| !Arc::ptr_eq(image.access(), &known)).await;
+                let Ok(access) = changed.map(|image| Arc::clone(image.access())) else { return };
+                self.close_revoked(&access);
+                known = access;
+            }
+        };
+        stop.or_stop(watching).await;
+    }
+
+    fn close_revoked(&self, access: &Access) {
+        let registry = lock(&self.registry);
+        let revoked = registry.known.values().filter(|(identity, _)| identity.has_lapsed(access));
+        revoked.for_each(|(_, close)| close.start());
+    }
+}
+
+impl ConnectionSlot {
+    /// The client has logged in. It leaves no more to make room, but when its login counts no longer.
+    pub(crate) fn mark_authenticated(&self, identity: &Identity) {
+        let mut registry = lock(&self.registry);
+        if let Some(close) = registry.remove(self) {
+            registry.known.insert(self.id, (identity.clone(), close));
+        }
+    }
+
+    /// Sends the client away.
+    pub(crate) fn close(&self) {
+        if let Some(close) = lock(&self.registry).remove(self) {
+            close.start();
+        }
+    }
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        lock(&self.registry).remove(self);
+    }
+}
+
+impl Registry {
+    fn remove(&mut self, slot: &ConnectionSlot) -> Option<Shutdown> {
+        let connections = self.unauthenticated.get_mut(&slot.address);
+        let unauthenticated = connections.and_then(|connections| connections.remove(&slot.id));
+        self.remove_if_empty(slot.address);
+        unauthenticated.or_else(|| self.known.remove(&slot.id).map(|(_, close)| close))
+    }
+
+    fn remove_if_empty(&mut self, address: IpAddr) {
+        if self.unauthenticated.get(&address).is_some_and(BTreeMap::is_empty) {
+            self.unauthenticated.remove(&address);
+        }
+    }
+}
+
+fn evaluate(rules: impl Iterator<Item = Rule>) -> AnonymousAccess {
+    let allowed = rules.filter(|it| it.user == ANONYMOUS && it.permission == Permission::Allow);
+    allowed.fold(AnonymousAccess::None, |known, rule| match rule.operation {
+        Operation::Read | Operation::Describe | Operation::DescribeConfigs
+            if known != AnonymousAccess::Write =>
+        {
+            AnonymousAccess::Read
+        }
+        _ => AnonymousAccess::Write,
+    })
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_of_the_most_crowded_address_leaves() {
+        let slots = ConnectionSlots::default();
+        let acquire = |address: &str| {
+            let close = Shutdown::new();
+            (slots.acquire(address.parse().unwrap(), close.clone()), close)
+        };
+        let alone = acquire("10.0.0.1");
+        let crowd = [(); 3].map(|()| acquire("10.0.0.2"));
+        assert!(slots.evict_unauthenticated());
+        assert!(crowd[0].1.has_started() && !crowd[1].1.has_started() && !alone.1.has_started());
+        crowd[1].0.mark_authenticated(&Identity::External("shop".into()));
+        assert!(slots.evict_unauthenticated() && slots.evict_unauthenticated());
+        assert!(crowd[2].1.has_started() && alone.1.has_started());
+        assert!(
+            !slots.evict_unauthenticated() && !crowd[1].1.has_started(),
+            "only authenticated clients remain"
+        );
+        drop((crowd, alone));
+        let registry = lock(&slots.registry);
+        assert!(
+            registry.unauthenticated.is_empty() && registry.known.is_empty(),
+            "nothing is kept of them"
+        );
+    }
+}
