@@ -25,7 +25,7 @@ const DELETE_TOPICS: (i16, i16) = (20, 1);
 const LIST_OFFSETS: (i16, i16) = (2, 1);
 const TIMEOUT_MS: i32 = 30_000;
 /// Longest wait for a topic.
-const PATIENCE: Duration = Duration::from_mins(2);
+const WAIT_MAX: Duration = Duration::from_mins(2);
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_millis(20);
 /// Any 16 bytes in Kafka's writing.
@@ -127,9 +127,9 @@ pub fn create_topic(address: SocketAddr, name: &str, partitions: u32, flush: boo
     skip_string(&mut answer);
     let code = answer.get_i16();
     ensure!(code == 0, "{name} was refused with error {code}");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     while !are_led(address, name, partitions).unwrap_or(false) {
-        ensure!(Instant::now() < deadline, "{name} has no leader after {PATIENCE:?}");
+        ensure!(Instant::now() < deadline, "{name} has no leader after {WAIT_MAX:?}");
         thread::sleep(INTERVAL);
     }
     Ok(())

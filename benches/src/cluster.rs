@@ -22,7 +22,7 @@ use tidemark_protocol::{
 use crate::broker::{Connection, NewTopic, Server};
 
 /// Longest wait for the cluster to reach a state.
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 /// Time between two queries of the metadata.
 const QUERY_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -159,13 +159,13 @@ impl Cluster {
         what: &str,
         mut holds: impl FnMut(&MetadataResponse) -> bool,
     ) -> io::Result<MetadataResponse> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         loop {
             match self.metadata() {
                 Ok(metadata) if holds(&metadata) => return Ok(metadata),
                 seen if Instant::now() > deadline => {
                     return Err(io::Error::other(format!(
-                        "the cluster did not reach the state `{what}` within {PATIENCE:?}: {seen:?}"
+                        "the cluster did not reach the state `{what}` within {WAIT_MAX:?}: {seen:?}"
                     )));
                 }
                 _not_yet => thread::sleep(QUERY_INTERVAL),
@@ -226,7 +226,7 @@ impl Cluster {
         };
         let question =
             ListOffsetsRequest { partitions: vec![latest], isolation: Isolation::default() };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         loop {
             match leader.call(&question)?.partitions.pop() {
                 Some(Ok(_)) => return Ok(()),

@@ -23,7 +23,7 @@ const CREATE_TOPICS: (i16, i16) = (19, 2);
 const TIMEOUT_MS: i32 = 30_000;
 const TOPIC_EXISTS: i16 = 36;
 /// Longest wait for the cluster to reach a state.
-const PATIENCE: Duration = Duration::from_mins(2);
+const WAIT_MAX: Duration = Duration::from_mins(2);
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -100,7 +100,7 @@ impl RunningCluster {
     /// # Errors
     /// After two minutes.
     pub fn await_in_sync(&self, topic: &str) -> Result<u32> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         while Instant::now() < deadline {
             let mut answers = self.brokers.values().map(|one| metadata(one.address, Some(topic)));
             if let Some(Ok(found)) = answers.find(Result::is_ok)
@@ -111,7 +111,7 @@ impl RunningCluster {
             }
             thread::sleep(INTERVAL);
         }
-        bail!("{topic} is not in sync after {PATIENCE:?}")
+        bail!("{topic} is not in sync after {WAIT_MAX:?}")
     }
 
     /// Sends a signal to a broker that ends it, and waits for its end.
@@ -123,7 +123,7 @@ impl RunningCluster {
         let pid = pid_at(address)?;
         let id = Pid::from_raw(i32::try_from(pid)?).context("a process id")?;
         kill_process(id, signal)?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         while pid_at(address).is_ok_and(|now| now == pid) {
             ensure!(Instant::now() < deadline, "broker {node} does not end");
             thread::sleep(INTERVAL);
@@ -144,7 +144,7 @@ impl RunningCluster {
         let mut child = command.spawn()?;
         // It outlives this program. Until then a thread has to wait for its end.
         thread::spawn(move || child.wait());
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         while TcpStream::connect(process.address).is_err() {
             ensure!(Instant::now() < deadline, "broker {node} does not listen");
             thread::sleep(INTERVAL);
@@ -233,7 +233,7 @@ pub(crate) fn metadata(address: SocketAddr, topic: Option<&str>) -> Result<Metad
 /// A request of its own connection, and the answer behind its correlation id.
 pub(crate) fn call(address: SocketAddr, api: (i16, i16), body: &[u8]) -> io::Result<Bytes> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_MAX))?;
     io::Write::write_all(&mut stream, &request(api, 1, body, 0))?;
     let mut answer = Vec::new();
     read_frame(&mut stream, &mut answer)?;

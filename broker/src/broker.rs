@@ -33,7 +33,7 @@ use crate::{
 pub(crate) struct Broker {
     pub(crate) node: Arc<Node>,
     pub(crate) coordinators: Arc<Coordinators>,
-    /// How far consumer groups are behind.
+    /// Measures the lag of consumer groups.
     pub(crate) lag: Arc<LagWatch>,
     pub(crate) mirrors: Arc<Mirrors>,
     pub(crate) registry: Arc<Registry>,
@@ -64,7 +64,7 @@ impl Broker {
         !self.images.borrow().access().quotas.is_empty()
     }
 
-    /// Counts a new connection. Returns how long it has to wait before it is served, or `None` if that is too long.
+    /// Charges a new connection to its address's quota. Returns the delay before it is served, or `None` to reject it.
     pub(crate) fn charge_connection(&self, ip: IpAddr) -> Option<Duration> {
         let now = self.clock.now();
         let account = self.quotas.of_address(&self.image(), ip, now);
@@ -72,37 +72,37 @@ impl Broker {
         Some(self.throttled(Traffic::Connections, delay))
     }
 
-    /// Whether other nodes need a certificate of this cluster.
+    /// Whether other nodes must present a certificate of this cluster.
     pub(crate) fn demands_certificates(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.is_enforced())
     }
 
-    /// Refuses a client of a secured node that is starting. It could do everything, and the node would pass its changes on
-    /// to the controllers.
+    /// Rejects clients of a node with TLS until its metadata is current. Without the current ACLs,
+    /// the node could allow them everything, and forward their changes to the controllers.
     pub(crate) fn require_rules(&self, identity: &Identity) -> Result<(), Failure> {
         let needs_none = matches!(identity, Identity::Node(_) | Identity::Administrator);
         if needs_none || self.tls.is_none() { Ok(()) } else { self.require_current() }
     }
 
-    /// Whose tokens clients may log in with.
+    /// The issuers whose tokens are accepted for authentication.
     pub(crate) fn token_issuers(&self) -> Option<Arc<Issuers>> {
         self.tls.as_ref()?.token_issuers()
     }
 
-    /// What clients may do that have not logged in.
+    /// What the ACLs allow unauthenticated clients to do.
     pub(crate) fn anonymous_access(&self) -> AnonymousAccess {
         self.slots.anonymous_access(self.image().access())
     }
 
-    /// Sends a client away that has not logged in, if there is one, where clients are to log in.
+    /// Evicts one unauthenticated connection if ACLs are enforced. Returns whether it did.
     pub(crate) fn evict_unauthenticated(&self) -> bool {
         self.image().access().enforced && self.slots.evict_unauthenticated()
     }
 
-    /// Has the client keep its place for as long as its login counts.
+    /// Exempts a connection from eviction for as long as the caller's credentials are valid.
     pub(crate) fn mark_authenticated(&self, caller: &Caller, slot: &ConnectionSlot) {
         slot.mark_authenticated(&caller.identity);
-        // The password may have changed while the client logged in.
+        // The password may have changed during the authentication.
         if caller.identity.has_lapsed(self.image().access()) {
             slot.close();
         }

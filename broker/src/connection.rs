@@ -55,7 +55,7 @@ const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
 /// How long a request may wait for memory, or hold it while others wait, in units of
 /// `send_timeout`. The default equals the longest request timeout of any Kafka client, librdkafka's
 /// one minute.
-const PATIENCE_SEND_TIMEOUTS: u32 = 2;
+const MEMORY_WAIT_SEND_TIMEOUTS: u32 = 2;
 /// Memory overhead of an in-flight request, in addition to its bytes.
 const REQUEST_OVERHEAD_BYTES: usize = 512;
 /// Ticks that a draining connection gets to send its last responses.
@@ -396,12 +396,12 @@ impl<D: ProtocolHandler> Connection<D> {
                 self.waiting = Some(request);
                 return Ok(());
             }
-            let begun = self.handler.begin(request).await;
+            let started = self.handler.begin(request).await;
             let leases = self.intake.take_leases();
-            if let Started::Reply { held_bytes, pending } = begun {
+            if let Started::Reply { held_bytes, pending } = started {
                 let (held_bytes, pending) = holding(held_bytes, pending, leases);
                 self.in_flight_bytes += held_bytes;
-                self.unanswered.begun(order);
+                self.unanswered.started(order);
                 self.in_flight.push(order, held_bytes, pending);
                 self.count_requests();
             }
@@ -543,8 +543,8 @@ impl<D: ProtocolHandler> Connection<D> {
         }
         if self.memory.uploads.waiting() > 0 && !self.handler.is_node() {
             let is_stalled = !self.ticks.received && self.stream.unread_bytes() == 0;
-            let patience = self.limits.send_timeout * PATIENCE_SEND_TIMEOUTS;
-            self.intake.check_patience(patience, (&self.buffer, is_stalled))?;
+            let wait_max = self.limits.send_timeout * MEMORY_WAIT_SEND_TIMEOUTS;
+            self.intake.check_memory_wait(wait_max, (&self.buffer, is_stalled))?;
         }
         let owes_bytes = self.owes_bytes();
         let ticks = &mut self.ticks;

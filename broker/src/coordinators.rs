@@ -146,7 +146,7 @@ enum Ask<C: Coordinator> {
         request: C::Request,
         reply: Reply<C>,
     },
-    /// Something about the machine that leaves no record.
+    /// Runs a closure on the state machine, without writing a record.
     WithMachine {
         partition: PartitionIndex,
         visit: Visitor<C>,

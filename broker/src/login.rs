@@ -154,7 +154,7 @@ impl Login {
 }
 
 impl Refused {
-    /// What the client is told. It does not say whether there is such a user.
+    /// The message for the client. It does not say whether there is such a user.
     pub(crate) fn for_client(&self) -> String {
         match self.reason {
             Reason::UnknownUser | Reason::WrongPassword => {
@@ -168,7 +168,7 @@ impl Refused {
         }
     }
 
-    /// What the operator of the cluster is told.
+    /// The message for the operator.
     pub(crate) fn for_log(&self) -> &'static str {
         match self.reason {
             Reason::UnknownUser => {

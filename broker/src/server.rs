@@ -52,13 +52,13 @@ use crate::{
     tls::Tls,
 };
 
-/// Logs that a replay of the journal syncs at the same time.
+/// The number of logs that a replay of the journal fsyncs concurrently.
 const REPLAY_THREADS: usize = 16;
 /// Segments may use one in this many of the process's file descriptors.
 const SEGMENT_FILES_SHARE: usize = 2;
-/// Deleted files may be open for one in this many segments.
+/// One deleted file may stay open for every this many open segments.
 const DELETED_FILES_SHARE: usize = 4;
-/// Most open segment files, well under the usual `vm.max_map_count` of 65530.
+/// The limit on open segment files, well under the usual `vm.max_map_count` of 65530.
 const SEGMENT_FILES_MAX: usize = 24_000;
 
 /// Why a broker did not start, or did not stop cleanly.
@@ -81,9 +81,9 @@ pub enum ServerError {
     MetadataGone { dir: PathBuf },
     #[error("cannot secure connections: {0}")]
     Security(#[from] DirectoryError),
-    #[error("{0} logs were not closed in order; the next start recovers them")]
+    #[error("{0} logs were not closed cleanly; the next start recovers them")]
     Unclean(usize),
-    #[error("the mark of a clean shutdown was not written: {0}")]
+    #[error("cannot write the clean-shutdown marker: {0}")]
     Close(DiskError),
 }
 
@@ -97,7 +97,7 @@ pub async fn run(
     run_with_gate(config, metrics, health, Gate::default(), shutdown).await
 }
 
-/// As [`run`], and decides who may pass the `gate` of its HTTP port.
+/// Like [`run`], and also connects `gate`, which authorizes requests on the HTTP port, to the broker.
 pub async fn run_with_gate(
     config: Config,
     metrics: Metrics,
@@ -131,8 +131,8 @@ async fn run_on(
         tracing::info!("stopped before this node joined a cluster");
         return Ok(());
     };
-    // These stop one after the other, not with the process's signal: stopping begins with leaving
-    // the cluster.
+    // These do not share the process's shutdown signal, because the broker must first hand over its
+    // leaderships.
     let (threads, tasks) = (Tasks::new(Shutdown::new()), Tasks::new(Shutdown::new()));
     let environment = Environment {
         clock: Clock::start(),
@@ -167,7 +167,7 @@ async fn bind(
     Ok((socket, bound))
 }
 
-/// A broker from its start to its end.
+/// Owns a broker and its threads from startup to shutdown.
 pub(crate) struct Server {
     pub(crate) broker: Arc<Broker>,
     /// Threads that outlive the connections, because connections wait for them.
@@ -178,7 +178,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts the broker, and stops it at `shutdown`. `address`: where it listens.
+    /// Starts the broker that listens on `address`, and stops it at `shutdown`.
     pub(crate) async fn run(
         self,
         start: Start,
@@ -200,7 +200,7 @@ impl Server {
         };
         match outcome {
             Some(Some(())) => {
-                self.leave().await;
+                self.hand_over_leadership().await;
                 self.stop().await
             }
             Some(None) => {
@@ -215,7 +215,7 @@ impl Server {
         }
     }
 
-    /// Gives the controller, the flusher and the shards their threads.
+    /// Starts the threads of the controller, the flusher and the shards.
     fn start_threads(&self, workers: Workers) -> io::Result<Hosts> {
         let Workers { controller, shards, hosts } = workers;
         let Self { broker, threads, flusher, .. } = self;
@@ -224,7 +224,7 @@ impl Server {
             threads.spawn_thread("controller", move || controller.run())?;
         }
         flusher.start_threads(threads, &broker.clock, &broker.metrics)?;
-        // Neighbours get different threads, and so do the partitions of a topic.
+        // Adjacent shards get different threads, which spreads a topic's partitions over the threads.
         let count = broker.config.shard_threads as usize;
         let mut shares: Vec<_> = (0..count).map(|_| Vec::new()).collect();
         for (index, shard) in shards.into_iter().enumerate() {
@@ -279,7 +279,7 @@ fn raise_open_files_limit() -> usize {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!(%error, "the limit on open files stays as it is");
+        tracing::warn!(%error, "cannot raise the limit on open files");
     }
     let limit = getrlimit(Resource::Nofile).current;
     let limit = limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));

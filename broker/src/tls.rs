@@ -49,7 +49,7 @@ use crate::{
 
 /// How often the directory is read again. Kubernetes swaps links, which no watch on a file reports.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// Certificates are valid for [`CERTIFICATE_VALID`], and are made anew after this time.
+/// Certificates are valid for [`CERTIFICATE_VALID`], and are reissued after this time.
 const RENEWED_AFTER_MS: i64 = 24 * 60 * 60 * 1000;
 /// Names asked for by clients for which a certificate is kept.
 const NAMES_KEPT_MAX: usize = 64;

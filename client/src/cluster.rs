@@ -231,7 +231,7 @@ impl Cluster {
         };
         let answer = pages::metadata(request, ask).await?;
         if answer.metadata_index <= self.metadata().index {
-            // A broker without news may be cut off from the cluster: ask another one next time.
+            // A broker without newer metadata may be cut off from the cluster: ask another one next time.
             self.prefer_next_broker();
         }
         Ok(self.update_metadata(answer, topics))

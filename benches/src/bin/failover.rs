@@ -29,7 +29,7 @@ const WINDOW: usize = 1_000;
 /// Acknowledgements before a kill, so that connections and caches are warm.
 const WARM: usize = 100;
 /// Longest outage before this program gives up.
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 /// Most kills that only move leadership, until a node matches the wanted victim.
 const SHUFFLES_MAX: usize = 20;
 
@@ -211,7 +211,7 @@ impl Probe {
     }
 
     fn next(&self) -> Result<(Instant, Instant)> {
-        let next = self.acknowledgements.recv_timeout(PATIENCE);
+        let next = self.acknowledgements.recv_timeout(WAIT_MAX);
         next.context("no record was acknowledged in time")
     }
 

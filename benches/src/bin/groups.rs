@@ -32,7 +32,7 @@ use tokio::{sync::watch, task::JoinHandle};
 const TOPIC: &str = "groups";
 const GROUP: &str = "groups";
 /// Longest wait for any step before this program gives up.
-const PATIENCE: Duration = Duration::from_mins(2);
+const WAIT_MAX: Duration = Duration::from_mins(2);
 /// How long partitions are observed after a change.
 const SETTLED: Duration = Duration::from_secs(3);
 /// How often the group's state is queried, which is the resolution of the measurement.
@@ -170,7 +170,7 @@ async fn connect(address: &[String]) -> Result<Client> {
 
 async fn rebalances(arguments: &Arguments, address: &[String]) -> Result<[Change; 4]> {
     let client = connect(address).await?;
-    let admin = client.admin().with_timeout(PATIENCE);
+    let admin = client.admin().with_timeout(WAIT_MAX);
     // With durability `memory`, because the disk's flushes are not part of this measurement.
     let topic = NewTopic::new(TOPIC).partitions(arguments.partitions);
     admin.create_topic(topic.setting("durability", "memory")).await?;
@@ -269,8 +269,8 @@ async fn write(
 
 /// Waits until the group is stable with `count` members.
 async fn stable(client: &Client, count: usize) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
-    let admin = client.admin().with_timeout(PATIENCE);
+    let deadline = Instant::now() + WAIT_MAX;
+    let admin = client.admin().with_timeout(WAIT_MAX);
     loop {
         if let Ok(group) = admin.describe_group(GROUP).await
             && group.members.len() == count
@@ -280,7 +280,7 @@ async fn stable(client: &Client, count: usize) -> Result<()> {
         }
         ensure!(
             Instant::now() < deadline,
-            "the group is not stable with {count} members after {PATIENCE:?}"
+            "the group is not stable with {count} members after {WAIT_MAX:?}"
         );
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
@@ -345,7 +345,7 @@ async fn commits(arguments: &Arguments, address: &[String]) -> Result<Commits> {
         let (client, count) = (client.clone(), Arc::clone(&count));
         tasks.push(spawn(async move {
             let group = format!("committer-{number}");
-            let admin = client.admin().with_timeout(PATIENCE);
+            let admin = client.admin().with_timeout(WAIT_MAX);
             let mut latencies = Histogram::<u64>::new(3)?;
             let mut offset = 0;
             while Instant::now() < until {

@@ -33,7 +33,7 @@ use tidemark_protocol::{
 /// Coordinators of a cluster.
 const COORDINATORS: u32 = 16;
 /// How long an id may have to wait for its producer.
-const PATIENCE: Duration = Duration::from_mins(2);
+const WAIT_MAX: Duration = Duration::from_mins(2);
 const TIMEOUT_MS: u32 = 60_000;
 
 /// Measures what transactional ids or groups cost that come and go.
@@ -142,7 +142,7 @@ fn commit_once(
 
 /// Tries again as clients do.
 fn call<R: Request>(connection: &mut Connection, request: &R) -> io::Result<R::Response> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         match connection.call(request) {
             Err(error) if is_retriable(&error) && Instant::now() < deadline => {

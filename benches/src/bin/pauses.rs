@@ -35,7 +35,7 @@ const WATCHED: Duration = Duration::from_secs(3);
 /// How much of a client's log before a pause is shown with it.
 const LOG_BEFORE: Duration = Duration::from_millis(20);
 /// Longest pause before this program gives up.
-const PATIENCE: Duration = Duration::from_mins(2);
+const WAIT_MAX: Duration = Duration::from_mins(2);
 
 /// Measures how long producers of Kafka's clients stop when a leader is killed or restarted.
 #[derive(Parser, Serialize)]
@@ -141,7 +141,7 @@ fn measure(brokers: &mut Brokers, client: KafkaClient, arguments: &Arguments) ->
         let explain = arguments.explain.map(Duration::from_millis);
         let begin = |what| Watch::begin(&producer, what, explain);
         for _ in 0..WARM {
-            producer.acknowledged.recv_timeout(PATIENCE).context("nothing is acknowledged")?;
+            producer.acknowledged.recv_timeout(WAIT_MAX).context("nothing is acknowledged")?;
         }
         let pause = begin("nothing happens").settle(STEADY)?;
         pauses.undisturbed.push(milliseconds(pause));
@@ -259,7 +259,7 @@ impl<'p> Watch<'p> {
         let called = Instant::now();
         let (mut longest, mut began, mut ended) = (Duration::ZERO, called, called);
         loop {
-            match self.producer.acknowledged.recv_timeout(PATIENCE) {
+            match self.producer.acknowledged.recv_timeout(WAIT_MAX) {
                 Ok(at) => {
                     let pause = at.saturating_duration_since(self.last);
                     if pause > longest {

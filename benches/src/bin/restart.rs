@@ -36,7 +36,7 @@ use tidemark_protocol::{
 
 const TOPIC: &str = "restart";
 /// Longest wait for any answer of the broker.
-const PATIENCE: Duration = Duration::from_mins(2);
+const WAIT_MAX: Duration = Duration::from_mins(2);
 
 /// Measures how long a broker with much data takes to start after it was killed.
 #[derive(Parser, Serialize)]
@@ -195,7 +195,7 @@ impl Trial<'_> {
     fn lanes(&self, broker: &Server) -> Result<Vec<StoreLane>> {
         let open = |partition: &TopicPartition| {
             let lane = Connection::open(broker.address)?.store_lane(*partition, self.batch.len());
-            lane.stream.set_read_timeout(Some(PATIENCE))?;
+            lane.stream.set_read_timeout(Some(WAIT_MAX))?;
             Ok(lane)
         };
         self.partitions.iter().map(open).collect()
@@ -240,7 +240,7 @@ impl Trial<'_> {
         let (mut bytes, began) = (0, Instant::now());
         for (partition, end) in self.partitions.iter().zip(&self.ends) {
             let lane = Connection::open(broker.address)?.read_lane(*partition)?;
-            lane.stream.set_read_timeout(Some(PATIENCE))?;
+            lane.stream.set_read_timeout(Some(WAIT_MAX))?;
             let wanted = end / self.batch_records * self.batch.len() as u64;
             load::read(vec![lane], wanted)?;
             bytes += wanted;

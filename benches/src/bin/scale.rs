@@ -29,7 +29,7 @@ const TOPIC: &str = "scale";
 /// Size of each record, in bytes.
 const RECORD_BYTES: usize = 100;
 /// Longest wait for any answer of the broker.
-const PATIENCE: Duration = Duration::from_mins(2);
+const WAIT_MAX: Duration = Duration::from_mins(2);
 
 /// Measures the cost of many partitions on one broker.
 #[derive(Parser, Serialize)]
@@ -218,7 +218,7 @@ impl Walk<'_> {
         let batch_bytes = self.batch.len();
         let (partitions, batches) = (self.partitions.clone(), self.partitions.len() as u64);
         let lane = Connection::open(broker.address)?.store_lane(partitions[0], batch_bytes);
-        lane.stream.set_read_timeout(Some(PATIENCE))?;
+        lane.stream.set_read_timeout(Some(WAIT_MAX))?;
         let head: Head = Box::new(move |number| {
             let index = usize::try_from(number).expect("counts partitions");
             produce_head(partitions[index], index as u64, batch_bytes)
@@ -234,7 +234,7 @@ impl Walk<'_> {
     fn consume(&mut self, broker: &Server, batches: usize) -> Result<()> {
         for partitions in self.partitions.chunks(REQUEST_PARTITIONS_MAX) {
             let lane = Connection::open(broker.address)?.shared_read_lane(partitions)?;
-            lane.stream.set_read_timeout(Some(PATIENCE))?;
+            lane.stream.set_read_timeout(Some(WAIT_MAX))?;
             load::read(vec![lane], (partitions.len() * batches * self.batch.len()) as u64)?;
         }
         Ok(())

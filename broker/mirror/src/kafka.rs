@@ -113,7 +113,7 @@ pub fn decode_throttled<C: Call>(
     let mut response = Reader::new(frame, version, version >= C::FLEXIBLE_FROM);
     let mut read = || {
         if response.i32()? != correlation {
-            return Err(ResponseError::Malformed("it answers another request"));
+            return Err(ResponseError::Malformed("it belongs to a different request"));
         }
         // The header of ApiVersions has no tagged fields, so that every client can read it.
         if C::KEY != ApiVersions::KEY {

@@ -19,22 +19,22 @@ use tokio::sync::watch;
 use super::{Identity, network};
 use crate::process::tasks::Shutdown;
 
-/// Between two log lines about clients that are sent away.
+/// The minimum interval between two warnings about evictions.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// What clients may do that have not logged in.
+/// The most that any ACL allows unauthenticated clients to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AnonymousAccess {
     None,
-    /// Some can read, and none can write.
+    /// An ACL allows them to read or describe, and none allows more.
     Read,
-    /// Some can write, or rules are not enforced.
+    /// An ACL allows them more than reading, or ACLs are not enforced.
     Write,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionSlots {
-    /// What rules allow without a login, and which rules this is true for.
+    /// The cached anonymous access, and the ACLs from which it was computed.
     anonymous: Mutex<Option<(Arc<Access>, AnonymousAccess)>>,
     registry: Arc<Mutex<Registry>>,
 }
@@ -42,15 +42,15 @@ pub(crate) struct ConnectionSlots {
 #[derive(Debug, Default)]
 struct Registry {
     next_id: u64,
-    /// Of clients that have not logged in, by address and in the order in which they came.
+    /// The signals that close unauthenticated connections, by address and then by age.
     unauthenticated: HashMap<IpAddr, BTreeMap<u64, Shutdown>>,
-    /// Of the others.
-    known: HashMap<u64, (Identity, Shutdown)>,
+    /// The identities of authenticated connections, and the signals that close them.
+    authenticated: HashMap<u64, (Identity, Shutdown)>,
     /// When an eviction of unauthenticated clients was last logged.
     logged_at: Option<Instant>,
 }
 
-/// The place of a connection. Once it was dropped, the connection cannot be sent away.
+/// The registration of one connection. Dropping it frees the slot.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlot {
     registry: Arc<Mutex<Registry>>,
@@ -59,10 +59,10 @@ pub(crate) struct ConnectionSlot {
 }
 
 impl ConnectionSlots {
-    /// What a client may do before it logs in.
+    /// What a client may do before it authenticates.
     ///
-    /// The answer is the same for all addresses and requests, so that one look at the rules is enough until they change.
-    /// Evaluating 100,000 ACLs for each unauthenticated client would cost more than serving it.
+    /// The result is the same for all addresses and requests, so it is cached until the ACLs change. Evaluating 100,000
+    /// ACLs for each unauthenticated client would cost more than serving it.
     pub(crate) fn anonymous_access(&self, access: &Arc<Access>) -> AnonymousAccess {
         if !access.enforced {
             return AnonymousAccess::Write;
@@ -78,7 +78,7 @@ impl ConnectionSlots {
         level
     }
 
-    /// Takes a place for a connection that ends when `close` is started.
+    /// Registers a new, unauthenticated connection, which must end when `close` is started.
     pub(crate) fn acquire(&self, client: IpAddr, close: Shutdown) -> ConnectionSlot {
         let address = network(client);
         let mut registry = lock(&self.registry);
@@ -97,7 +97,7 @@ impl ConnectionSlots {
         let (address, count) = (*address, connections.len());
         let Some((id, close)) = connections.pop_first() else { return false };
         registry.remove_if_empty(address);
-        tracing::debug!(%address, number = id, "a client that has not logged in is sent away");
+        tracing::debug!(%address, number = id, "evicted an unauthenticated client");
         close.start();
         if registry.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             registry.logged_at = Some(Instant::now());
@@ -105,13 +105,13 @@ impl ConnectionSlots {
                 %address,
                 count,
                 "`max_connections` reached; closing unauthenticated connections, starting with \
-                 the address that has the busiest"
+                 the address that has the most"
             );
         }
         true
     }
 
-    /// Sends clients away whose logins count no longer, as the metadata change, until shutdown.
+    /// Closes connections whose credentials a metadata change has revoked. Runs until `stop`.
     pub(crate) async fn watch_credentials(
         &self,
         mut images: watch::Receiver<Arc<Image>>,
@@ -131,21 +131,22 @@ impl ConnectionSlots {
 
     fn close_revoked(&self, access: &Access) {
         let registry = lock(&self.registry);
-        let revoked = registry.known.values().filter(|(identity, _)| identity.has_lapsed(access));
+        let revoked =
+            registry.authenticated.values().filter(|(identity, _)| identity.has_lapsed(access));
         revoked.for_each(|(_, close)| close.start());
     }
 }
 
 impl ConnectionSlot {
-    /// The client has logged in. It leaves no more to make room, but when its login counts no longer.
+    /// Exempts the connection from eviction. From now on, it is closed when its credentials are revoked.
     pub(crate) fn mark_authenticated(&self, identity: &Identity) {
         let mut registry = lock(&self.registry);
         if let Some(close) = registry.remove(self) {
-            registry.known.insert(self.id, (identity.clone(), close));
+            registry.authenticated.insert(self.id, (identity.clone(), close));
         }
     }
 
-    /// Sends the client away.
+    /// Signals the connection to close.
     pub(crate) fn close(&self) {
         if let Some(close) = lock(&self.registry).remove(self) {
             close.start();
@@ -164,7 +165,7 @@ impl Registry {
         let connections = self.unauthenticated.get_mut(&slot.address);
         let unauthenticated = connections.and_then(|connections| connections.remove(&slot.id));
         self.remove_if_empty(slot.address);
-        unauthenticated.or_else(|| self.known.remove(&slot.id).map(|(_, close)| close))
+        unauthenticated.or_else(|| self.authenticated.remove(&slot.id).map(|(_, close)| close))
     }
 
     fn remove_if_empty(&mut self, address: IpAddr) {
@@ -195,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_of_the_most_crowded_address_leaves() {
+    fn the_oldest_connection_of_the_busiest_address_is_evicted() {
         let slots = ConnectionSlots::default();
         let acquire = |address: &str| {
             let close = Shutdown::new();
@@ -215,8 +216,8 @@ mod tests {
         drop((crowd, alone));
         let registry = lock(&slots.registry);
         assert!(
-            registry.unauthenticated.is_empty() && registry.known.is_empty(),
-            "nothing is kept of them"
+            registry.unauthenticated.is_empty() && registry.authenticated.is_empty(),
+            "all slots are freed"
         );
     }
 }

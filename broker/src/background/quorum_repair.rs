@@ -44,18 +44,18 @@ async fn repair(node: &Node, local: &ControllerHandle) {
         let mut absent: BTreeSet<_> = node.config.controllers.keys().copied().collect();
         absent.extend(members().map(|it| it.id.node).chain(replaced.iter().copied()));
         absent.retain(|id| status.is_leader && !is_alive(id));
-        let has_seat = |id| replaced.contains(&id) || members().any(|it| it.id.node == id);
-        let newcomers = absent.into_iter().map(|id| newcomer(node, id, has_seat(id)));
+        let is_member = |id| replaced.contains(&id) || members().any(|it| it.id.node == id);
+        let candidates = absent.into_iter().map(|id| candidate(node, id, is_member(id)));
         let is_unlisted =
-            |id| status.is_leader && !has_seat(id) && !node.config.controllers.contains_key(&id);
-        let (newcomers, unlisted) = tokio::join!(
-            join_all(newcomers),
-            unlisted_newcomers(node, is_unlisted, &mut ruled_out)
+            |id| status.is_leader && !is_member(id) && !node.config.controllers.contains_key(&id);
+        let (candidates, unlisted) = tokio::join!(
+            join_all(candidates),
+            unlisted_candidates(node, is_unlisted, &mut ruled_out)
         );
-        let mut newcomers = newcomers.into_iter().flatten().chain(unlisted);
+        let mut candidates = candidates.into_iter().flatten().chain(unlisted);
         // The questions took time.
         let Ok(status) = local.status().await else { continue };
-        let Some(change) = newcomers.find_map(|it| step(&status, it)) else {
+        let Some(change) = candidates.find_map(|it| step(&status, it)) else {
             continue;
         };
         match change {
@@ -75,12 +75,12 @@ async fn repair(node: &Node, local: &ControllerHandle) {
     }
 }
 
-/// The voter id of a node with the controller role that may be added. A node that `has_seat` is or
-/// was just a member, and may return with any directory: for example with its own volume, after it
+/// The voter id of a node with the controller role that may be added. If it is or just was
+/// a member (`is_member`), it may return with any directory: for example with its own volume, after it
 /// has run on the empty mount point.
-async fn newcomer(node: &Node, id: NodeId, has_seat: bool) -> Option<VoterId> {
+async fn candidate(node: &Node, id: NodeId, is_member: bool) -> Option<VoterId> {
     let hello = hello(node, id).await?;
-    (hello.voters?.is_empty() || has_seat)
+    (hello.voters?.is_empty() || is_member)
         .then_some(VoterId { node: id, directory: hello.directory })
 }
 
@@ -88,7 +88,7 @@ async fn newcomer(node: &Node, id: NodeId, has_seat: bool) -> Option<VoterId> {
 /// quorum grows, they have the new list before this node is restarted with it.
 ///
 /// A setting changes only with a restart, so the processes in `ruled_out` are not asked again.
-async fn unlisted_newcomers(
+async fn unlisted_candidates(
     node: &Node,
     is_unlisted: impl Fn(NodeId) -> bool,
     ruled_out: &mut BTreeMap<NodeId, IncarnationId>,
@@ -101,16 +101,16 @@ async fn unlisted_newcomers(
         .filter(|(id, incarnation)| ruled_out.get(id) != Some(incarnation))
         .collect();
     let hellos = join_all(asked.iter().map(|(id, _)| hello(node, *id))).await;
-    let mut newcomers = Vec::new();
+    let mut candidates = Vec::new();
     for ((id, incarnation), hello) in asked.into_iter().zip(hellos) {
         let Some(hello) = hello else { continue };
         if hello.controllers.contains(&id) && hello.voters.is_some_and(|it| it.is_empty()) {
-            newcomers.push(VoterId { node: id, directory: hello.directory });
+            candidates.push(VoterId { node: id, directory: hello.directory });
         } else {
             ruled_out.insert(id, incarnation);
         }
     }
-    newcomers
+    candidates
 }
 
 /// The response of node `id`, if it is reachable and belongs to this cluster.
@@ -126,20 +126,20 @@ async fn hello(node: &Node, id: NodeId) -> Option<QuorumHelloResponse> {
     (hello.node == id && hello.cluster_id == node.cluster_id).then_some(hello)
 }
 
-/// The next change that brings `newcomer` into the quorum.
+/// The next change that brings `candidate` into the quorum.
 ///
 /// The old directory goes first. With both as voters, the loss of the new disk too would cost two
 /// votes of four.
-fn step(status: &QuorumStatus, newcomer: VoterId) -> Option<VoterChange> {
+fn step(status: &QuorumStatus, candidate: VoterId) -> Option<VoterChange> {
     let alive = status.voters.iter().filter(|voter| voter.is_alive).count();
     if !status.is_leader || 2 * alive <= status.voters.len() {
         return None;
     }
     let mut members = status.voters.iter().chain(&status.learners);
-    match members.find(|member| member.id.node == newcomer.node) {
-        None => Some(VoterChange::Add(newcomer)),
+    match members.find(|member| member.id.node == candidate.node) {
+        None => Some(VoterChange::Add(candidate)),
         // If it is alive, two processes have the same node id.
-        Some(old) => (old.id != newcomer && !old.is_alive).then_some(VoterChange::Remove(old.id)),
+        Some(old) => (old.id != candidate && !old.is_alive).then_some(VoterChange::Remove(old.id)),
     }
 }
 

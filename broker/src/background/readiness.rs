@@ -84,7 +84,7 @@ async fn watch(node: &Node) {
                     format!("the active controller cannot be reached: {}", failure.message);
                 health.raise(Reason::Controller, message);
             }
-            Err(failure) => tracing::debug!(%failure, "the active controller does not answer"),
+            Err(failure) => tracing::debug!(%failure, "the active controller does not respond"),
         }
         sleep(INTERVAL).await;
     }

@@ -18,7 +18,7 @@ use crate::{cluster::peers::pause, node::RegistrationState};
 /// Heartbeats in one session timeout.
 const HEARTBEATS_PER_SESSION: u32 = 4;
 
-/// The registration of this run of the broker. One request is on its way at a time.
+/// The registration of this broker process. At most one request is in flight.
 #[derive(Debug)]
 pub(crate) struct Registration {
     register: RegisterBroker,
@@ -36,14 +36,14 @@ pub(crate) struct Registration {
     heard_ms: u64,
 }
 
-/// What the controller does not know yet.
+/// The most urgent change that has not been reported to the controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Unreported {
     None,
-    /// Newer metadata was followed. Only a fenced broker hurries to say so: it waits for nothing
-    /// else.
+    /// Newer metadata was applied. Only a fenced broker reports that at once, because it is waiting
+    /// to be unfenced.
     Followed,
-    /// To be said at once.
+    /// A change that must be reported at once.
     Urgent,
 }
 
@@ -56,7 +56,7 @@ pub(crate) enum ControllerRequest {
     Heartbeat {
         request: HeartbeatRequest,
         timeout_ms: u64,
-        /// The connection so far seems to swallow what is sent.
+        /// Whether to reconnect, because requests on the current connection keep timing out.
         over_new_connection: bool,
     },
 }
@@ -115,13 +115,13 @@ impl Registration {
         self.next_ms.map(|next_ms| if is_urgent { now_ms } else { next_ms })
     }
 
-    /// Something has changed that the controller should learn at once, or there is another
-    /// controller.
+    /// Makes the next request due at once, after an urgent change or when the active controller
+    /// changes.
     pub(crate) fn hurry(&mut self) {
         self.unreported = Unreported::Urgent;
     }
 
-    /// The partitions here are as newer metadata says.
+    /// Records that newer metadata has been applied to the local partitions.
     pub(crate) fn followed(&mut self) {
         self.unreported = self.unreported.max(Unreported::Followed);
     }
@@ -149,7 +149,7 @@ impl Registration {
             }
             Err(failure) => {
                 if let ErrorCode::StaleBrokerEpoch | ErrorCode::UnknownBroker = failure.code {
-                    // Registered over, or forgotten: what this broker leads it must prove anew.
+                    // The registration was replaced or removed, so the broker must register again before it may lead.
                     tracing::warn!(%failure, "registering again");
                     self.state = RegistrationState::default();
                 }
@@ -164,7 +164,7 @@ impl Registration {
         self.timeouts = if failure.code == ErrorCode::Timeout { self.timeouts + 1 } else { 0 };
         let pause_ms = u64::try_from(pause(self.failures).as_millis()).unwrap_or(u64::MAX);
         self.next_ms = Some(now_ms + pause_ms.min(self.heartbeat_interval_ms()));
-        tracing::debug!(%failure, "the controller did not answer");
+        tracing::debug!(%failure, "the controller did not respond");
     }
 
     fn heartbeat_interval_ms(&self) -> u64 {

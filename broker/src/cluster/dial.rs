@@ -1,5 +1,5 @@
 //! Opens a byte stream to another node: resolves its name, secures the connection and exchanges
-//! prefaces. The name is resolved anew each time.
+//! prefaces. The name is resolved again each time.
 
 use std::{io, net::SocketAddr, time::Duration};
 

@@ -12,21 +12,21 @@ use tidemark_protocol::{
 
 use crate::disk::Disk;
 
-/// What a node has yet to learn that has applied the metadata up to some index.
+/// The committed metadata that follows the index which a node has applied.
 #[derive(Clone, Debug)]
 pub(crate) struct MetadataUpdate {
     pub(crate) leader: Option<NodeId>,
     term: u64,
     committed_index: u64,
-    /// With their records as the log stores them.
+    /// The entries, with their records encoded as in the log.
     entries: Vec<(EntryId, Bytes)>,
-    /// Instead of entries.
+    /// A snapshot, if the log cannot supply the entries.
     snapshot: Option<LatestSnapshot>,
 }
 
 impl MetadataUpdate {
-    /// Everything from `from_index` on, about `bytes_max` of it. `previous_term`: of the last entry
-    /// that the node has.
+    /// Collects about `bytes_max` of metadata from `from_index` on. `previous_term` is the term of
+    /// the node's last entry.
     pub(crate) fn since(
         quorum: &RaftQuorum<Disk>,
         (from_index, previous_term): (u64, u64),
@@ -34,7 +34,7 @@ impl MetadataUpdate {
     ) -> Self {
         let status = quorum.status();
         let entries = quorum.encoded_entries(from_index, previous_term, bytes_max);
-        // A node that is ahead waits for this controller to follow.
+        // A node that is ahead waits for this controller to catch up.
         let newer = || quorum.latest_snapshot().filter(|latest| latest.index >= from_index);
         let snapshot = if entries.is_none() { newer() } else { None };
         Self {
@@ -50,7 +50,7 @@ impl MetadataUpdate {
         self.entries.is_empty() && self.snapshot.is_none()
     }
 
-    /// The answer, and its payload.
+    /// Builds the response and its payload.
     pub(crate) fn into_response(self, cluster_id: String) -> (FetchMetadataResponse, Bytes) {
         let mut response = FetchMetadataResponse {
             cluster_id,
@@ -80,10 +80,9 @@ impl MetadataUpdate {
 
 /// The metadata as a node has fetched it so far.
 ///
-/// It applies what was committed, checks that each entry follows the one before by index and term,
-/// and begins anew from a snapshot when the controller's history is another than its own. It
-/// refuses to guess: what does not apply ends the node's trust in its image, and everything is
-/// fetched again.
+/// It applies committed entries, and checks that each follows the previous one by index and term.
+/// It restarts from a snapshot if the controller's history differs from its own. If an entry cannot
+/// be applied, it discards the image and fetches everything again.
 #[derive(Debug)]
 pub(crate) struct FetchedMetadata {
     cluster_id: String,
@@ -97,7 +96,7 @@ impl FetchedMetadata {
         Self { cluster_id, image: Image::default(), term: 0 }
     }
 
-    /// Asks for what follows; the controller waits up to `wait` for news.
+    /// The request for the next entries. The controller waits up to `wait` for some to be committed.
     pub(crate) fn request(&self, node: NodeId, wait: Duration) -> FetchMetadataRequest {
         FetchMetadataRequest {
             node,
@@ -107,7 +106,7 @@ impl FetchedMetadata {
         }
     }
 
-    /// Takes in an answer. Gives the image if it has changed, or says why the answer is of no use.
+    /// Applies a response. Returns the image if it has changed, or the reason why the response is unusable.
     pub(crate) fn take_in(
         &mut self,
         response: &FetchMetadataResponse,

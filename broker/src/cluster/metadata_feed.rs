@@ -30,7 +30,7 @@ use crate::{
     process::tasks::{Shutdown, Tasks},
 };
 
-/// How long a broker that follows the metadata lets a controller wait for news.
+/// How long a controller may hold a metadata fetch while it has no new entries.
 const METADATA_WAIT: Duration = Duration::from_millis(500);
 /// How often a node that votes is looked at, in case it does no more.
 const VOTE_LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ const VOTE_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const LEADERLESS_LOOKS: u32 = 3;
 /// How long a controller may take to say who the voters are.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
-/// How much longer than the controller waits for news its answer is waited for.
+/// How much longer than that a broker waits for the response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Failures in a row, a few seconds' worth, after which their reasons are logged as warnings.

@@ -268,7 +268,7 @@ impl Peers {
                     biased;
                     () = peer.closed() => {}
                     () = silence(&peer) => {
-                        tracing::debug!(node, "a node does not answer any more");
+                        tracing::debug!(node, "a node has stopped responding");
                         peer.close();
                     }
                 }
@@ -327,10 +327,10 @@ mod tests {
     use super::*;
     use crate::process::tasks::Shutdown;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     async fn accepted(listener: &TcpListener) -> TcpStream {
-        let accepted = tokio::time::timeout(PATIENCE, listener.accept()).await;
+        let accepted = tokio::time::timeout(TIMEOUT, listener.accept()).await;
         accepted.expect("a connection comes").expect("it is accepted").0
     }
 

@@ -21,24 +21,24 @@ use tokio::{
 
 use super::peers::Peers;
 
-/// How long it matters that a broker has gone: by then the controller has decided, or cannot.
+/// For how long after a broker's failure responses wait for a failover. By then the controller has decided, or cannot.
 const FAILOVER_WINDOW: Duration = Duration::from_secs(1);
-/// How long a broker may take for a sign of life.
+/// The timeout of a liveness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a fenced broker is still named among the brokers. librdkafka forgets where the
-/// partitions of a broker went that it does not find there; most are back before it notices.
+/// For how long a fenced broker stays in the list of brokers. librdkafka loses track of the
+/// partitions of a broker that is not listed, and most brokers return within this time.
 const FENCED_LISTED_FOR: Duration = Duration::from_mins(1);
 
-/// What is known of one broker.
+/// The result of probing one broker.
 #[derive(Clone, Copy, Debug)]
 struct Probe {
-    /// When it was asked.
+    /// When the probe was sent.
     at: Instant,
-    /// Since when it has not answered.
+    /// When the first of the consecutive failed probes was sent.
     down_since: Option<Instant>,
 }
 
-/// The last look at a broker. Requests that come meanwhile wait for the next one, and share it.
+/// The latest probe of a broker. Requests that arrive during a probe wait for the next one, and share it.
 type LastProbe = Arc<tokio::sync::Mutex<Option<Probe>>>;
 
 #[derive(Debug, Default)]
@@ -49,8 +49,8 @@ pub(crate) struct Presence {
 }
 
 impl Presence {
-    /// Whether a broker has gone so lately that the controller may not have decided about it yet.
-    /// For one that is gone for longer this is `false`, at once.
+    /// Whether a broker failed so recently that the controller may not have reacted yet. For an
+    /// older failure, this returns `false` without waiting.
     pub(crate) async fn has_just_gone(&self, peers: &Peers, broker: BrokerId) -> bool {
         let asked = Instant::now();
         let last = {
@@ -75,12 +75,12 @@ impl Presence {
 
     /// Whether clients should still find a fenced broker in the list of brokers.
     pub(crate) fn is_named(&self, broker: BrokerId) -> bool {
-        // One that is not noted yet was fenced just now.
+        // A broker without an entry was fenced just now.
         self.fenced().get(&broker).is_none_or(|since| since.elapsed() < FENCED_LISTED_FOR)
     }
 
-    /// Notes since when brokers are fenced, for as long as the metadata changes. Of one that is back
-    /// it forgets that it had gone: its next loss is news again.
+    /// Tracks when brokers were fenced, until the metadata channel closes. It discards the probe of
+    /// a broker that is unfenced, so that its next failure counts as recent again.
     pub(crate) async fn follow(&self, mut images: watch::Receiver<Arc<Image>>) {
         loop {
             let image = images.borrow_and_update().clone();
@@ -109,8 +109,8 @@ impl Presence {
     }
 }
 
-/// Waits while one of the `leaders` in the metadata has just gone and the controller has not replaced
-/// it. Without a decision this ends after a second: then the metadata is what there is to say.
+/// Waits while one of the `leaders` has just failed and the controller has not replaced it, for at
+/// most one second.
 pub(crate) async fn leaders_decided(
     (peers, me): (&Peers, BrokerId),
     mut images: watch::Receiver<Arc<Image>>,
@@ -124,7 +124,7 @@ pub(crate) async fn leaders_decided(
             tokio::select! {
                 biased;
                 all_up = all_up => if all_up || images.changed().await.is_err() { return },
-                // A broker that is frozen does not answer, and is replaced meanwhile.
+                // The controller may replace a frozen broker while its probe is still pending.
                 changed = images.changed() => if changed.is_err() { return },
             }
         }
@@ -153,7 +153,7 @@ mod tests {
         process::tasks::{Shutdown, Tasks},
     };
 
-    /// Two brokers, of which the second is not to be reached at its port. A new broker is fenced.
+    /// Metadata with this many brokers. They are unreachable, and fenced because they are new.
     fn image(brokers: u32) -> Arc<Image> {
         let mut image = Image::default();
         for broker_id in 1..=brokers {
@@ -192,7 +192,7 @@ mod tests {
         decided().await;
         assert!(began.elapsed() >= FAILOVER_WINDOW, "it hoped for a decision");
         tokio::time::advance(PROBE_TIMEOUT).await;
-        assert!(!peers.has_just_gone(2).await, "it is no news any more");
+        assert!(!peers.has_just_gone(2).await, "the failure is no longer recent");
     }
 
     async fn peers_without_2(images: &watch::Receiver<Arc<Image>>) -> Peers {
@@ -211,7 +211,7 @@ mod tests {
         assert!((&mut following).now_or_never().is_none());
         assert!(presence.has_just_gone(&peers, 2).await);
         tokio::time::advance(FAILOVER_WINDOW * 2).await;
-        assert!(!presence.has_just_gone(&peers, 2).await, "it is no news any more");
+        assert!(!presence.has_just_gone(&peers, 2).await, "the failure is no longer recent");
 
         let mut back = Image::clone(&image(2));
         let unfenced = MetadataRecord::BrokerChanged {

@@ -122,7 +122,7 @@ impl Unanswered {
         alone + others == 0
     }
 
-    pub(super) fn begun(&mut self, order: Order) {
+    pub(super) fn started(&mut self, order: Order) {
         if let Some(count) = self.count(order) {
             *count += 1;
         }

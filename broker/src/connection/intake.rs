@@ -225,18 +225,18 @@ impl Intake {
         Ok(())
     }
 
-    /// Called while requests wait for memory. Fails a wait that has lasted for `patience`, and
+    /// Called while requests wait for memory. Fails a wait that has lasted for `wait_max`, and
     /// evicts a partial request that is `stalled` or has held its memory for that long.
-    pub(super) fn check_patience(
+    pub(super) fn check_memory_wait(
         &self,
-        patience: Duration,
+        wait_max: Duration,
         (buffer, stalled): (&ReadBuffer, bool),
     ) -> Result<(), Closed> {
         match &self.step {
-            Step::AwaitsMemory(waiting) if waiting.since.elapsed() >= patience => {
+            Step::AwaitsMemory(waiting) if waiting.since.elapsed() >= wait_max => {
                 Err(Closed::NoMemory)
             }
-            Step::Upload(upload) if stalled || upload.since.elapsed() >= patience => {
+            Step::Upload(upload) if stalled || upload.since.elapsed() >= wait_max => {
                 Err(Closed::SlowRequest)
             }
             Step::Body if stalled && buffer.is_leased() => Err(Closed::SlowRequest),

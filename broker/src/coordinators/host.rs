@@ -49,7 +49,7 @@ pub(crate) struct Host<C: Coordinator> {
     actions: Vec<Action<C>>,
 }
 
-/// What the host sees of its broker.
+/// The parts of the broker that the host reads.
 #[derive(Clone, Copy)]
 pub(crate) struct BrokerView<'a> {
     pub(crate) image: &'a Image,

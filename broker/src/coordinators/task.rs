@@ -33,7 +33,7 @@ use crate::{
     process::{sandbox::Report, tasks::Shutdown},
 };
 
-/// Requests taken before the next look at everything else. What they lead to is appended together.
+/// The most requests that are taken before other events are checked. Their records are appended together.
 const ASKS_PER_WAKE_MAX: usize = 256;
 /// Logs that were read and wait to be taken over.
 const LOADED_QUEUED_MAX: usize = 16;

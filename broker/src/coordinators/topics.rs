@@ -29,7 +29,7 @@ pub(super) const PARTITIONS: u32 = 16;
 const REPLICAS: usize = 3;
 /// How long after its start a broker waits with an internal topic for others that have yet to
 /// register.
-const NEWCOMERS_TIMEOUT: Duration = Duration::from_secs(10);
+const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
 /// In sync for a commit, when there are three replicas: no broker that dies takes the only copy
 /// with it.
 const IN_SYNC_MIN: u32 = 2;
@@ -70,8 +70,8 @@ pub(crate) async fn ensure_with(
     }
     // A node that knows no brokers yet would choose one replica.
     node.await_current(timeout_ms).await?;
-    let newcomers_timeout = NEWCOMERS_TIMEOUT.saturating_sub(node.clock.uptime());
-    brokers_registered(node.images.clone(), expected(&node.config), newcomers_timeout).await;
+    let registration_wait = REGISTRATION_WAIT.saturating_sub(node.clock.uptime());
+    brokers_registered(node.images.clone(), expected(&node.config), registration_wait).await;
     let replicas = replicas(&node.image());
     let command = CreateTopic {
         name: name.to_owned(),
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(expected, 3);
 
         let (images_in, images) = watch::channel(image(2));
-        let wait = |images| Box::pin(brokers_registered(images, expected, NEWCOMERS_TIMEOUT));
+        let wait = |images| Box::pin(brokers_registered(images, expected, REGISTRATION_WAIT));
         let mut waiting = wait(images.clone());
         assert!((&mut waiting).now_or_never().is_none(), "one is missing");
         images_in.send_replace(image(3));

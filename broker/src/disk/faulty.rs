@@ -16,7 +16,7 @@ use tidemark_storage::{
     disk::{DirEntry, FileSlice, MappedFile, Operation, RealLock, Result, Space},
 };
 
-/// How long a test waits for calls to be held up.
+/// How long a test waits for calls to block.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The fault of files whose path contains a text.

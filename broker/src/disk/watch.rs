@@ -165,7 +165,7 @@ impl DiskWatch {
         }
     }
 
-    /// A write failed for lack of space: the disk is full now, whatever the last look at the file
+    /// A write failed for lack of space: the disk is full now, whatever the last check at the file
     /// system said.
     pub fn fill(&self) {
         if self.change(DiskState::Ok, DiskState::Full) {
@@ -174,7 +174,7 @@ impl DiskWatch {
                 let (free, reserve) = (readable(free), readable(self.inner.reserve_bytes));
                 format!("{dir} has {free} free, less than disk_reserve_bytes ({reserve})")
             } else {
-                // The last look was before it filled.
+                // The last check was before it filled.
                 format!("a write to {dir} failed: no space left")
             };
             let sentence = format!("{why}; produce requests are rejected until space is freed");

@@ -19,7 +19,7 @@ pub(super) fn answer(handler: &mut KafkaHandler, request: &Request) -> Started {
     if let Some((cluster, node)) = request.meant_node()
         && (cluster, u32::try_from(node)) != (&*handler.broker.cluster_id, Ok(handler.broker.id))
     {
-        // Another node has got the address. The client begins anew at its first ones.
+        // Another node has taken over the address, so the client must bootstrap again.
         let code = ResponseError::RebootstrapRequired.code();
         return reply(handler, request, &ApiVersionsResponse::default().with_error_code(code));
     }

@@ -141,7 +141,7 @@ impl Logins {
             let report = lock(&self.refusals).report();
             let Some(report) = report else { return };
             tracing::warn!("{report}");
-            // At the end, the last minute is told at once.
+            // On shutdown, the last minute is reported at once.
             self.tasks.shutdown().or_stop(sleep(REPORT_INTERVAL)).await;
         }
     }

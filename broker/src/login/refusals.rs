@@ -15,7 +15,7 @@ use crate::access::network;
 /// The first refusal of an address. Each further one takes twice as long.
 const WAIT: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// After this long without a refusal, an address begins anew.
+/// After this long without a refusal, the count of an address is reset.
 const FORGOTTEN_AFTER: Duration = Duration::from_mins(1);
 /// Addresses whose refusals are counted.
 const ADDRESSES_MAX: usize = 10_000;

@@ -14,38 +14,38 @@ use super::{
 };
 use crate::{access::Identity, process::clock::Clock};
 
-/// What a connection knows of its logins.
+/// The SASL state of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Session {
     /// The login in progress.
     attempt: Option<(Sasl, Login)>,
-    /// The user of a login that is being decided.
+    /// Receives the user once the credentials have been verified.
     decision: Option<(Sasl, oneshot::Receiver<Known>)>,
     /// The last login.
     done: Option<(Sasl, Known)>,
     is_refused: bool,
 }
 
-/// The user of a connection, and until when.
+/// The authenticated user, and when the authentication expires.
 #[derive(Clone, Debug)]
 struct Known {
     identity: Identity,
     until_ms: Option<TimestampMs>,
 }
 
-/// What the client is told of a login that is not refused.
+/// The response to a successful step of a SASL exchange.
 #[derive(Debug, Default)]
 pub(crate) struct SaslResponse {
     pub(crate) message: Vec<u8>,
-    /// The client has to log in again within so many milliseconds; 0: it need not.
+    /// The client must reauthenticate within this many milliseconds, or never if it is 0.
     pub(crate) lifetime_ms: i64,
 }
 
-/// The mechanism's answer to a message, or why the login is refused, for the client.
+/// The pending response to a SASL message, or the error message for the client.
 pub(crate) type Answer = BoxFuture<'static, Result<SaslResponse, String>>;
 
 impl Session {
-    /// Begins a login, in place of one in progress. `issuer`: whose tokens the cluster takes.
+    /// Begins a login, and abandons any in progress. `issuer` lists the issuers whose tokens are accepted.
     pub(crate) fn begin(&mut self, sasl: Sasl, issuer: Option<Arc<Issuers>>) {
         self.attempt = Some((sasl, Login::with(sasl, issuer)));
     }
@@ -60,13 +60,13 @@ impl Session {
         self.is_refused
     }
 
-    /// Whether the last login counts no longer.
+    /// Whether the last authentication has expired.
     pub(crate) fn has_expired(&self, clock: &Clock) -> bool {
         let until_ms = self.done.as_ref().and_then(|(_, known)| known.until_ms);
         until_ms.is_some_and(|end| end <= clock.wall_ms())
     }
 
-    /// The user of a login that has been decided since the last call. Requests that begin later are those of that user.
+    /// Returns the user if an authentication has succeeded since the last call. Later requests run as that user.
     pub(crate) fn settle(&mut self) -> Option<Identity> {
         let (sasl, decision) = self.decision.as_mut()?;
         let mut identity = None;
@@ -82,8 +82,8 @@ impl Session {
         identity
     }
 
-    /// Takes a message of the login in progress; `None` without one, and the connection is of no more use. When the last
-    /// message is answered, the login is decided.
+    /// Processes the next SASL message. The authentication is decided when the last response is ready. Returns `None` if
+    /// no exchange is in progress, and then the connection should be closed.
     pub(crate) fn take(
         &mut self,
         message: &[u8],

@@ -199,7 +199,7 @@ pub(super) async fn copy(
             first_of(NAMED_MAX, plan.skipped.iter().map(change))
         ));
     }
-    // The first copy has the source's standing DENY ACLs, which are no fence. A source that allows
+    // The first copy has the source's existing DENY ACLs, which are no fence. A source that allows
     // nothing explicitly had no ACLs to copy before its fence.
     let is_first = image.copied_access(mirror).is_none()
         && source.rules.iter().any(|it| it.permission == Permission::Allow);
@@ -228,7 +228,7 @@ pub(super) async fn adopt(
     if !image.has_mirror_history() || image.mirror(name).is_none_or(|it| !it.config.copies_access) {
         return Ok(());
     }
-    // Only the first copy takes the source's DENY ACLs for standing ones.
+    // Only the first copy takes the source's DENY ACLs for permanent ones.
     copy(mirrors, name, client, &mut Findings::default()).await?;
     let SourceAccess { rules, quotas, .. } = read(client, &image).await?;
     let quotas = quotas.into_iter().map(|(entity, quota)| AccessChange::SetQuota { entity, quota });

@@ -40,7 +40,7 @@ impl Origin {
         Self { name: mirror.config.source.clone(), cluster_id: Some(mirror.cluster_id.clone()) }
     }
 
-    /// Reads the source's file anew, so that changed credentials need no restart.
+    /// Rereads the source's file, so that changed credentials need no restart.
     pub(super) async fn connect(
         &self,
         node: &Arc<Node>,

@@ -142,7 +142,7 @@ impl<K: Clone> Reading<K> {
                 format!("grant the ACL `Describe` at the source, or {CHOOSE_GROUPS}")
             }
             code::UNSTABLE_OFFSET_COMMIT => "a transaction with offsets is open".to_owned(),
-            error => format!("the source answers {}", error_name(error)),
+            error => format!("the source returned {}", error_name(error)),
         };
         let mut offsets = Vec::new();
         for (topic, partitions) in topics.map_err(explain)? {

@@ -179,7 +179,7 @@ impl<'a> Round<'a> {
 }
 
 fn unexpected() -> Obstacle {
-    Obstacle::Failed("the source has answered another request".to_owned())
+    Obstacle::Failed("the source responded to a different request".to_owned())
 }
 
 fn is_copying(image: &Image, mirror: &str, topic: &str) -> bool {

@@ -27,7 +27,7 @@ const PROMOTION_PAUSE: Duration = Duration::from_millis(50);
 /// Changes that are submitted at the same time.
 pub(super) const CHANGES_IN_FLIGHT: usize = 32;
 /// A failure is reported once it has lasted this long, unlike an election at the source.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 /// What a round has found.
 #[derive(Clone, Debug, Default)]
@@ -129,7 +129,7 @@ async fn repeat((mirrors, name, origin): (&Mirrors, &str, &Origin), kind: Kind) 
                 last = findings.clone();
                 Some(findings)
             }
-            Err(_) if failing_since.is_some_and(|since| since.elapsed() < PATIENCE) => None,
+            Err(_) if failing_since.is_some_and(|since| since.elapsed() < REPORT_AFTER) => None,
             Err(problem) => {
                 let mut findings = last.clone();
                 findings.problems.insert(0, problem);

@@ -155,7 +155,7 @@ impl<'a> Sides<'a> {
             fetch::one(&mut self.client, (self.leader, &self.wanted), PART_BYTES, deadline);
         let Some(fetched) = fetched.await.map_err(source_failure)? else { return Ok(None) };
         let fetched = fetched
-            .map_err(|code| source_failure(format!("the source answers {}", error_name(code))))?;
+            .map_err(|code| source_failure(format!("the source returned {}", error_name(code))))?;
         let theirs = fetch::converted(&self.mirrors.node, fetched.records, from).await;
         let theirs = theirs.map_err(source_failure)?.and_then(|records| parse(records, from));
         let theirs = theirs.map_err(|halt| source_failure(halt.to_string()))?;

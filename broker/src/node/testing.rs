@@ -20,7 +20,7 @@ use crate::{
     process::{clock::Clock, health::Health, tasks::Tasks},
 };
 
-/// What the broker is told through: metadata, how far it is followed, its standing.
+/// The senders of the node's metadata, its applied metadata index and its registration.
 pub(crate) type Senders =
     (watch::Sender<Arc<Image>>, watch::Sender<u64>, watch::Sender<RegistrationState>);
 

@@ -84,7 +84,7 @@ pub(crate) struct Producers {
     bytes_since: u64,
     /// Length of the last summary.
     summary_bytes: u64,
-    /// Whether nothing was appended since the last look.
+    /// Whether nothing was appended since the last check.
     is_quiet: bool,
     /// A time in the past, and where the log ended then.
     mark: Option<(u64, Offset)>,

@@ -364,7 +364,7 @@ pub(crate) fn read_failure(
         ReadError::Corrupt { range } => {
             metrics.disk().checksum_failed();
             let message = format!(
-                "offsets {} to {} of {} are damaged on disk and will not be served; reading can go on at {}",
+                "offsets {} to {} of {} are corrupt on disk and cannot be served; resume reading at offset {}",
                 range.start,
                 range.end,
                 view.name(),

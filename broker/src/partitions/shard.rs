@@ -1,4 +1,4 @@
-//! A shard: the owner of some of the partitions. Only it changes them, and one thread at a time works for it.
+//! A shard owns some of the partitions. Only it changes them, and only one thread runs it at a time.
 //!
 //! Commands arrive through a bounded mailbox, the outcomes of flushes through a second channel.
 //! Each wake handles everything that has arrived and then begins the flushes, so that one flush
@@ -73,9 +73,9 @@ use crate::{
     process::clock::Clock,
 };
 
-/// Commands and flushes handled before the next look at the other queue and at the clock.
+/// The most commands, and the most flush results, that one pass handles.
 const COMMANDS_PER_WAKE_MAX: usize = 256;
-/// Pause before a flush that met a full disk is tried again.
+/// The delay before a flush that failed on a full disk is retried.
 const FLUSH_RETRY: Duration = Duration::from_millis(500);
 /// Precision of deadlines, in milliseconds.
 const EXPIRY_STEP_MS: u64 = 10;
@@ -172,7 +172,7 @@ pub(crate) type LogCheckpoint = (TopicPartition, Checkpoint);
 #[derive(Debug, Default)]
 pub(crate) struct CheckpointBatch {
     pub(crate) checkpoints: Vec<LogCheckpoint>,
-    /// To run where blocking is allowed.
+    /// The caller must run these on a thread that may block.
     pub(crate) summaries: Vec<SummaryJob>,
 }
 
@@ -203,7 +203,7 @@ pub(crate) struct ShardConfig {
 #[derive(Debug)]
 struct ShardContext {
     clock: Clock,
-    /// Whether the shard's own thread is at work. Any other must not wait for an fsync.
+    /// Whether the shard's own thread is running it. A combiner must not wait for an fsync.
     may_block: bool,
     /// When this wake began, or last wrote a producer's batches. The requests of a group share this reading of the clock.
     now: Instant,
@@ -228,7 +228,7 @@ struct ShardContext {
     flush_later: Vec<TopicPartition>,
     /// Partitions whose flush met a full disk.
     flush_again: Vec<TopicPartition>,
-    /// When to look for expired requests. May be too early.
+    /// When to check for expired requests. It may be earlier than the first deadline.
     next_expiry_ms: u64,
 }
 
@@ -240,7 +240,7 @@ type OwnedPartitions = HashMap<TopicPartition, Partition, FixedState>;
 pub(crate) struct Shard {
     config: ShardConfig,
     mailbox: mpsc::Receiver<Command>,
-    /// A command that a visitor has left to the shard's thread. It comes before the mailbox.
+    /// A command that a combiner has left to the shard's thread. It precedes those in the mailbox.
     deferred: Option<Command>,
     flushes: mpsc::UnboundedReceiver<Completion>,
     executor: Arc<ShardExecutor>,
@@ -561,8 +561,8 @@ impl Shard {
         for id in ids {
             let Some(partition) = self.partitions.get_mut(id) else { continue };
             batch.checkpoints.push((*id, partition.checkpoint(false)));
-            // Where there are many partitions, early summaries cost more than they save, so one at
-            // a time.
+            // With many partitions, early summaries cost more than they save, so a batch has at
+            // most one of them.
             batch.summaries.extend(partition.summary_job(batch.summaries.is_empty()));
         }
         batch

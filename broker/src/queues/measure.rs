@@ -90,7 +90,7 @@ fn name_longest_key(stall: &mut QueueStall, queue: &Arc<Queue>) {
 }
 
 fn without_leader(mut stored: QueuePartition, why: &str) -> QueuePartition {
-    stored.stall = Some(QueueStall::new("leader", format!("the leader has not answered: {why}")));
+    stored.stall = Some(QueueStall::new("leader", format!("the leader has not responded: {why}")));
     stored
 }
 

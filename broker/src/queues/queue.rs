@@ -88,7 +88,7 @@ pub(super) struct Open {
     letters: Job,
 }
 
-/// Work of which one runs at a time.
+/// The state of a background job that must not run concurrently with itself.
 #[derive(Clone, Copy, Debug, Default)]
 struct Job {
     is_running: bool,

@@ -1,5 +1,5 @@
-//! Answers of the leaders here to a follower, one in each partition: which of two counts, and what
-//! an answer consists of. Sessions carry them.
+//! A leader's pending response to a follower, one per partition: decides which of two to keep, and
+//! reads its batches.
 
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// What a leader has for a follower in one partition.
+/// The response that a leader owes a follower for one partition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplicaAnswer {
     to: FetchId,
@@ -30,13 +30,13 @@ pub(crate) struct ReplicaAnswer {
 pub(crate) enum Due {
     /// Batches from `offset` on.
     Batches { offset: Offset },
-    /// No batches, and why.
+    /// The reason why the fetch is rejected.
     Refusal(ReplicaRefusal),
-    /// Only the watermark or the log start has moved; the question stays open.
+    /// Only the high watermark or the log start has moved. The fetch remains pending.
     Moved(Moved),
 }
 
-/// What answers are read from.
+/// The components from which responses are read.
 #[derive(Clone, Copy)]
 pub(crate) struct PushSource<'a> {
     pub(crate) partitions: &'a PartitionRegistry,
@@ -62,19 +62,19 @@ impl ReplicaAnswer {
         self.to.follower
     }
 
-    /// Whether this answer stays due, and `newer` is dropped.
+    /// Whether this response is kept, and `newer` is dropped.
     ///
-    /// What has moved goes along with an answer to the same question. And a leader that has refused
-    /// a question, because it does not know its epoch yet, may still have batches for the epoch
-    /// before: the follower waits for the refusal, and would wait for ever.
+    /// A full response to the same fetch already includes the new offsets. A response to an earlier fetch must not
+    /// replace one to a later fetch: a leader that has rejected an epoch as unknown may still have batches for the
+    /// previous one, and the follower would wait for the rejection forever.
     pub(crate) fn stays(&self, newer: &Self) -> bool {
-        let question = |answer: &Self| (answer.to.leader_epoch, answer.to.round);
-        let (before, now) = (question(self), question(newer));
+        let fetch = |answer: &Self| (answer.to.leader_epoch, answer.to.round);
+        let (before, now) = (fetch(self), fetch(newer));
         let is_moved = |answer: &Self| matches!(answer.due, Due::Moved(_));
         before > now || before == now && is_moved(newer) && !is_moved(self)
     }
 
-    /// The answer as it is sent, with up to about `bytes_max` of batches, at least one.
+    /// Builds the response, with at least one batch and up to about `bytes_max` of them.
     pub(crate) async fn read(
         self,
         partition: TopicPartition,
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_to_a_later_question_is_not_replaced() {
+    fn the_response_to_a_later_fetch_is_not_replaced() {
         let refusal = Due::Refusal(ReplicaRefusal::Error { code: ErrorCode::UnknownLeaderEpoch });
         let (late, soon) = (answer(4, 8, BATCHES), answer(5, 9, refusal));
         assert!(soon.stays(&late), "the follower waits for an answer in epoch 5");
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_moved_goes_along_with_the_answer_to_the_same_question() {
+    fn an_offset_update_does_not_replace_the_response_to_the_same_fetch() {
         let batches = answer(4, 8, BATCHES);
         assert!(batches.stays(&answer(4, 8, MOVED)));
         assert!(!answer(4, 8, MOVED).stays(&batches));

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{node::Node, process::tasks::Shutdown};
 
-/// Windows without a copy after which the pace starts anew.
+/// The pace is reset after this many windows without a copy.
 const IDLE_WINDOWS_MAX: u32 = 40;
 
 /// The bytes sent to all followers that catch up.

@@ -1,7 +1,7 @@
 //! The follower's side of replication: one stream to each broker that leads something we hold. It
 //! sends our positions as they change, and hands the leader's answers to the shards.
 //!
-//! A stream that breaks is opened again, and every partition that follows through it begins anew.
+//! A stream that breaks is opened again, and every partition that follows through it reports its position again.
 
 use std::{
     collections::HashMap,
@@ -205,7 +205,7 @@ impl Stream {
         Ok(Connected { peer, pushes, correlation, broker_epoch })
     }
 
-    /// Lets every partition that follows this leader say anew where it is.
+    /// Makes every partition that follows this leader report its position again.
     async fn ask_positions(&self, node: &Node) {
         for shard in &node.shards {
             // A shard that has ended follows no leader.
@@ -214,7 +214,7 @@ impl Stream {
     }
 
     async fn follow(&self, node: &Node, mut connected: Connected) {
-        // What was meant for the connection before: every partition says anew where it is.
+        // Positions queued for the previous connection are dropped, because every partition reports again.
         self.outbox.clear();
         self.ask_positions(node).await;
         let mut ping = interval(PING_INTERVAL);

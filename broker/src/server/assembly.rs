@@ -56,7 +56,7 @@ pub(crate) struct Environment {
     pub(crate) metrics: Metrics,
     pub(crate) health: Health,
     pub(crate) tasks: Tasks,
-    /// The register of the threads that run the [`Workers`].
+    /// Tracks the threads that run the [`Workers`].
     pub(crate) threads: Tasks,
     pub(crate) cold_reads: ColdReads,
     pub(crate) bucket: Option<Bucket>,
@@ -70,7 +70,7 @@ pub(crate) struct Environment {
 
 /// The parts that the caller runs: on threads and tasks, or turn by turn in the simulator.
 pub(crate) struct Workers {
-    /// `None`: the node has no controller role.
+    /// This is `None` if the node has no controller role.
     pub(crate) controller: Option<Runner>,
     pub(crate) shards: Vec<Shard>,
     pub(crate) hosts: HostTasks,
@@ -201,7 +201,7 @@ fn recover(
     Ok(checkpoints)
 }
 
-/// The broker on top of a node, and the tasks of its coordinators.
+/// Builds the broker on top of a node, and the tasks of its coordinators.
 fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTasks) {
     let (coordinators, (groups, transactions, registry)) = Coordinators::new(Arc::clone(node));
     let (node, coordinators) = (Arc::clone(node), Arc::new(coordinators));

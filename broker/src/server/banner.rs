@@ -17,12 +17,12 @@ pub struct Banner {
     pub http_address: Option<SocketAddr>,
     /// Absolute, so that it can be copied into another terminal.
     pub data_dir: PathBuf,
-    /// The directory was not there before.
+    /// Whether this start has created the directory.
     pub is_new: bool,
     pub pid: u32,
-    /// The command that starts the command line in this installation.
+    /// The command that runs the CLI in this installation.
     pub client: String,
-    /// Options that the command line needs to reach this broker. None at the default address.
+    /// The options that the CLI needs to reach this broker. They are empty for the default address.
     pub client_options: String,
 }
 
@@ -63,8 +63,8 @@ impl Banner {
     }
 }
 
-/// The command that starts the command line: the program beside this one, else cargo's alias when
-/// cargo started the broker, else `tidemark` on the path.
+/// The command that runs the CLI: the program beside this one, else cargo's alias if cargo started
+/// the broker, else `tidemark` on the path.
 pub fn client_command() -> String {
     let sibling = env::current_exe().ok().map(|own| own.with_file_name("tidemark"));
     let started_by_cargo = env::var_os("CARGO_MANIFEST_DIR").is_some();
@@ -77,7 +77,7 @@ pub fn client_command() -> String {
     }
 }
 
-/// The command that starts the command line as the administrator, if the broker has a `security_dir`.
+/// The command that runs the CLI, as the administrator if the broker has a `security_dir`.
 pub fn client_command_for(security_dir: Option<&Path>) -> String {
     let command = client_command();
     match security_dir {
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_banner_can_be_copied_from() {
+    fn the_banner_shows_addresses_and_runnable_commands() {
         let banner = Banner {
             version: "0.1.0",
             data_address: Some("127.0.0.1:9092".parse().unwrap()),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_told_where_the_broker_is_only_when_it_would_not_find_it() {
+    fn the_brokers_option_is_omitted_for_the_default_address() {
         for (address, options) in [
             ("127.0.0.1:9092", ""),
             ("0.0.0.0:9092", ""),
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binary_in_the_working_directory_is_called_with_its_dot() {
+    fn a_binary_in_the_working_directory_gets_a_dot_prefix() {
         assert_eq!(short_path(Path::new("/bin/tidemark"), Some(Path::new("/bin"))), "./tidemark");
         assert_eq!(
             short_path(Path::new("/bin/tidemark"), Some(Path::new("/srv"))),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn from_the_root_a_path_keeps_its_slash() {
+    fn a_path_stays_absolute_in_the_root_directory() {
         let installed = Path::new("/usr/local/bin/tidemark");
         assert_eq!(short_path(installed, Some(Path::new("/"))), "/usr/local/bin/tidemark");
     }

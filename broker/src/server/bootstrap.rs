@@ -44,16 +44,16 @@ use crate::{
     tls::Tls,
 };
 
-/// Pause between two rounds of questions.
+/// The pause between two rounds of `QuorumHello` requests.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
-/// Longest wait for a controller's answer.
+/// The timeout for a controller's response.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The outcome of the first start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Membership {
     pub(crate) cluster_id: String,
-    /// The first voters. `None`: the cluster exists without this node.
+    /// The initial voters, or `None` if the cluster exists and this node is not one of them.
     pub(crate) voters: Option<Vec<VoterId>>,
 }
 
@@ -95,8 +95,8 @@ impl JoiningNode {
     }
 }
 
-/// Finds out which cluster this node belongs to, and answers other nodes on `listeners` meanwhile.
-/// `None`: the node was told to stop.
+/// Determines this node's cluster, and meanwhile responds to other nodes on `listeners`. Returns
+/// `None` on shutdown.
 pub(crate) async fn join(
     joiner: &JoiningNode,
     listeners: &[TcpListener],
@@ -108,17 +108,17 @@ pub(crate) async fn join(
         let voters = Some(vec![joiner.me]);
         return Some(Membership { cluster_id: joiner.cluster_id.clone(), voters });
     }
-    // Connections of this stage end with it.
+    // The connections of this stage must not outlive it.
     let tasks = Tasks::new(shutdown.child());
     if let Some(tls) = tls {
-        // The controllers may take longer to come than a certificate is valid.
+        // The certificate may need renewal while this node waits for the controllers.
         let keeping = Arc::clone(tls).keep(health.clone(), tasks.shutdown().clone());
         tasks.spawn("certificates", keeping);
     }
     let joining = async {
         tokio::select! {
-            membership = ask_around(joiner, &tasks, tls, health) => membership,
-            never = answer_all(joiner, listeners, (config, tls), &tasks) => never,
+            membership = poll_controllers(joiner, &tasks, tls, health) => membership,
+            never = accept_all(joiner, listeners, (config, tls), &tasks) => never,
         }
     };
     let membership = shutdown.or_stop(joining).await;
@@ -129,26 +129,26 @@ pub(crate) async fn join(
     membership
 }
 
-async fn ask_around(
+async fn poll_controllers(
     joiner: &JoiningNode,
     tasks: &Tasks,
     tls: Option<&Arc<Tls>>,
     health: &Health,
 ) -> Membership {
-    let mut said = String::new();
+    let mut logged = String::new();
     loop {
         let others = joiner.controllers.iter().filter(|(node, _)| **node != joiner.me.node);
-        let asked = others.map(|(node, address)| async move {
+        let requests = others.map(|(node, address)| async move {
             (*node, ask(joiner, tasks, tls, (*node, address)).await)
         });
-        let answers = join_all(asked).await;
-        match conclude(joiner, &answers) {
+        let responses = join_all(requests).await;
+        match decide_membership(joiner, &responses) {
             Ok(membership) => return membership,
             Err(why) => {
-                // Logged once, not ten times a second for as long as it lasts.
-                if why != said {
+                // A reason is logged only when it changes, not in every round.
+                if why != logged {
                     tracing::info!("this node has not joined a cluster yet: {why}");
-                    said.clone_from(&why);
+                    logged.clone_from(&why);
                 }
                 health.raise(Reason::Joining, why);
             }
@@ -169,31 +169,32 @@ async fn ask(
         tls.map_or(Protection::Plain, |tls| Protection::Tls { tls, node, or_plain: false });
     let connected = Peer::connect(tasks, address, protection).await;
     let (peer, _pushes) = connected.map_err(|error| unreachable(error.to_string()))?;
-    let answered = peer.ask(&joiner.request(), HELLO_TIMEOUT).await;
-    let (response, _payload) = answered.map_err(|failure| unreachable(failure.message))?;
+    let outcome = peer.ask(&joiner.request(), HELLO_TIMEOUT).await;
+    let (response, _payload) = outcome.map_err(|failure| unreachable(failure.message))?;
     if response.node != node {
         return Err(unreachable(format!("it is node {}", response.node)));
     }
     Ok(response)
 }
 
-/// Draws the conclusion from the answers, or says what is missing.
-fn conclude(
+/// Decides the membership from the controllers' responses, or explains why it cannot yet.
+fn decide_membership(
     joiner: &JoiningNode,
-    answers: &[(NodeId, Result<QuorumHelloResponse, String>)],
+    responses: &[(NodeId, Result<QuorumHelloResponse, String>)],
 ) -> Result<Membership, String> {
-    let begun = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    if let Some((cluster_id, voters)) =
-        begun.clone().find_map(|answer| Some((&answer.cluster_id, answer.voters.as_ref()?)))
+    let received = responses.iter().filter_map(|(_, response)| response.as_ref().ok());
+    if let Some((cluster_id, voters)) = received
+        .clone()
+        .find_map(|response| Some((&response.cluster_id, response.voters.as_ref()?)))
     {
         let voters = voters.contains(&joiner.me).then(|| voters.clone());
         return Ok(Membership { cluster_id: cluster_id.clone(), voters });
     }
-    if let Some(problem) = answers.iter().find_map(|(_, answer)| answer.as_ref().err()) {
+    if let Some(problem) = responses.iter().find_map(|(_, response)| response.as_ref().err()) {
         return Err(format!("waiting for all controllers: {problem}"));
     }
     let ours: Vec<NodeId> = joiner.controllers.keys().copied().collect();
-    if let Some(other) = begun.clone().find(|answer| answer.controllers != ours) {
+    if let Some(other) = received.clone().find(|response| response.controllers != ours) {
         return Err(format!(
             "node {} is configured with controllers {:?}, this node with {ours:?}",
             other.node, other.controllers
@@ -202,8 +203,9 @@ fn conclude(
     if !joiner.controllers.contains_key(&joiner.me.node) {
         return Err("waiting for the controllers to form a quorum".to_owned());
     }
-    let mut members: BTreeMap<NodeId, (DirectoryId, &str)> =
-        begun.map(|answer| (answer.node, (answer.directory, answer.cluster_id.as_str()))).collect();
+    let mut members: BTreeMap<NodeId, (DirectoryId, &str)> = received
+        .map(|response| (response.node, (response.directory, response.cluster_id.as_str())))
+        .collect();
     members.insert(joiner.me.node, (joiner.me.directory, &joiner.cluster_id));
     let (_, (_, cluster_id)) = members.first_key_value().expect("this node is among them");
     let cluster_id = (*cluster_id).to_owned();
@@ -212,7 +214,7 @@ fn conclude(
     Ok(Membership { cluster_id, voters: Some(voters) })
 }
 
-async fn answer_all<T>(
+async fn accept_all<T>(
     joiner: &JoiningNode,
     listeners: &[TcpListener],
     (config, tls): (&Config, Option<&Arc<Tls>>),
@@ -258,7 +260,7 @@ async fn serve(
         }
         _ => return,
     };
-    // Kafka's clients try again.
+    // Kafka clients reconnect after the connection is closed.
     let Protocol::Native = protocol else { return };
     let (_pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
     let is_asked_by_node = tls.is_none() || matches!(identity, Identity::Node(_));
@@ -273,7 +275,7 @@ async fn serve(
 struct HelloHandler {
     joiner: Arc<JoiningNode>,
     decoder: FrameDecoder,
-    /// Others learn nothing. Without certificates each client could be a node.
+    /// Only nodes get a response to `QuorumHello`. Without TLS, every peer counts as a node.
     is_asked_by_node: bool,
 }
 
@@ -347,56 +349,56 @@ mod tests {
         }
     }
 
-    type Answers = Vec<(NodeId, Result<QuorumHelloResponse, String>)>;
+    type Responses = Vec<(NodeId, Result<QuorumHelloResponse, String>)>;
 
-    fn fresh(nodes: &[NodeId]) -> Answers {
+    fn fresh(nodes: &[NodeId]) -> Responses {
         nodes.iter().map(|node| (*node, Ok(joiner(*node).response()))).collect()
     }
 
     #[test]
-    fn nodes_that_have_heard_all_others_begin_the_same_cluster() {
-        let one = conclude(&joiner(1), &fresh(&[2, 3])).unwrap();
-        let three = conclude(&joiner(3), &fresh(&[1, 2])).unwrap();
+    fn nodes_with_all_responses_create_the_same_cluster() {
+        let one = decide_membership(&joiner(1), &fresh(&[2, 3])).unwrap();
+        let three = decide_membership(&joiner(3), &fresh(&[1, 2])).unwrap();
         assert_eq!(one, three);
         assert_eq!(one.cluster_id, "cluster-of-1");
         assert_eq!(one.voters, Some(vec![voter(1, 1), voter(2, 2), voter(3, 3)]));
     }
 
     #[test]
-    fn a_node_that_has_not_heard_all_others_waits() {
-        let mut answers = fresh(&[2]);
-        answers.push((3, Err("node 3 at host-3:9092: connection refused".to_owned())));
-        let why = conclude(&joiner(1), &answers).unwrap_err();
+    fn a_node_waits_for_an_unreachable_controller() {
+        let mut responses = fresh(&[2]);
+        responses.push((3, Err("node 3 at host-3:9092: connection refused".to_owned())));
+        let why = decide_membership(&joiner(1), &responses).unwrap_err();
         assert!(why.contains("node 3"), "{why}");
     }
 
     #[test]
-    fn nodes_that_are_configured_differently_do_not_begin() {
-        let mut answers = fresh(&[2, 3]);
-        answers[1].1.as_mut().unwrap().controllers = vec![1, 3];
-        let why = conclude(&joiner(1), &answers).unwrap_err();
+    fn nodes_with_different_controller_lists_create_no_cluster() {
+        let mut responses = fresh(&[2, 3]);
+        responses[1].1.as_mut().unwrap().controllers = vec![1, 3];
+        let why = decide_membership(&joiner(1), &responses).unwrap_err();
         assert!(why.contains("[1, 3]"), "{why}");
     }
 
     #[test]
-    fn a_wiped_controller_joins_and_does_not_begin_again() {
-        let mut answers = fresh(&[2]);
-        let begun = answers[0].1.as_mut().unwrap();
-        begun.cluster_id = "ours".to_owned();
-        begun.voters = Some(vec![voter(1, 99), voter(2, 2), voter(3, 3)]);
-        answers.push((3, Err("down".to_owned())));
-        let joined = conclude(&joiner(1), &answers).unwrap();
+    fn a_wiped_controller_joins_the_existing_cluster() {
+        let mut responses = fresh(&[2]);
+        let member = responses[0].1.as_mut().unwrap();
+        member.cluster_id = "ours".to_owned();
+        member.voters = Some(vec![voter(1, 99), voter(2, 2), voter(3, 3)]);
+        responses.push((3, Err("down".to_owned())));
+        let joined = decide_membership(&joiner(1), &responses).unwrap();
         assert_eq!(joined, Membership { cluster_id: "ours".to_owned(), voters: None });
     }
 
     #[test]
-    fn a_controller_that_comes_late_to_the_beginning_has_its_place() {
-        let mut answers = fresh(&[2, 3]);
-        let begun = answers[1].1.as_mut().unwrap();
-        begun.cluster_id = "ours".to_owned();
-        begun.voters = Some(vec![voter(1, 1), voter(2, 2), voter(3, 3)]);
-        let voters = begun.voters.clone();
-        let joined = conclude(&joiner(1), &answers).unwrap();
+    fn an_initial_voter_that_joins_late_is_still_a_voter() {
+        let mut responses = fresh(&[2, 3]);
+        let member = responses[1].1.as_mut().unwrap();
+        member.cluster_id = "ours".to_owned();
+        member.voters = Some(vec![voter(1, 1), voter(2, 2), voter(3, 3)]);
+        let voters = member.voters.clone();
+        let joined = decide_membership(&joiner(1), &responses).unwrap();
         assert_eq!(joined, Membership { cluster_id: "ours".to_owned(), voters });
     }
 }

@@ -26,7 +26,7 @@ use crate::{
 pub(super) struct ControlPlane {
     pub(super) control: ControllerClient,
     pub(super) images: watch::Receiver<Arc<Image>>,
-    /// `None`: the node has no controller role.
+    /// This is `None` if the node has no controller role.
     pub(super) controller: Option<Runner>,
 }
 
@@ -76,7 +76,10 @@ impl ControlPlane {
                 outlets,
             )?;
             tasks.spawn("pulse", runner.pulse(tasks.shutdown().clone()));
-            tasks.spawn("losses", tell_losses(losses, handle.clone(), tasks.shutdown().clone()));
+            tasks.spawn(
+                "losses",
+                report_lost_peers(losses, handle.clone(), tasks.shutdown().clone()),
+            );
             (Some(runner), Some(handle))
         } else {
             (None, None)
@@ -98,7 +101,7 @@ impl ControlPlane {
     }
 }
 
-async fn tell_losses(
+async fn report_lost_peers(
     mut losses: tokio::sync::mpsc::Receiver<NodeId>,
     controller: ControllerHandle,
     shutdown: Shutdown,

@@ -18,34 +18,34 @@ use crate::{
     tls::Tls,
 };
 
-/// Largest first byte of a Kafka request. It is the top byte of a length, and
+/// The largest first byte of a Kafka request. It is the top byte of a length, and
 /// `max_kafka_request_bytes` is at most 256 MiB.
 const KAFKA_FIRST_BYTE_MAX: u8 = 16;
-/// First byte of TLS: a handshake record.
+/// The first byte of a TLS connection, which is the type of a handshake record.
 pub(super) const TLS_FIRST_BYTE: u8 = 22;
 /// How the headers of the PROXY protocol begin, in versions 1 and 2. The second looks like the length of a Kafka request.
 /// A proxy sends its header in one segment.
 const PROXY_SIGNATURES: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];
 const PROXY_REFUSAL: &str = "the connection began with a PROXY protocol header, which is not supported; turn the PROXY \
                              protocol off in the load balancer";
-/// Longest wait for the rest of the native preface, and for the first byte of a client that has to authenticate.
+/// The timeout for the rest of the native preface, and for the first byte of a client that must authenticate.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for a TLS handshake and the first bytes after it. When many clients come back at once, each needs its
-/// processor for all of them; were they given up too soon, they would all begin again.
+/// The timeout for a TLS handshake and the first bytes after it. Handshakes are slow when many
+/// clients reconnect at once, and a short timeout would make them all start over.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes that are read at once after the handshake.
+/// The size of the first read after the handshake.
 const READ_BYTES: usize = 4 << 10;
 
-/// A connection that has shown its protocol.
+/// A connection that uses the native or the Kafka protocol.
 pub(crate) struct Greeted {
     pub(crate) stream: Stream,
     pub(crate) spoken: Protocol,
-    /// What was read beyond that.
+    /// The bytes of the first request that were read during detection.
     pub(crate) received: BytesMut,
     pub(crate) identity: Identity,
 }
 
-/// A connection that has shown what it speaks.
+/// A connection whose protocol has been detected.
 pub(super) enum Opened {
     Framed(Greeted),
     Http(Socket, Version, Identity),
@@ -57,11 +57,11 @@ pub(crate) enum Protocol {
     Kafka,
 }
 
-/// Tells the protocols apart by the first byte. Inside TLS the same is done again. `Elapsed`: the
-/// client took too long.
+/// Detects the protocol from the first byte, and again inside TLS. Fails with `Elapsed` if the
+/// client is too slow.
 ///
-/// `silence`: how long a client may wait with its first byte, also inside TLS. Connection pools
-/// connect long before they have a request. `None`: the client has to authenticate first.
+/// `silence` returns how long a client may wait before it sends its first byte, or `None` if it
+/// must authenticate promptly. Connection pools connect long before they have a request.
 pub(super) async fn begin(
     socket: TcpStream,
     (tls, serves_http): (Option<&Tls>, bool),
@@ -69,8 +69,8 @@ pub(super) async fn begin(
     silence: impl Fn(&Identity) -> Option<Duration>,
 ) -> Result<Result<Opened, GreetError>, Elapsed> {
     let mut first = [0; PROXY_SIGNATURES[1].len()];
-    let patience = silence(&Identity::Anonymous).unwrap_or(GREETING_TIMEOUT);
-    let first = match timeout(patience, socket.peek(&mut first)).await? {
+    let wait = silence(&Identity::Anonymous).unwrap_or(GREETING_TIMEOUT);
+    let first = match timeout(wait, socket.peek(&mut first)).await? {
         Ok(count) if PROXY_SIGNATURES.iter().any(|it| first[..count].starts_with(it)) => {
             return Ok(Err(GreetError::Preface(PROXY_REFUSAL.to_owned())));
         }
@@ -130,8 +130,8 @@ async fn begin_secure(
         .map(|(spoken, received)| Opened::Framed(Greeted { stream, spoken, received, identity })))
 }
 
-/// Tells the protocols apart on a stream that cannot peek. Returns what it has read of the first
-/// request.
+/// Detects the protocol on a stream that cannot peek. Also returns the bytes that it has read of
+/// the first request.
 pub(crate) async fn detect(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> Result<(Protocol, BytesMut), GreetError> {

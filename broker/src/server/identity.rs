@@ -33,7 +33,7 @@ pub(super) async fn lock(disk: Disk, config: &Config) -> Result<Claimed, ServerE
         let holder = format!("process {}", process::id());
         let dir = LockedDataDir::lock(disk, &root, &holder)?;
         new_cluster::refuse_unfinished(&dir)?;
-        new_cluster::note_start(&dir)?;
+        new_cluster::record_start(&dir)?;
         let identity = dir.claim(DataDirIdentity {
             cluster_id: String::new(),
             node_id,
@@ -45,7 +45,7 @@ pub(super) async fn lock(disk: Disk, config: &Config) -> Result<Claimed, ServerE
     tokio::task::spawn_blocking(lock).await.map_err(io::Error::other)?
 }
 
-/// Opens the directory, once its cluster is known. `None`: the node was told to stop before.
+/// Determines the directory's cluster, and opens the directory. Returns `None` if the node shuts down first.
 pub(super) async fn join(
     claimed: Claimed,
     listeners: &[TcpListener],
@@ -77,7 +77,7 @@ pub(super) async fn join(
     let is_configured =
         config.controllers.is_empty() || config.controllers.contains_key(&identity.node_id);
     let has_peers = config.has_other_controllers();
-    // An operator who secures a cluster from its first moment wants its rules to count from then on.
+    // A cluster that is created with TLS enforces ACLs from its first metadata record.
     let enforced = AccessChange::Enforce(true);
     let enforced = MetadataRecord::AccessChanged { changes: vec![enforced] };
     let first: Vec<_> = tls.map(|_| enforced).into_iter().collect();
@@ -92,8 +92,8 @@ pub(super) async fn join(
         };
         if is_controller {
             if !RaftQuorum::is_bootstrapped(&disk, &metadata_dir)? {
-                // Done before the directory is assigned to the cluster, so that an interrupted
-                // start begins again.
+                // This precedes assigning the directory to the cluster, so that an interrupted
+                // start is repeated.
                 let voters = voters.unwrap_or_default();
                 RaftQuorum::bootstrap_with(disk, &metadata_dir, me, &voters, &first)?;
             }
@@ -122,7 +122,7 @@ fn check_metadata(
     has_peers: bool,
 ) -> Result<(), ServerError> {
     let metadata_dir = dir.metadata_dir();
-    // A marker that cannot be looked up exists.
+    // If the controller marker cannot be read, assume that it exists.
     if !is_configured && !dir.was_controller().unwrap_or(true) {
         return Ok(());
     }
@@ -148,7 +148,7 @@ fn prepare_controller(
         RaftQuorum::bootstrap(disk, &metadata_dir, me, &[])?;
     }
     if let Err(error) = dir.mark_controller(identity) {
-        // For example because the disk is full. The next start tries again.
+        // The disk may be full, which must not prevent the start.
         tracing::warn!(%error, "cannot mark this directory as a controller's; the next start tries again");
     }
     Ok(())
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_controller_that_no_configuration_names_does_not_forget_its_votes_either() {
+    fn lost_metadata_is_detected_on_a_controller_that_is_not_configured() {
         let root = tempfile::tempdir().unwrap();
         let (dir, identity) = locked(root.path());
         // A broker that becomes a controller later has no metadata, and has lost none.
@@ -184,7 +184,7 @@ mod tests {
         fs::remove_dir_all(&metadata_dir).unwrap();
         let refused = check_metadata(&dir, ME, false, false).unwrap_err();
         assert!(matches!(refused, ServerError::MetadataGone { .. }), "{refused}");
-        // What is kept for a full disk says nothing of votes.
+        // The space reserved for a full disk does not count as metadata.
         fs::create_dir(&metadata_dir).unwrap();
         fs::write(metadata_dir.join("reserve"), "").unwrap();
         check_metadata(&dir, ME, false, false).unwrap_err();

@@ -33,13 +33,13 @@ use crate::{
     server::greeting::{Greeted, Opened, Protocol, begin},
 };
 
-/// Connections that the kernel queues until the broker accepts them.
+/// The number of connections that the kernel queues until the broker accepts them.
 const BACKLOG: u32 = 1024;
 /// Connections beyond `max_connections` that only other nodes may use. Each node has a handful.
 const RESERVED_FOR_NODES: u64 = 256;
 /// How long resolved node addresses are cached.
-const NODES_BELIEVED_FOR: Duration = Duration::from_secs(5);
-/// After this silence the kernel checks whether the peer is still there.
+const NODE_ADDRESSES_TTL: Duration = Duration::from_secs(5);
+/// After this idle time, the kernel starts to send keep-alive probes.
 const KEEP_ALIVE_IDLE: Duration = Duration::from_mins(1);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_PROBES: u32 = 3;
@@ -74,7 +74,7 @@ fn bind_one(address: SocketAddr) -> io::Result<TcpListener> {
 /// Serves until shutdown.
 pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>, api: Option<Arc<Api>>) {
     let shutdown = broker.tasks.shutdown().clone();
-    let nodes = Arc::<Nodes>::default();
+    let nodes = Arc::<NodeAddresses>::default();
     let mut failing = false;
     while let Some(accepted) = shutdown.or_stop(listener.accept()).await {
         match accepted {
@@ -83,7 +83,7 @@ pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>, api: Option<
                 admit((&broker, api.clone()), &nodes, stream, peer);
             }
             Err(error) => {
-                // Logged once, not ten times a second for as long as it lasts.
+                // Only the first of consecutive failures is logged.
                 if !std::mem::replace(&mut failing, true) {
                     tracing::warn!(%error, "cannot accept connections");
                 }
@@ -95,13 +95,13 @@ pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>, api: Option<
 
 /// The addresses of the other nodes, as last resolved.
 #[derive(Default)]
-struct Nodes(Mutex<Option<(Instant, HashSet<IpAddr>)>>);
+struct NodeAddresses(Mutex<Option<(Instant, HashSet<IpAddr>)>>);
 
-impl Nodes {
+impl NodeAddresses {
     async fn include(&self, broker: &Broker, ip: IpAddr) -> bool {
         let mut known = self.0.lock().await;
         let (at, nodes) = match known.take() {
-            Some((at, nodes)) if at.elapsed() < NODES_BELIEVED_FOR => (at, nodes),
+            Some((at, nodes)) if at.elapsed() < NODE_ADDRESSES_TTL => (at, nodes),
             _ => {
                 let addresses = broker.control.peers().addresses();
                 (Instant::now(), addresses.of_others(broker.id).await)
@@ -114,16 +114,16 @@ impl Nodes {
 
 fn admit(
     (broker, api): (&Arc<Broker>, Option<Arc<Api>>),
-    nodes: &Arc<Nodes>,
+    nodes: &Arc<NodeAddresses>,
     stream: TcpStream,
     peer: SocketAddr,
 ) {
     let connections = broker.metrics.connections();
     let (count, max) = (connections.open_count(), u64::from(broker.config.max_connections));
     let is_full = count >= max && !broker.evict_unauthenticated();
-    // Clients that were sent away may not have gone yet.
+    // Evicted connections count until they have closed, so this limit applies even after an eviction.
     if count >= max + RESERVED_FOR_NODES {
-        return refuse_more(broker, peer);
+        return refuse_over_limit(broker, peer);
     }
     let open = connections.opened();
     let (broker, nodes) = (Arc::clone(broker), Arc::clone(nodes));
@@ -134,7 +134,7 @@ fn admit(
         if is_full {
             let is_node = nodes.include(&broker, peer.ip());
             if broker.tasks.shutdown().or_stop(is_node).await != Some(true) {
-                return refuse_more(&broker, peer);
+                return refuse_over_limit(&broker, peer);
             }
         }
         let admission = await_connection_quota(&broker, &nodes, peer);
@@ -144,10 +144,10 @@ fn admit(
     });
 }
 
-/// Delays a connection to its turn. `None`: its address is too far over its quota.
+/// Delays a connection to meet its address's quota. Returns `None` if the address is too far over it.
 async fn await_connection_quota(
     broker: &Broker,
-    nodes: &Nodes,
+    nodes: &NodeAddresses,
     peer: SocketAddr,
 ) -> Option<Admitted> {
     match broker.charge_connection(peer.ip()) {
@@ -167,12 +167,12 @@ fn refuse_over_quota(broker: &Broker, peer: SocketAddr) {
     tracing::debug!(%peer, "connection refused: its address exceeds its connection_creation_rate");
 }
 
-fn refuse_more(broker: &Broker, peer: SocketAddr) {
+fn refuse_over_limit(broker: &Broker, peer: SocketAddr) {
     broker.metrics.connections().rejected(Rejection::Limit);
-    tracing::debug!(%peer, "connection refused: there are max_connections already");
+    tracing::debug!(%peer, "connection refused: `max_connections` reached");
 }
 
-/// `leave`: started when the broker stops, or sends the owner of the place away.
+/// Detects the protocol and serves the connection. `leave` is started on shutdown, eviction or revoked credentials.
 async fn serve(
     (broker, api): (Arc<Broker>, Option<Arc<Api>>),
     (stream, peer): (TcpStream, SocketAddr),
@@ -220,7 +220,7 @@ async fn serve(
     serve_requests(&broker, greeted, (local_address, peer, admitted), (leave, slot)).await;
 }
 
-/// Serves a connection that has shown its protocol, until it ends.
+/// Serves a native or Kafka connection until it ends.
 pub(crate) async fn serve_requests(
     broker: &Arc<Broker>,
     Greeted { stream, protocol, received, identity }: Greeted,
@@ -273,7 +273,7 @@ fn ended(broker: &Broker, peer: SocketAddr, closed: &Closed) {
     broker.metrics.connections().ended(ending(closed));
 }
 
-/// Why a connection ends that was told to stop.
+/// The reason for closing a connection that was signalled to close.
 fn stopped(broker: &Broker) -> Closed {
     if broker.tasks.shutdown().has_started() { Closed::Stopping } else { Closed::Evicted }
 }

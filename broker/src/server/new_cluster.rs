@@ -21,13 +21,13 @@ use crate::{
     disk::Disk,
 };
 
-/// Exists while the command is at work, and holds its arguments.
+/// This file exists while the command is running, and holds its arguments.
 const UNFINISHED_FILE: &str = "new-cluster.unfinished";
-/// The same file from then on, until the node starts.
+/// The finished command renames its file to this, which exists until the node starts.
 const UNSTARTED_FILE: &str = "new-cluster.unstarted";
 const UNFINISHED_BYTES_MAX: usize = 64 << 10;
 const NAME_BYTES_MAX: usize = 32;
-/// The original's id is part of the new one, and that of a file name.
+/// The new id contains the original's id, which also becomes part of a file name.
 const CLUSTER_ID_BYTES_MAX: usize = 200;
 
 fn unfinished(dir: &LockedDataDir<Disk>) -> PathBuf {
@@ -38,8 +38,8 @@ fn unstarted(dir: &LockedDataDir<Disk>) -> PathBuf {
     dir.metadata_dir().with_file_name(UNSTARTED_FILE)
 }
 
-/// Notes that the node starts. From then on its directory can be the original of another copy.
-pub(super) fn note_start(dir: &LockedDataDir<Disk>) -> Result<(), ServerError> {
+/// Records that the node has started. From then on, its directory can be the original of another copy.
+pub(super) fn record_start(dir: &LockedDataDir<Disk>) -> Result<(), ServerError> {
     if dir.disk().exists(&unstarted(dir))? {
         dir.disk().unlink(&unstarted(dir))?;
     }
@@ -71,9 +71,14 @@ pub(crate) async fn run(config: &Config, name: &str) -> anyhow::Result<String> {
     let listed = config.controllers.iter().map(|(node, address)| format!("{node}@{address}"));
     let listed = listed.collect::<Vec<_>>().join(",");
     let arguments = format!("--new-cluster {name} --controllers '{listed}'");
-    let begun = disk.read_file(&marker, UNFINISHED_BYTES_MAX)?;
-    if let Some(begun) = begun.as_ref().filter(|begun| **begun != arguments.as_bytes()) {
-        bail!("an interrupted run must be completed first: {}", String::from_utf8_lossy(begun));
+    let interrupted = disk.read_file(&marker, UNFINISHED_BYTES_MAX)?;
+    if let Some(interrupted) =
+        interrupted.as_ref().filter(|interrupted| **interrupted != arguments.as_bytes())
+    {
+        bail!(
+            "an interrupted run must be completed first: {}",
+            String::from_utf8_lossy(interrupted)
+        );
     }
     let prefix = format!("{name}{COPY_OF}");
     let report = if original.cluster_id.starts_with(&prefix) {
@@ -113,7 +118,7 @@ async fn refuse_original_controllers(
     )
 }
 
-/// Each step can be repeated until the last, which changes the identity.
+/// Moves the directory to the new cluster. All steps are repeatable until the last, which changes the identity.
 fn separate(
     dir: &LockedDataDir<Disk>,
     config: &Config,

@@ -25,8 +25,8 @@ use crate::{
     tls::Tls,
 };
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most partitions that are named in one line of the report.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most partitions that one line of the report lists.
 const NAMED_MAX: usize = 20;
 
 /// The locked data directory of a stopped controller.
@@ -66,7 +66,7 @@ pub(super) async fn running_controllers(config: &Config) -> anyhow::Result<Vec<M
     let addresses = Addresses::new(config.controllers.clone(), images).protected(tls);
     let ask = async |node| {
         let (peer, _pushes) = addresses.connect(&tasks, node).await.ok()?;
-        Some(peer.ask(&MetadataRequest::NO_TOPICS, ANSWER_TIMEOUT).await.ok()?.0)
+        Some(peer.ask(&MetadataRequest::NO_TOPICS, RESPONSE_TIMEOUT).await.ok()?.0)
     };
     let others = addresses.controllers().filter(|node| *node != config.node_id);
     Ok(join_all(others.map(ask)).await.into_iter().flatten().collect())

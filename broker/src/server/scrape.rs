@@ -1,4 +1,4 @@
-//! Values for a scrape that come from partitions, metadata and coordinators, read at that moment.
+//! Gauges that are computed from partitions, metadata and coordinators when the metrics are scraped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +28,7 @@ impl ScrapeSource for Broker {
             segments += view.reader.segment_count() as u64;
             *sizes.entry(&view.topic).or_default() += view.reader.size_bytes();
             if view.leader_epoch(None).is_ok() {
-                // In this order, because the last stable offset grows with the high watermark.
+                // The last stable offset is read first, so that it cannot exceed the high watermark.
                 let stable = view.last_stable_offset();
                 let lacking = view.high_watermark().saturating_sub(stable);
                 *undecided.entry(&view.topic).or_default() += lacking;
@@ -137,7 +137,7 @@ impl Broker {
         }
     }
 
-    /// Brokers, and partitions that are led here or nowhere, as the metadata has them.
+    /// Reports the numbers of nodes and partitions in each state, according to the metadata.
     fn scrape_cluster(&self, scrape: &Scrape) {
         let image = self.image();
         scrape.gauge(&table::NODE_INFO, &[&self.cluster_id, &self.id.to_string()], 1);

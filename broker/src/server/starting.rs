@@ -55,17 +55,17 @@ pub(crate) struct Hosts {
 }
 
 impl Start {
-    /// The least metadata index of an image to open logs by.
+    /// The lowest metadata index at which logs may be opened.
     ///
-    /// A node without a controller must first learn which topics exist. The mark of a clean
-    /// shutdown covers every log that was here, and older metadata may not name all of them.
-    /// Without that mark the metadata at hand suffices.
+    /// A node without a controller must first learn which topics exist. The clean-shutdown marker
+    /// covers every log that was here, and older metadata may not list all of them. Without that
+    /// marker, any metadata suffices.
     pub(crate) fn opens_from(&self) -> u64 {
         self.checkpoints.metadata_index().max(1)
     }
 
-    /// The broker epoch of the last process, if it shut down cleanly. A damaged log may lack
-    /// records, however cleanly it was closed, so then the broker does not claim that.
+    /// The broker epoch of the previous process, if it shut down cleanly. It is `None` if a log is
+    /// corrupt, because that log may lack records even after a clean shutdown.
     pub(crate) fn previous_broker_epoch(&self, node: &Node) -> Option<BrokerEpoch> {
         self.checkpoints.clean_epoch().filter(|_| !node.partitions.has_found_damage())
     }
@@ -90,7 +90,7 @@ impl Server {
             self.joined().await;
         } else {
             broker.health.raise(Reason::Joining, "waiting for an active controller");
-            // An error means that the broker was told to stop while it starts.
+            // An error means that the broker is shutting down.
             drop(broker.control.leader_changes().wait_for(Option::is_some).await);
             self.become_current().await;
         }
@@ -103,7 +103,7 @@ impl Server {
         tracing::info!(%address, "serving");
     }
 
-    /// Opens the logs that were here before.
+    /// Opens the existing logs.
     async fn open_logs(&self, start: &mut Start) {
         let broker = &self.broker;
         let (clean, began) = (start.checkpoints.is_clean(), broker.clock.now());
@@ -160,7 +160,7 @@ impl Server {
         tasks.spawn("member", member.run(shutdown()));
     }
 
-    /// Starts the tasks that maintain disk and logs, and those that measure.
+    /// Starts the tasks for maintenance and monitoring, which run in every role.
     fn start_maintenance(&self) {
         let (broker, tasks) = (&self.broker, &self.broker.tasks);
         let (node, shutdown) = (|| Arc::clone(&broker.node), || tasks.shutdown().clone());
@@ -198,7 +198,7 @@ impl Server {
         }
     }
 
-    /// What this broker registers with the controller.
+    /// The request with which this broker registers at the controller.
     fn register_request(
         &self,
         address: SocketAddr,
@@ -228,7 +228,7 @@ impl Server {
             let is_registered =
                 |image: &Arc<Image>| image.is_registered(broker.id, broker.incarnation);
             if broker.images.clone().wait_for(is_registered).await.is_err() {
-                // The broker was told to stop while it starts.
+                // The broker is shutting down.
                 return;
             }
         } else {
@@ -241,7 +241,7 @@ impl Server {
     async fn joined(&self) {
         let broker = &self.broker;
         let mut registration = broker.registration.clone();
-        // Errors mean that the broker was told to stop while it starts.
+        // Errors mean that the broker is shutting down.
         drop(registration.wait_for(|state| state.active).await);
         let index = broker.image().metadata_index();
         drop(broker.assigned.clone().wait_for(|assigned| *assigned >= index).await);
@@ -250,13 +250,13 @@ impl Server {
         let now_ms = u64::try_from(broker.clock.wall_ms()).unwrap_or(0);
         let clear = move || orphans.clear_topics(&known, now_ms);
         if let Some(Err(error)) = broker.tasks.blocking().run("orphans", clear).await {
-            // For example because the disk is full. Orphaned directories do no harm.
+            // The disk may be full. Orphaned directories do no harm.
             tracing::warn!(%error, "cannot clear orphaned partition directories; the next start tries again");
         }
     }
 
-    /// Logs that this node has the controller role but is no controller: its operator may expect it
-    /// to be one.
+    /// Logs if this node has the controller role but is not a voter, which its operator may not
+    /// expect.
     async fn log_if_not_voter(&self) {
         let broker = &self.broker;
         let Some(local) = broker.control.local() else { return };

@@ -17,12 +17,12 @@ use crate::{
 const THREADS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Server {
-    /// Hands all leaderships to other nodes, that of the quorum included, as far as the time for
-    /// stopping allows. A broker without others skips this.
-    pub(super) async fn leave(&self) {
+    /// Transfers the leadership of partitions and of the quorum to other nodes, if any, within
+    /// `shutdown_timeout`.
+    pub(super) async fn hand_over_leadership(&self) {
         let broker = &self.broker;
         let is_alone = broker.image().eligible_brokers().all(|other| other.id == broker.id);
-        let leaving = async {
+        let handing_over = async {
             if !is_alone && broker.config.roles.is_broker() {
                 broker.wanted.send_replace(WantedState::ShutDown);
                 let mut registration = broker.registration.clone();
@@ -30,16 +30,16 @@ impl Server {
             }
             self.hand_over_quorum().await;
         };
-        if !is_alone && timeout(broker.config.shutdown_timeout, leaving).await.is_err() {
+        if !is_alone && timeout(broker.config.shutdown_timeout, handing_over).await.is_err() {
             tracing::warn!("stopping although this node still leads partitions or the quorum");
         }
-        // What cannot be stored now is saved for the next start.
+        // Audit events that cannot be stored now are saved for the next start.
         drop(writer::flush(broker).await);
         broker.tasks.shutdown().start();
     }
 
-    /// Asks another controller to lead the quorum, until one does: the request and what follows from it may be lost
-    /// on the way.
+    /// Transfers the quorum's leadership, and retries until it has moved, because Raft messages may
+    /// be lost.
     async fn hand_over_quorum(&self) {
         let broker = &self.broker;
         let Some(local) = broker.control.local() else { return };
@@ -53,12 +53,12 @@ impl Server {
         }
     }
 
-    /// Stops everything else, once the connections were told to stop.
+    /// Stops the remaining components. The connections must have been signalled to close.
     pub(crate) async fn stop(self) -> Result<(), ServerError> {
         let broker = Arc::clone(&self.broker);
         let broker_epoch = broker.registration.borrow().epoch;
         let committer = self.flusher.committer().cloned();
-        let (closed, data_dir) = self.take_apart().await;
+        let (closed, data_dir) = self.stop_components().await;
         if closed.unclean > 0 {
             return Err(ServerError::Unclean(closed.unclean));
         }
@@ -70,7 +70,7 @@ impl Server {
             committer.journal().close(&data_dir).map_err(ServerError::Close)?;
         }
         if let Err(error) = writer::save_pending(&broker, &data_dir).await {
-            // Without the mark of a clean shutdown, the next start records the gap.
+            // Without the clean-shutdown marker, the next start records a gap in the audit log.
             tracing::warn!(%error, "cannot save pending audit events; the next start scans the logs");
             return Ok(());
         }
@@ -84,23 +84,23 @@ impl Server {
             let broker_epoch = broker_epoch.filter(|_| are_candidates_clean(&broker));
             return data_dir.close(open, broker_epoch, index).map_err(ServerError::Close);
         }
-        // These logs may not be in order, so the shutdown is not clean.
-        tracing::warn!(logs, "logs that cannot be opened; the next start scans");
+        // These logs may need recovery, so the shutdown is not clean.
+        tracing::warn!(logs, "some logs were never opened; the next start scans the logs");
         let mut checkpoints = broker.partitions.not_open_checkpoints();
         checkpoints.extend(closed.checkpoints);
         let checkpoints: Vec<_> = checkpoints.into_iter().collect();
         data_dir.write_checkpoints(&checkpoints).map_err(ServerError::Close)
     }
 
-    /// Stops a broker that never served, or must not continue. The directory's marks stay unchanged,
-    /// so its logs recover as after a crash.
+    /// Stops a broker that never served, or must not continue. It writes no clean-shutdown marker,
+    /// so the logs recover as after a crash.
     pub(super) async fn abandon(self) {
         self.broker.tasks.shutdown().start();
-        self.take_apart().await;
+        self.stop_components().await;
     }
 
     /// Stops all parts, and flushes what is not durable.
-    async fn take_apart(self) -> (shard::Closed, Arc<DataDir<Disk>>) {
+    async fn stop_components(self) -> (shard::Closed, Arc<DataDir<Disk>>) {
         let Self { broker, threads, flusher, data_dir, .. } = self;
         let shards = broker.shards.clone();
         let timeout = broker.config.shutdown_timeout;
@@ -109,10 +109,10 @@ impl Server {
         }
         let mut closed = shard::Closed::default();
         data_dir.begin_checkpoints();
-        // All at once, so that their last flushes run side by side.
+        // The shards close concurrently, so that their last flushes overlap.
         let closing = shards.iter().map(|it| it.ask(|reply| shard::Command::Close { reply }));
-        for (shard, answer) in shards.iter().zip(join_all(closing).await) {
-            let Ok(mut one) = answer else {
+        for (shard, response) in shards.iter().zip(join_all(closing).await) {
+            let Ok(mut one) = response else {
                 tracing::error!(shard = shard.index, "a shard ended early");
                 closed.unclean += 1;
                 continue;
@@ -122,7 +122,7 @@ impl Server {
         }
         flusher.close();
         if let Some(controller) = broker.control.local().cloned() {
-            // It may wait for a commit in progress, which is a flush.
+            // Closing may block on the fsync of a commit in progress.
             broker.tasks.blocking().run("controller-close", move || controller.close()).await;
         }
         drop((shards, broker));

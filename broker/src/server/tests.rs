@@ -46,7 +46,7 @@ use tidemark_protocol::{
 };
 
 use self::harness::{
-    Client, PATIENCE, TIMESTAMP_MS, TestBroker, batch, keyless, produce_request, values,
+    Client, TIMESTAMP_MS, TestBroker, WAIT_MAX, batch, keyless, produce_request, values,
 };
 
 fn fetch_request(partition: TopicPartition, offset: u64, max_wait_ms: u32) -> FetchRequest {
@@ -62,7 +62,7 @@ fn fetch_request(partition: TopicPartition, offset: u64, max_wait_ms: u32) -> Fe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_produced_is_fetched_and_survives_a_restart() {
+async fn produced_records_are_fetched_and_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
@@ -85,7 +85,7 @@ async fn what_is_produced_is_fetched_and_survives_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pipelined_requests_are_carried_out_and_answered_in_order() {
+async fn pipelined_requests_execute_and_complete_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
@@ -127,7 +127,7 @@ async fn a_fetch_waits_for_data_and_can_be_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_produce_behind_a_waiting_fetch_takes_effect_and_is_answered_after_it() {
+async fn a_produce_behind_a_waiting_fetch_takes_effect_and_responds_after_it() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
@@ -143,7 +143,7 @@ async fn a_produce_behind_a_waiting_fetch_takes_effect_and_is_answered_after_it(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_acks_there_is_no_answer_and_the_records_are_there() {
+async fn a_produce_without_acks_appends_and_gets_no_response() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
@@ -152,7 +152,7 @@ async fn without_acks_there_is_no_answer_and_the_records_are_there() {
         let payload = batch(&[&number.to_string()]);
         client.send(&produce_request(topic, Acks::None, &payload), payload).await;
     }
-    // The next answer on the connection is that of the next request that has one.
+    // Requests with acks=0 get no response, so the next response belongs to this request.
     let receipt = client.produce(topic, batch(&["last"])).await.unwrap();
     assert_eq!(receipt.base_offset, 3);
     assert_eq!(client.read_all(topic, 0).await, ["0", "1", "2", "last"]);
@@ -160,7 +160,7 @@ async fn without_acks_there_is_no_answer_and_the_records_are_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_settings_and_partitions_are_in_force_when_they_are_answered() {
+async fn new_settings_and_partitions_apply_before_the_response() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
@@ -191,7 +191,7 @@ async fn new_settings_and_partitions_are_in_force_when_they_are_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_served_is_refused_and_the_connection_lives_on() {
+async fn invalid_requests_fail_without_closing_the_connection() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
@@ -238,20 +238,20 @@ async fn a_compacted_topic_refuses_records_without_a_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_compaction_has_emptied_is_not_the_first_unread_record() {
+async fn the_time_lag_skips_batches_that_compaction_emptied() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start_with(dir.path(), &[("retention_interval", "100ms")]).await;
     let mut client = broker.connect().await;
     let settings =
         [("cleanup_policy", "compact"), ("segment_bytes", "65536"), ("max_batch_bytes", "65536")];
     let topic = client.create_topic_with("table", 1, &settings).await;
-    // Each has a segment. The last one is never compacted, and the one before only with another.
+    // Each batch fills a segment. Compaction skips the last segment, and needs at least two others.
     let value = "x".repeat(40_000);
     for _ in 0..6 {
         client.produce(topic, batch(&[&value])).await.unwrap();
     }
     let compacting = async { while client.read_all(topic, 0).await.len() > 3 {} };
-    tokio::time::timeout(PATIENCE, compacting).await.expect("it is compacted");
+    tokio::time::timeout(WAIT_MAX, compacting).await.expect("it is compacted");
     let request =
         MeasureLagRequest { offsets: vec![OffsetToMeasure { partition: topic, offset: 0 }] };
     let (response, _) = client.introduced().await.call(&request, Bytes::new()).await;
@@ -282,7 +282,7 @@ async fn a_subscription_is_pushed_to_while_it_has_credit() {
     let SubscribeResponse { partitions } = response.unwrap();
     assert_eq!(partitions[0].as_ref().unwrap().high_watermark, 3);
 
-    // One byte of credit is overdrawn by one batch, and then there is none.
+    // The first batch overdraws the one byte of credit, so no second one is pushed.
     let (header, payload) = consumer.receive_push(correlation).await;
     assert_eq!(values(payload), ["0"]);
     assert_eq!(header.outcome.unwrap().high_watermark, 3);
@@ -308,7 +308,7 @@ async fn a_subscription_is_pushed_to_while_it_has_credit() {
 }
 
 #[tokio::test]
-async fn a_broker_that_stops_tells_its_subscribers() {
+async fn a_stopping_broker_notifies_its_subscribers() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut subscribers = Vec::new();
@@ -334,7 +334,7 @@ async fn a_broker_that_stops_tells_its_subscribers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_correlation_is_taken_until_the_last_push_and_free_from_then_on() {
+async fn a_correlation_id_is_reusable_only_after_the_last_push() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
@@ -363,7 +363,7 @@ async fn a_correlation_is_taken_until_the_last_push_and_free_from_then_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partition_that_was_refused_does_not_silence_the_same_one_in_its_subscription() {
+async fn a_rejected_duplicate_does_not_end_the_subscription_to_its_partition() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut producer = broker.connect().await;
@@ -388,7 +388,7 @@ async fn a_partition_that_was_refused_does_not_silence_the_same_one_in_its_subsc
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fetch_that_wants_more_than_fits_an_answer_takes_what_fits() {
+async fn an_oversized_fetch_is_limited_to_one_response() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
@@ -478,7 +478,7 @@ async fn a_client_that_never_reads_is_closed() {
     for _ in 0..4 {
         client.produce(topic, batch(&[&large])).await.unwrap();
     }
-    // Far more than the sockets' buffers hold.
+    // The responses far exceed the socket buffers.
     for _ in 0..16 {
         client.send(&fetch_request(topic, 0, 0), Bytes::new()).await;
     }
@@ -489,7 +489,7 @@ async fn a_client_that_never_reads_is_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_protocol_is_turned_away() {
+async fn an_unknown_protocol_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Client::connect_raw(broker.address, b"SSH-2.0-OpenSSH\r\n").await;

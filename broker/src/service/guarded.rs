@@ -40,7 +40,7 @@ const REMEMBERED_MAX: usize = 10_000;
 #[derive(Clone, Debug)]
 pub(crate) struct Guarded(Arc<CallerContext>);
 
-/// A caller at a broker.
+/// The caller of a connection's requests, and its cached authorization decisions.
 #[derive(Debug)]
 struct CallerContext {
     broker: Arc<Broker>,
@@ -54,7 +54,7 @@ struct CallerContext {
     commits: Mutex<CommitSeries>,
 }
 
-/// How the caller has come, for the audit log.
+/// The protocol and client through which the caller connected, for the audit log.
 #[derive(Clone, Debug)]
 struct Origin {
     protocol: &'static str,
@@ -128,7 +128,7 @@ impl Guarded {
         &self.0.caller
     }
 
-    /// Makes the caller somebody else. Earlier clones keep the caller that they have.
+    /// Changes the caller's identity. Earlier clones keep the old one.
     pub(crate) fn log_in(&mut self, identity: Identity) {
         let origin = Origin { declared: None, ..self.0.origin };
         *self = self.derive(Caller { identity, ..self.0.caller }, origin, None);

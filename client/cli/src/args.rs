@@ -196,7 +196,7 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, CliError> {
     let Globals { brokers, profile, ca, login, output, no_headers, color, timeout, .. } =
         cli.globals;
     let output = Output::new(output, !no_headers, color).for_stdout();
-    // Profiles are there to be mended when one is wrong.
+    // The profile commands must work with an invalid profile, so that it can be fixed.
     let needs_cluster =
         !matches!(cli.command, Command::Profile(_) | Command::Completion(_) | Command::Version);
     let login = if needs_cluster { security::find_login(login.as_deref())? } else { None };

@@ -13,7 +13,7 @@ use crate::{args::Cli, commands::profile::Choice, exit::CliError, security};
 /// The shell's script sets it when it asks for completions.
 const VARIABLE: &str = "TIDEMARK_COMPLETE";
 /// Longest wait for a cluster after Tab.
-const PATIENCE: Duration = Duration::from_millis(800);
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Answers the shell and exits, if it is the shell that has started this program.
 pub(crate) fn answer_shell() {
@@ -77,8 +77,8 @@ fn matching(
         let choice = Choice::find(&brokers, profile.first().map(String::as_str)).ok()?;
         let config = ClientConfig {
             bootstrap: choice.brokers,
-            connect_timeout: PATIENCE,
-            request_timeout: PATIENCE,
+            connect_timeout: LOOKUP_TIMEOUT,
+            request_timeout: LOOKUP_TIMEOUT,
             ..ClientConfig::default()
         };
         let ca = values_of(&words, &["--ca"]).pop();
@@ -87,7 +87,7 @@ fn matching(
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return Vec::new() };
-    let names = runtime.block_on(async { tokio::time::timeout(PATIENCE, fetch).await });
+    let names = runtime.block_on(async { tokio::time::timeout(LOOKUP_TIMEOUT, fetch).await });
     let names = names.ok().flatten().unwrap_or_default();
     let begun = begun.to_string_lossy();
     let named = names.into_iter().filter(|name| name.starts_with(&*begun));

@@ -12,13 +12,13 @@ use tokio::{
 
 use crate::exit::{CliError, Exit};
 
-/// How long a command may take to attend to a signal. It may be stuck at a full pipe, or at a cluster that takes nothing.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a command may take to react to a signal. It may be blocked on a full pipe or an unresponsive cluster.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// A further signal within this time is an echo: `timeout` sends one to the process and one to its group.
 const ECHO: Duration = Duration::from_millis(500);
 
 /// Watches for the signals from its creation on. If the command does not attend to one, the next one ends the process, or
-/// [`PATIENCE`] does. That holds after this is dropped, too: the signals never get their usual effect back.
+/// [`GRACE_PERIOD`] does. That holds after this is dropped, too: the signals never get their usual effect back.
 #[derive(Debug)]
 pub(crate) struct Stop(mpsc::Receiver<Exit>);
 
@@ -49,7 +49,7 @@ async fn pass_on(mut signals: Signals, command: mpsc::Sender<Exit>) {
         let given_up = async {
             // An echo is left out.
             let _ended = timeout(ECHO, signals.next()).await;
-            let _ended = timeout(PATIENCE, signals.next()).await;
+            let _ended = timeout(GRACE_PERIOD, signals.next()).await;
         };
         tokio::select! {
             biased;

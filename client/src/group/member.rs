@@ -334,7 +334,7 @@ fn after_error(session: &mut MemberSession, error: RequestError) -> Result<Durat
         // A later request of this member overtook this one. The next one has a higher sequence.
         Some(ErrorCode::StaleRequest) => Ok(session.backoff.after_failure()),
         _ if error.is_retriable() => {
-            tracing::debug!(%error, "a heartbeat was not answered");
+            tracing::debug!(%error, "a heartbeat got no response");
             Ok(session.backoff.after_failure())
         }
         _ => Err(End::Failed(error)),

@@ -234,7 +234,7 @@ impl RequestDraft {
 
     fn abandoned(&self) -> RequestError {
         if self.dispatch.is_sent() {
-            let reason = "it does not answer, and other brokers lead its partitions now".into();
+            let reason = "it does not respond, and other brokers lead its partitions now".into();
             RequestError::ConnectionLost { address: self.address.clone(), reason, sent: true }
         } else {
             let message = "other brokers lead the partitions now; nothing was sent";

@@ -30,7 +30,7 @@ use crate::{
 
 /// A broker that has not responded in this time counts as silent. A healthy one may take a second to open
 /// its queues.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const SLOW_FETCH: Duration = Duration::from_secs(3);
 
 pub(super) type Fetched = Result<Vec<QueueBatch>, ConsumeError>;
 
@@ -65,7 +65,7 @@ impl Shared {
         let result = async move {
             let fetched = queue.fetch((broker, &at), &request, &responded).await;
             let (response, payload) = fetched.inspect_err(|_| queue.receiver.failed(broker))?;
-            queue.receiver.responded(broker, began.elapsed() > PATIENCE);
+            queue.receiver.responded(broker, began.elapsed() > SLOW_FETCH);
             if response.metadata_index > routes.metadata_index {
                 queue.receiver.distrust_routes();
             }
@@ -109,12 +109,12 @@ impl Shared {
     pub(super) fn abandon(self: &Arc<Self>, fetch: Fetch) {
         let (queue, Fetch { broker, began, mut result, .. }) = (Arc::clone(self), fetch);
         // The next call may begin before the task does.
-        if began.elapsed() >= PATIENCE {
+        if began.elapsed() >= SLOW_FETCH {
             self.receiver.set_silent(broker, true);
         }
         // The timeouts of its requests end the task.
         tasks::spawn("queue-fetch", &self.config.group, async move {
-            let fetched = match timeout_at(began + PATIENCE, &mut result).await {
+            let fetched = match timeout_at(began + SLOW_FETCH, &mut result).await {
                 Ok(fetched) => fetched,
                 Err(_elapsed) => {
                     queue.receiver.set_silent(broker, true);

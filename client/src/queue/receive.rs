@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
     Shared,
-    fetch::{Fetch, Fetched, PATIENCE},
+    fetch::{Fetch, Fetched, SLOW_FETCH},
 };
 use crate::{
     coordinator::ATTEMPT_TIMEOUT,
@@ -156,7 +156,7 @@ fn set(brokers: &mut BTreeSet<BrokerId>, broker: BrokerId, is_member: bool) {
 
 fn no_response(address: &Arc<str>) -> RequestError {
     let (address, api) = (Arc::clone(address), QueueFetchRequest::API.name());
-    RequestError::TimedOut { address, api, after: PATIENCE, sent: true }
+    RequestError::TimedOut { address, api, after: SLOW_FETCH, sent: true }
 }
 
 impl Call {
@@ -243,7 +243,7 @@ impl Shared {
         loop {
             let is_awaited = |fetch: &Fetch| {
                 fetch.has_response()
-                    || fetch.began.elapsed() < PATIENCE
+                    || fetch.began.elapsed() < SLOW_FETCH
                     || self.receiver.state().slow.contains(&fetch.broker)
             };
             if !call.fetches.iter().any(is_awaited) {

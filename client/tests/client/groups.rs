@@ -13,7 +13,7 @@ use tidemark_client::{
 };
 
 const POLL_WAIT: Duration = Duration::from_millis(50);
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// A broker with these topics and partition counts. It assigns all partitions to every member.
 async fn start(topics: &[(&str, u32)]) -> (FakeBroker, Client) {
@@ -42,7 +42,7 @@ async fn read(member: &mut GroupConsumer, count: usize) -> Vec<ConsumedRecord> {
             records.extend(member.poll(POLL_WAIT).await.unwrap());
         }
     };
-    let in_time = tokio::time::timeout(PATIENCE, reading).await;
+    let in_time = tokio::time::timeout(WAIT_MAX, reading).await;
     assert!(in_time.is_ok(), "{} of {count} records", records.len());
     records
 }
@@ -54,7 +54,7 @@ async fn await_assigned(member: &mut GroupConsumer, count: usize) {
             assert!(member.poll(POLL_WAIT).await.unwrap().is_empty());
         }
     };
-    let in_time = tokio::time::timeout(PATIENCE, polling).await;
+    let in_time = tokio::time::timeout(WAIT_MAX, polling).await;
     assert!(in_time.is_ok(), "{:?} instead of {count}", member.assignment());
 }
 
@@ -133,7 +133,7 @@ async fn partitions_that_were_never_started_can_be_revoked() {
             member.poll(POLL_WAIT).await.unwrap();
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, letting_go).await.is_ok(), "{:?}", broker.owned());
+    assert!(tokio::time::timeout(WAIT_MAX, letting_go).await.is_ok(), "{:?}", broker.owned());
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ const CHECK_INTERVAL_MS: u64 = 500;
 #[derive(Debug, Default)]
 pub(super) struct Healing {
     next_check_ms: u64,
-    /// Since when this controller has seen each broker fenced. Its successor counts anew.
+    /// Since when this controller has seen each broker fenced. A new controller restarts these timers.
     fenced_since_ms: BTreeMap<BrokerId, u64>,
 }
 

@@ -56,7 +56,7 @@ impl<'a> ConsumerMembership<'a> {
         let nothing = BTreeSet::new();
         let owned = if *epoch == JOIN_EPOCH { Some(&nothing) } else { heartbeat.owned.as_ref() };
         self.reconcile(now, group, member, owned);
-        // This response carries the news already.
+        // This response already carries the change.
         self.context.out.released_heartbeats.remove(&(group.clone(), member.clone()));
         Ok(self.heartbeat_response(group, member, owned))
     }

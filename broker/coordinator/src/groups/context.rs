@@ -91,7 +91,7 @@ pub(super) struct Output {
     records_bytes: usize,
     replies: Vec<Reply<GroupResponse>>,
     effects: Vec<GroupEffect>,
-    /// Members whose held heartbeats have news, with their groups.
+    /// Members whose held heartbeats have a change to report, with their groups.
     pub(super) released_heartbeats: BTreeSet<(String, String)>,
 }
 

@@ -417,7 +417,7 @@ pub enum MemberName {
 /// What the broker must do besides sending the responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupEffect {
-    /// A heartbeat of the member now has news. If the broker holds one back, it must answer it.
+    /// A heartbeat of the member now has a change to report. If the broker is holding one, it must respond.
     Nudge { group: String, member: String },
     /// A member was removed: for the log and the metrics.
     Removed { group: String, removal: Removal },

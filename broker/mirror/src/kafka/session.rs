@@ -1,7 +1,7 @@
 //! The client's side of a fetch session (KIP-227).
 //!
 //! A request lists only the partitions that differ from the previous request, and the response only
-//! those with news. The session remembers the offsets of the others, so its user sees full responses.
+//! those that changed. The session remembers the offsets of the others, so its user sees full responses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -252,12 +252,12 @@ mod tests {
             let (socket, session) = accepted.into_inner();
             let session = Stream::Tls(Box::new(TlsSession::new(socket, session)));
             let (_pushes_in, pushes) = mpsc::channel(1);
-            let patience = Duration::from_secs(20);
+            let wait_max = Duration::from_secs(20);
             let limits = Limits {
                 requests_max: 64,
                 memory_bytes_max: 1 << 20,
-                send_timeout: patience,
-                idle_timeout: patience,
+                send_timeout: wait_max,
+                idle_timeout: wait_max,
             };
             let pool = BufferPool::new(Memory::of(&Config::default()));
             Connection::new(session, BytesMut::new(), Echo, pushes, (limits, pool))

@@ -18,7 +18,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a problem that only the operator or retention can solve.
 const LONG_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Other problems are reported only if they last this long, unlike an election.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// A copy without lag counts as current for this long after it last heard from the source.
 const CURRENT_FOR: Duration = Duration::from_secs(2);
 
@@ -243,7 +243,7 @@ impl Copy {
         self.is_absent = false;
         let now = Instant::now();
         let known = self.problem.as_ref().map(|(_, shown_at)| *shown_at);
-        let shown_at = if is_lasting { now } else { known.unwrap_or(now + PATIENCE) };
+        let shown_at = if is_lasting { now } else { known.unwrap_or(now + REPORT_AFTER) };
         self.problem = Some((problem, shown_at));
         self.retry_at = Some(now + if is_lasting { LONG_RETRY_PAUSE } else { RETRY_PAUSE });
     }

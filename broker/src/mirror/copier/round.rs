@@ -96,7 +96,7 @@ pub(super) async fn fetch(
 fn refused(error: i16) -> Outcome {
     match error {
         code::TOPIC_AUTHORIZATION_FAILED => Outcome::Denied,
-        error => Outcome::Failed(format!("the source answers {}", error_name(error))),
+        error => Outcome::Failed(format!("the source returned {}", error_name(error))),
     }
 }
 

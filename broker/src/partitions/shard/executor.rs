@@ -1,15 +1,15 @@
-//! Where the work of a shard is done: on the thread that brings it, if no other thread is at it.
+//! Runs a shard by flat combining: the thread that submits a command also executes it.
 //!
-//! Appending a batch costs less than waking another thread for it and being woken by the answer. So whichever thread sends a
-//! command visits the shard, under a lock that it never waits for. A visitor stops at the first command that may block on the
-//! disk. The shard's own thread handles that command and all timers, and takes over for a while when appends are slow. Several
-//! shards share that thread.
+//! Appending a batch costs less than two context switches. A submitter therefore tries the shard's
+//! lock, and if it succeeds it is the *combiner*: it executes all queued commands, up to the first
+//! one that may block on the disk. The shard's own thread executes that command and all timers, and
+//! takes over for a while when appends are slow. Several shards share that thread.
 
 #[cfg(test)]
 mod model;
 mod protocol;
 
-/// What `protocol` synchronizes with.
+/// The synchronization primitives of `protocol`, which `model` replaces with loom's.
 mod sync {
     pub(super) use std::{
         sync::{
@@ -25,16 +25,16 @@ use std::{sync::Arc, time::Instant};
 use super::{Command, Shard};
 use crate::process::clock::Clock;
 
-/// Shards that share a thread. The more shards there are, the rarer it is that a network thread finds another one at work. That
-/// one then copies the batches out of a foreign cache, and their connection needs a second buffer meanwhile.
+/// The number of shards per thread. More shards make contention between network threads rarer. Under contention, the
+/// combiner copies batches from another core's cache, and their connection needs a second buffer.
 pub(crate) const SHARDS_PER_THREAD: usize = 4;
 
 pub(crate) type ShardExecutor = protocol::Executor<Shard>;
 pub(crate) type PendingWork = protocol::PendingWork<Shard>;
 
 impl Command {
-    /// Whether its sender visits the shard. The others open, sync or delete files, or touch every
-    /// partition. Some `LeaderAnswer`s block too, but only the shard can tell which.
+    /// Whether a combiner may execute the command. The others open, fsync or delete files, or touch
+    /// every partition. Some `LeaderAnswer`s block too, but only the shard can tell which.
     pub(super) fn is_combinable(&self) -> bool {
         match self {
             Self::Produce(_)
@@ -104,7 +104,7 @@ impl protocol::Work for Shard {
     }
 }
 
-/// Makes this the thread of `shards` until all are told to close.
+/// Runs `shards` on the current thread until all of them are closed.
 pub(crate) fn serve(shards: Vec<Shard>, clock: &Clock) {
     let shards = shards.into_iter().map(|shard| (Arc::clone(&shard.executor), shard));
     protocol::serve(shards.collect(), || clock.now());
@@ -135,7 +135,7 @@ mod tests {
     const SENDERS: usize = 3;
     const ROUNDS: usize = 20_000;
 
-    /// The thread of this shard looks for work only when it is called.
+    /// Creates a shard without timers that are due soon, so its thread runs only when it is woken.
     fn shard() -> (Shard, ShardHandle) {
         let (clock, health) = (Clock::start(), Health::starting());
         let config =
@@ -145,23 +145,23 @@ mod tests {
         Shard::new(config, clock, metrics, disk_watch, Flusher::default(), Arc::<Kept>::default())
     }
 
-    /// Shards that share a thread.
-    fn served<const N: usize>() -> (thread::JoinHandle<()>, [ShardHandle; N]) {
+    /// Starts `N` shards on one thread.
+    fn start_shards<const N: usize>() -> (thread::JoinHandle<()>, [ShardHandle; N]) {
         let (shards, handles): (Vec<_>, Vec<_>) = (0..N).map(|_| shard()).unzip();
         (thread::spawn(|| serve(shards, &Clock::start())), handles.try_into().unwrap())
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-    async fn what_is_sent_while_others_are_at_work_is_done() {
-        let (thread, handles) = served::<2>();
-        // All wait for the slowest, so that none comes by who would find what was left.
+    async fn no_command_is_lost_under_contention() {
+        let (thread, handles) = start_shards::<2>();
+        // The barrier ensures that no later command can make up for a lost wake-up.
         let (mut senders, round) = (JoinSet::new(), Arc::new(Barrier::new(SENDERS)));
         for sender in 0..SENDERS {
             let (handles, round) = (handles.clone(), Arc::clone(&round));
             senders.spawn(async move {
                 for number in 0..ROUNDS {
                     round.wait().await;
-                    // Now all at one shard, now not.
+                    // In some rounds all senders contend for one shard, and in others they do not.
                     let handle = &handles[(number >> sender) % 2];
                     if number % 50 == sender {
                         let asked = handle.ask(|reply| Command::OpenTransactions { reply }).await;
@@ -172,34 +172,35 @@ mod tests {
                 }
             });
         }
-        timeout(Duration::from_mins(1), senders.join_all()).await.expect("each is answered");
-        // The second needs the thread after the first has ended.
+        timeout(Duration::from_mins(1), senders.join_all()).await.expect("all complete");
+        // The thread must keep serving the second shard after the first has closed.
         for handle in handles {
             handle.ask(|reply| Command::Close { reply }).await.unwrap();
-            assert!(handle.ask(|reply| Command::Barrier { reply }).await.is_err(), "it has ended");
+            assert!(handle.ask(|reply| Command::Barrier { reply }).await.is_err(), "it is closed");
         }
         thread.join().unwrap();
     }
 
     #[tokio::test]
-    async fn the_thread_does_not_wait_for_a_shard_that_has_not_called_it() {
-        let (thread, [busy, other]) = served();
+    async fn a_busy_combiner_does_not_block_the_other_shards_of_its_thread() {
+        let (thread, [busy, other]) = start_shards();
         busy.ask(|reply| Command::OpenTransactions { reply }).await.unwrap();
         let ask = || other.ask(|reply| Command::OpenTransactions { reply });
-        // After two answers the thread has made a whole round since it was last called to the first shard.
+        // After two responses, the thread has completed a loop since the first shard last woke it.
         ask().await.unwrap();
         ask().await.unwrap();
-        let ((leave, left), (entered, has_entered)) = (mpsc::channel::<()>(), oneshot::channel());
+        let ((release, released), (locked, has_locked)) =
+            (mpsc::channel::<()>(), oneshot::channel());
         let executor = Arc::clone(&busy.executor);
-        let visitor = thread::spawn(move || {
-            let _place = executor.lock();
-            entered.send(()).unwrap();
-            left.recv().unwrap_err();
+        let combiner = thread::spawn(move || {
+            let _guard = executor.lock();
+            locked.send(()).unwrap();
+            released.recv().unwrap_err();
         });
-        has_entered.await.unwrap();
-        timeout(Duration::from_mins(1), ask()).await.expect("it is answered").unwrap();
-        drop(leave);
-        visitor.join().unwrap();
+        has_locked.await.unwrap();
+        timeout(Duration::from_mins(1), ask()).await.expect("the other shard responds").unwrap();
+        drop(release);
+        combiner.join().unwrap();
         for handle in [busy, other] {
             handle.ask(|reply| Command::Close { reply }).await.unwrap();
         }
@@ -207,10 +208,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_visitor_calls_the_thread_for_a_command_that_it_may_not_handle() {
-        let (thread, [handle]) = served();
+    async fn a_combiner_wakes_the_shard_thread_for_a_blocking_command() {
+        let (thread, [handle]) = start_shards();
         handle.ask(|reply| Command::OpenTransactions { reply }).await.unwrap();
-        // Its thread is not called for this.
+        // This bypasses the handle, which would wake the shard's thread.
         let (reply, closed) = oneshot::channel();
         handle.mailbox.try_send(Command::Close { reply }).unwrap();
         handle.executor.try_combine();

@@ -17,7 +17,7 @@ pub(crate) struct ShardHandle {
 }
 
 impl ShardHandle {
-    /// Waits for room in the mailbox, which slows down the producers of a busy shard. May do the work itself.
+    /// Submits a command, and may execute it on this thread. A full mailbox makes it wait, which is the backpressure.
     pub(crate) async fn send(&self, command: Command) -> Result<(), Failure> {
         let is_combinable = command.is_combinable();
         self.put(command).await?;
@@ -29,7 +29,8 @@ impl ShardHandle {
         Ok(())
     }
 
-    /// Like [`Self::send`], but the work may wait until the result is dropped, so that further requests can join this one.
+    /// Like [`Self::send`], but defers combining until the result is dropped, so that later requests can be appended with
+    /// this one.
     pub(crate) async fn enqueue(&self, request: AppendRequest) -> Result<PendingWork, Failure> {
         self.put(Command::Produce(request)).await?;
         Ok(self.executor.combine_later())
@@ -37,7 +38,7 @@ impl ShardHandle {
 
     async fn put(&self, command: Command) -> Result<(), Failure> {
         let Err(refused) = self.mailbox.try_send(command) else { return Ok(()) };
-        // All that fills the mailbox may be waiting for this very sender to go on.
+        // The mailbox may be full of this sender's own deferred commands, which no combiner is going to execute.
         self.executor.wake_thread();
         self.mailbox.send(refused.into_inner()).await.map_err(|_closed| stopping())
     }
@@ -54,13 +55,13 @@ impl ShardHandle {
         &self,
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, Failure> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(command(reply)).await?;
-        answer.await.map_err(|_closed| stopping())
+        response.await.map_err(|_closed| stopping())
     }
 }
 
-/// The commands of one frame. Each shard handles its share in one visit, when the batch is dropped.
+/// The commands of one frame. Each shard executes its share in one pass, when the batch is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct ShardBatch {
     pending: Vec<PendingWork>,
@@ -80,7 +81,7 @@ impl ShardBatch {
     }
 }
 
-/// The shard that owns a partition, if the partition is here at all. Never another while this process lives.
+/// The shard that owns a partition if this broker has it. The result never changes while the process runs.
 pub(crate) fn owner(shards: &[ShardHandle], id: TopicPartition) -> &ShardHandle {
     let seed: u32 = id.topic_id.0.iter().map(|byte| u32::from(*byte)).sum();
     &shards[seed.wrapping_add(id.partition) as usize % shards.len()]

@@ -10,7 +10,7 @@ use tidemark_replication::{FetchId, IsrChange};
 
 use super::Verification;
 
-/// What a shard sends to other nodes. Called at work on the shard: no method may block, and none
+/// What a shard sends to other nodes. Called under the shard's lock: no method may block, and none
 /// fails.
 ///
 /// For each partition and receiver only the newest call of a kind counts, so a queue needs one

@@ -57,7 +57,7 @@ impl LeaderAnswer {
         headers_crc: Option<u32>,
     ) -> Self {
         if headers_crc.is_some_and(|crc| crc != FileSlice::from(payload.clone()).headers_crc()) {
-            let problem = "the batches are not those that the leader read: they were damaged on their way, or it has truncated its log since";
+            let problem = "the batches differ from those that the leader read: they were corrupted in transit, or the leader has since truncated its log";
             return Self { leader, push, batches: Err(problem.to_owned()) };
         }
         let checked = batches(payload).map(|batch| {
@@ -416,7 +416,7 @@ impl Partition {
         if end > 0 {
             tracing::warn!(
                 topic = %self.view.topic, partition = self.view.id.partition, end, offset,
-                "starting over: the leader does not have any more what this replica would need to go on"
+                "resetting the log: the leader no longer has the records that this replica needs next"
             );
         }
         self.view.candidacy.set_clean(false);

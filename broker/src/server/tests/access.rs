@@ -30,9 +30,9 @@ fn verifier() -> Verifier {
     Verifier { mechanism: Mechanism::ScramSha256, iterations: 4096, salt, stored_key, server_key }
 }
 
-/// It has what passwords are checked with.
+/// The metadata contains the password verifiers.
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_owner_looks_into_the_metadata() {
+async fn the_metadata_directory_is_private() {
     let dir = tempfile::tempdir().unwrap();
     TestBroker::start(dir.path()).await.stop().await;
     let metadata = fs::metadata(dir.path().join("metadata")).unwrap();
@@ -40,7 +40,7 @@ async fn only_the_owner_looks_into_the_metadata() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_change_of_users_and_rules_has_its_own_answer() {
+async fn each_change_of_users_and_acls_has_its_own_outcome() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
@@ -71,7 +71,7 @@ async fn each_change_of_users_and_rules_has_its_own_answer() {
     assert_eq!((described.users, described.rules), (vec![user("shop")], vec![rule("shop")]));
     assert_eq!((described.enforced, described.may), (false, vec![true, true, false]));
 
-    // Then this client could do nothing any more.
+    // Enforcing ACLs would lock this client out.
     let enforce = ChangeAccessRequest { enforced: Some(true), ..ChangeAccessRequest::default() };
     let (refused, _) = client.call(&enforce, Bytes::new()).await;
     assert!(refused.unwrap_err().message.contains("lock you out"));

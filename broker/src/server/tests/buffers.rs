@@ -17,7 +17,7 @@ use tidemark_protocol::{
 use tokio::{sync::mpsc, task::yield_now, time::timeout};
 
 use super::{
-    harness::{PATIENCE, TestBroker, produce_request, recent},
+    harness::{TestBroker, WAIT_MAX, produce_request, recent},
     kafka::text,
 };
 use crate::{
@@ -46,11 +46,11 @@ async fn frees_buffer(mut handler: impl ProtocolHandler, frame: &[&[u8]]) -> boo
             yield_now().await;
         }
     };
-    timeout(PATIENCE, freed).await.is_ok()
+    timeout(WAIT_MAX, freed).await.is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_produce_request_that_waits_for_its_flush_keeps_nothing() {
+async fn a_produce_request_releases_the_read_buffer_before_its_flush() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let broker = TestBroker::start_on(disk.clone(), dir.path(), &[]).await;
     let partition = broker.connect().await.create_topic("orders", 1).await;

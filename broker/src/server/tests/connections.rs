@@ -14,16 +14,16 @@ use tokio::{
 };
 
 use super::{
-    harness::{Client, PATIENCE, TestBroker},
+    harness::{Client, TestBroker, WAIT_MAX},
     rights::{allow, change, until_enforced},
 };
 
-/// A connection from this address of the machine, if it is served.
+/// Connects from this local address. Returns `None` if the broker does not serve the connection.
 async fn served(from: [u8; 4], broker: SocketAddr) -> Option<TcpStream> {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((from, 0).into()).unwrap();
     let mut stream = socket.connect(broker).await.unwrap();
-    // An error: it is closed already.
+    // An error means that the broker has already closed the connection.
     stream.write_all(&Preface::OURS.encode()).await.ok()?;
     stream.read_exact(&mut [0; PREFACE_BYTES]).await.ok()?;
     Some(stream)
@@ -50,9 +50,9 @@ async fn clients_that_leave_their_connections_open_do_not_lock_out_other_nodes()
     broker.stop().await;
 }
 
-/// They may read a topic, and so need not log in.
+/// An ACL lets these clients read a topic without authenticating.
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_without_a_login_make_room_for_others() {
+async fn unauthenticated_clients_are_evicted_at_the_connection_limit() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start_with(dir.path(), &[("max_connections", "20")]).await;
     let mut node = broker.connect().await.introduced().await;
@@ -68,7 +68,7 @@ async fn clients_without_a_login_make_room_for_others() {
     broker.stop().await;
 }
 
-/// They come from the node's own address, and are more than the places that are kept for nodes.
+/// The clients use the node's own address, and outnumber the slots that are reserved for nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_never_log_in_do_not_lock_out_other_nodes() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
@@ -122,10 +122,10 @@ async fn a_node_connects_although_its_address_is_over_its_connection_quota() {
 
     let mut client = broker.connect().await;
     client.send(&MetadataRequest::default(), bytes::Bytes::new()).await;
-    timeout(PATIENCE, client.closed_by_broker()).await.expect("it is served over its quota");
+    timeout(WAIT_MAX, client.closed_by_broker()).await.expect("it is served over its quota");
     assert!(broker.metrics().contains("tidemark_connections_rejected_total{reason=\"quota\"} 1"));
     other.stop().await;
-    // It is ready once it has registered.
+    // The broker becomes ready only after it has registered.
     TestBroker::start_with(dirs[1].path(), &settings).await.stop().await;
     broker.stop().await;
 }

@@ -14,7 +14,7 @@ use tidemark_protocol::{
 use super::{
     fetch_request,
     harness::{
-        Client, PATIENCE, Starting, TestBroker, batch, create_request, produce_request, values,
+        Client, Starting, TestBroker, WAIT_MAX, batch, create_request, produce_request, values,
     },
     journal::WITHOUT_JOURNAL,
 };
@@ -67,7 +67,7 @@ async fn nothing_is_read_or_acknowledged_before_it_is_flushed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_flush_is_final_and_reading_goes_on() {
+async fn a_failed_flush_is_final_and_reads_continue() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let broker = TestBroker::start_on(disk.clone(), dir.path(), WITHOUT_JOURNAL).await;
     let mut client = broker.connect().await;
@@ -76,7 +76,7 @@ async fn a_failed_flush_is_final_and_reading_goes_on() {
     client.produce(topic, batch(&["kept"])).await.unwrap();
 
     disk.set(Fault::SyncsFail("orders"));
-    // Two wait for the flush that fails.
+    // Two requests wait for the flush that fails.
     for value in ["a", "b"] {
         let payload = batch(&[value]);
         client.send(&produce_request(topic, Acks::All, &payload), payload).await;
@@ -129,26 +129,26 @@ async fn metadata_that_cannot_be_flushed_takes_the_broker_out_of_service() {
     broker.stop().await;
 }
 
-/// Heartbeats pass, and nothing else that the controller wants.
+/// Heartbeats continue while the broker cannot apply metadata.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_that_does_not_carry_out_metadata_is_not_ready_until_it_does() {
+async fn a_broker_is_not_ready_while_it_cannot_apply_metadata() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let settings = [("replica_lag_timeout", "500ms")];
     let broker = TestBroker::start_on(disk.clone(), dir.path(), &settings).await;
     let mut client = broker.connect().await;
     disk.set(Fault::ListsWait("payments"));
     client.send(&create_request("payments"), Bytes::new()).await;
-    broker.stands(Reason::Metadata).await;
+    broker.await_reason(Reason::Metadata).await;
     assert!(!broker.health.is_ready());
     disk.set(Fault::None);
     assert!(client.receive::<CreateTopicRequest>().await.0.is_ok());
-    tokio::time::timeout(PATIENCE, broker.health.ready()).await.expect("ready again");
+    tokio::time::timeout(WAIT_MAX, broker.health.ready()).await.expect("ready again");
     broker.stop().await;
 }
 
-/// Others lead what they have, too.
+/// Partitions with other replicas move to other leaders.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_only_a_broker_with_a_failed_disk_has_can_still_be_read() {
+async fn an_only_replica_on_a_failed_disk_stays_readable() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
     let nodes = TestBroker::start_cluster(&disks, 9_020, WITHOUT_JOURNAL).await;
     let mut client = nodes[0].connect().await;
@@ -170,7 +170,7 @@ async fn what_only_a_broker_with_a_failed_disk_has_can_still_be_read() {
     client.produce(alone, batch(&["kept"])).await.unwrap();
     disks[place].1.set(Fault::SyncsFail("alone"));
     assert_eq!(refusal(&mut client, alone).await, ErrorCode::StorageFailed);
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + WAIT_MAX;
     let told = loop {
         let known = metadata(&mut client).await;
         if known.brokers.iter().any(|broker| broker.id == failing && broker.read_only) {
@@ -180,19 +180,19 @@ async fn what_only_a_broker_with_a_failed_disk_has_can_still_be_read() {
             tokio::time::Instant::now() < deadline,
             "the metadata does not show the failed disk: {known:?}"
         );
-        // What the cluster knows is told to those who ask.
+        // No event reports the change, so the test polls the metadata.
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
     assert!(leads(&told, "alone", failing) && !leads(&told, "shared", failing), "{told:?}");
     assert!(nodes[place].metric("tidemark_offline_partitions") > 0.0, "it takes no records");
     assert_eq!(client.read_all(alone, 0).await, ["kept"]);
     for node in nodes {
-        // Not all of them in order.
+        // The node with the failed disk may not stop cleanly.
         drop(node.outcome().await);
     }
 }
 
-/// It would go on leading, and never learn of anything again. So it learns from others.
+/// The broker must fetch metadata from other controllers, or it would keep leading with stale metadata.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_whose_controller_cannot_store_metadata_leaves_its_partitions_to_others() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
@@ -210,8 +210,8 @@ async fn a_broker_whose_controller_cannot_store_metadata_leaves_its_partitions_t
     disks[failing as usize - 1].1.set(Fault::SyncsFail("metadata"));
     let mut client = nodes[other].connect().await;
     client.create_topic("payments", 1).await;
-    nodes[failing as usize - 1].stands(Reason::DiskFailed).await;
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    nodes[failing as usize - 1].await_reason(Reason::DiskFailed).await;
+    let deadline = tokio::time::Instant::now() + WAIT_MAX;
     for asked in [other, failing as usize - 1] {
         let mut client = nodes[asked].connect().await;
         loop {
@@ -220,21 +220,21 @@ async fn a_broker_whose_controller_cannot_store_metadata_leaves_its_partitions_t
                 break;
             }
             assert!(tokio::time::Instant::now() < deadline, "{failing} still leads: {leaders:?}");
-            // Who leads is told to those who ask.
+            // No event reports the change, so the test polls the metadata.
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
     for node in nodes {
-        // Not all of them in order.
+        // The node with the failed disk may not stop cleanly.
         drop(node.outcome().await);
     }
 }
 
-/// A disk that is busy with records may take a second to flush metadata: no reason to elect another controller.
+/// A busy disk may take a second to fsync metadata, which must not cause an election.
 #[tokio::test(flavor = "multi_thread")]
 async fn controllers_that_wait_for_their_disks_do_not_depose_each_other() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
-    // Long enough that no other test keeps a node from the processor for it.
+    // The timeouts are long enough for a machine that other tests keep busy.
     let settings = [("election_timeout", "1s"), ("broker_session_timeout", "30s")];
     let nodes = TestBroker::start_cluster(&disks, 9_010, &settings).await;
     let mut client = nodes[0].connect().await;
@@ -244,9 +244,9 @@ async fn controllers_that_wait_for_their_disks_do_not_depose_each_other() {
     let before = terms();
     let (response, _) = client.call(&MetadataRequest::default(), Bytes::new()).await;
     let active = response.unwrap().controller_id.unwrap();
-    // Through another one, which then has a question to it that takes as long.
+    // The client uses another node, whose forwarded request is delayed just as long.
     let mut client = nodes[usize::from(active == 1)].connect().await;
-    // First the one that leads waits, then those that follow.
+    // First the leader's disk stalls, and then those of the followers.
     for leads in [true, false] {
         let slow = (1..).zip(&disks).filter(|(id, _)| (*id == active) == leads);
         let slow: Vec<_> = slow.map(|(_, (_, disk))| disk).collect();
@@ -272,7 +272,7 @@ async fn controllers_that_wait_for_their_disks_do_not_depose_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_that_only_memory_has_whole_are_served_and_told_of() {
+async fn records_intact_only_in_the_page_cache_are_served_and_reported() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let broker = TestBroker::start_on(disk.clone(), dir.path(), &[]).await;
     let mut client = broker.connect().await;
@@ -292,7 +292,7 @@ async fn records_that_only_memory_has_whole_are_served_and_told_of() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_for_a_flush_is_served_before_flushes_that_nobody_waits_for() {
+async fn awaited_flushes_overtake_background_flushes() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let settings = [("flush_interval", "10ms"), ("shard_threads", "1"), WITHOUT_JOURNAL[0]];
     let broker = TestBroker::start_on(disk.clone(), dir.path(), &settings).await;
@@ -309,7 +309,7 @@ async fn who_waits_for_a_flush_is_served_before_flushes_that_nobody_waits_for() 
     // Both threads for background flushes are held up, and this one waits behind them.
     disk.holds_up(2).await;
     client.produce(fast, batch(&["x"])).await.unwrap();
-    // Time for its background flush to be queued, which nothing outside can see.
+    // This gives the background flush time to be queued, which cannot be observed.
     tokio::time::sleep(Duration::from_millis(50)).await;
     let payload = batch(&["now"]);
     let mut request = produce_request(fast, Acks::All, &payload);
@@ -322,7 +322,7 @@ async fn who_waits_for_a_flush_is_served_before_flushes_that_nobody_waits_for() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_that_recovers_its_logs_stops_when_told() {
+async fn a_shutdown_interrupts_log_recovery() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let broker = TestBroker::start_on(disk.clone(), dir.path(), &[]).await;
     let mut client = broker.connect().await;
@@ -344,13 +344,13 @@ async fn a_broker_that_recovers_its_logs_stops_when_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_could_not_be_opened_is_opened_once_when_it_can_be() {
+async fn a_log_that_failed_to_open_is_retried_and_opened_once() {
     let dir = tempfile::tempdir().unwrap();
-    let topic = TestBroker::leaves_a_record(dir.path()).await;
+    let topic = TestBroker::write_one_record(dir.path()).await;
 
     let meta = dir.path().join("topics/orders/0/partition.meta");
     let whole = std::fs::read(&meta).unwrap();
-    // Not a corrupt file, which the broker would replace.
+    // A directory makes the open fail. The broker would just replace a corrupt file.
     std::fs::remove_file(&meta).unwrap();
     std::fs::create_dir(&meta).unwrap();
     let broker = TestBroker::start(dir.path()).await;

@@ -43,11 +43,11 @@ use crate::{
     server::{self, ServerError, http::Gate},
 };
 
-/// In 2096: nothing here is to expire.
+/// A time in 2096, so that retention deletes no test record.
 pub(super) const TIMESTAMP_MS: i64 = 4_000_000_000_000;
 
-/// How long anything may take that is waited for.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for anything that a test waits for.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct TestBroker {
     pub(super) address: SocketAddr,
@@ -101,7 +101,7 @@ impl Starting {
         TestBroker { address, health: self.health.clone(), starting: self }
     }
 
-    /// How it ended, by itself or because it was told to.
+    /// Shuts the broker down, unless it has already stopped, and returns its result.
     pub(super) async fn stop(self) -> Result<(), ServerError> {
         self.shutdown.start();
         self.ended().await
@@ -130,8 +130,8 @@ impl TestBroker {
         Starting::begin(disk, dir, settings).ready().await
     }
 
-    /// Three nodes of one cluster, controllers and brokers, with ids from 1. They take the ports behind `port`: no two tests the same.
-    /// `{id}` in a setting stands for the node's id.
+    /// Starts a cluster of three controller-brokers with ids from 1, on the ports after `port`,
+    /// which must be unique to the test. `{id}` in a setting is replaced by the node's id.
     pub(super) async fn start_cluster(
         disks: &[(TempDir, FaultyDisk); 3],
         port: usize,
@@ -156,16 +156,15 @@ impl TestBroker {
         join_all((1..).zip(disks).map(start)).await
     }
 
-    /// Waits until the broker has this reason to complain.
-    pub(super) async fn stands(&self, reason: Reason) {
-        let deadline = Instant::now() + PATIENCE;
+    /// Waits until the broker's health reports this reason.
+    pub(super) async fn await_reason(&self, reason: Reason) {
+        let deadline = Instant::now() + WAIT_MAX;
         while !self.health.state().reasons.contains_key(&reason) {
             assert!(Instant::now() < deadline, "not {reason:?}: {:?}", self.health.state());
             sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// What a scrape finds now.
     /// The broker as its protocol handlers see it.
     pub(super) fn inner(&self) -> Arc<Broker> {
         self.starting.gate.broker().expect("it is ready")
@@ -175,15 +174,15 @@ impl TestBroker {
         self.starting.metrics.render(ScrapeDetail::default())
     }
 
-    /// A series without labels.
+    /// The current value of a metric without labels.
     pub(super) fn metric(&self, name: &str) -> f64 {
         let text = self.metrics();
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         value.unwrap_or_else(|| panic!("no {name}")).parse().unwrap()
     }
 
-    /// A broker starts in `dir`, is given the record `kept` in a new topic `orders`, whose partition this is, and stops.
-    pub(super) async fn leaves_a_record(dir: &Path) -> TopicPartition {
+    /// Runs a broker in `dir` to write the record `kept` to a new topic `orders`. Returns the partition.
+    pub(super) async fn write_one_record(dir: &Path) -> TopicPartition {
         let broker = Self::start(dir).await;
         let mut client = broker.connect().await;
         let partition = client.create_topic("orders", 1).await;
@@ -234,7 +233,7 @@ impl Client {
             if ready.is_error() || ready.is_read_closed() || ready.is_write_closed() {
                 return;
             }
-            // Readable, and so ready at once, for as long as what was sent is not read: that is the point.
+            // The socket is always readable while responses are unread, so this loop has to poll.
             sleep(Duration::from_millis(10)).await;
         }
     }
@@ -247,7 +246,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(Self { stream, received: BytesMut::new(), decoder, correlation: 0 })
     }
 
-    /// Begins the native protocol. An error: the broker does not let the client in.
+    /// Exchanges the native prefaces. Fails if the broker rejects the connection.
     pub(super) async fn greet(stream: S) -> io::Result<Self> {
         let mut client = Self::begin(stream, &Preface::OURS.encode()).await?;
         let mut preface = [0; PREFACE_BYTES];
@@ -256,7 +255,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(client)
     }
 
-    /// Goes on as a node of the broker's cluster.
+    /// Introduces this client as a node of the broker's cluster.
     pub(super) async fn introduced(mut self) -> Self {
         let (metadata, _) = self.call(&MetadataRequest::default(), Bytes::new()).await;
         let introduction = IntroduceRequest { node: 2, cluster_id: metadata.unwrap().cluster_id };
@@ -313,7 +312,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.create_topic_with(name, partitions, &[]).await
     }
 
-    /// The first partition of a new topic.
+    /// Creates a topic, and returns its first partition.
     pub(super) async fn create_topic_with(
         &mut self,
         name: &str,
@@ -373,7 +372,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 }
 
-/// For a topic as the broker makes it by default.
+/// A request to create a topic with the default settings.
 pub(super) fn create_request(name: &str) -> CreateTopicRequest {
     CreateTopicRequest {
         name: name.to_owned(),
@@ -406,7 +405,7 @@ pub(super) fn batch(values: &[&str]) -> Bytes {
     batch_at(TIMESTAMP_MS, values)
 }
 
-/// A batch that Kafka's clients may send, too.
+/// A batch with a current timestamp, which passes the check on Kafka clients' timestamps.
 pub(super) fn recent(values: &[&str]) -> Bytes {
     batch_at(now_ms(), values)
 }

@@ -8,7 +8,7 @@ use tidemark_protocol::{
 };
 use tokio::time::Instant;
 
-use super::harness::{Client, PATIENCE, TestBroker, batch, produce_request};
+use super::harness::{Client, TestBroker, WAIT_MAX, batch, produce_request};
 use crate::{
     disk::{Fault, FaultyDisk},
     process::health::Reason,
@@ -30,7 +30,7 @@ async fn journaling(disk: &FaultyDisk, dir: &Path) -> (TestBroker, Client, Vec<T
         client.produce(*partition, batch(&["first"])).await.unwrap();
     }
     // The journal's first file is created when a log first asks for it.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     while broker.metric("tidemark_journal_written_bytes_total") == 0.0 {
         assert!(Instant::now() < deadline, "the journal is not used");
         client.produce(first, batch(&["more"])).await.unwrap();

@@ -48,7 +48,7 @@ use tokio::{
 use super::harness::{TestBroker, batch, recent};
 
 const TOPIC: &str = "abc";
-/// What clients ask again after.
+/// Clients retry after these error codes.
 pub(super) const COORDINATOR_LOADING: i16 = 14;
 pub(super) const NOT_COORDINATOR: i16 = 16;
 const MEMBER_ID_REQUIRED: i16 = 79;
@@ -103,7 +103,7 @@ impl Kafka {
         self.answer(key, version).await
     }
 
-    /// Sends a request and does not wait for its answer.
+    /// Sends a request without waiting for its response.
     pub(super) async fn ask<Q: Encodable + Debug + Message>(
         &mut self,
         key: ApiKey,
@@ -120,7 +120,7 @@ impl Kafka {
         self.send(api, version, &body).await;
     }
 
-    /// The answer to the oldest request that has none yet.
+    /// Receives the response to the oldest pending request.
     pub(super) async fn answer<A: Decodable + HeaderVersion + Message>(
         &mut self,
         key: ApiKey,
@@ -137,7 +137,7 @@ impl Kafka {
         decoded
     }
 
-    /// Sends a message that is no request, behind its length.
+    /// Sends a length-prefixed message without a request header.
     pub(super) async fn send_bare(&mut self, message: &[u8]) {
         self.stream.write_u32(u32::try_from(message.len()).unwrap()).await.unwrap();
         self.stream.write_all(message).await.unwrap();
@@ -158,13 +158,13 @@ impl Kafka {
         assert_eq!(end.kind(), std::io::ErrorKind::UnexpectedEof, "{end}");
     }
 
-    /// Whether the kernel still takes a byte.
+    /// Whether a write to the socket still succeeds.
     pub(super) async fn can_write(&mut self) -> bool {
         self.stream.write_all(&[0]).await.is_ok()
     }
 }
 
-/// The version that is served and next to this one.
+/// The API, and its supported version that is closest to `version`.
 fn served(key: ApiKey, version: i16) -> (&'static Api, i16) {
     let api = APIS.iter().find(|api| api.key == key).unwrap();
     (api, version.clamp(api.min, api.max))
@@ -174,9 +174,9 @@ pub(super) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// What comes in most fields is nonsense, and what is asked for is there only sometimes: it is answered all the same.
+/// Most fields contain nonsense, and most named resources do not exist. Every request must still get a response.
 #[tokio::test(flavor = "multi_thread")]
-async fn every_api_is_answered_in_every_version() {
+async fn every_api_responds_in_every_version() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     broker.connect().await.create_topic(TOPIC, 1).await;
@@ -184,7 +184,7 @@ async fn every_api_is_answered_in_every_version() {
         for (version, byte) in (api.min..=api.max).flat_map(|version| [(version, 0), (version, 1)])
         {
             if api.key == ApiKey::Produce {
-                // acks=0 has no answer, and acks=257 is none.
+                // acks=0 gets no response, and acks=257 is invalid.
                 continue;
             }
             let mut client = Kafka::connect(broker.address).await;
@@ -203,9 +203,9 @@ async fn every_api_is_answered_in_every_version() {
     broker.stop().await;
 }
 
-/// The next generation of clients asks in a version that this broker does not know, and has to find its way back (KIP-511).
+/// A newer client uses a version that this broker does not know, and must be able to fall back (KIP-511).
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_of_the_future_is_told_in_the_oldest_version_which_ones_there_are() {
+async fn an_unsupported_api_versions_request_gets_a_version_0_response() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -223,7 +223,7 @@ async fn a_client_of_the_future_is_told_in_the_oldest_version_which_ones_there_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_go_in_and_out_in_every_version() {
+async fn produce_and_fetch_work_in_every_version() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -288,16 +288,16 @@ async fn records_go_in_and_out_in_every_version() {
     broker.stop().await;
 }
 
-/// A program trims two thousand records to the last thousand.
+/// A program that keeps the last thousand records computes a negative offset when there are fewer.
 #[tokio::test(flavor = "multi_thread")]
-async fn records_before_a_negative_offset_are_none() {
+async fn delete_records_rejects_negative_offsets_other_than_latest() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut native = broker.connect().await;
     let topic = native.create_topic(TOPIC, 1).await;
     native.produce(topic, batch(&["a", "b"])).await.unwrap();
     let mut client = Kafka::connect(broker.address).await;
-    // What is asked for; the error and where the log begins after it.
+    // Each case has the requested offset, the expected error code and the resulting log start.
     for (offset, expected) in [(-998, (1, -1)), (3, (1, -1)), (1, (0, 1)), (-1, (0, 2))] {
         let asked = DeleteRecordsPartition::default().with_offset(offset);
         let asked = DeleteRecordsTopic::default()
@@ -311,9 +311,9 @@ async fn records_before_a_negative_offset_are_none() {
     broker.stop().await;
 }
 
-/// A few bytes ask for all settings of a broker: so many times as a frame has room for them, that was its memory.
+/// A few bytes request all settings of a broker. Responding to each repetition would exhaust the broker's memory.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_asked_for_again_and_again_is_answered_once() {
+async fn repeated_items_of_a_request_get_one_result() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -394,7 +394,7 @@ async fn members_join_commit_and_leave_in_every_version() {
     broker.stop().await;
 }
 
-/// From version 4 on a member is sent away with an id first.
+/// From version 4 on, the first join fails with `MEMBER_ID_REQUIRED` and assigns the id.
 async fn join(client: &mut Kafka, version: i16, group: &StrBytes) -> JoinGroupResponse {
     let protocol = JoinGroupRequestProtocol::default()
         .with_name(text("range"))

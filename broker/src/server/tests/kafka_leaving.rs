@@ -14,7 +14,7 @@ use tidemark_protocol::{
 use tokio::time::{Instant, sleep};
 
 use super::{
-    harness::{Client, PATIENCE, TestBroker, recent},
+    harness::{Client, TestBroker, WAIT_MAX, recent},
     kafka::{Kafka, text},
 };
 use crate::disk::{Fault, FaultyDisk};
@@ -22,9 +22,9 @@ use crate::disk::{Fault, FaultyDisk};
 const TOPIC: &str = "orders";
 const NOT_LEADER: i16 = 6;
 
-/// Returns when this holds of a broker's metadata.
+/// Waits until the broker's metadata satisfies `holds`.
 async fn await_that(client: &mut Client, holds: impl Fn(&messages::MetadataResponse) -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         let (known, _) = client.call(&messages::MetadataRequest::default(), Bytes::new()).await;
         let known = known.unwrap();
@@ -36,7 +36,7 @@ async fn await_that(client: &mut Client, holds: impl Fn(&messages::MetadataRespo
     }
 }
 
-/// The brokers that a client hears of when it asks for these topics; `None`: for all.
+/// The number of brokers in the `Metadata` response for these topics, or for all if `None`.
 async fn brokers(client: &mut Kafka, topics: Option<&[&'static str]>) -> usize {
     let named =
         |name: &&'static str| MetadataRequestTopic::default().with_name(Some(text(name).into()));
@@ -46,9 +46,9 @@ async fn brokers(client: &mut Kafka, topics: Option<&[&'static str]>) -> usize {
     found.brokers.len()
 }
 
-/// A client that reads sees an orderly end, and one that writes without looking hears of it at once.
+/// A client that reads sees the end of the stream, and one that only writes gets an error at once.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_that_has_left_takes_no_write_on_its_old_connections() {
+async fn writes_to_the_connections_of_a_stopped_broker_fail() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
     let mut nodes = TestBroker::start_cluster(&disks, 9_430, &[]).await;
     let mut client = Kafka::connect(nodes[2].address).await;
@@ -66,9 +66,9 @@ async fn a_broker_that_has_left_takes_no_write_on_its_old_connections() {
     }
 }
 
-/// Without the new leader in the answer franz-go has to ask for it, which it does once in five seconds.
+/// If the response lacks the new leader, franz-go must refresh its metadata, which it does only every five seconds.
 #[tokio::test(flavor = "multi_thread")]
-async fn records_that_wait_for_followers_when_the_leader_changes_are_sent_on() {
+async fn a_produce_interrupted_by_a_leader_change_names_the_new_leader() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
     let nodes = TestBroker::start_cluster(&disks, 9_450, &[]).await;
     let mut native = nodes[0].connect().await;
@@ -112,9 +112,9 @@ async fn records_that_wait_for_followers_when_the_leader_changes_are_sent_on() {
     }
 }
 
-/// Tools ask each broker of the list for its groups and transactions, and wait for one that is down until they give up.
+/// Tools query every listed broker for its groups and transactions, and would time out on one that is down.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_that_is_down_is_named_only_to_those_who_ask_for_a_topic() {
+async fn metadata_lists_a_fenced_broker_only_for_named_topics() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
     let mut nodes = TestBroker::start_cluster(&disks, 9_440, &[]).await;
     let mut native = nodes[0].connect().await;

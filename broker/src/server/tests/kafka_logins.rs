@@ -40,7 +40,7 @@ async fn with_user(dir: &std::path::Path) -> TestBroker {
     broker
 }
 
-/// The same password for the user, salted with this.
+/// The user's verifier for the password `secret` with this salt.
 fn secret(user: &str, salt: &[u8]) -> Vec<(String, Verifier)> {
     vec![(user.to_owned(), Verifier::of_password(SHA_256, "secret", salt.to_vec(), 4096))]
 }
@@ -65,7 +65,7 @@ async fn say(client: &mut Kafka, message: impl Into<Bytes>) -> SaslAuthenticateR
     client.call(ApiKey::SaslAuthenticate, 2, &request).await
 }
 
-/// The second message of SCRAM, and what has to follow.
+/// Returns SCRAM's final client message, and the expected final server message.
 pub(super) fn proof(first: &str, challenge: &str, password: &str) -> (String, String) {
     let salt = from_text(attribute(challenge, 's').unwrap()).unwrap();
     let iterations = attribute(challenge, 'i').unwrap().parse().unwrap();
@@ -89,20 +89,20 @@ async fn log_in(client: &mut Kafka, user: &str, password: &str) -> SaslAuthentic
     last
 }
 
-async fn goes_on(client: &mut Kafka) {
+async fn assert_served(client: &mut Kafka) {
     let request = MetadataRequest::default();
     let metadata: MetadataResponse = client.call(ApiKey::Metadata, 9, &request).await;
     assert_eq!(metadata.brokers.len(), 1);
 }
 
-/// The broker closes the connection instead of answering.
-async fn has_to_connect_again(client: &mut Kafka) {
+/// Asserts that the broker closes the connection instead of responding.
+async fn assert_disconnected(client: &mut Kafka) {
     client.ask(ApiKey::Metadata, 9, &MetadataRequest::default()).await;
     client.closed().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_logs_in_and_goes_on() {
+async fn a_client_authenticates_and_is_served() {
     let dir = tempfile::tempdir().unwrap();
     let broker = with_user(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -110,17 +110,17 @@ async fn a_client_logs_in_and_goes_on() {
     assert_eq!(code, UNSUPPORTED_MECHANISM);
     assert_eq!(mechanisms, ["SCRAM-SHA-512", "SCRAM-SHA-256", "PLAIN"]);
     assert_eq!(log_in(&mut client, "shop", "secret").await.error_code, 0);
-    goes_on(&mut client).await;
+    assert_served(&mut client).await;
     assert_eq!(log_in(&mut client, "shop", "secret").await.error_code, 0, "as often as it likes");
     let mut plain = Kafka::connect(broker.address).await;
     assert_eq!(choose(&mut plain, 1, "PLAIN").await.0, 0);
     assert_eq!(say(&mut plain, &b"\0shop\0secret"[..]).await.error_code, 0);
-    goes_on(&mut plain).await;
+    assert_served(&mut plain).await;
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_client_hears_why_and_has_to_connect_again() {
+async fn a_failed_authentication_gives_a_reason_and_closes_the_connection() {
     let dir = tempfile::tempdir().unwrap();
     let broker = with_user(dir.path()).await;
     let mut texts = Vec::new();
@@ -137,7 +137,7 @@ async fn a_refused_client_hears_why_and_has_to_connect_again() {
     assert_eq!(texts[0], texts[1]);
     let mut client = Kafka::connect(broker.address).await;
     assert_eq!(say(&mut client, "n,,n=shop,r=client").await.error_code, ILLEGAL_STATE);
-    has_to_connect_again(&mut client).await;
+    assert_disconnected(&mut client).await;
     let metrics = broker.metrics();
     let refused = "tidemark_logins_total{mechanism=\"SCRAM-SHA-256\",outcome=\"refused\"} 2";
     assert!(metrics.contains(refused), "{metrics}");
@@ -146,7 +146,7 @@ async fn a_refused_client_hears_why_and_has_to_connect_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_login_counts_until_the_password_or_the_user_is_another_one() {
+async fn replacing_a_password_or_a_user_closes_its_connections() {
     let dir = tempfile::tempdir().unwrap();
     let broker = with_user(dir.path()).await;
     let set_verifiers = secret("audit", b"salt");
@@ -166,7 +166,7 @@ async fn a_login_counts_until_the_password_or_the_user_is_another_one() {
         let closed = tokio::time::timeout(Duration::from_secs(3), client.closed()).await;
         closed.expect("a client that asks nothing has to go, too");
     }
-    goes_on(&mut other).await;
+    assert_served(&mut other).await;
     let lapsed = "tidemark_connections_ended_total{reason=\"lapsed\"} 2\n";
     assert!(broker.metrics().contains(lapsed));
     broker.stop().await;
@@ -185,16 +185,16 @@ async fn a_connection_keeps_its_user() {
     broker.stop().await;
 }
 
-/// As kafka-python 2.0 does: the handshake is its first request, and its messages are no requests.
+/// kafka-python 2.0 starts with the handshake, and then sends SASL messages without request headers.
 #[tokio::test(flavor = "multi_thread")]
-async fn after_the_first_handshake_messages_are_bare() {
+async fn sasl_messages_have_no_header_after_handshake_version_0() {
     let dir = tempfile::tempdir().unwrap();
     let broker = with_user(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
     assert_eq!(choose(&mut client, 0, "PLAIN").await.0, 0);
     client.send_bare(b"\0shop\0secret").await;
     assert_eq!(client.receive_bare().await, b"");
-    goes_on(&mut client).await;
+    assert_served(&mut client).await;
 
     let mut client = Kafka::connect(broker.address).await;
     assert_eq!(choose(&mut client, 0, "SCRAM-SHA-256").await.0, 0);
@@ -203,12 +203,12 @@ async fn after_the_first_handshake_messages_are_bare() {
     let (proof, signature) = proof("n=shop,r=client", &challenge, "secret");
     client.send_bare(proof.as_bytes()).await;
     assert_eq!(client.receive_bare().await, signature.as_bytes());
-    goes_on(&mut client).await;
+    assert_served(&mut client).await;
 
     let mut client = Kafka::connect(broker.address).await;
     assert_eq!(choose(&mut client, 0, "PLAIN").await.0, 0);
     client.send_bare(b"\0shop\0wrong").await;
-    // There is no other refusal.
+    // In this version, closing the connection is the only way to report a failure.
     client.closed().await;
     broker.stop().await;
 }
@@ -235,7 +235,7 @@ async fn altered(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tools_of_kafka_manage_passwords() {
+async fn kafka_tools_manage_scram_credentials() {
     let dir = tempfile::tempdir().unwrap();
     let broker = with_user(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;

@@ -18,7 +18,7 @@ use tidemark_protocol::{
 use tokio::time::Instant;
 
 use super::{
-    harness::{PATIENCE, TestBroker, batch},
+    harness::{TestBroker, WAIT_MAX, batch},
     kafka::{COORDINATOR_LOADING, Kafka, NOT_COORDINATOR, text},
 };
 use crate::{disk::FaultyDisk, process::health::Reason};
@@ -44,7 +44,7 @@ async fn commit(client: &mut Kafka, offset: i64) -> i16 {
     let find = FindCoordinatorRequest::default().with_key(text(GROUP));
     let _: FindCoordinatorResponse = client.call(ApiKey::FindCoordinator, 3, &find).await;
     let commit = commit_request(TOPIC, offset);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         let committed: OffsetCommitResponse =
             client.call(ApiKey::OffsetCommit, COMMIT, &commit).await;
@@ -148,7 +148,7 @@ async fn a_reset_to_the_log_start_works_while_the_feature_level_cannot_rise() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_commit_for_a_new_topic_is_taken() {
+async fn the_first_commit_for_a_new_topic_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let (mut native, mut client) = (broker.connect().await, Kafka::connect(broker.address).await);
@@ -185,7 +185,7 @@ async fn pipelined_commits_for_a_new_topic_are_applied_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_goes_on_while_the_disk_is_too_full_for_records() {
+async fn a_group_works_while_the_disk_is_too_full_for_records() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let partition = broker.connect().await.create_topic(TOPIC, 1).await;
@@ -194,7 +194,7 @@ async fn a_group_goes_on_while_the_disk_is_too_full_for_records() {
 
     let settings = [("disk_reserve_bytes", "1000TiB")];
     let broker = TestBroker::start_with(dir.path(), &settings).await;
-    broker.stands(Reason::DiskFull).await;
+    broker.await_reason(Reason::DiskFull).await;
     let refused = broker.connect().await.produce(partition, batch(&["refused"])).await;
     assert_eq!(refused.unwrap_err().code, ErrorCode::DiskFull);
     let mut client = Kafka::connect(broker.address).await;

@@ -18,12 +18,12 @@ use tokio::time::Instant;
 
 use super::{
     fetch_request,
-    harness::{PATIENCE, TestBroker, keyless, recent, values},
+    harness::{TestBroker, WAIT_MAX, keyless, recent, values},
     kafka::{Kafka, text},
 };
 
 const TOPIC: &str = "abc";
-/// One topic with one partition, with the fields behind its number.
+/// Encodes one topic with one partition, with `fields` after the partition's number.
 fn one(fields: &[u8]) -> Vec<u8> {
     [b"\0\0\0\x01\0\x03abc\0\0\0\x01\0\0\0\0", fields].concat()
 }
@@ -40,13 +40,13 @@ fn fetch(offset: u64, max_bytes: u32) -> Vec<u8> {
     [&b"\xff\xff\xff\xff\0\0\0\x64\0\0\0\x01"[..], &one(&asked)].concat()
 }
 
-/// With acks=all.
+/// Encodes a produce request with acks=all.
 fn produce(set: &[u8]) -> Vec<u8> {
     let length = u32::try_from(set.len()).unwrap().to_be_bytes();
     [&b"\xff\xff\0\0\x23\x28"[..], &one(&[&length, set].concat())].concat()
 }
 
-/// Sarama with its settings of 2016: magic 0 and no version above 0.
+/// Sarama's defaults of 2016 use magic 0, and version 0 of every API.
 #[tokio::test(flavor = "multi_thread")]
 async fn records_are_written_found_and_read_in_version_0() {
     let dir = tempfile::tempdir().unwrap();
@@ -56,10 +56,10 @@ async fn records_are_written_found_and_read_in_version_0() {
 
     let set = to_set(recent(&["a", "b"]), 0, 0, usize::MAX).unwrap().set;
     let produced = ask(&mut client, 0, 0, &produce(&set)).await;
-    // No error, and offset 0.
+    // The response has no error, and offset 0.
     assert_eq!(produced, one(&[0; 10]));
 
-    // The end of the log, and at most one offset. The answer has a list of one.
+    // This requests at most one offset at the log's end, and the response lists exactly one.
     let body = [&b"\xff\xff\xff\xff"[..], &one(b"\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\x01")];
     let listed = ask(&mut client, 2, 0, &body.concat()).await;
     assert_eq!(listed, one(b"\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02"));
@@ -70,14 +70,14 @@ async fn records_are_written_found_and_read_in_version_0() {
     let found = to_batch(fetched.slice(head.len() + 4..)).unwrap();
     assert_eq!(values(found), ["a", "b"]);
 
-    // A set that says it is longer than it is.
+    // This message set is shorter than its declared length.
     let produced = ask(&mut client, 0, 0, &produce(&set[..set.len() - 1])).await;
     assert_eq!(produced, one(b"\0\x57\xff\xff\xff\xff\xff\xff\xff\xff"));
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_consumer_gets_one_message_where_there_is_room_for_none() {
+async fn an_old_consumer_gets_one_message_that_exceeds_its_limit() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut native = broker.connect().await;
@@ -91,7 +91,7 @@ async fn an_old_consumer_gets_one_message_where_there_is_room_for_none() {
     for (offset, value) in [(0, "a"), (1, "b"), (2, "c")] {
         assert_eq!(messages(&mut client, offset).await, [value]);
     }
-    // At the end there is nothing, after the wait that was asked for.
+    // At the log's end, the response is empty after the requested wait.
     assert_eq!(messages(&mut client, 3).await, [""; 0]);
     broker.stop().await;
 }
@@ -103,9 +103,9 @@ async fn messages(client: &mut Kafka, offset: u64) -> Vec<String> {
     values(to_batch(fetched.slice(head_bytes..)).unwrap())
 }
 
-/// An old consumer sees nothing but messages, and would stay in front of what is none.
+/// An old consumer advances only by messages, so it would be stuck at a transaction marker.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_consumer_gets_past_the_marks_of_transactions() {
+async fn an_old_consumer_gets_past_transaction_markers() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut native = broker.connect().await;
@@ -118,7 +118,7 @@ async fn an_old_consumer_gets_past_the_marks_of_transactions() {
     let init = InitProducerIdRequest::default()
         .with_transactional_id(Some(text("tx").into()))
         .with_transaction_timeout_ms(9000);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     let producer = loop {
         let made: InitProducerIdResponse = client.call(ApiKey::InitProducerId, 1, &init).await;
         if made.error_code == 0 {
@@ -149,7 +149,7 @@ async fn an_old_consumer_gets_past_the_marks_of_transactions() {
     assert_eq!(ended.error_code, 0);
 
     assert_eq!(messages(&mut client, 0).await, ["part"]);
-    // The mark is written after the answer.
+    // The marker is written after the response.
     let mark = fetch_request(partition, 1, 20_000);
     let (_, mark) = native.call::<FetchRequest>(&mark, Bytes::new()).await;
     assert!(batches(mark).next().unwrap().unwrap().header.is_control());

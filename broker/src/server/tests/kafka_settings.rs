@@ -117,9 +117,9 @@ fn value(of: &BTreeMap<String, DescribeConfigsResourceResult>, name: &str) -> (S
     (found.value.as_deref().unwrap_or_default().to_owned(), found.config_source)
 }
 
-/// Debezium's schema history and Connect's topics, definitions in a repository, tutorials.
+/// The settings come from Debezium's schema history, Connect's topics, topic definitions in repositories, and tutorials.
 #[tokio::test(flavor = "multi_thread")]
-async fn topics_are_made_with_what_kafka_takes_and_show_it_as_it_was_given() {
+async fn kafka_topic_settings_are_accepted_and_described_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -169,7 +169,7 @@ async fn settings_that_an_earlier_version_would_lose_wait_for_its_upgrade() {
     assert_eq!(client.create("dated", &[(name, "CreateTime")]).await, (0, String::new()));
     assert_eq!(client.alter(TOPIC, "orders", &[(name, None)]).await, (0, String::new()));
 
-    // The active controller may be of that version, too. Here it takes no commands.
+    // The active controller may run the older release too. Here it is blocked, and takes no commands.
     disk.set(Fault::SyncsWait("metadata"));
     native.send(&create_request("payments"), Bytes::new()).await;
     disk.holds_up(1).await;
@@ -182,10 +182,9 @@ async fn settings_that_an_earlier_version_would_lose_wait_for_its_upgrade() {
     broker.stop().await;
 }
 
-/// What `MirrorMaker` 2 sends every ten minutes: each setting that has its default at the source is
-/// deleted.
+/// Every ten minutes, `MirrorMaker` 2 deletes each setting that has its default at the source.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_set_can_be_deleted_beside_changes() {
+async fn deleting_an_unset_setting_does_not_fail_other_changes() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -206,10 +205,10 @@ async fn what_is_not_set_can_be_deleted_beside_changes() {
     broker.stop().await;
 }
 
-/// An operator such as Strimzi deletes settings that its user has not made: with one that always looks set it would never
-/// come to rest.
+/// An operator such as Strimzi deletes the settings that its user has not declared, and would do so
+/// forever if a default appeared as set.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_minimum_that_follows_from_the_replicas_is_a_default() {
+async fn a_derived_min_isr_is_described_as_a_default() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
     let nodes = TestBroker::start_cluster(&disks, 9_420, &[]).await;
     nodes[0].connect().await.create_topic("orders", 1).await;
@@ -227,7 +226,7 @@ async fn a_minimum_that_follows_from_the_replicas_is_a_default() {
 
 /// `kafka-reassign-partitions` throttles before it moves, and clears that when it verifies.
 #[tokio::test(flavor = "multi_thread")]
-async fn brokers_answer_to_kafkas_names_and_take_a_throttle() {
+async fn broker_settings_have_kafka_names_and_accept_a_throttle() {
     let dir = tempfile::tempdir().unwrap();
     let settings = [("auto_create_topics", "false"), ("default_partitions", "3")];
     let broker = TestBroker::start_with(dir.path(), &settings).await;
@@ -274,9 +273,9 @@ async fn groups_loggers_and_client_metrics_are_resources_too() {
     broker.stop().await;
 }
 
-/// One producer with microseconds for milliseconds.
+/// A producer may send microseconds instead of milliseconds.
 #[tokio::test(flavor = "multi_thread")]
-async fn records_dated_far_ahead_or_back_are_refused_by_name() {
+async fn timestamps_out_of_range_are_rejected_with_record_errors() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -302,7 +301,7 @@ async fn records_dated_far_ahead_or_back_are_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_broker_dates_records_where_the_topic_asks_for_it() {
+async fn log_append_time_replaces_the_timestamps_of_records() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;

@@ -27,7 +27,7 @@ async fn log_in(client: &mut Kafka, token: &str) -> SaslAuthenticateResponse {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_login_counts_for_as_long_as_its_token() {
+async fn a_session_expires_with_its_token() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (secure, signer) = (dirs[0].path(), Signer::new());
     fs::write(secure.join("token-issuer.toml"), TERMS).unwrap();
@@ -42,7 +42,7 @@ async fn a_login_counts_for_as_long_as_its_token() {
     };
 
     let mut client = Kafka::connect(broker.address).await;
-    // Two seconds are left of those for clocks that differ.
+    // The token has expired, but two seconds of the tolerance for clock skew remain.
     let answer = log_in(&mut client, &token(now() - 58)).await;
     assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
     assert!((1..=2000).contains(&answer.session_lifetime_ms), "{}", answer.session_lifetime_ms);
@@ -51,7 +51,7 @@ async fn a_login_counts_for_as_long_as_its_token() {
 
     let mut other = Kafka::connect(broker.address).await;
     let answer = log_in(&mut other, &token(now() - 58)).await;
-    // The broker says when the login ends, and tells nothing when it does.
+    // The broker announces the session's lifetime, and sends nothing when it expires.
     tokio::time::sleep(Duration::from_millis(answer.session_lifetime_ms.try_into().unwrap())).await;
     other.ask(ApiKey::Metadata, 9, &MetadataRequest::default()).await;
     other.closed().await;

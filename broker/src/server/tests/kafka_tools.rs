@@ -47,7 +47,7 @@ const RESOURCE_NOT_FOUND: i16 = 91;
 
 /// The codes are those of Kafka 4.4 without an authorizer and with a plaintext listener.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_looks_for_security_hears_that_there_is_none() {
+async fn security_apis_report_that_security_is_disabled() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -78,7 +78,7 @@ async fn who_looks_for_security_hears_that_there_is_none() {
 
 /// kafbat, kadm and kminion read the cluster's version from it. A minimum of 0 ends older Java clients (KAFKA-17011).
 #[tokio::test(flavor = "multi_thread")]
-async fn tools_learn_which_kafka_this_is_like() {
+async fn tools_can_read_the_equivalent_kafka_version() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -92,9 +92,9 @@ async fn tools_learn_which_kafka_this_is_like() {
     broker.stop().await;
 }
 
-/// An address that another cluster has got would serve its old clients wrong data (KIP-1242).
+/// If another cluster takes over an address, it must not serve the old cluster's clients (KIP-1242).
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_of_another_cluster_is_sent_away() {
+async fn a_client_of_another_cluster_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -109,7 +109,7 @@ async fn a_client_of_another_cluster_is_sent_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_that_is_not_there_cannot_be_unregistered() {
+async fn an_unknown_broker_cannot_be_unregistered() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -123,7 +123,7 @@ async fn a_broker_that_is_not_there_cannot_be_unregistered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partition_stays_in_the_only_directory() {
+async fn alter_replica_log_dirs_accepts_only_the_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     broker.connect().await.create_topic(TOPIC, 1).await;
@@ -148,7 +148,7 @@ async fn a_partition_stays_in_the_only_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn topics_come_page_by_page() {
+async fn topic_descriptions_are_paginated() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut native = broker.connect().await;
@@ -188,9 +188,9 @@ async fn topics_come_page_by_page() {
     broker.stop().await;
 }
 
-/// Whichever node a tool finds first answers for the active controller, and a broker that does not lead a partition names its leader.
+/// Any node responds on behalf of the active controller, and a broker that does not lead a partition names its leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_knows_who_leads() {
+async fn every_node_reports_the_current_leaders() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
     let nodes = TestBroker::start_cluster(&disks, 9_400, &[]).await;
     let mut native = nodes[0].connect().await;
@@ -242,7 +242,7 @@ async fn every_node_knows_who_leads() {
 
 /// `kafka-reassign-partitions --disallow-replication-factor-change` guards against a plan that names too few.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reassignment_takes_no_replica_away_unless_it_may() {
+async fn a_reassignment_changes_the_replication_factor_only_if_allowed() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
     let nodes = TestBroker::start_cluster(&disks, 9_410, &[]).await;
     nodes[0].connect().await.create_topic(TOPIC, 1).await;

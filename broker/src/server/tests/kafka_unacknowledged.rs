@@ -24,9 +24,9 @@ pub(super) fn produce(acks: i16, partitions: &[i32]) -> ProduceRequest {
     ProduceRequest::default().with_acks(acks).with_timeout_ms(9000).with_topic_data(vec![topic])
 }
 
-/// The client learns in no other way that it has to ask for the leader again.
+/// Only a closed connection makes such a client refresh its metadata.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_request_without_an_answer_closes_the_connection_after_earlier_replies() {
+async fn a_failed_produce_without_acks_closes_the_connection_after_earlier_replies() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut native = broker.connect().await;
@@ -42,7 +42,7 @@ async fn a_failed_request_without_an_answer_closes_the_connection_after_earlier_
     let produced: ProduceResponse = client.answer(ApiKey::Produce, PRODUCE).await;
     assert_eq!(produced.responses[0].partition_responses[0].error_code, 0, "{produced:?}");
     client.closed().await;
-    // What is acknowledged now was appended last, so that all before it can be read.
+    // Once this last batch is acknowledged, all earlier ones are readable.
     native.produce(partition, batch(&["b"])).await.unwrap();
     let kept = native.read_all(partition, 0).await;
     assert_eq!(kept, ["a", "a", "a", "b"], "the other partition's batch is kept");

@@ -21,7 +21,7 @@ fn names(dir: &Path) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_of_partitions_that_are_gone_are_moved_aside_and_nothing_else_is() {
     let dir = tempfile::tempdir().unwrap();
-    let topic = TestBroker::leaves_a_record(dir.path()).await;
+    let topic = TestBroker::write_one_record(dir.path()).await;
 
     let topics = dir.path().join("topics");
     let log = topics.join("orders/0");
@@ -52,14 +52,14 @@ async fn logs_of_partitions_that_are_gone_are_moved_aside_and_nothing_else_is() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn batches_that_do_not_say_whose_they_are_are_nobodys() {
+async fn a_log_without_a_topic_id_is_moved_aside() {
     let dir = tempfile::tempdir().unwrap();
-    TestBroker::leaves_a_record(dir.path()).await;
+    TestBroker::write_one_record(dir.path()).await;
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
     let fresh = client.create_topic("fresh", 1).await;
     broker.stop().await;
-    // As a topic of that name leaves it that lost power before its first flush, and was deleted meanwhile.
+    // This is what an earlier, deleted topic of that name leaves after a power loss before its first flush.
     let log = dir.path().join("topics/fresh/0");
     copy_dir(&dir.path().join("topics/orders/0"), &log);
     for name in ["partition.meta", "epochs"] {
@@ -78,13 +78,13 @@ async fn batches_that_do_not_say_whose_they_are_are_nobodys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_without_any_metadata_are_not_touched() {
     let dir = tempfile::tempdir().unwrap();
-    let topic = TestBroker::leaves_a_record(dir.path()).await;
+    let topic = TestBroker::write_one_record(dir.path()).await;
 
     let metadata = dir.path().join("metadata");
     let aside = dir.path().join("metadata.aside");
     fs::rename(&metadata, &aside).unwrap();
     for _ in 0..2 {
-        // Missing, then there and empty.
+        // The metadata directory is first missing, and then empty.
         let starting = Starting::begin(Disk::default(), dir.path(), &[]);
         let refused = starting.ended().await.unwrap_err();
         assert!(matches!(refused, ServerError::MetadataGone { .. }), "{refused}");

@@ -23,7 +23,7 @@ use tokio::{
 
 use super::{
     fetch_request,
-    harness::{Client, PATIENCE, TestBroker, now_ms, produce_request, recent},
+    harness::{Client, TestBroker, WAIT_MAX, now_ms, produce_request, recent},
     kafka::Kafka,
 };
 use crate::{
@@ -38,14 +38,14 @@ fn exhaust(pool: &Pool) -> Lease {
     pool.charge(pool.capacity_bytes())
 }
 
-/// Pools announce nothing to those that do not claim.
+/// Polls a condition, because memory pools notify only the tasks that wait for memory.
 async fn until(mut holds: impl FnMut() -> bool) {
     let polling = async {
         while !holds() {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, polling).await.expect("it does not happen");
+    timeout(WAIT_MAX, polling).await.expect("it does not happen");
 }
 
 fn sized(value_bytes: usize) -> Bytes {
@@ -88,7 +88,7 @@ async fn a_large_request_waits_for_memory_while_small_ones_pass() {
     let (broker, mut large, partition) = with_topic(&dir).await;
     let memory = &broker.inner().memory;
     let held = [&memory.read_buffers, &memory.uploads, &memory.requests].map(exhaust);
-    // More than any one pool has.
+    // The request is larger than any pool.
     let waiting = large.produce(partition, sized(8 << 20));
     let meanwhile = async {
         until(|| memory.uploads.waiting() == 1).await;
@@ -114,13 +114,13 @@ async fn an_upload_that_stalls_is_evicted_for_one_that_does_not() {
     let _held = [&memory.read_buffers, &memory.uploads].map(exhaust);
     let mut stalled = begin_upload(&broker).await;
     until(|| memory.fast_uploads.used_bytes() > 0).await;
-    timeout(PATIENCE, client.produce(partition, sized(1 << 20))).await.unwrap().unwrap();
+    timeout(WAIT_MAX, client.produce(partition, sized(1 << 20))).await.unwrap().unwrap();
     assert!(stalled.read_u8().await.is_err());
     until(|| broker.metric("tidemark_memory_evictions_total") > 0.0).await;
     broker.stop().await;
 }
 
-/// Nothing waits for the other pool, so the slower rule of that pool cannot evict it.
+/// Nothing waits for the pool for slow clients, so that pool's more lenient rule cannot be what evicts the upload.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fast_upload_that_stalls_is_evicted_for_its_speed() {
     let dir = tempfile::tempdir().unwrap();
@@ -130,7 +130,7 @@ async fn a_fast_upload_that_stalls_is_evicted_for_its_speed() {
     let mut stalled = begin_upload(&broker).await;
     until(|| memory.fast_uploads.used_bytes() > 0).await;
     let whole_pool = memory.fast_uploads.claim(memory.fast_uploads.capacity_bytes());
-    timeout(PATIENCE, whole_pool).await.expect("the stalled upload keeps its memory");
+    timeout(WAIT_MAX, whole_pool).await.expect("the stalled upload keeps its memory");
     assert!(stalled.read_u8().await.is_err());
     broker.stop().await;
 }
@@ -144,7 +144,7 @@ async fn a_stalled_upload_is_also_evicted_from_the_pool_for_slow_clients() {
     let mut stalled = begin_upload(&broker).await;
     until(|| memory.uploads.used_bytes() > 0).await;
     let whole_pool = memory.uploads.claim(memory.uploads.capacity_bytes());
-    timeout(PATIENCE, whole_pool).await.expect("the stalled upload keeps its memory");
+    timeout(WAIT_MAX, whole_pool).await.expect("the stalled upload keeps its memory");
     assert!(stalled.read_u8().await.is_err());
     broker.stop().await;
 }
@@ -156,7 +156,7 @@ async fn a_request_does_not_wait_for_memory_forever() {
     let memory = &broker.inner().memory;
     let _held = [&memory.read_buffers, &memory.uploads, &memory.fast_uploads].map(exhaust);
     let mut waiting = begin_upload(&broker).await;
-    let closed = timeout(PATIENCE, waiting.read_u8()).await.expect("the request still waits");
+    let closed = timeout(WAIT_MAX, waiting.read_u8()).await.expect("the request still waits");
     assert!(closed.is_err());
     until(|| memory.uploads.waiting() + memory.fast_uploads.waiting() == 0).await;
     broker.stop().await;
@@ -205,7 +205,7 @@ async fn batches_from_a_leader_wait_for_the_followers_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replication_and_pipelined_writes_go_on_when_clients_hold_all_memory() {
+async fn replication_and_pipelined_writes_continue_when_clients_hold_all_memory() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
     let nodes = TestBroker::start_cluster(&disks, 9_730, SMALLEST).await;
     let mut client = nodes[0].connect().await;
@@ -235,7 +235,7 @@ async fn replication_and_pipelined_writes_go_on_when_clients_hold_all_memory() {
             assert_eq!(receipt.unwrap().base_offset, offset);
         }
     };
-    timeout(PATIENCE, writing).await.expect("acks=all does not finish");
+    timeout(WAIT_MAX, writing).await.expect("acks=all does not finish");
     drop(held);
     for node in nodes {
         node.stop().await;
@@ -304,7 +304,7 @@ async fn a_stalled_consumer_is_evicted_for_one_that_needs_its_memory() {
             }
         }
     };
-    // Less than `send_timeout`, after which it would be closed anyway.
+    // This is less than `send_timeout`, which would close the stalled connection anyway.
     timeout(Duration::from_secs(20), fetching).await.expect("the memory is not freed");
     until(|| broker.metric("tidemark_memory_evictions_total") > 0.0).await;
     broker.stop().await;

@@ -22,7 +22,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use super::{
-    harness::{Client, PATIENCE, TestBroker, now_ms},
+    harness::{Client, TestBroker, WAIT_MAX, now_ms},
     rights::{head, samples},
     users::{ROOT, SHOP, all, verifier},
 };
@@ -36,13 +36,13 @@ use crate::{
     tls::Tls,
 };
 
-/// Asks for something that only leaders are asked for, by coordinators.
+/// Sends `MeasureLag`, which only nodes may send.
 async fn measure(client: &mut Client) -> Result<(), Failure> {
     let request = MeasureLagRequest { offsets: Vec::new() };
     client.call(&request, Bytes::new()).await.0.map(drop)
 }
 
-/// Registers broker 9, of the first release, and waits until it may ask for what nodes ask.
+/// Registers broker 9 as one of the first release, and waits until it may send internode requests.
 pub(super) async fn register_old(client: &mut Client) {
     let register = Command::RegisterBroker(RegisterBroker {
         broker_id: 9,
@@ -57,7 +57,7 @@ pub(super) async fn register_old(client: &mut Client) {
     let register = ControllerCommandRequest { command: register.encode(), timeout_ms: 10_000 };
     client.call(&register, Bytes::new()).await.0.unwrap();
     // The broker follows the controller a moment later.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     while measure(client).await.is_err() {
         assert!(Instant::now() < deadline, "an old node is refused");
         sleep(Duration::from_millis(10)).await;
@@ -65,7 +65,7 @@ pub(super) async fn register_old(client: &mut Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_is_no_node_cannot_ask_what_nodes_ask() {
+async fn a_client_cannot_send_internode_requests() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start_with(dir.path(), &[("initial_feature_level", "1")]).await;
     let mut client = broker.connect().await;
@@ -82,9 +82,9 @@ async fn a_client_that_is_no_node_cannot_ask_what_nodes_ask() {
     broker.stop().await;
 }
 
-/// As when a configuration was copied, and only a part of it changed.
+/// This happens when a configuration is copied and only partly changed.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_cannot_ask_as_another_than_that_of_its_certificate() {
+async fn a_node_id_must_match_its_certificate() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let secure = ("security_dir", dirs[0].path().to_str().unwrap());
     let broker = TestBroker::start_with(dirs[1].path(), &[secure]).await;
@@ -102,7 +102,7 @@ async fn a_node_cannot_ask_as_another_than_that_of_its_certificate() {
             cluster_id: String::new(),
             controllers: Vec::new(),
         };
-        peer.ask(&request, PATIENCE).await.map(drop)
+        peer.ask(&request, WAIT_MAX).await.map(drop)
     };
     ask(3).await.unwrap();
     let refused = ask(4).await.unwrap_err();
@@ -113,21 +113,21 @@ async fn a_node_cannot_ask_as_another_than_that_of_its_certificate() {
     broker.stop().await;
 }
 
-/// All that only nodes may ask is refused to this client.
-async fn asks_in_vain<S: AsyncRead + AsyncWrite + Unpin>(
+/// Asserts that every internode request of this client is rejected.
+async fn assert_internode_requests_fail<S: AsyncRead + AsyncWrite + Unpin>(
     who: &str,
     mut client: Client<S>,
     cluster_id: &str,
 ) {
     let may_end_transactions = who.starts_with("administrator");
-    // It says of itself that it is a node.
+    // The client claims to be a node.
     let introduction = IntroduceRequest { node: 1, cluster_id: cluster_id.to_owned() };
     client.send(&introduction, Bytes::new()).await;
     let for_nodes = |api: Api| api.number() >= Api::QuorumMessage.number() && api != Api::Introduce;
     for (api, header) in samples(for_nodes) {
         client.send_frame(Ok(head(api, &header, 0)), Bytes::new()).await;
         if matches!(api, Api::QuorumMessage | Api::ReplicaPositions) {
-            // They have no answer: the next one belongs to the next request.
+            // These requests have no response.
             continue;
         }
         let answer = client.receive_frame().await;
@@ -143,7 +143,7 @@ async fn asks_in_vain<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_only_nodes_may_ask_is_refused_to_all_others() {
+async fn every_internode_api_rejects_peers_that_are_not_nodes() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let secure = dirs[0].path();
     let now = Duration::from_millis(now_ms().try_into().unwrap());
@@ -154,7 +154,7 @@ async fn what_only_nodes_may_ask_is_refused_to_all_others() {
     let broker = TestBroker::start_with(dirs[1].path(), &settings).await;
     let cluster = fs::read_to_string(secure.join("cluster.pem")).unwrap();
 
-    // With a certificate of this authority, and as who wants to be taken for a member or not.
+    // Connects with a certificate of this authority, as a cluster member or as a client.
     let connect = async |authority: &str, member, is_member| {
         let authority = format!("{authority}{}", trusted(&cluster));
         let authority = Authority::parse(authority.as_bytes()).unwrap();
@@ -178,15 +178,25 @@ async fn what_only_nodes_may_ask_is_refused_to_all_others() {
     let changed = admin.ask(&users).await.unwrap().changes;
     assert!(changed.iter().all(Result::is_ok), "{changed:?}");
 
-    asks_in_vain("nobody", broker.connect().await, &cluster_id).await;
-    asks_in_vain("user", broker.connect().await.logged_in(SHOP).await, &cluster_id).await;
+    assert_internode_requests_fail("nobody", broker.connect().await, &cluster_id).await;
+    assert_internode_requests_fail(
+        "user",
+        broker.connect().await.logged_in(SHOP).await,
+        &cluster_id,
+    )
+    .await;
     let root = broker.connect().await.logged_in(ROOT).await;
-    asks_in_vain("administrator by rules", root, &cluster_id).await;
-    asks_in_vain("administrator", administrator().await, &cluster_id).await;
+    assert_internode_requests_fail("administrator by rules", root, &cluster_id).await;
+    assert_internode_requests_fail("administrator", administrator().await, &cluster_id).await;
     for member in [Member::Node(1), Member::Administrator] {
-        // The company's authority vouches for names of users, whatever else its certificates say.
+        // The company's CA is trusted only for user names, whatever else its certificates claim.
         let client = connect(&company, member, false).await.unwrap();
-        asks_in_vain(&format!("a client that calls itself {member}"), client, &cluster_id).await;
+        assert_internode_requests_fail(
+            &format!("a client that calls itself {member}"),
+            client,
+            &cluster_id,
+        )
+        .await;
         for authority in [&company, &foreign] {
             assert!(connect(authority, member, true).await.is_err(), "{member}");
         }

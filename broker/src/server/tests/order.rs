@@ -22,7 +22,7 @@ use tidemark_protocol::{
 use tokio::time::sleep;
 
 use super::{
-    harness::{PATIENCE, TestBroker, now_ms, recent},
+    harness::{TestBroker, WAIT_MAX, now_ms, recent},
     kafka::{COORDINATOR_LOADING, Kafka, NOT_COORDINATOR, text},
 };
 
@@ -32,7 +32,7 @@ const GROUP: &str = "tellers";
 const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 const CONCURRENT_TRANSACTIONS: i16 = 51;
 const UNSTABLE_OFFSET: i16 = 88;
-/// What clients ask again after.
+/// Clients retry after these error codes.
 const NOT_YET: &[i16] = &[
     COORDINATOR_LOADING,
     COORDINATOR_NOT_AVAILABLE,
@@ -40,15 +40,15 @@ const NOT_YET: &[i16] = &[
     CONCURRENT_TRANSACTIONS,
     UNSTABLE_OFFSET,
 ];
-/// Between two questions.
-const AGAIN_AFTER: Duration = Duration::from_millis(10);
+/// The delay before a retry.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The last version in which a transaction keeps the epoch of the one before, and the first in which it does not.
 const SAME_EPOCH: i16 = 4;
 const NEXT_EPOCH: i16 = 5;
 /// The last version in which topics have names.
 const PRODUCE: i16 = 12;
 
-/// The producer, once both coordinators are ready.
+/// Waits until both coordinators are ready, and initializes the producer.
 async fn init(client: &mut Kafka) -> ProducerIdentity {
     for (kind, key) in [(0, GROUP), (1, ID)] {
         let find = FindCoordinatorRequest::default().with_key_type(kind);
@@ -66,7 +66,7 @@ async fn init(client: &mut Kafka) -> ProducerIdentity {
                 let (producer_id, epoch) = (found.producer_id.0, found.producer_epoch);
                 return ProducerIdentity { producer_id, epoch };
             }
-            code if NOT_YET.contains(&code) => sleep(AGAIN_AFTER).await,
+            code if NOT_YET.contains(&code) => sleep(RETRY_DELAY).await,
             _ => panic!("{found:?}"),
         }
     }
@@ -120,15 +120,15 @@ async fn committed(client: &mut Kafka) -> i64 {
         let code = found.map_or(group.error_code, |found| found.error_code);
         match found.filter(|_| code == 0) {
             Some(found) => return found.committed_offset,
-            None if NOT_YET.contains(&code) => sleep(AGAIN_AFTER).await,
+            None if NOT_YET.contains(&code) => sleep(RETRY_DELAY).await,
             None => panic!("{fetched:?}"),
         }
     }
 }
 
-/// The partition asks the coordinator about the first batch, and the end must not be there before.
+/// The partition verifies the first batch with the coordinator, and `EndTxn` must not overtake that.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_ends_after_the_batches_in_front_of_its_end() {
+async fn end_txn_waits_for_earlier_produce_requests() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     broker.connect().await.create_topic(TOPIC, 1).await;
@@ -152,7 +152,7 @@ async fn a_transaction_ends_after_the_batches_in_front_of_its_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_has_the_offsets_in_front_of_its_end_and_the_last_ones_count() {
+async fn end_txn_commits_the_last_of_the_pipelined_offsets() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     broker.connect().await.create_topic(TOPIC, 1).await;
@@ -189,7 +189,7 @@ async fn a_transaction_has_the_offsets_in_front_of_its_end_and_the_last_ones_cou
         let ended: EndTxnResponse = client.answer(ApiKey::EndTxn, SAME_EPOCH).await;
         codes.push(ended.error_code);
         if round > 0 && codes[0] == CONCURRENT_TRANSACTIONS {
-            // The last one has not ended everywhere: clients ask again.
+            // The previous transaction is still completing, so a client would retry.
             continue;
         }
         assert_eq!(codes, [0; 7], "round {round}");
@@ -199,7 +199,7 @@ async fn a_transaction_has_the_offsets_in_front_of_its_end_and_the_last_ones_cou
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_of_many_offsets_counts() {
+async fn the_last_pipelined_offset_commit_wins() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     broker.connect().await.create_topic(TOPIC, 1).await;
@@ -223,16 +223,16 @@ async fn the_last_of_many_offsets_counts() {
     broker.stop().await;
 }
 
-/// It may wait for just these records.
+/// The fetch may be waiting for exactly these records.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fetch_that_waits_holds_up_no_records_behind_it() {
+async fn a_waiting_fetch_does_not_block_a_later_produce() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     broker.connect().await.create_topic(TOPIC, 1).await;
     let mut client = Kafka::connect(broker.address).await;
     let asked = FetchPartition::default().with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(text(TOPIC).into()).with_partitions(vec![asked]);
-    let max_wait_ms = i32::try_from(2 * PATIENCE.as_millis()).unwrap();
+    let max_wait_ms = i32::try_from(2 * WAIT_MAX.as_millis()).unwrap();
     let fetch = FetchRequest::default()
         .with_max_wait_ms(max_wait_ms)
         .with_min_bytes(1)

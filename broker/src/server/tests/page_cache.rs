@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     fetch_request,
-    harness::{Client, PATIENCE, TestBroker, batch, values},
+    harness::{Client, TestBroker, WAIT_MAX, batch, values},
 };
 use crate::disk::FaultyDisk;
 
@@ -25,7 +25,8 @@ const VALUE_BYTES: usize = 256 << 10;
 /// Three times what the buffers of a socket hold at most by default.
 const LONG_BATCHES: u64 = 48;
 
-/// Beside the test program, because the temporary directory may be in memory, where nothing is evicted.
+/// Creates a directory beside the test executable, because the temporary directory may be a tmpfs, where nothing is
+/// evicted.
 pub(super) fn on_disk() -> TempDir {
     tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
 }
@@ -54,7 +55,7 @@ pub(super) fn evict(file: &File) {
 }
 
 pub(super) async fn until(what: &str, is_so: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     while !is_so() {
         assert!(Instant::now() < deadline, "waiting in vain until {what}");
         sleep(Duration::from_millis(10)).await;
@@ -126,7 +127,7 @@ async fn the_newest_records_are_verified_after_eviction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_evicted_under_a_stalled_response_is_verified() {
+async fn pages_evicted_under_a_stalled_response_are_verified() {
     let dir = on_disk();
     let broker = TestBroker::start(dir.path()).await;
     let mut producer = broker.connect().await;
@@ -137,7 +138,7 @@ async fn what_is_evicted_under_a_stalled_response_is_verified() {
     evict(&corrupt(dir.path(), victim));
 
     let mut received = Vec::new();
-    let ended = tokio::time::timeout(PATIENCE, socket.read_to_end(&mut received)).await;
+    let ended = tokio::time::timeout(WAIT_MAX, socket.read_to_end(&mut received)).await;
     assert!(!String::from_utf8_lossy(&received).contains("ROTTEN"), "corrupt data was sent");
     ended.expect("the connection stays open").unwrap();
     let is_sent = String::from_utf8_lossy(&received).contains(&format!("{}xxx", victim - 6));
@@ -158,7 +159,7 @@ async fn a_leader_verifies_what_its_follower_refuses() {
     reassign(&mut client, partition, &[leader]).await;
     until("the follower has lost it", || replica(follower).is_none()).await;
     produce(&mut client, partition, 3).await;
-    // Nothing is evicted, so the leader has no reason of its own to look.
+    // Nothing is evicted, so only the follower's rejection makes the leader verify the batch.
     corrupt(disks[leader].0.path(), 1);
 
     reassign(&mut client, partition, &[leader, follower]).await;

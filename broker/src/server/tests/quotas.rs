@@ -25,12 +25,12 @@ use super::{
     users::{ROOT, SHOP, with_users},
 };
 
-/// So much is a third of a second more than the free first one.
+/// At this rate, one request exceeds the burst of one second by a third of a second.
 const RATE: u32 = 30_000;
 const REQUEST_BYTES: usize = 40_000;
 
 impl Kafka {
-    /// Sets a rate of the clients without a quota of their own. Returns the error's code.
+    /// Sets a rate in the default client quota. Returns the error code.
     async fn set_rate(&mut self, key: &str, rate: f64) -> i16 {
         let entity = EntityData::default().with_entity_type(text("client-id"));
         let op = OpData::default().with_key(text(key)).with_value(rate);
@@ -67,7 +67,7 @@ impl Kafka {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_over_its_quota_waits_and_is_told_so() {
+async fn a_client_over_its_quota_is_throttled_and_notified() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = Kafka::connect(broker.address).await;
@@ -138,7 +138,7 @@ async fn a_subscriber_over_its_quota_gets_its_records_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_refused_uses_up_nobodys_quota() {
+async fn denied_requests_are_not_charged_to_a_quota() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, _node) = with_users(dir.path(), Vec::new()).await;
     let mut root = broker.connect().await.logged_in(ROOT).await;

@@ -21,7 +21,7 @@ fn reader(node: &TestBroker, partition: TopicPartition) -> Reader {
     node.inner().partitions.get(partition).unwrap().reader.clone()
 }
 
-/// Has a replica find its corrupt batch.
+/// Makes a replica detect its corrupt batch.
 fn detect(reader: &Reader, offset: Offset) {
     reader.verify_again(offset);
     // A request of another replica may have found it first, and it may even be repaired.

@@ -9,10 +9,10 @@ use tidemark_protocol::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::harness::{Client, PATIENCE, TestBroker, batch};
+use super::harness::{Client, TestBroker, WAIT_MAX, batch};
 use crate::disk::FaultyDisk;
 
-/// What a new replica has to get, in MiB.
+/// The size of the backlog that a new replica copies, in MiB.
 const COPIED_MIB: u32 = 12;
 
 async fn in_sync(client: &mut Client) -> usize {
@@ -21,10 +21,10 @@ async fn in_sync(client: &mut Client) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_catches_up_while_others_produce_and_one_sees_how_far_it_is() {
+async fn a_replica_catches_up_under_load_and_reports_its_progress() {
     let disks = [(); 3].map(|()| (tempfile::tempdir().unwrap(), FaultyDisk::default()));
     let nodes = TestBroker::start_cluster(&disks, 9_100, &[]).await;
-    // Each broker is asked, also those that neither lead it nor are the active controller.
+    // The test queries every broker, including those that are neither the leader nor the active controller.
     let mut clients = Vec::new();
     for node in &nodes {
         clients.push(node.connect().await);
@@ -46,9 +46,9 @@ async fn a_replica_catches_up_while_others_produce_and_one_sees_how_far_it_is() 
     }
     let mut replicas = vec![1, 2, 3];
     replicas.sort_by_key(|id| *id != leader);
-    // So slowly at first that it can be looked at.
+    // The initial throttle is low enough to observe the progress.
     reassign(producer, topic, replicas.clone(), Some(1 << 10)).await;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     let size = f64::from((2 * COPIED_MIB) << 20);
     while leading.metric("tidemark_reassigning_bytes") < size {
         assert!(Instant::now() < deadline, "no broker reports how much is copied");

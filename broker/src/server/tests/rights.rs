@@ -36,7 +36,7 @@ use tokio::time::{Duration, sleep};
 
 use super::{
     fetch_request,
-    harness::{Client, PATIENCE, TestBroker, batch, recent},
+    harness::{Client, TestBroker, WAIT_MAX, batch, recent},
     kafka::{Kafka, text},
     users::{ROOT, SHOP, verifier, with_users},
 };
@@ -45,7 +45,7 @@ use super::{
 const TOPIC_REFUSED: i16 = 29;
 const GROUP_REFUSED: i16 = 30;
 
-/// Changes the metadata as a node does: no rule is in its way.
+/// Changes the metadata with an internode request, which bypasses ACLs.
 async fn command(client: &mut Client, command: Command) {
     let request = ControllerCommandRequest { command: command.encode(), timeout_ms: 10_000 };
     client.call(&request, Bytes::new()).await.0.unwrap();
@@ -84,14 +84,14 @@ pub(super) fn allow(operation: Operation, topic: &str) -> Rule {
 
 /// Waits until the broker enforces the newest rules: it follows the controller a moment later.
 pub(super) async fn until_enforced(broker: &TestBroker) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + WAIT_MAX;
     while broker.metric("tidemark_access_enforced") == 0.0 {
         assert!(tokio::time::Instant::now() < deadline, "ACLs are not enforced");
         sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// The codes in an answer, one for each partition where it has such: `None` for what was carried out.
+/// The error codes of a response, one for each partition if it has any. `None` means success.
 #[expect(clippy::too_many_lines, reason = "a line for each API, and none forgotten")]
 fn codes(api: Api, frame: &Frame) -> Vec<Option<ErrorCode>> {
     fn each<R: Request, T>(
@@ -155,7 +155,7 @@ fn codes(api: Api, frame: &Frame) -> Vec<Option<ErrorCode>> {
             let outcome = frame.message::<Result<IgnoredAny, Failure>>().unwrap();
             vec![outcome.err().map(|failure| failure.code)]
         }
-        // Without certificates there is no telling nodes from clients.
+        // Without certificates, the broker cannot distinguish nodes from clients.
         Api::QuorumMessage
         | Api::QuorumHello
         | Api::ControllerCommand
@@ -185,8 +185,8 @@ pub(super) fn samples(is_wanted: fn(Api) -> bool) -> Vec<(Api, Vec<u8>)> {
     requests
 }
 
-/// What the broker answers to each sample of a client's request.
-async fn native_answers(broker: &TestBroker, user: Option<&str>) -> Vec<(Api, Frame)> {
+/// The broker's response to each sample of a client request.
+async fn native_responses(broker: &TestBroker, user: Option<&str>) -> Vec<(Api, Frame)> {
     let mut answers = Vec::new();
     for (api, header) in samples(|api| api.number() < Api::QuorumMessage.number()) {
         let mut client = broker.connect().await;
@@ -201,10 +201,10 @@ async fn native_answers(broker: &TestBroker, user: Option<&str>) -> Vec<(Api, Fr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_api_refuses_clients_without_rights_whether_there_is_what_they_name_or_not() {
+async fn native_denials_do_not_reveal_whether_a_resource_exists() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut node) = with_users(dir.path(), Vec::new()).await;
-    // Who asks by an id may learn that there is none: ids cannot be guessed. This is that of the samples.
+    // Ids cannot be guessed, so a client may learn that one does not exist. This is the id in the samples.
     let id = TopicId([
         0x8c, 0x0f, 0x7a, 0x3e, 0x5d, 0x1b, 0x4c, 0x2a, 0x9e, 0x6f, 1, 0x23, 0x45, 0x67, 0x89, 0xab,
     ]);
@@ -212,7 +212,7 @@ async fn each_api_refuses_clients_without_rights_whether_there_is_what_they_name
     let clients = [None, Some(SHOP)];
     let mut before = Vec::new();
     for user in clients {
-        before.push(native_answers(&broker, user).await);
+        before.push(native_responses(&broker, user).await);
     }
     let mut root = broker.connect().await.logged_in(ROOT).await;
     let topics = [root.create_topic("clicks", 1).await, root.create_topic("orders", 1).await];
@@ -228,17 +228,18 @@ async fn each_api_refuses_clients_without_rights_whether_there_is_what_they_name
                 ErrorCode::TransactionNotAuthorized,
             ],
         };
-        for ((api, before), (_, after)) in before.iter().zip(native_answers(&broker, user).await) {
+        for ((api, before), (_, after)) in before.iter().zip(native_responses(&broker, user).await)
+        {
             let codes = codes(*api, &after);
             match api {
-                // Each client may try to, and gets another challenge each time.
+                // Any client may try to authenticate, and the challenge differs each time.
                 Api::Authenticate => continue,
-                // They tell which coordinators have answered, too.
+                // These responses also list the coordinators that have responded.
                 Api::ListGroups | Api::ListTransactions | Api::ListOpenTransactions => {
                     assert_eq!(codes, [], "{api:?}");
                     continue;
                 }
-                // It tells how new the metadata is, too.
+                // This response also contains the metadata index.
                 Api::Metadata if user.is_some() => {
                     let answer: Result<MetadataResponse, Failure> = after.message().unwrap();
                     assert_eq!(answer.unwrap().topics, []);
@@ -267,7 +268,7 @@ pub(super) fn head(api: Api, header: &[u8], payload_bytes: usize) -> Bytes {
     [&head, &crc.to_be_bytes()[..], header].concat().into()
 }
 
-/// What a produce request says that follows it.
+/// A payload of the length that a produce request's header declares.
 fn payload(api: Api, header: &[u8]) -> Bytes {
     if api != Api::Produce {
         return Bytes::new();
@@ -289,15 +290,15 @@ const OPEN_TO_ALL: [ApiKey; 9] = [
     ApiKey::DescribeDelegationToken,
 ];
 
-/// Requests with something in every field, named `abc`: twice, so that those that make or change something are refused for
-/// that. [`changes_are_refused_in_kafkas_protocol`] has them.
+/// Whether the generated request is denied. It names `abc` twice, so requests that create or change
+/// something fail as duplicates instead; [`kafka_changes_require_authorization`] covers those.
 fn is_refused(api: &KafkaApi, version: i16) -> bool {
     match api.key {
         key if OPEN_TO_ALL.contains(&key) => false,
         // Lists leave out what the client may not see.
         ApiKey::ListGroups
         | ApiKey::ListTransactions
-        // See above.
+        // These fail as duplicates before they are authorized.
         | ApiKey::CreateTopics
         | ApiKey::DeleteTopics
         | ApiKey::CreatePartitions
@@ -305,10 +306,10 @@ fn is_refused(api: &KafkaApi, version: i16) -> bool {
         | ApiKey::IncrementalAlterConfigs
         | ApiKey::JoinGroup
         | ApiKey::Produce => false,
-        // Later versions have ids, and the example has none of a topic.
+        // Later versions use topic ids, and the generated id belongs to no topic.
         ApiKey::Fetch => version < 13,
         ApiKey::Metadata => version < 10,
-        // Earlier versions have no field for it.
+        // Earlier versions have no field for the error.
         ApiKey::DescribeLogDirs => version >= 3,
         ApiKey::ElectLeaders => version >= 1,
         ApiKey::ListOffsets
@@ -361,15 +362,15 @@ fn is_refused(api: &KafkaApi, version: i16) -> bool {
     }
 }
 
-/// Each answer in Kafka's protocol to a client without rights.
-async fn kafka_answers(
+/// The response of each Kafka API to a client without permissions.
+async fn kafka_responses(
     broker: &TestBroker,
     user: Option<&str>,
 ) -> Vec<(&'static KafkaApi, i16, Bytes)> {
     let mut answers = Vec::new();
     for api in APIS.iter().filter(|api| api.key != ApiKey::Produce) {
         for version in api.min..=api.max {
-            // A fetch with numbers in its fields belongs to a session that there is not.
+            // A fetch with non-zero fields would name a session that does not exist.
             let byte = u8::from(api.key != ApiKey::Fetch);
             let mut client = Kafka::connect(broker.address).await;
             if let Some(user) = user {
@@ -384,13 +385,13 @@ async fn kafka_answers(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kafkas_apis_refuse_clients_without_rights_whether_there_is_what_they_name_or_not() {
+async fn kafka_denials_do_not_reveal_whether_a_resource_exists() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, _node) = with_users(dir.path(), Vec::new()).await;
     let clients = [None, Some(SHOP)];
     let mut before = Vec::new();
     for user in clients {
-        before.push(kafka_answers(&broker, user).await);
+        before.push(kafka_responses(&broker, user).await);
     }
     let mut root = broker.connect().await.logged_in(ROOT).await;
     let describe = DescribeBrokerRequest { include_settings: false };
@@ -400,10 +401,10 @@ async fn kafkas_apis_refuse_clients_without_rights_whether_there_is_what_they_na
     root.leave_behind(("abc", "abc"), &[topic]).await;
 
     for (user, before) in clients.into_iter().zip(before) {
-        let after = kafka_answers(&broker, user).await;
+        let after = kafka_responses(&broker, user).await;
         for ((api, version, before), (.., after)) in before.into_iter().zip(after) {
             let key = api.key;
-            // It has a random id in it.
+            // That response contains a random id.
             if key != ApiKey::GetTelemetrySubscriptions {
                 assert_eq!(before, after, "{key:?} {version} tells {user:?} what there is");
             }
@@ -414,7 +415,7 @@ async fn kafkas_apis_refuse_clients_without_rights_whether_there_is_what_they_na
             let told = format!("{:?}", ResponseKind::decode(key, &mut answer, known).unwrap());
             let is_told =
                 [29, 30, 31, 53].iter().any(|code| told.contains(&format!("error_code: {code},")));
-            // Who has logged in may see the brokers.
+            // Any authenticated client may see the brokers.
             let is_refused =
                 is_refused(api, version) && (user.is_none() || key != ApiKey::DescribeCluster);
             assert_eq!(is_told, is_refused, "{key:?} {version}, {user:?}: {told}");
@@ -424,7 +425,7 @@ async fn kafkas_apis_refuse_clients_without_rights_whether_there_is_what_they_na
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_are_refused_in_kafkas_protocol() {
+async fn kafka_changes_require_authorization() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut node = broker.connect().await.introduced().await;
@@ -443,7 +444,7 @@ async fn changes_are_refused_in_kafkas_protocol() {
         let deleted: DeleteTopicsResponse = client.call(ApiKey::DeleteTopics, 5, &delete).await;
         assert_eq!(deleted.responses[0].error_code, TOPIC_REFUSED);
 
-        // The topic has one partition already, which is nothing that this client may know.
+        // The topic already has one partition, which the error must not reveal.
         let more = CreatePartitionsTopic::default().with_name(name()).with_count(1);
         let more = CreatePartitionsRequest::default().with_topics(vec![more]);
         let added: CreatePartitionsResponse = client.call(ApiKey::CreatePartitions, 3, &more).await;
@@ -482,7 +483,7 @@ async fn changes_are_refused_in_kafkas_protocol() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_right_that_is_taken_away_ends_a_waiting_fetch_and_a_subscription() {
+async fn a_revoked_acl_ends_a_waiting_fetch_and_a_subscription() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut node = broker.connect().await.introduced().await;
@@ -518,7 +519,7 @@ async fn a_right_that_is_taken_away_ends_a_waiting_fetch_and_a_subscription() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_does_what_rules_allow_and_nothing_else() {
+async fn a_user_may_do_only_what_its_acls_allow() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut node = broker.connect().await.introduced().await;
@@ -546,7 +547,7 @@ async fn a_user_does_what_rules_allow_and_nothing_else() {
 
     // Without its user, the connection has no rights left.
     change(&mut node, vec![AccessChange::RemoveUser { user: SHOP.to_owned() }]).await;
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + WAIT_MAX;
     while produce("orders").await == 0 {
         assert!(tokio::time::Instant::now() < deadline, "a user that was removed still writes");
     }

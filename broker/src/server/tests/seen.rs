@@ -30,7 +30,7 @@ use tidemark_protocol::{
 use tokio::time::{Duration, Instant, sleep};
 
 use super::{
-    harness::{Client, PATIENCE, TestBroker, create_request},
+    harness::{Client, TestBroker, WAIT_MAX, create_request},
     kafka::{Kafka, text},
     users::{ROOT, SHOP, allow, with_users},
 };
@@ -41,7 +41,7 @@ const TRANSACTIONAL_ID: &str = "bank-1";
 const TOPIC: i8 = 2;
 const TOPIC_REFUSED: i16 = 29;
 
-/// Two topics, of which the user sees the first. A group and a transactional id, which it may use, have to do with both.
+/// Two topics, of which the user may see only the first. Its group and its transactional id use both.
 struct Half {
     broker: TestBroker,
     root: Client,
@@ -137,7 +137,7 @@ async fn members_and_transactions_are_shown_without_hidden_topics() {
     let describe = DescribeGroupRequest { group: join.group };
     let mut both = vec![seen, hidden];
     both.sort();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         let member = root.ask(&describe).await.unwrap().members.remove(0);
         if (&member.assigned, &member.target) == (&both, &both) {
@@ -193,8 +193,12 @@ async fn the_offsets_of_a_hidden_topic_are_refused_and_not_called_missing() {
     broker.stop().await;
 }
 
-/// What the APIs of both protocols that take a topic's name say where there is none.
-async fn said_of_missing(broker: &TestBroker, user: &str, name: &str) -> Vec<(ErrorCode, String)> {
+/// The errors that the APIs of both protocols return for a topic name that does not exist.
+async fn errors_for_missing(
+    broker: &TestBroker,
+    user: &str,
+    name: &str,
+) -> Vec<(ErrorCode, String)> {
     let mut client = broker.connect().await.logged_in(user).await;
     let named = || name.to_owned();
     let timeout_ms = 10_000;
@@ -248,7 +252,7 @@ async fn said_of_missing(broker: &TestBroker, user: &str, name: &str) -> Vec<(Er
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_misspells_a_name_hears_only_of_topics_that_it_may_see() {
+async fn name_suggestions_include_only_visible_topics() {
     let dir = tempfile::tempdir().unwrap();
     let rules = vec![allow(Operation::All, ResourceKind::Topic, "shop-*")];
     let (broker, _node) = with_users(dir.path(), rules).await;
@@ -256,13 +260,13 @@ async fn who_misspells_a_name_hears_only_of_topics_that_it_may_see() {
     for topic in ["shot-orders", "shop-invoices"] {
         root.create_topic(topic, 1).await;
     }
-    for (code, message) in said_of_missing(&broker, SHOP, "shop-orders").await {
+    for (code, message) in errors_for_missing(&broker, SHOP, "shop-orders").await {
         assert_eq!(code, ErrorCode::UnknownTopicOrPartition, "{message}");
         assert!(!message.contains("shot"), "{message}");
     }
     for (misspelt, meant) in [("shop-orders", "shot-orders"), ("shop-invoice", "shop-invoices")] {
         let user = if meant.starts_with("shop") { SHOP } else { ROOT };
-        for (_, message) in said_of_missing(&broker, user, misspelt).await {
+        for (_, message) in errors_for_missing(&broker, user, misspelt).await {
             assert!(message.contains(&format!("Did you mean {meant:?}?")), "{user}: {message}");
         }
     }
@@ -270,7 +274,7 @@ async fn who_misspells_a_name_hears_only_of_topics_that_it_may_see() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_are_for_those_who_may_see_them() {
+async fn describing_settings_requires_permission() {
     let dir = tempfile::tempdir().unwrap();
     let rules = vec![
         allow(Operation::Create, ResourceKind::Topic, "new*"),
@@ -316,7 +320,7 @@ async fn settings_are_for_those_who_may_see_them() {
     let found: DescribeTopicPartitionsResponse =
         kafka.call(ApiKey::DescribeTopicPartitions, 0, &describe).await;
     let found = found.topics.iter().map(|it| (it.error_code, it.topic_authorized_operations));
-    // `AclOperation`: to describe it is number 8.
+    // `DESCRIBE` is number 8 in `AclOperation`.
     assert_eq!(found.collect::<Vec<_>>(), [(TOPIC_REFUSED, 0), (0, 1 << 8)]);
     broker.stop().await;
 }

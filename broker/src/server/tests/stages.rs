@@ -8,9 +8,9 @@ use super::{
     kafka_unacknowledged::{PRODUCE, TOPIC, produce},
 };
 
-/// Requests that arrive together share their write and their packet of answers.
+/// Requests that arrive together share one write, and their responses share one packet.
 #[tokio::test(flavor = "multi_thread")]
-async fn each_request_counts_once_in_each_stage_before_its_answer_leaves() {
+async fn each_request_counts_once_in_each_stage_before_its_response_is_sent() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut native = broker.connect().await;

@@ -12,11 +12,11 @@ use super::{
     harness::{TestBroker, batch, produce_request},
 };
 
-/// Well below `shutdown_timeout`, after which everything is ended that has not ended by itself.
+/// This is well below `shutdown_timeout`, which would end the requests anyway.
 const SOON: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_only_waits_does_not_hold_up_a_stop() {
+async fn waiting_requests_do_not_delay_a_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let broker = TestBroker::start(dir.path()).await;
     let mut client = broker.connect().await;
@@ -41,7 +41,7 @@ async fn whoever_only_waits_does_not_hold_up_a_stop() {
     let last = first.unwrap().entries.pop().unwrap();
     (request.from_index, request.previous_term) = (last.index + 1, last.term);
     node.send(&request, Bytes::new()).await;
-    // Requests of a connection begin in order: when this has taken effect, the one before it waits.
+    // A connection's requests start in order, so once this takes effect, the previous one is waiting.
     let payload = batch(&["x"]);
     node.send(&produce_request(topic, Acks::All, &payload), payload).await;
     client.receive::<FetchRequest>().await.0.unwrap();

@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::{
-    harness::{Client, PATIENCE, TestBroker},
+    harness::{Client, TestBroker, WAIT_MAX},
     kafka::{Kafka, text},
     kafka_logins::proof,
     rights::{change, until_enforced},
@@ -31,16 +31,16 @@ use super::{
 use crate::service::transactions::join::is_worth_another_try;
 
 const PASSWORD: &str = "secret";
-/// May do everything, by rules.
+/// A user whose ACLs allow everything.
 pub(super) const ROOT: &str = "root";
-/// May do what a test allows.
+/// A user with only the ACLs that a test adds.
 pub(super) const SHOP: &str = "shop";
 
 pub(super) fn verifier() -> Verifier {
     Verifier::of_password(Mechanism::ScramSha256, PASSWORD, vec![1; 16], 4096)
 }
 
-/// Allows it to [`SHOP`]. `*` at the end of the name stands for anything.
+/// An ACL that allows the operation to [`SHOP`]. A trailing `*` in the name matches anything.
 pub(super) fn allow(operation: Operation, resource: ResourceKind, name: &str) -> Rule {
     let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
     Rule {
@@ -54,7 +54,7 @@ pub(super) fn allow(operation: Operation, resource: ResourceKind, name: &str) ->
     }
 }
 
-/// Everything, for [`ROOT`].
+/// The ACLs that allow [`ROOT`] everything.
 pub(super) fn all() -> impl Iterator<Item = Rule> {
     ResourceKind::ALL.into_iter().map(|kind| {
         let name = if kind == ResourceKind::Cluster { "kafka-cluster" } else { "*" };
@@ -93,9 +93,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         String::from_utf8(answer.unwrap().message).unwrap()
     }
 
-    /// Asks again while a coordinator begins its work.
+    /// Sends a request, and retries while its coordinator is loading.
     pub(super) async fn ask<R: Request>(&mut self, request: &R) -> Result<R::Response, Failure> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         loop {
             match self.call(request, Bytes::new()).await.0 {
                 Err(failure) if is_worth_another_try(failure.code) => {
@@ -107,7 +107,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// Makes what a group and a producer with transactions leave behind.
+    /// Creates the state of a group and of a transactional producer.
     pub(super) async fn leave_behind(
         &mut self,
         (group, transactional_id): (&str, &str),
@@ -132,7 +132,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             timeout_ms: 10_000,
         };
         // The coordinator learns of new topics a moment later.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         while self.ask(&commit).await.unwrap().partitions.iter().any(Result::is_err) {
             assert!(Instant::now() < deadline, "the topics stay unknown");
         }

@@ -160,7 +160,7 @@ pub(crate) async fn fetch_metadata(
             }
         };
         if let Ok(Ok(())) = timeout_at(deadline, changed).await {
-            // A new leader is news, too.
+            // A change of leader also ends the wait.
             if leader.has_changed().unwrap_or(false) {
                 let followed = local.followed(request.from_index, request.previous_term).await?;
                 return Ok(followed.into_response(broker.cluster_id.clone()));

@@ -37,7 +37,7 @@ impl Uncommitted {
     /// After a failure, the changes may or may not be stored.
     pub(crate) async fn committed(self) -> Result<(), Failure> {
         timeout_at(self.deadline, self.queue.committed(self.ticket)).await.unwrap_or_else(|_elapsed| {
-            let message = "the group's coordinator has not answered in time; the request may still take effect";
+            let message = "the group's coordinator did not respond in time; the request may still take effect";
             Err(Failure::new(ErrorCode::Timeout, message))
         })
     }

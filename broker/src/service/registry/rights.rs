@@ -16,13 +16,13 @@ use crate::{
     service::{Guarded, topic},
 };
 
-/// The topic whose ACLs decide. `None` for a context or the whole registry.
+/// The topic whose ACLs govern a subject. It is `None` for a context or the whole registry.
 fn resource(scope: &str) -> Option<(ResourceKind, &str)> {
     let name = Some(subject::split(scope).1).filter(|name| !name.is_empty())?;
     Some(topic(subject::topic_of(scope).unwrap_or(name)))
 }
 
-/// The same for reading. A subject of no topic holds shared types, which every reader of records needs.
+/// The topic whose ACLs govern reading. It is `None` for a subject of no topic, whose shared types all readers need.
 fn resource_to_read<'a>(image: &Image, scope: &'a str) -> Option<(ResourceKind, &'a str)> {
     resource(scope)
         .filter(|(_, name)| subject::topic_of(scope).is_some() || image.topic(name).is_some())

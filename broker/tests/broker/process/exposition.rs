@@ -28,7 +28,7 @@ use super::broker::{Broker, tidemarkd};
 /// An API number that nothing has.
 const UNKNOWN_API: u16 = 0xfffe;
 /// How long anything may take before the test fails. Groups are measured every few seconds.
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 /// In 2096: nothing here is to expire.
 const TIMESTAMP_MS: i64 = 4_000_000_000_000;
 
@@ -84,7 +84,7 @@ impl Client {
     fn commit(&mut self, group: &str, partition: TopicPartition, offset: u64) {
         let (kind, key) = (CoordinatorKind::Group, group.to_owned());
         let find = FindCoordinatorRequest { kind, key, timeout_ms: 10_000 };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         let (leader_epoch, metadata) = (None, String::new());
         let offsets = vec![OffsetToCommit { partition, offset, leader_epoch, metadata }];
         let group = group.to_owned();
@@ -181,7 +181,7 @@ fn every_documented_metric_is_exposed_and_every_exposed_one_documented() {
         .filter(|metric| !OPTIONAL_PREFIXES.iter().any(|prefix| metric.name.starts_with(prefix)))
         .map(|metric| (metric.name.to_owned(), metric.kind.name().to_owned()))
         .collect();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     // The lag of groups is there when it was measured, and nothing else tells when.
     let exposition = loop {
         let exposition = broker.get("/metrics?collect[]=partition");

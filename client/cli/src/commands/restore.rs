@@ -199,8 +199,8 @@ impl Restore {
     }
 
     async fn end(mut self, session: &Session) -> Result<Exit, CliError> {
-        let patience = session.timeout.unwrap_or(STEP_TIMEOUT);
-        downloads::await_all(&self.admin, self.downloads, patience, &mut self.report).await;
+        let stall_timeout = session.timeout.unwrap_or(STEP_TIMEOUT);
+        downloads::await_all(&self.admin, self.downloads, stall_timeout, &mut self.report).await;
         session.output.print(&self.report)?;
         Ok(if self.report.is_complete() { Exit::Success } else { Exit::Partial })
     }

@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 const INTERRUPTED: i32 = 130;
 
 async fn with_topic() -> (FakeBroker, Client) {
@@ -43,7 +43,7 @@ async fn interrupt(child: &mut Child) -> Option<i32> {
             }
         }
     };
-    timeout(PATIENCE, pressing).await.expect("it ignores the signals")
+    timeout(WAIT_MAX, pressing).await.expect("it ignores the signals")
 }
 
 #[tokio::test]
@@ -92,7 +92,7 @@ async fn records_come_from_a_named_pipe() {
     let mut child = start(&broker, &["produce", "t", pipe.to_str().unwrap()]);
     let mut writer = Command::new("sh");
     writer.args(["-c", "echo one > \"$0\""]).arg(&pipe).kill_on_drop(true);
-    let (written, read) = timeout(PATIENCE, async { tokio::join!(writer.status(), child.wait()) })
+    let (written, read) = timeout(WAIT_MAX, async { tokio::join!(writer.status(), child.wait()) })
         .await
         .expect("it waits for a second writer");
     assert!(written.unwrap().success() && read.unwrap().success());

@@ -107,7 +107,7 @@ impl Life {
             1 if self.has(Fault::PowerLoss) => self.lose(node, Cluster::lose_power),
             2 if self.has(Fault::PowerLoss) => self.stop_the_disk(node),
             3 if self.has(Fault::Partition) => self.part(node),
-            4 | 5 => self.cluster.network.mend(),
+            4 | 5 => self.cluster.network.heal(),
             6 if self.has(Fault::Pause) => {
                 let for_ms = self.cluster.chance.below(600);
                 self.cluster.pause(node, for_ms);
@@ -233,7 +233,7 @@ impl Life {
     fn heal(&mut self) {
         let cluster = &mut self.cluster;
         cluster.note(format_args!("all faults end"));
-        cluster.network.mend();
+        cluster.network.heal();
         cluster.network.weather = Weather { delay_max_ms: 5, ..Weather::default() };
         for node in cluster.nodes() {
             if cluster.hosts[&node].disk.stopped().is_some() {

@@ -70,7 +70,7 @@ impl Network {
         }
     }
 
-    pub(crate) fn mend(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }
 }

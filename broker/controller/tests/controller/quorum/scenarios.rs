@@ -98,7 +98,7 @@ fn a_disconnected_follower_does_not_cause_an_election() {
     let far = others(&cluster, leader)[1];
     cluster.network.split(&[far], &[leader, node]);
     cluster.run(2_000);
-    cluster.network.mend();
+    cluster.network.heal();
     cluster.run(500);
     let status = cluster.process(leader).quorum.status();
     assert!(status.is_leader && status.term == term, "{status:?}");
@@ -130,7 +130,7 @@ fn a_controller_with_a_replaced_disk_does_not_vote_again() {
         // One of the two loses its disk and comes back empty; the other is unreachable.
         let old = cluster.hosts[&near].me;
         let new = cluster.add_passive(near);
-        cluster.network.mend();
+        cluster.network.heal();
         cluster.network.split(&[leader], &[near, far]);
         cluster.run(3_000);
         for node in [near, far] {
@@ -138,7 +138,7 @@ fn a_controller_with_a_replaced_disk_does_not_vote_again() {
         }
         // When the other is reachable again, the cluster has all entries, and the new disk gets
         // them.
-        cluster.network.mend();
+        cluster.network.heal();
         cluster.run_until(1_000, "a leader", |cluster| cluster.leader().is_some());
         replace(&mut cluster, old, new);
         assert!(cluster.process(near).image.metadata_index() > id.index);

@@ -19,7 +19,7 @@ use loom::{
 
 use self::protocol::{Executor, SLOW_PASS, Work, serve};
 
-/// Preemptions in one execution. Each further one makes the check about ten times as long.
+/// The most preemptions in one execution. Each further one makes the check about ten times as long.
 const PREEMPTIONS_MAX: usize = 2;
 const NEVER: Duration = Duration::from_hours(1);
 
@@ -63,20 +63,20 @@ mod sync {
     }
 }
 
-/// A command, and how it is sent.
+/// The kinds of command, which differ in how they are submitted and executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// Like a marker.
+    /// A combiner executes it, like a transaction marker.
     Combinable,
-    /// Like a produce request, whose sender does the work later.
+    /// Its submitter combines later, as for a produce request.
     Enqueued,
-    /// Like a leader's response that truncates: only the shard finds out that it blocks.
+    /// Only the shard finds out that it blocks, like a leader's response that truncates.
     FoundBlocking,
-    /// Like retention: its sender calls the shard's thread.
+    /// Its submitter wakes the shard's thread, as for retention.
     Blocking,
-    /// Like an append to a slow disk.
+    /// It makes the pass slow, like an append to a slow disk.
     Stalling,
-    /// Like a produce request with a deadline. It is done when its timer has fired.
+    /// It completes when its timer fires, like a produce request with a deadline.
     Timed,
 }
 
@@ -90,7 +90,7 @@ struct Shard {
     mailbox: Arc<Mailbox>,
     /// The commands that were not taken from the mailbox yet.
     kinds: Vec<Option<Kind>>,
-    /// Commands that wait for the shard's thread, and timers.
+    /// The numbers of commands and of timers that wait for the shard's thread.
     deferred: usize,
     timers: usize,
     done: mpsc::Sender<()>,
@@ -186,31 +186,31 @@ fn check(kinds: [Kind; 2]) {
 }
 
 #[test]
-fn two_quick_commands_are_done() {
+fn two_combinable_commands_complete() {
     check([Kind::Combinable, Kind::Combinable]);
 }
 
 #[test]
-fn an_enqueued_command_is_done() {
+fn an_enqueued_command_completes() {
     check([Kind::Combinable, Kind::Enqueued]);
 }
 
 #[test]
-fn a_command_for_the_shards_thread_is_done() {
+fn a_blocking_command_completes() {
     check([Kind::Combinable, Kind::Blocking]);
 }
 
 #[test]
-fn a_command_that_a_visitor_has_deferred_is_done() {
+fn a_command_that_a_combiner_deferred_completes() {
     check([Kind::Combinable, Kind::FoundBlocking]);
 }
 
 #[test]
-fn a_command_is_done_while_the_disk_is_slow() {
+fn a_command_completes_while_the_disk_is_slow() {
     check([Kind::Stalling, Kind::Combinable]);
 }
 
 #[test]
-fn a_timer_that_a_visitor_has_set_fires() {
+fn a_timer_that_a_combiner_set_fires() {
     check([Kind::Combinable, Kind::Timed]);
 }

@@ -1,4 +1,4 @@
-//! The wake-up protocol between a shard's own thread and the threads that send it commands.
+//! The flat-combining protocol between a shard's own thread and the threads that submit commands.
 //!
 //! This file is compiled twice: with the primitives of `std` for the broker, and with those of
 //! loom for `model.rs`. It therefore imports everything that synchronizes from `super::sync`.
@@ -11,25 +11,25 @@ use std::{
 
 use super::sync::{AtomicBool, Mutex, MutexGuard, Thread, current, fence, park_timeout};
 
-/// Times that a thread which has brought work looks for more. After that the shard's thread goes on.
+/// The most passes that a combiner makes over the queue before it hands over to the shard's thread.
 const PASSES_MAX: usize = 3;
-/// Work that takes longer means that the disk is slow.
+/// A combining pass that takes longer than this indicates a slow disk.
 pub(super) const SLOW_PASS: Duration = Duration::from_millis(20);
-/// How long the shard's thread then works alone.
+/// After a slow pass, only the shard's own thread runs the shard for this long.
 const COMBINING_PAUSE: Duration = Duration::from_secs(1);
 
-/// What the protocol needs of a shard.
+/// The operations that the protocol performs on a shard, always under the shard's lock.
 pub(crate) trait Work {
     fn now(&self) -> Instant;
 
     /// Handles queued work up to the first item that may block. Any thread may call it.
     fn combine(&mut self);
 
-    /// Handles queued work and expired timers, on the shard's thread. Returns whether the shard
-    /// continues.
+    /// Handles queued work and expired timers, on the shard's thread. Returns `false` once the
+    /// shard has closed.
     fn wake(&mut self) -> bool;
 
-    /// Whether the last call has left queued work.
+    /// Whether work is still queued.
     fn has_more(&self) -> bool;
 
     /// When the next timer expires.
@@ -37,27 +37,27 @@ pub(crate) trait Work {
 }
 
 pub(crate) struct Executor<W> {
-    /// Empty before the shard has its thread, once it has ended, and in a simulation.
+    /// The combiner lock. It holds `None` before the thread starts, after the shard closes, and in a simulation.
     shard: Mutex<Option<Attached<W>>>,
-    /// Whether something was sent since a thread has last begun to look for it.
+    /// Set after a command is queued, and cleared before each pass over the queue.
     has_work: Flag,
-    /// Whether the shard's thread was called since it has last begun to look.
+    /// Set to make the shard's thread run this shard, and cleared by that thread before it does.
     wake_requested: Flag,
     thread: OnceLock<Thread>,
 }
 
-/// A shard that has a thread.
+/// A shard that is attached to its thread, and the scheduling state that the lock protects.
 pub(super) struct Attached<W> {
     shard: W,
-    /// When the thread looks again, if it is not called before.
+    /// When the shard's thread next runs the shard, unless it is woken earlier.
     thread_wakes_at: Instant,
-    /// Until when no other thread works here.
+    /// Until this time, submitters wake the shard's thread instead of combining.
     combining_paused_until: Option<Instant>,
 }
 
-/// A flag that many threads set and one clears. The thread that clears it sees everything that the
-/// others did before they set it. That needs a swap on both sides: after a plain store the clearing
-/// thread may still read a stale, empty queue, and the wake-up is lost.
+/// A flag that any thread may set. The thread that clears it sees everything that the others did
+/// before they set it. That needs a swap on both sides: after a plain store the clearing thread may
+/// still read a stale, empty queue, and the wake-up is lost.
 #[derive(Default)]
 struct Flag(AtomicBool);
 
@@ -88,7 +88,7 @@ impl<W> fmt::Debug for Executor<W> {
     }
 }
 
-/// Something was sent to a shard, and is done when this is dropped, unless a thread has come by before.
+/// A guard for a queued command. Dropping it runs the shard, unless another thread has picked the command up.
 pub(crate) struct PendingWork<W: Work>(Arc<Executor<W>>);
 
 impl<W: Work> fmt::Debug for PendingWork<W> {
@@ -111,15 +111,15 @@ impl<W: Work> Executor<W> {
         PendingWork(Arc::clone(self))
     }
 
-    /// Does what was just sent to the shard, unless another thread is there: that one looks again
-    /// before it leaves. Work that may block goes to the shard's thread.
+    /// Executes the queued commands as the combiner. If another thread holds the lock, this returns at once, because that
+    /// thread checks for new work after it unlocks. Work that may block goes to the shard's thread.
     pub(crate) fn try_combine(&self) {
         self.publish();
         for _ in 0..PASSES_MAX {
             let mut guard = match self.shard.try_lock() {
                 Ok(guard) => guard,
                 Err(TryLockError::WouldBlock) => return,
-                // The shard's thread meets the same, and ends with it.
+                // The shard's thread will find the poisoned lock too, and panic.
                 Err(TryLockError::Poisoned(_)) => return self.wake_thread(),
             };
             let Some(attached) = &mut *guard else { return };
@@ -148,7 +148,7 @@ impl<W: Work> Executor<W> {
         self.wake_thread();
     }
 
-    /// Leaves what was just sent to the shard's thread.
+    /// Hands the queued commands to the shard's own thread.
     pub(crate) fn wake_thread(&self) {
         self.publish();
         self.wake_requested.set();
@@ -157,20 +157,21 @@ impl<W: Work> Executor<W> {
         }
     }
 
-    /// Gives the shard this thread.
+    /// Makes the current thread the shard's own thread.
     fn attach(&self, shard: W) {
         assert!(self.thread.set(current()).is_ok(), "a shard has one thread");
         let thread_wakes_at = shard.now();
         *self.lock() = Some(Attached { shard, thread_wakes_at, combining_paused_until: None });
     }
 
-    /// Lets the shard's thread do what there is. Returns when it has to look again, or `None` if the shard has ended.
+    /// Makes one pass, with blocking work and timers. Returns when the next is due, or `None` if
+    /// the shard has closed.
     fn run_on_own_thread(&self) -> Option<Instant> {
         let mut guard = self.lock();
         let attached = guard.as_mut()?;
         self.has_work.take();
         if !attached.shard.wake() {
-            // The shard is dropped after the lock: its partitions have handles of it.
+            // Unlock before dropping the shard, because its partitions hold handles to this executor.
             let ended = guard.take();
             drop(guard);
             drop(ended);
@@ -191,18 +192,20 @@ impl<W: Work> Executor<W> {
 
     fn publish(&self) {
         self.has_work.set();
-        // Before the look at the lock: either this thread gets it, or the one that has it sees the news.
+        // Pairs with the fence in `is_work_published`: either `try_lock` succeeds, or the lock's
+        // holder sees the flag.
         fence(Ordering::SeqCst);
     }
 
-    /// Called after the lock was given back.
+    /// Whether a command was queued since the last pass began. The caller must not hold the lock.
     fn is_work_published(&self) -> bool {
         fence(Ordering::SeqCst);
         self.has_work.is_set()
     }
 }
 
-/// Makes this the thread of `shards` until all are told to close. It leaves those alone that have neither called it nor a deadline.
+/// Runs `shards` on the current thread until all are closed. It locks a shard only for a wake-up or
+/// a timer.
 pub(super) fn serve<W: Work>(shards: Vec<(Arc<Executor<W>>, W)>, now: impl Fn() -> Instant) {
     let mut executors = Vec::with_capacity(shards.len());
     for (executor, shard) in shards {

@@ -1,6 +1,6 @@
-//! Which work a visiting thread does, and which it leaves to the shard's own thread.
+//! Which work a combiner does, and which it leaves to the shard's own thread.
 //!
-//! Every turn of a `Pair` begins with a visit, so all its tests also check that visits never sync.
+//! Every turn of a `Pair` begins with a combining pass, so all its tests also check that combiners never fsync.
 
 use tidemark_protocol::messages::Acks;
 use tokio::sync::oneshot;
@@ -18,7 +18,7 @@ fn replicated() -> Pair {
 }
 
 #[test]
-fn a_visitor_appends_what_the_leader_sends() {
+fn a_combiner_appends_what_the_leader_sends() {
     let mut pair = replicated();
     let _produced = pair.produce(1, 3, Acks::All);
     pair.deliver_from(1);
@@ -27,7 +27,7 @@ fn a_visitor_appends_what_the_leader_sends() {
 }
 
 #[test]
-fn a_visitor_does_not_truncate() {
+fn a_combiner_does_not_truncate() {
     let mut pair = replicated();
     let _lost = pair.produce(1, 5, Acks::All);
     pair.drop_effects();
@@ -41,7 +41,7 @@ fn a_visitor_does_not_truncate() {
 }
 
 #[test]
-fn a_visitor_does_not_follow_the_leaders_log_start() {
+fn a_combiner_does_not_follow_the_leaders_log_start() {
     let mut pair = replicated();
     pair[1].trim(Some(1)).unwrap();
     pair.deliver_from(1);
@@ -52,7 +52,7 @@ fn a_visitor_does_not_follow_the_leaders_log_start() {
 }
 
 #[test]
-fn a_visitor_stops_at_a_blocking_command_and_nothing_overtakes_it() {
+fn a_combiner_stops_at_a_blocking_command_and_nothing_overtakes_it() {
     let mut pair = replicated();
     let _before = pair.produce(1, 1, Acks::All);
     let (reply, mut trimmed) = oneshot::channel();

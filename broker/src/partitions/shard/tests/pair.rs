@@ -177,7 +177,7 @@ impl Node {
         self.shard.combine();
         let count = usize::try_from(self.disk.operations() - before).unwrap();
         let done: Vec<_> = self.disk.trace().into_iter().rev().take(count).collect();
-        assert!(!done.iter().any(|line| line.contains("sync")), "a visitor blocks: {done:#?}");
+        assert!(!done.iter().any(|line| line.contains("sync")), "a combiner blocks: {done:#?}");
     }
 
     /// Does everything there is to do, flushes included.

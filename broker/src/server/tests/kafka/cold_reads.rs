@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     access::{Caller, Identity},
     metrics::Protocol,
-    server::tests::harness::{PATIENCE, TestBroker, batch, values},
+    server::tests::harness::{TestBroker, WAIT_MAX, batch, values},
     service::{
         Guarded,
         fetch::{Fetched, ReadFrom, fetch},
@@ -23,7 +23,7 @@ use crate::{
 
 /// One more than a fetch reads concurrently.
 const COLD: u32 = 17;
-/// The partition behind those, which is written after the restart.
+/// The last partition, which is written after the restart.
 const HOT: u32 = COLD;
 
 struct Rig {
@@ -91,7 +91,7 @@ impl Rig {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, reached).await.expect("that many cold reads");
+        timeout(WAIT_MAX, reached).await.expect("that many cold reads");
     }
 }
 
@@ -112,7 +112,7 @@ async fn cold_reads_run_concurrently_and_keep_their_order() {
     assert!(fetched.response.partitions.iter().all(Result::is_ok));
     assert_eq!(served(fetched), order);
 
-    // Only the first batch may exceed `max_bytes`, also if a later one is at hand sooner.
+    // Only the first batch may exceed `max_bytes`, even if a later one is available sooner.
     assert_eq!(served(rig.fetch(&[4, HOT, 5], 1).await), [4]);
     rig.broker.stop().await;
 }

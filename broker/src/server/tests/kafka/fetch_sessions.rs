@@ -17,7 +17,7 @@ use tidemark_protocol::{
 
 use super::{Kafka, TOPIC, text};
 use crate::server::tests::{
-    harness::{Client, PATIENCE, TestBroker, recent},
+    harness::{Client, TestBroker, WAIT_MAX, recent},
     rights::change,
     users::{ROOT, allow, with_users},
 };
@@ -277,7 +277,7 @@ async fn an_unused_session_expires_while_its_connection_stays_open() {
             consumer.call(sessionless.clone()).await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE + Duration::from_secs(3), expired).await.unwrap();
+    tokio::time::timeout(WAIT_MAX + Duration::from_secs(3), expired).await.unwrap();
     consumer.session = session;
     assert_eq!(consumer.call(next).await, Err(ResponseError::FetchSessionIdNotFound));
     broker.stop().await;

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::{Kafka, TOPIC, text};
 use crate::{
     disk::FaultyDisk,
-    server::tests::harness::{PATIENCE, TestBroker, batch},
+    server::tests::harness::{TestBroker, WAIT_MAX, batch},
 };
 
 const VERSION: i16 = 12;
@@ -59,7 +59,7 @@ impl Racks {
     }
 
     async fn until(&self, holds: impl Fn(&TestBroker) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         while !self.nodes.iter().all(&holds) {
             assert!(Instant::now() < deadline, "the replicas do not agree");
             sleep(Duration::from_millis(10)).await;

@@ -7,7 +7,7 @@ use tidemark_protocol::kafka::messages::{
 use tokio::time::timeout;
 
 use super::{Kafka, TOPIC, text};
-use crate::server::tests::harness::{PATIENCE, TestBroker};
+use crate::server::tests::harness::{TestBroker, WAIT_MAX};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_gets_partitions_has_a_second_for_its_next_heartbeat() {
@@ -32,6 +32,6 @@ async fn a_member_that_gets_partitions_has_a_second_for_its_next_heartbeat() {
             }
         }
     };
-    assert_eq!(timeout(PATIENCE, joining).await.unwrap().heartbeat_interval_ms, 1000);
+    assert_eq!(timeout(WAIT_MAX, joining).await.unwrap().heartbeat_interval_ms, 1000);
     broker.stop().await;
 }

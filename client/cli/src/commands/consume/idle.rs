@@ -12,7 +12,7 @@ use tidemark_protocol::{Offset, TopicId, TopicPartition, messages::GroupLag};
 use crate::{exit::CliError, format::output};
 
 /// How long the member may wait for partitions before the reason is reported.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REPORT_AFTER: Duration = Duration::from_secs(2);
 
 /// Why a member waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Idle {
             self.ends.clear();
             return false;
         }
-        if self.since.get_or_insert_with(Instant::now).elapsed() < PATIENCE {
+        if self.since.get_or_insert_with(Instant::now).elapsed() < REPORT_AFTER {
             return false;
         }
         let reason = if !member.has_begun() {

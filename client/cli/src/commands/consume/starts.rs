@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// How long a leader gets to load its manifest.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The partitions whose log start was taken for 0, so that reading may begin below it.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ impl UnknownStarts {
     ) -> Result<Vec<Offset>, CliError> {
         let questions: Vec<_> =
             partitions.iter().map(|partition| (topic, *partition, OffsetSpec::Earliest)).collect();
-        let answers = admin.clone().with_timeout(PATIENCE).list_offsets(&questions).await;
+        let answers = admin.clone().with_timeout(LOOKUP_TIMEOUT).list_offsets(&questions).await;
         let mut answers = answers.unwrap_or_default().into_iter();
         let is_refusal = |code| !matches!(code, ErrorCode::NotReady | ErrorCode::Timeout);
         let mut starts = Vec::with_capacity(partitions.len());

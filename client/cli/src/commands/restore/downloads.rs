@@ -13,11 +13,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A leader that has died must not hold up the next check for long.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Reports the partitions that cannot be downloaded. Gives up once none has advanced for `patience`.
+/// Reports the partitions that cannot be downloaded. Gives up once none has advanced for `stall_timeout`.
 pub(super) async fn await_all(
     admin: &Admin,
     partitions: Vec<(String, PartitionIndex)>,
-    patience: Duration,
+    stall_timeout: Duration,
     report: &mut Restored,
 ) {
     let question = |(topic, partition)| (topic, partition, OffsetSpec::Latest);
@@ -27,7 +27,7 @@ pub(super) async fn await_all(
     let (admin, waiting) = (admin.clone().with_timeout(CHECK_TIMEOUT), progress::Status::new());
     while !pending.is_empty() {
         let count = quantity::counted(pending.len() as u64, "partition");
-        if advanced_at.elapsed() >= patience {
+        if advanced_at.elapsed() >= stall_timeout {
             let reason = reasons.first().map_or("no broker responds", String::as_str);
             return report.shortfalls.push(format!(
                 "the download of {count} does not advance: {reason}; see `tidemark bucket status`"

@@ -41,7 +41,8 @@ pub(super) fn run(session: &Session, args: &ExportArgs, root: &Path) -> Result<E
     let export = OpenExport::open(args, title, &origin)?;
     if export.title.partitions != partitions {
         let file = args.file.display();
-        let message = format!("{file} was begun before the records in the data directory changed");
+        let message =
+            format!("{file} was started before the records in the data directory changed");
         return Err(CliError::new(Exit::Conflict, message)
             .with_hint("choose another file, or delete that one first"));
     }
