@@ -39,7 +39,7 @@ const READ_BYTES: usize = 4 << 10;
 /// A connection that uses the native or the Kafka protocol.
 pub(crate) struct Greeted {
     pub(crate) stream: Stream,
-    pub(crate) spoken: Protocol,
+    pub(crate) protocol: Protocol,
     /// The bytes of the first request that were read during detection.
     pub(crate) received: BytesMut,
     pub(crate) identity: Identity,
@@ -94,12 +94,12 @@ pub(super) async fn begin(
 /// A Kafka request begins with its length, which is too small for its top byte to be a letter.
 /// Native clients get a handshake.
 async fn begin_plain(mut socket: TcpStream, first: Option<u8>) -> Result<Greeted, GreetError> {
-    let (spoken, received) = if first.is_some_and(|first| first <= KAFKA_FIRST_BYTE_MAX) {
+    let (protocol, received) = if first.is_some_and(|first| first <= KAFKA_FIRST_BYTE_MAX) {
         (Protocol::Kafka, BytesMut::new())
     } else {
         (Protocol::Native, greet(&mut socket, BytesMut::new()).await?)
     };
-    Ok(Greeted { stream: socket.into(), spoken, received, identity: Identity::Anonymous })
+    Ok(Greeted { stream: socket.into(), protocol, received, identity: Identity::Anonymous })
 }
 
 async fn begin_secure(
@@ -126,8 +126,9 @@ async fn begin_secure(
     let detected = timeout_at(deadline, detect(&mut stream)).await?;
     let (socket, session) = stream.into_inner();
     let stream = Stream::Tls(Box::new(TlsSession::new(socket, session)));
-    Ok(detected
-        .map(|(spoken, received)| Opened::Framed(Greeted { stream, spoken, received, identity })))
+    Ok(detected.map(|(protocol, received)| {
+        Opened::Framed(Greeted { stream, protocol, received, identity })
+    }))
 }
 
 /// Detects the protocol on a stream that cannot peek. Also returns the bytes that it has read of
