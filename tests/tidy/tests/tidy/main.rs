@@ -6,3 +6,4 @@ mod layers;
 mod mutants;
 mod source;
 mod test_layout;
+mod vocabulary;

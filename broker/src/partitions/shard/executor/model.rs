@@ -147,7 +147,7 @@ fn send(executor: &Arc<Executor<Shard>>, slot: &AtomicBool, kind: Kind) {
         Kind::Enqueued => drop(executor.combine_later()),
         Kind::Blocking => executor.wake_thread(),
         Kind::Combinable | Kind::FoundBlocking | Kind::Stalling | Kind::Timed => {
-            executor.try_combine()
+            executor.try_combine();
         }
     }
 }

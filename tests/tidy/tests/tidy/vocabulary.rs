@@ -1,0 +1,73 @@
+//! Coined names that were replaced by the terms of the domain must not come back.
+
+use tidemark_tidy::repository::{read, tracked};
+
+/// The folder in which a name is retired, the name, and what to use instead.
+const RETIRED: &[(&str, &str, &str)] = &[
+    ("", "janitor", "maintenance"),
+    ("", "Janitor", "Maintenance"),
+    ("", "stranger", "unauthenticated"),
+    ("", "workplace", "shard"),
+    ("", "Workplace", "Shard"),
+    ("broker/", "Allowance", "AnonymousAccess"),
+    ("broker/", "Begun", "Started"),
+    ("broker/", "Lever", "FaultSwitch"),
+    ("broker/", "Look", "Probe"),
+    ("broker/", "makes_room", "evict_unauthenticated"),
+    ("broker/", "Manned", "Attached"),
+    ("broker/", "mend", "heal"),
+    ("broker/", "Newcomer", "JoiningNode"),
+    ("broker/", "Noted", "CheckpointBatch"),
+    ("broker/src/", "PATIENCE", "TIMEOUT"),
+    ("broker/", "Places", "ConnectionSlots"),
+    ("broker/", "seat", "mark_authenticated"),
+    ("broker/", "Spoken", "Protocol"),
+    ("broker/", "Surroundings", "BrokerView"),
+    ("broker/", "Told", "Response"),
+    ("client/", "Hurry", "SkipLinger"),
+    ("client/", "Manner", "Rendering"),
+    ("client/", "PATIENCE", "TIMEOUT"),
+    ("storage/", "put_chapter", "put_page"),
+];
+const DECLARING_KEYWORDS: &[&str] =
+    &["const", "enum", "fn", "let", "mod", "mut", "static", "struct", "trait", "type"];
+
+/// The names that a line declares after a keyword, or as a field or parameter before a colon.
+fn declared_names(line: &str) -> Vec<&str> {
+    let code = line.split(['"', '/']).next().unwrap_or("");
+    let words: Vec<_> = code.split([' ', '(']).collect();
+    let mut names = Vec::new();
+    for (previous, word) in words.iter().zip(&words[1..]) {
+        let end = word.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(word.len());
+        if DECLARING_KEYWORDS.contains(previous) || &word[end..] == ":" {
+            names.push(&word[..end]);
+        }
+    }
+    names
+}
+
+#[test]
+fn declarations_are_found_outside_comments_and_strings() {
+    assert_eq!(declared_names("pub(crate) struct Guard<'a>(&'a Shared);"), ["Guard"]);
+    assert_eq!(declared_names("    fn open(path: &Path) {} // let it be"), ["open", "path"]);
+    assert_eq!(declared_names("    is_open: std::cell::Cell<bool>,"), ["is_open"]);
+    assert_eq!(declared_names(r#"    warn!("let it be");"#), [""; 0]);
+}
+
+#[test]
+fn retired_names_are_not_declared() {
+    let mut found = Vec::new();
+    for path in tracked(".rs") {
+        let retired: Vec<_> = RETIRED.iter().filter(|row| path.starts_with(row.0)).collect();
+        for (number, line) in (1..).zip(read(&path).lines()) {
+            for name in declared_names(line) {
+                if let Some((_, _, better)) = retired.iter().find(|row| row.1 == name) {
+                    found.push(format!(
+                        "{path}:{number}: rename `{name}`, for example to `{better}`"
+                    ));
+                }
+            }
+        }
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
