@@ -29,8 +29,7 @@ impl ShardHandle {
         Ok(())
     }
 
-    /// Like [`Self::send`], but defers combining until the result is dropped, so that later requests can be appended with
-    /// this one.
+    /// Like [`Self::send`], but defers combining until the result is dropped, so that later requests can share the append.
     pub(crate) async fn enqueue(&self, request: AppendRequest) -> Result<PendingWork, Failure> {
         self.put(Command::Produce(request)).await?;
         Ok(self.executor.combine_later())

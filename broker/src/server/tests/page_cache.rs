@@ -25,8 +25,7 @@ const VALUE_BYTES: usize = 256 << 10;
 /// Three times what the buffers of a socket hold at most by default.
 const LONG_BATCHES: u64 = 48;
 
-/// Creates a directory beside the test executable, because the temporary directory may be a tmpfs, where nothing is
-/// evicted.
+/// Creates a directory beside the test executable. The temporary directory may be a tmpfs, which evicts nothing.
 pub(super) fn on_disk() -> TempDir {
     tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
 }

@@ -164,8 +164,7 @@ impl<W: Work> Executor<W> {
         *self.lock() = Some(Attached { shard, thread_wakes_at, combining_paused_until: None });
     }
 
-    /// Makes one pass, with blocking work and timers. Returns when the next is due, or `None` if
-    /// the shard has closed.
+    /// Makes one pass, with blocking work and timers. Returns when the next is due, or `None` if the shard has closed.
     fn run_on_own_thread(&self) -> Option<Instant> {
         let mut guard = self.lock();
         let attached = guard.as_mut()?;
@@ -192,8 +191,7 @@ impl<W: Work> Executor<W> {
 
     fn publish(&self) {
         self.has_work.set();
-        // Pairs with the fence in `is_work_published`: either `try_lock` succeeds, or the lock's
-        // holder sees the flag.
+        // Pairs with the fence in `is_work_published`: either `try_lock` succeeds, or the lock's holder sees the flag.
         fence(Ordering::SeqCst);
     }
 
@@ -204,8 +202,7 @@ impl<W: Work> Executor<W> {
     }
 }
 
-/// Runs `shards` on the current thread until all are closed. It locks a shard only for a wake-up or
-/// a timer.
+/// Runs `shards` on the current thread until all are closed. It locks a shard only for a wake-up or a timer.
 pub(super) fn serve<W: Work>(shards: Vec<(Arc<Executor<W>>, W)>, now: impl Fn() -> Instant) {
     let mut executors = Vec::with_capacity(shards.len());
     for (executor, shard) in shards {
