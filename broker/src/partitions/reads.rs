@@ -70,6 +70,7 @@ impl ColdReads {
     }
 
     /// Runs reads on the caller's thread, for the simulator, whose disk never blocks.
+    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn inline() -> Self {
         Self { threads: None }
     }
