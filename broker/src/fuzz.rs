@@ -78,7 +78,9 @@ mod tests {
 
     /// Each seed, and each with one byte changed.
     fn replay(target: &str, run: impl Fn(&[u8])) {
-        for entry in fs::read_dir(format!("fuzz/corpus/{target}")).unwrap() {
+        let corpus: Vec<_> = fs::read_dir(format!("fuzz/corpus/{target}")).unwrap().collect();
+        assert!(!corpus.is_empty(), "the corpus of {target} is empty");
+        for entry in corpus {
             let seed = fs::read(entry.unwrap().path()).unwrap();
             run(&seed);
             for at in 0..seed.len() {

@@ -119,8 +119,6 @@ fn run(command: &mut Command) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use super::*;
 
     #[test]
@@ -128,9 +126,7 @@ mod tests {
         if rustix::process::geteuid().is_root() {
             prove().unwrap();
         } else {
-            // Not `eprintln!`, whose output the test harness hides when a test passes.
-            let notice = b"SKIPPED what_was_not_flushed_is_lost: mounting an image needs root\n";
-            std::io::stderr().write_all(notice).unwrap();
+            crate::skip_without_root("mount a disk image");
         }
     }
 }

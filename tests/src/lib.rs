@@ -22,7 +22,7 @@ pub mod up;
 pub mod workload;
 
 pub use tidemark_checker::{checker, history, random};
-pub use tidemark_tidy::repository;
+pub use tidemark_tidy::{privileges::skip_without_root, repository};
 
 #[doc(hidden)]
 pub use self::conformance as judge;

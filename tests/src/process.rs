@@ -61,13 +61,10 @@ pub fn program(name: &str) -> PathBuf {
             return;
         }
         let mut build = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        if dir.ends_with("release") {
-            build.args(["build", "--release", "--bin", "tidemarkd", "--bin", "tidemark"]);
-        } else {
-            // Builds the programs that these tests run, with the features of `cargo test --workspace`. With others Cargo
-            // would compile all of the product a second time.
-            build.args(["test", "--workspace", "--no-run", "--test", "broker", "--test", "cli"]);
-        }
+        // The two programs have no examples. Asking for them activates the dev-dependencies, so that
+        // Cargo reuses the libraries that it has compiled for this test.
+        let variant = if dir.ends_with("release") { "--release" } else { "--examples" };
+        build.args(["build", "--bins", variant]);
         // Cargo has set these for this test. `ring` watches them, so they would have it and all that
         // uses it compiled again, now and at the next build.
         for (name, _) in env::vars_os() {

@@ -8,6 +8,7 @@ use std::{
     fs::File,
     path::{Path, PathBuf},
     process::{Command, Output},
+    thread,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -35,22 +36,37 @@ impl Program {
 /// A program of that name: from the `PATH`, or else unpacked from the Debian packages that have it and the libraries that it
 /// needs. They are downloaded but not installed, so that no service of their own starts.
 pub fn debian_program(packages: &[&str], program: &str) -> Result<Program> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let mut places = env::split_paths(&path).map(|dir| dir.join(program));
-    if let Some(path) = places.find(|path| path.is_file()) {
+    if let Some(path) = on_path(program) {
         return Ok(Program { path, libraries: None });
     }
     let unpacked = bring("apt", &packages.join("+"), |into| unpack(packages, into));
-    let unpacked = unpacked.with_context(|| {
-        format!("{program} is not installed; try `apt-get install {}`", packages.join(" "))
-    })?;
+    let unpacked = unpacked
+        .with_context(|| needs(&format!("{program} (`apt-get install {}`)", packages.join(" "))))?;
     let triplet = format!("usr/lib/{}-linux-gnu", env::consts::ARCH);
     let libraries = Some(unpacked.join(triplet)).filter(|dir| dir.is_dir());
     Ok(Program { path: unpacked.join("usr/bin").join(program), libraries })
 }
 
+/// Fails unless the browser that the scripts drive is installed.
+pub fn require_chromium() -> Result<()> {
+    let found = ["chromium", "chromium-browser", "google-chrome"].into_iter().find_map(on_path);
+    found.map(drop).with_context(|| needs("Chromium (`apt-get install chromium`)"))
+}
+
+fn on_path(program: &str) -> Option<PathBuf> {
+    let path = env::var_os("PATH")?;
+    env::split_paths(&path).map(|dir| dir.join(program)).find(|path| path.is_file())
+}
+
+/// The message of a test that lacks a tool.
+fn needs(tool: &str) -> String {
+    let test = thread::current().name().unwrap_or("NAME").to_owned();
+    format!("this test needs {tool}; to skip it, run `cargo test --workspace -- --skip {test}`")
+}
+
 /// A script of `tests/python`, with these packages of `PyPI`, each as `name==version`, and what they depend on.
 pub fn python(script: &str, packages: &[&str]) -> Result<Command> {
+    on_path("python3").with_context(|| needs("Python 3.11 or later"))?;
     let mut command = Command::new("python3");
     // -B: no compiled files next to the source.
     command.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script));
@@ -59,7 +75,7 @@ pub fn python(script: &str, packages: &[&str]) -> Result<Command> {
             let install = ["-m", "pip", "install", "--quiet", "--only-binary=:all:", "--target"];
             run(Command::new("python3").args(install).arg(into).args(packages))
         });
-        command.env("PYTHONPATH", installed.context("this suite needs pip, and PyPI")?);
+        command.env("PYTHONPATH", installed.with_context(|| needs("pip and access to PyPI"))?);
     }
     Ok(command)
 }
@@ -121,7 +137,7 @@ fn maven(pom: &Path, mut sources: Vec<PathBuf>, goals: &[&str]) -> Result<PathBu
             define("mdep.outputFile", &into.join("classpath")),
         ]))
     });
-    built.context("this needs Java 17, Maven, and Maven Central")
+    built.with_context(|| needs("Java 17, Maven and access to Maven Central"))
 }
 
 /// Whether a script or a scenario came to its end, where it says `ok`.

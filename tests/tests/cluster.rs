@@ -318,6 +318,10 @@ fn a_replica_that_was_cut_off_for_a_while_is_in_sync_again() -> Result<()> {
 
 #[test]
 fn random_faults_between_nodes_lose_nothing() -> Result<()> {
+    if !tidemark_tests::network::namespaces::available() {
+        tidemark_tests::skip_without_root("cut the links between network namespaces");
+        return Ok(());
+    }
     survive_faults(Kind::Best, 1)
 }
 

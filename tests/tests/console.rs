@@ -14,7 +14,7 @@ use tidemark_tests::{
     http,
     process::{Broker, BrokerConfig, program},
     repository,
-    tools::{check_script, python},
+    tools::{check_script, python, require_chromium},
 };
 
 /// Names and texts that a page, a spreadsheet or a terminal could obey.
@@ -84,6 +84,7 @@ fn fail_jobs(cli: &Cli) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn people_find_their_way_in_a_browser() -> Result<()> {
+    require_chromium()?;
     let dir = tempfile::tempdir()?;
     let broker = BrokerConfig::new(dir.path())?.flag("console", "write").start()?;
     fill(&broker.address()).await?;
@@ -97,6 +98,7 @@ async fn people_find_their_way_in_a_browser() -> Result<()> {
 
 #[test]
 fn schemas_access_and_the_audit_log_are_shown_under_the_users_acls() -> Result<()> {
+    require_chromium()?;
     let scripts = repository::root().join("tests/python");
     let packages = fs::read_to_string(scripts.join("gateway/requirements.txt"))?;
     let mut script = python("console_admin.py", &packages.lines().collect::<Vec<_>>())?;

@@ -52,6 +52,7 @@ fn serializers_work_on_a_secured_cluster_while_a_node_dies() -> Result<()> {
 
 #[test]
 fn curl_grpcio_and_a_browser_produce_and_consume() -> Result<()> {
+    tidemark_tests::tools::require_chromium()?;
     run(&["records", "browser"])
 }
 

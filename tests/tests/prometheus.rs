@@ -159,6 +159,7 @@ fn prometheus_logs_in() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         if !cluster.network().tells_pairs_apart() {
             // Each caller comes from this machine then, and needs no login.
+            tidemark_tests::skip_without_root("scrape from another network namespace");
             return Ok(());
         }
         cluster.cli().done(&["cluster", "secure", &secure]);

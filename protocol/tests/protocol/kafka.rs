@@ -11,6 +11,7 @@ use proptest::prelude::*;
 fn corpus() -> Vec<Vec<u8>> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/kafka");
     let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(!paths.is_empty(), "the corpus is empty");
     paths.sort();
     paths.into_iter().map(|path| fs::read(path).unwrap()).collect()
 }

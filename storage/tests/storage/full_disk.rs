@@ -1,8 +1,9 @@
 //! A full file system causes errors, never signals.
 
-use std::{io::Write as _, path::Path, process::Command};
+use std::{path::Path, process::Command};
 
 use tidemark_storage::disk::{Disk, DiskFile, PAGE_BYTES, RealDisk};
+use tidemark_tidy::privileges::skip_without_root;
 
 /// Uses `/dev/shm`, a memory file system that every Linux has. It refuses an allocation larger than
 /// itself at once, so that the test needs no privileges and does not fill the machine's disk.
@@ -23,17 +24,12 @@ fn an_allocation_larger_than_the_file_system_is_refused_and_changes_nothing() {
     assert_eq!(file.slice(0..14), b"still writable"[..]);
 }
 
-/// Fills a file system of one megabyte to the last page. This needs the right to mount, which the
-/// gate has because it runs as root. Without it only the test above runs.
+/// Fills a file system of one megabyte to the last page.
 #[test]
 fn a_full_file_system_causes_errors_and_no_signals() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let Some(mounted) = SmallFileSystem::mount(dir.path()) else {
-        // Not `eprintln!`, whose output the test harness hides when a test passes.
-        let notice =
-            b"SKIPPED a_full_file_system_causes_errors_and_no_signals: mounting needs root\n";
-        std::io::stderr().write_all(notice).expect("report the skip");
-        return;
+        return skip_without_root("mount a small file system");
     };
     let disk = RealDisk::new();
     let path = dir.path().join("a");

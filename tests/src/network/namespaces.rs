@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn cuts_are_silent_one_way_and_mendable_and_the_thread_comes_back() {
         if !available() {
-            return;
+            return crate::skip_without_root("create network namespaces with `ip`");
         }
         let before = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
         let mut world = World::enter().unwrap();
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn a_cut_between_two_nodes_is_theirs_alone() {
         if !available() {
-            return;
+            return crate::skip_without_root("create network namespaces with `ip`");
         }
         let mut world = World::enter().unwrap();
         let namespaces: Vec<_> = [1, 2].map(|node| world.add(node).unwrap()).into();

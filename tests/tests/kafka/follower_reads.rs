@@ -99,6 +99,8 @@ fn consumers_read_in_their_rack_and_outlast_its_follower() -> Result<()> {
             cluster.heal()?;
             cluster.await_in_sync("orders")?;
             traffic.await_local(cluster)?;
+        } else {
+            tidemark_tests::skip_without_root("cut the links between network namespaces");
         }
         let written = traffic.write()?;
         cluster.kill(NEAR)?;

@@ -376,6 +376,8 @@ fn puts_clients_off(cluster: &mut Cluster, id: NodeId) -> Result<()> {
     if cluster.network().tells_pairs_apart() {
         let Answer { status, body } = http::get(http_listen, "/")?;
         ensure!(status == 503 && body.contains("waiting for metadata"), "{status}: {body}");
+    } else {
+        tidemark_tests::skip_without_root("call from another network namespace");
     }
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! Third-party crates: their reasons, licences and advisories.
 
-use std::process::Command;
-
 use serde_json::Value;
-use tidemark_tidy::repository::{read, root, tracked};
+use tidemark_tidy::repository::{read, tracked};
+
+use crate::cargo;
 
 const LICENSES: &[&str] = &[
     "Apache-2.0",
@@ -77,15 +77,13 @@ fn known_advisories_are_recorded_with_a_reason() {
 /// What `cargo deny` checks of licences, sources and bans, without installing it.
 #[test]
 fn the_dependency_tree_is_one_we_may_ship() {
-    let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--format-version", "1", "--locked"])
-        .args(["--filter-platform=x86_64-unknown-linux-gnu"])
-        .args(["--filter-platform=aarch64-unknown-linux-gnu"])
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
+    let metadata = cargo(&[
+        "metadata",
+        "--format-version=1",
+        "--filter-platform=x86_64-unknown-linux-gnu",
+        "--filter-platform=aarch64-unknown-linux-gnu",
+    ]);
+    let metadata: Value = serde_json::from_str(&metadata).expect("cargo prints JSON");
     for package in metadata["packages"].as_array().expect("a list of packages") {
         let name = package["name"].as_str().expect("packages have names");
         let Some(source) = package["source"].as_str() else { continue };
