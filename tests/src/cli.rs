@@ -13,10 +13,11 @@ use crate::{
     process::{Broker, program},
 };
 
-/// Seconds after which a command counts as hanging; coreutils' `timeout` ends it then, with exit code 124.
-const PATIENCE_SECONDS: &str = "60";
+/// A command that runs for longer than this is considered hung. coreutils' `timeout` then ends it
+/// with exit code 124.
+const TIMEOUT_SECONDS: &str = "60";
 
-/// `tidemark` with the address of a broker.
+/// Runs `tidemark` against a fixed list of brokers.
 #[derive(Clone, Debug)]
 pub struct Cli {
     brokers: String,
@@ -25,7 +26,7 @@ pub struct Cli {
 
 /// The result of a command.
 #[derive(Debug)]
-pub struct Ran {
+pub struct CommandResult {
     command: String,
     output: Output,
 }
@@ -35,7 +36,7 @@ impl Cli {
         Self::at(broker.address())
     }
 
-    /// For any address, with or without a broker.
+    /// Uses these addresses, whether or not a broker listens there.
     pub fn at(brokers: impl Into<String>) -> Self {
         Self { brokers: brokers.into(), variables: Vec::new() }
     }
@@ -47,31 +48,32 @@ impl Cli {
         self
     }
 
-    /// The command with its broker in the environment and nothing else set.
+    /// Builds the command. Its environment has the brokers and the added variables, but none of the
+    /// caller's Tidemark settings.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = isolated("timeout");
-        command.arg(PATIENCE_SECONDS).arg(program("tidemark")).args(arguments);
+        command.arg(TIMEOUT_SECONDS).arg(program("tidemark")).args(arguments);
         command.env("TIDEMARK_BROKERS", &self.brokers);
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
 
-    /// Runs with an empty standard input, which is not a terminal.
-    pub fn run(&self, arguments: &[&str]) -> Ran {
+    /// Runs a command with an empty standard input that is not a terminal.
+    pub fn run(&self, arguments: &[&str]) -> CommandResult {
         self.pipe(arguments, b"")
     }
 
     /// Runs a command that must succeed, with an empty standard input.
     #[track_caller]
-    pub fn done(&self, arguments: &[&str]) -> Ran {
+    pub fn done(&self, arguments: &[&str]) -> CommandResult {
         let ran = self.run(arguments);
         ran.exits(0);
         ran
     }
 
-    /// Runs with `input` on standard input.
-    pub fn pipe(&self, arguments: &[&str], input: &[u8]) -> Ran {
+    /// Runs a command with `input` on its standard input.
+    pub fn pipe(&self, arguments: &[&str], input: &[u8]) -> CommandResult {
         let mut child = self
             .command(arguments)
             .stdin(Stdio::piped())
@@ -79,15 +81,15 @@ impl Cli {
             .expect("`timeout` of coreutils starts");
         let mut stdin = child.stdin.take().expect("piped");
         let output = thread::scope(|scope| {
-            // A command that fails before it reads closes the pipe.
+            // The write may fail, because a command that exits without reading closes the pipe.
             scope.spawn(move || drop(stdin.write_all(input)));
             child.wait_with_output().expect("its output can be read")
         });
-        Ran { command: format!("tidemark {}", arguments.join(" ")), output }
+        CommandResult { command: format!("tidemark {}", arguments.join(" ")), output }
     }
 }
 
-impl Ran {
+impl CommandResult {
     /// Fails unless the command ended with this exit code.
     #[track_caller]
     pub fn exits(&self, code: i32) -> &Self {
@@ -106,12 +108,12 @@ impl Ran {
         self.output.status.success()
     }
 
-    /// Fails unless standard error has each of `words`.
+    /// Fails unless standard error contains each of `words`.
     #[track_caller]
     pub fn says(&self, words: &[&str]) -> &Self {
         let stderr = String::from_utf8_lossy(&self.output.stderr);
         for word in words {
-            assert!(stderr.contains(word), "no `{word}` in what was said.\n{}", self.describe());
+            assert!(stderr.contains(word), "no `{word}` in standard error.\n{}", self.describe());
         }
         self
     }
@@ -146,7 +148,8 @@ impl Ran {
         let mut text = format!("$ {}\n[{status}]\n", self.command);
         for (name, bytes) in [("stdout", stdout), ("stderr", stderr)] {
             let shown = String::from_utf8_lossy(&bytes[..bytes.len().min(4_000)]);
-            writeln!(text, "{name}, {} bytes:\n{shown}", bytes.len()).expect("into memory");
+            writeln!(text, "{name}, {} bytes:\n{shown}", bytes.len())
+                .expect("writing to a string cannot fail");
         }
         text
     }

@@ -25,41 +25,43 @@ use tidemark_protocol::NodeId;
 use crate::{
     cli::Cli,
     image::{self, Image},
-    network::{Kind, Network, Place},
+    network::{Kind, Network, NodeAddresses},
     process::{Broker, BrokerConfig, Log, Mount, failure_dir},
 };
 
 /// How long a node may take to start, a command to complete, or the cluster to agree, before a test
 /// fails.
-pub const PATIENCE: Duration = Duration::from_mins(1);
-/// Lines of each node's log that are shown of a failure; all of them are kept in files.
+pub const TIMEOUT: Duration = Duration::from_mins(1);
+/// How many lines of each node's log a failed test prints. The complete logs are saved in files.
 const LOG_LINES_SHOWN: usize = 60;
 
 /// The cluster to start.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// Nodes at the start. Their ids count from 1.
+    /// The initial number of nodes. Their ids start at 1.
     pub nodes: u32,
-    /// How many of them, the first, are controllers and nothing else; the others are brokers then. 0: all are both.
+    /// How many of the first nodes are dedicated controllers; the rest are then only brokers. With
+    /// 0, every node has both roles.
     pub controllers: u32,
     pub network: Kind,
     /// Flags of every broker, as `("log-level", "debug")`.
     pub flags: Vec<(String, String)>,
     pub disk: Disk,
-    /// How the harness connects at first; `None`: without TLS.
+    /// The credentials with which the harness initially connects, or `None` for plaintext.
     pub security: Option<Security>,
-    /// The `tidemarkd` that nodes run until [`Cluster::upgrade`]; `None`: that of the present source.
+    /// The `tidemarkd` that nodes run until [`Cluster::upgrade`], or `None` for the current build.
     pub program: Option<PathBuf>,
 }
 
 /// Where each node keeps its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Disk {
-    /// In a folder of the machine's disk.
+    /// In a directory on the machine's disk.
     Folder,
-    /// In a file system in memory with these options, as `size=64m`: gone when its process is.
+    /// In a tmpfs with these mount options, such as `size=64m`. The data is lost when the process
+    /// exits.
     Memory(String),
-    /// In a file system of this many MiB that can lose power.
+    /// In a disk image of this many MiB, which supports emulated power loss.
     Image(u64),
 }
 
@@ -69,14 +71,15 @@ impl ClusterConfig {
         Self { nodes, controllers: 0, network, flags, disk, security: None, program: None }
     }
 
-    /// Nodes with one role each, controllers first.
+    /// A cluster with dedicated controllers, which get the lowest ids.
     pub fn apart(controllers: u32, brokers: u32) -> Self {
         Self { controllers, ..Self::nodes(controllers + brokers) }
     }
 
     fn roles(&self, id: NodeId) -> &'static str {
         match self.controllers {
-            // A later node is not in the quorum, and as a controller it would wait for that.
+            // A node that is added later is not a voter. With the controller role, it would wait to
+            // become one.
             _ if id > self.nodes => "broker",
             0 => "both",
             controllers if id <= controllers => "controller",
@@ -91,7 +94,8 @@ impl ClusterConfig {
         self
     }
 
-    /// Has the nodes, and the harness as their administrator, use the secret in this directory.
+    /// Secures the cluster with the secret in this directory. The harness connects as the
+    /// administrator.
     pub fn secured(mut self, dir: &Path) -> Result<Self> {
         self.security = Some(Security::administrator(dir)?);
         Ok(self.flag("security-dir", &dir.display().to_string()))
@@ -110,7 +114,8 @@ impl ClusterConfig {
     }
 }
 
-/// Runs `test` with a cluster. When it fails, the logs of all nodes are kept and their ends shown.
+/// Runs `test` with a new cluster. If it fails, the logs of all nodes are saved and their last
+/// lines are printed.
 pub fn with<T>(config: ClusterConfig, test: impl FnOnce(&mut Cluster) -> Result<T>) -> Result<T> {
     let mut cluster = Cluster::start(config)?;
     let outcome = test(&mut cluster);
@@ -130,44 +135,47 @@ enum State {
 #[derive(Debug)]
 struct Node {
     config: BrokerConfig,
-    place: Place,
+    addresses: NodeAddresses,
     image: Option<Image>,
-    /// Over all its runs.
+    /// The output of all of the node's processes, across restarts.
     log: Log,
     state: State,
 }
 
-/// A running cluster; killed when dropped. See [`Network`] for what its making does to the thread.
+/// A running cluster, which is killed when dropped. Starting one may move the calling thread into a
+/// network namespace; see [`Network`].
 #[derive(Debug)]
 pub struct Cluster {
     config: ClusterConfig,
     network: Network,
     nodes: BTreeMap<NodeId, Node>,
-    /// The `controllers` setting of every node; none for a single node.
+    /// The `controllers` setting of every node, or `None` for a single node.
     controllers: Option<String>,
-    /// How the harness connects; `None`: without TLS.
+    /// The credentials with which the harness connects, or `None` for plaintext.
     security: Option<Security>,
     dir: TempDir,
     images: Option<TempDir>,
 }
 
 impl Cluster {
-    /// Starts the nodes and waits until they are ready and agree that they are there.
+    /// Starts the nodes and waits until all of them are ready and registered.
     pub fn start(config: ClusterConfig) -> Result<Self> {
-        // Built first: inside a network namespace no registry can be reached.
+        // The programs are built first, because Cargo cannot reach a registry from inside a network
+        // namespace.
         crate::process::program("tidemarkd");
         let mut network = Network::new(config.network)?;
         let ids = 1..=config.nodes;
-        let places = ids.map(|id| Ok((id, network.add(id)?)));
-        let places: BTreeMap<NodeId, Place> = places.collect::<Result<_>>()?;
-        let voters = places.iter().filter(|(id, _)| config.roles(**id) != "broker");
-        let voters = voters.map(|(id, place)| format!("{id}@{}", place.advertised));
+        let all_addresses = ids.map(|id| Ok((id, network.add(id)?)));
+        let all_addresses: BTreeMap<NodeId, NodeAddresses> =
+            all_addresses.collect::<Result<_>>()?;
+        let voters = all_addresses.iter().filter(|(id, _)| config.roles(**id) != "broker");
+        let voters = voters.map(|(id, addresses)| format!("{id}@{}", addresses.advertised));
         let controllers = (config.nodes > 1).then(|| voters.collect::<Vec<_>>().join(","));
         let (nodes, dir, images) = (BTreeMap::new(), tempfile::tempdir()?, None);
         let security = config.security.clone();
         let mut cluster = Self { config, network, nodes, controllers, security, dir, images };
-        for (id, place) in places {
-            cluster.insert(id, place)?;
+        for (id, addresses) in all_addresses {
+            cluster.insert(id, addresses)?;
         }
         let started = cluster.start_all();
         if started.is_err() {
@@ -176,7 +184,7 @@ impl Cluster {
         started.map(|()| cluster)
     }
 
-    fn insert(&mut self, id: NodeId, place: Place) -> Result<()> {
+    fn insert(&mut self, id: NodeId, addresses: NodeAddresses) -> Result<()> {
         let data_dir = self.dir.path().join(format!("node-{id}"));
         fs::create_dir_all(&data_dir)?;
         let mut flags = self.config.flags.clone();
@@ -185,19 +193,19 @@ impl Cluster {
         }
         let mut flag = |name: &str, value: String| flags.push((name.to_owned(), value));
         flag("node-id", id.to_string());
-        flag("advertised-address", place.advertised.to_string());
+        flag("advertised-address", addresses.advertised.to_string());
         if let Some(controllers) = &self.controllers {
             flag("controllers", controllers.clone());
             flag("roles", self.config.roles(id).to_owned());
         }
         let mut config = BrokerConfig {
             data_dir,
-            listen: place.listen,
-            http_listen: place.http_listen,
-            ports: place.ports.clone(),
+            listen: addresses.listen,
+            http_listen: addresses.http_listen,
+            ports: addresses.ports.clone(),
             flags,
             mount: None,
-            namespace: place.namespace.clone(),
+            namespace: addresses.namespace.clone(),
             program: self.config.program.clone(),
         };
         let image = match self.config.disk.clone() {
@@ -211,7 +219,7 @@ impl Cluster {
             }
             Disk::Folder => None,
         };
-        let node = Node { config, place, image, log: Log::default(), state: State::Down };
+        let node = Node { config, addresses, image, log: Log::default(), state: State::Down };
         self.nodes.insert(id, node);
         Ok(())
     }
@@ -229,11 +237,11 @@ impl Cluster {
         self.await_formed()
     }
 
-    /// One more broker, which is no controller. Waits until it is ready.
+    /// Adds a node with only the broker role, and waits until it is ready.
     pub fn add_node(&mut self) -> Result<NodeId> {
         let id = self.nodes.keys().next_back().map_or(1, |last| last + 1);
-        let place = self.network.add(id)?;
-        self.insert(id, place)?;
+        let addresses = self.network.add(id)?;
+        self.insert(id, addresses)?;
         self.start_node(id)?;
         Ok(id)
     }
@@ -241,10 +249,10 @@ impl Cluster {
     /// Starts a node that is down and does not wait for it.
     pub fn spawn(&mut self, id: NodeId) -> Result<()> {
         let node = self.node_mut(id)?;
-        ensure!(matches!(node.state, State::Down), "node {id} runs already");
+        ensure!(matches!(node.state, State::Down), "node {id} is already running");
         note(&node.log, "started");
         if let Some(image) = &node.image {
-            // Mounted twice, it would be destroyed.
+            // Mounting an image twice would corrupt it.
             image.await_released()?;
             node.config.mount = Some(Mount::Image(image.path().to_owned()));
         }
@@ -254,7 +262,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a node in order and starts it with the present source's `tidemarkd`. Waits until its replicas have caught up.
+    /// Stops a node gracefully and restarts it with the current build. Waits until its replicas
+    /// have caught up.
     pub fn upgrade(&mut self, id: NodeId) -> Result<()> {
         self.restart_with(id, None)
     }
@@ -289,12 +298,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Has the harness itself connect with TLS from now on.
+    /// Makes the harness connect with TLS and these credentials from now on.
     pub fn connect_as(&mut self, security: Security) {
         self.security = Some(security);
     }
 
-    /// Starts a node that is down and waits until it says that it is ready.
+    /// Starts a node that is down and waits until it reports that it is ready.
     pub fn start_node(&mut self, id: NodeId) -> Result<()> {
         self.spawn(id)?;
         self.await_ready(id)
@@ -302,12 +311,12 @@ impl Cluster {
 
     pub fn await_ready(&mut self, id: NodeId) -> Result<()> {
         match &mut self.node_mut(id)?.state {
-            State::Up(broker) => broker.await_ready(PATIENCE).with_context(|| format!("node {id}")),
+            State::Up(broker) => broker.await_ready(TIMEOUT).with_context(|| format!("node {id}")),
             other => bail!("node {id} cannot become ready: {other:?}"),
         }
     }
 
-    /// `kill -9`; a paused node, too. Nothing for one that is down.
+    /// Sends SIGKILL to a running or paused node. Does nothing if the node is down.
     pub fn kill(&mut self, id: NodeId) -> Result<()> {
         let node = self.node_mut(id)?;
         match std::mem::replace(&mut node.state, State::Down) {
@@ -318,16 +327,16 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sends SIGTERM and waits for the end, which must be clean unless the process was too young to
-    /// handle the signal.
+    /// Sends SIGTERM and waits for the exit. The exit must be clean, unless the process had not
+    /// installed its signal handler yet.
     pub fn terminate(&mut self, id: NodeId) -> Result<()> {
         let node = self.node_mut(id)?;
         let state = std::mem::replace(&mut node.state, State::Down);
-        let State::Up(broker) = state else { bail!("node {id} does not run") };
-        let could_hear = listens(&node.log);
-        note(&node.log, "told to stop");
+        let State::Up(broker) = state else { bail!("node {id} is not running") };
+        let handles_signals = listens(&node.log);
+        note(&node.log, "sent SIGTERM");
         let status = broker.terminate().with_context(|| format!("node {id}"))?;
-        ensure!(status.success() || !could_hear, "node {id} ended with {status}");
+        ensure!(status.success() || !handles_signals, "node {id} ended with {status}");
         Ok(())
     }
 
@@ -345,7 +354,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT to a paused node.
     pub fn resume(&mut self, id: NodeId) -> Result<()> {
         let node = self.node_mut(id)?;
         node.state = match std::mem::replace(&mut node.state, State::Down) {
@@ -359,11 +368,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Empties the disk of a node that is down: a new disk under an old id.
+    /// Erases the disk of a node that is down, as if the disk had been replaced.
     pub fn wipe(&mut self, id: NodeId) -> Result<()> {
         let disk = self.config.disk.clone();
         let node = self.node_mut(id)?;
-        ensure!(matches!(node.state, State::Down), "node {id} runs");
+        ensure!(matches!(node.state, State::Down), "node {id} is still running");
         note(&node.log, "wiped");
         if let (Some(image), Disk::Image(mib)) = (&node.image, disk) {
             image.await_released()?;
@@ -373,25 +382,25 @@ impl Cluster {
         Ok(fs::create_dir(&node.config.data_dir)?)
     }
 
-    /// Takes the power from these nodes, all at once: what they had not flushed is gone. Of use only with
-    /// [`Disk::Image`].
+    /// Cuts the power to all of these nodes at once, so that they lose their unsynced data.
+    /// Requires [`Disk::Image`].
     pub fn lose_power(&mut self, ids: &[NodeId]) -> Result<()> {
         for id in ids {
             self.pause(*id)?;
         }
         for id in ids {
             let node = self.node_mut(*id)?;
-            let image = node.image.clone().context("its disk cannot lose power")?;
+            let image = node.image.clone().context("power loss needs `Disk::Image`")?;
             node.image = Some(image.lose_power()?);
-            note(&node.log, "without power");
+            note(&node.log, "lost power");
             self.kill(*id)?;
             image.remove()?;
         }
         Ok(())
     }
 
-    /// Takes every byte of the node's disk, and waits until the node knows; not for
-    /// [`Disk::Folder`].
+    /// Fills the node's disk completely, and waits until the node reports it as full. Not allowed
+    /// with [`Disk::Folder`].
     pub fn fill_disk(&mut self, id: NodeId) -> Result<()> {
         ensure!(self.config.disk != Disk::Folder, "this would fill the machine's disk");
         let mut ballast = fs::File::create(self.ballast(id)?)?;
@@ -401,7 +410,7 @@ impl Cluster {
         self.await_disk(id, "full")
     }
 
-    /// Undoes [`Cluster::fill_disk`], and waits until the node knows.
+    /// Undoes [`Cluster::fill_disk`], and waits until the node reports its disk as healthy.
     pub fn empty_disk(&mut self, id: NodeId) -> Result<()> {
         note(&self.node_mut(id)?.log, "disk emptied");
         fs::remove_file(self.ballast(id)?)?;
@@ -413,7 +422,7 @@ impl Cluster {
     }
 
     /// Repairs all links, resumes paused nodes and starts stopped ones, without waiting for them.
-    pub fn mend(&mut self) -> Result<()> {
+    pub fn clear_faults(&mut self) -> Result<()> {
         self.network.heal()?;
         for id in self.ids() {
             self.resume(id)?;
@@ -426,17 +435,17 @@ impl Cluster {
 
     /// Repairs everything and waits until all nodes are back.
     pub fn heal(&mut self) -> Result<()> {
-        self.mend()?;
+        self.clear_faults()?;
         self.start_all()
     }
 
-    /// Fails if a process has ended by itself.
+    /// Fails if a process has exited unexpectedly.
     pub fn check_processes(&mut self) -> Result<()> {
         for (id, node) in &mut self.nodes {
             if let State::Up(broker) | State::Paused(broker) = &mut node.state
                 && let Some(status) = broker.ended()?
             {
-                bail!("node {id} ended by itself: {status}");
+                bail!("node {id} exited unexpectedly: {status}");
             }
         }
         Ok(())
@@ -451,7 +460,7 @@ impl Cluster {
         self.nodes.get(&id).is_some_and(|node| matches!(node.state, State::Up(_)))
     }
 
-    /// Whether it holds partitions.
+    /// Whether the node has the broker role.
     pub fn is_broker(&self, id: NodeId) -> bool {
         self.config.roles(id) != "controller"
     }
@@ -465,11 +474,12 @@ impl Cluster {
     }
 
     /// The addresses of a node.
-    pub fn place(&self, id: NodeId) -> Result<&Place> {
-        Ok(&self.nodes.get(&id).context("no such node")?.place)
+    pub fn addresses(&self, id: NodeId) -> Result<&NodeAddresses> {
+        Ok(&self.nodes.get(&id).context("no such node")?.addresses)
     }
 
-    /// Where a node's files can be read: while its process exists, be it paused, and afterwards with [`Disk::Folder`].
+    /// The path at which a node's data directory can be read. It is valid while the node runs or is
+    /// paused, and with [`Disk::Folder`] also while it is down.
     pub fn files(&self, id: NodeId) -> Result<PathBuf> {
         let node = self.nodes.get(&id).context("no such node")?;
         Ok(match &node.state {
@@ -478,24 +488,25 @@ impl Cluster {
         })
     }
 
-    /// Where images are kept; made when the first one is.
+    /// The directory for disk images, which is created on first use.
     fn images(&mut self) -> Result<PathBuf> {
         if self.images.is_none() {
             self.images = Some(image::folder()?);
         }
-        Ok(self.images.as_ref().context("just made")?.path().to_owned())
+        Ok(self.images.as_ref().context("created above")?.path().to_owned())
     }
 
     pub fn network(&mut self) -> &mut Network {
         &mut self.network
     }
 
-    /// What clients connect to first: every node, be it up or not.
+    /// The bootstrap addresses for clients. They include the nodes that are down.
     pub fn bootstrap(&self) -> Vec<String> {
-        self.nodes.values().map(|node| node.place.advertised.to_string()).collect()
+        self.nodes.values().map(|node| node.addresses.advertised.to_string()).collect()
     }
 
-    /// A client's settings: those of production, but for patience with nodes that say nothing.
+    /// The default client settings, but with shorter timeouts so that clients quickly give up on an
+    /// unresponsive node.
     pub fn client_config(&self) -> ClientConfig {
         ClientConfig {
             bootstrap: self.bootstrap(),
@@ -514,7 +525,7 @@ impl Cluster {
         self.ask(async |admin| Ok(admin.create_topic(topic).await.map(drop)?))
     }
 
-    /// The controllers, by node.
+    /// The node ids of the quorum's voters, in ascending order.
     pub fn voters(&self) -> Result<Vec<NodeId>> {
         let quorum = self.ask(async |admin| Ok(admin.describe_quorum().await?))?;
         let voters = quorum.members.iter().filter(|member| member.is_voter);
@@ -523,7 +534,7 @@ impl Cluster {
         Ok(voters)
     }
 
-    /// Asks through a client, which finds the right node.
+    /// Runs an administrative operation with a new client, which routes it to the right node.
     pub fn ask<T>(&self, question: impl AsyncFnOnce(Admin) -> Result<T>) -> Result<T> {
         self.ask_with(self.client_config(), question)
     }
@@ -537,7 +548,7 @@ impl Cluster {
         runtime.block_on(async {
             let security = self.security.clone().unwrap_or_default();
             let client = Client::connect_with(config, security).await?;
-            question(client.admin().with_timeout(PATIENCE)).await
+            question(client.admin().with_timeout(TIMEOUT)).await
         })
     }
 
@@ -545,19 +556,20 @@ impl Cluster {
         self.nodes.get_mut(&id).with_context(|| format!("no node {id}"))
     }
 
-    /// Keeps the logs of all nodes below the build's folder and prints where, and how they end.
-    #[expect(clippy::print_stderr, reason = "what a person who reads a failed test wants to see")]
+    /// Saves the logs of all nodes in the build directory, and prints their location and their last
+    /// lines.
+    #[expect(clippy::print_stderr, reason = "a failed test shows the logs")]
     fn show_logs(&self) {
         let kept = failure_dir();
         for (id, node) in &self.nodes {
             let log = node.log.lock().map(|log| log.clone()).unwrap_or_default();
             let file = kept.as_ref().map(|kept| kept.join(format!("node-{id}.log")));
             let written = file.is_ok_and(|file| fs::write(file, &log).is_ok());
-            let place = kept.as_ref().ok().filter(|_| written);
-            let place = place.map_or("nowhere".to_owned(), |kept| kept.display().to_string());
+            let saved = kept.as_ref().ok().filter(|_| written);
+            let saved = saved.map_or("nowhere".to_owned(), |kept| kept.display().to_string());
             let lines: Vec<_> = log.lines().collect();
             let shown = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
-            eprintln!("node {id}, all {} lines in {place}:\n{}", lines.len(), shown.join("\n"));
+            eprintln!("node {id}, all {} lines in {saved}:\n{}", lines.len(), shown.join("\n"));
         }
     }
 }
@@ -570,7 +582,7 @@ impl Drop for Cluster {
     }
 }
 
-/// What the test did, between the lines of the broker.
+/// Adds a line about the test's action to a node's log.
 fn note(log: &Log, what: &str) {
     if let Ok(mut log) = log.lock() {
         log.push_str("--- ");
@@ -579,7 +591,8 @@ fn note(log: &Log, what: &str) {
     }
 }
 
-/// Whether the last process started has come so far that it heeds signals.
+/// Whether the node's latest process has started to listen, and has therefore installed its signal
+/// handlers.
 fn listens(log: &Log) -> bool {
     let log = log.lock().unwrap_or_else(PoisonError::into_inner);
     log.rsplit("--- started").next().is_some_and(|last| last.contains(": listening"))

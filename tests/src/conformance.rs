@@ -18,16 +18,16 @@ pub mod apache;
 pub mod codec;
 pub mod commands;
 pub mod compare;
+pub mod connection;
 pub mod conversation;
 pub mod differences;
 pub mod normal;
 pub mod records;
 pub mod schema;
-pub mod talk;
 
 use std::path::{Path, PathBuf};
 
-/// A file of the conformance test data.
+/// The path of a file in the conformance test data.
 pub fn data(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("data/kafka").join(name)
 }

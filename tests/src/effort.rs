@@ -3,17 +3,17 @@
 
 use anyhow::{Context, Result};
 
-/// Faults to inject, where the ordinary run injects `default`.
+/// The number of faults to inject: `TIDEMARK_TEST_FAULTS`, or else `default`.
 pub fn faults(default: u64) -> Result<u64> {
     number("TIDEMARK_TEST_FAULTS", default)
 }
 
-/// Kills, where the ordinary run kills `default` times.
+/// The number of kills: `TIDEMARK_TEST_KILLS`, or else `default`.
 pub fn kills(default: u64) -> Result<u64> {
     number("TIDEMARK_TEST_KILLS", default)
 }
 
-/// The seed of random choices.
+/// The seed of random choices: `TIDEMARK_TEST_SEED`, or else `default`.
 pub fn seed(default: u64) -> Result<u64> {
     number("TIDEMARK_TEST_SEED", default)
 }

@@ -11,48 +11,48 @@ use tidemark_protocol::NodeId;
 use crate::{
     cluster::{Cluster, view},
     network::End,
-    proxy::{Rules, Way},
+    proxy::{DirectionRules, Rules},
     random::Random,
 };
 
-/// How long faults are held: from shorter than anything notices to longer than any timeout of the default settings
-/// between nodes.
+/// The range of a fault's duration: from too short to be noticed, to longer than any default
+/// timeout between nodes.
 const HOLD_MS: (u64, u64) = (50, 4_000);
 
 /// A fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     Kill(NodeId),
-    /// SIGTERM, and waits for its end.
+    /// Sends SIGTERM and waits for the exit.
     Stop(NodeId),
     Pause(NodeId),
-    /// Everything to and from the node is lost.
+    /// Drops all traffic to and from the node.
     Isolate(NodeId),
-    /// Between two nodes, in both directions.
-    Part(NodeId, NodeId),
-    /// From the first end to the second.
-    Deafen(End, End),
-    /// All connections to the node end with a reset; only through a proxy, like those below.
+    /// Drops the traffic between two nodes in both directions.
+    Partition(NodeId, NodeId),
+    /// Drops the traffic from the first end to the second.
+    CutOneWay(End, End),
+    /// Resets all connections to the node. This fault and the following ones need a proxy.
     Reset(NodeId),
-    /// Slow and narrow links to and from the node.
+    /// Adds latency to the node's connections and limits their bandwidth.
     Slow(NodeId),
     /// Connections to the node break at random, some in the middle of a frame.
-    Fray(NodeId),
+    BreakConnections(NodeId),
 }
 
 impl Fault {
-    /// Its name in counts.
+    /// The name under which faults of this kind are counted.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Kill(_) => "kill",
             Self::Stop(_) => "stop",
             Self::Pause(_) => "pause",
             Self::Isolate(_) => "isolate",
-            Self::Part(..) => "part",
-            Self::Deafen(..) => "deafen",
+            Self::Partition(..) => "partition",
+            Self::CutOneWay(..) => "cut-one-way",
             Self::Reset(_) => "reset",
             Self::Slow(_) => "slow",
-            Self::Fray(_) => "fray",
+            Self::BreakConnections(_) => "break-connections",
         }
     }
 }
@@ -63,7 +63,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Faults from a seed, and how many were injected.
+/// Injects faults that are derived from a seed, and counts them.
 #[derive(Debug)]
 pub struct Faults {
     random: Random,
@@ -73,7 +73,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// `topic` is the one whose leaders are aimed at.
+    /// Faults preferably hit the leaders of `topic`.
     pub fn new(seed: u64, topic: &str) -> Self {
         let (topic, injected) = (topic.to_owned(), BTreeMap::new());
         Self { random: Random::new(seed), topic, injected }
@@ -87,29 +87,30 @@ impl Faults {
         self.injected.values().sum()
     }
 
-    /// Injects one fault, or two at once, and holds them. The cluster stays as it is afterwards.
-    /// `tell` receives each fault before it happens.
-    pub fn strike(&mut self, cluster: &mut Cluster, tell: impl Fn(String)) -> Result<()> {
+    /// Injects one fault, or two that overlap, and waits for a random time. The faults remain until
+    /// the caller heals them. `report` receives each fault before it is injected.
+    pub fn inject_round(&mut self, cluster: &mut Cluster, report: impl Fn(String)) -> Result<()> {
         let count = if self.random.one_in(4) { 2 } else { 1 };
         for _ in 0..count {
             let fault = self.draw(cluster);
-            tell(fault.to_string());
+            report(fault.to_string());
             self.inject(cluster, fault)?;
             *self.injected.entry(fault.name()).or_default() += 1;
-            // The second may come while the cluster still handles the first.
+            // A short wait lets the second fault arrive while the cluster is still handling the
+            // first.
             let longest_ms = if self.random.one_in(2) { HOLD_MS.1 } else { HOLD_MS.1 / 8 };
             self.hold(longest_ms);
         }
         Ok(())
     }
 
-    /// Whether the cluster gets the time to recover in full before the next strike.
+    /// Decides at random whether the cluster may recover fully before the next round of faults.
     pub fn grants_recovery(&mut self) -> bool {
         !self.random.one_in(3)
     }
 
     fn hold(&mut self, longest_ms: u64) {
-        // A fault has a length: there is nothing to await.
+        // This sleep is the duration of the fault, so there is no event to wait for.
         thread::sleep(Duration::from_millis(self.random.between(HOLD_MS.0, longest_ms)));
     }
 
@@ -124,24 +125,28 @@ impl Faults {
         let here = End::Node(node);
         let mut by_network = vec![
             Fault::Isolate(node),
-            Fault::Deafen(End::Clients, here),
-            Fault::Deafen(here, End::Clients),
+            Fault::CutOneWay(End::Clients, here),
+            Fault::CutOneWay(here, End::Clients),
         ];
-        if !cluster.network().tells_pairs_apart() {
-            by_network.extend([Fault::Reset(node), Fault::Slow(node), Fault::Fray(node)]);
+        if !cluster.network().supports_pairwise_cuts() {
+            by_network.extend([
+                Fault::Reset(node),
+                Fault::Slow(node),
+                Fault::BreakConnections(node),
+            ]);
         } else if !others.is_empty() {
             let other = *self.random.pick(&others);
             let there = End::Node(other);
             by_network.extend([
-                Fault::Part(node, other),
-                Fault::Deafen(here, there),
-                Fault::Deafen(there, here),
+                Fault::Partition(node, other),
+                Fault::CutOneWay(here, there),
+                Fault::CutOneWay(there, here),
             ]);
         }
         *self.random.pick(&by_network)
     }
 
-    /// A leader, the active controller, or any node.
+    /// Chooses a partition leader, the active controller, or a random node.
     fn target(&mut self, cluster: &Cluster) -> NodeId {
         let anybody = *self.random.pick(&cluster.ids());
         let Ok(metadata) = cluster.metadata() else { return anybody };
@@ -159,16 +164,16 @@ impl Faults {
     fn inject(&mut self, cluster: &mut Cluster, fault: Fault) -> Result<()> {
         match fault {
             Fault::Kill(node) => cluster.kill(node),
-            // Only what runs can be told to stop.
+            // Only a running process can shut down gracefully.
             Fault::Stop(node) if cluster.is_up(node) => cluster.terminate(node),
             Fault::Stop(_) => Ok(()),
             Fault::Pause(node) => cluster.pause(node),
             Fault::Isolate(node) => cluster.network().isolate(node),
-            Fault::Part(one, other) => {
+            Fault::Partition(one, other) => {
                 cluster.network().cut(End::Node(one), End::Node(other))?;
                 cluster.network().cut(End::Node(other), End::Node(one))
             }
-            Fault::Deafen(from, to) => cluster.network().cut(from, to),
+            Fault::CutOneWay(from, to) => cluster.network().cut(from, to),
             Fault::Reset(node) => {
                 self.rules(cluster, node, |_| Rules { cut: true, ..Rules::default() });
                 Ok(())
@@ -177,15 +182,23 @@ impl Faults {
                 self.rules(cluster, node, |random| {
                     let delay = Duration::from_millis(random.between(5, 200));
                     let bytes_per_second = Some(random.between(50_000, 2_000_000));
-                    Rules::both(&Way { delay, bytes_per_second, ..Way::default() })
+                    Rules::both(&DirectionRules {
+                        delay,
+                        bytes_per_second,
+                        ..DirectionRules::default()
+                    })
                 });
                 Ok(())
             }
-            Fault::Fray(node) => {
+            Fault::BreakConnections(node) => {
                 self.rules(cluster, node, |random| {
                     let break_one_in = random.between(5, 100);
                     let cut_short_one_in = random.between(5, 100);
-                    Rules::both(&Way { break_one_in, cut_short_one_in, ..Way::default() })
+                    Rules::both(&DirectionRules {
+                        break_one_in,
+                        cut_short_one_in,
+                        ..DirectionRules::default()
+                    })
                 });
                 Ok(())
             }

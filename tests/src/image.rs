@@ -16,13 +16,14 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-/// How it is mounted: the journal is committed by flushes alone.
+/// The long commit interval means that only an fsync commits ext4's journal.
 pub const MOUNT_OPTIONS: &str = "loop,commit=300";
-/// How long the kernel may take to let go of an image whose last process has ended.
-const PATIENCE: Duration = Duration::from_secs(20);
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(2);
+/// How long the kernel may take to release an image after its last process has exited.
+const TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A folder in memory, where there is one: the images themselves need not be durable.
+/// Creates a directory for images, in shared memory if possible, because the images themselves need
+/// not be durable.
 pub fn folder() -> Result<tempfile::TempDir> {
     let shared_memory = Path::new("/dev/shm");
     if shared_memory.is_dir() {
@@ -31,7 +32,7 @@ pub fn folder() -> Result<tempfile::TempDir> {
     Ok(tempfile::tempdir()?)
 }
 
-/// An image with an empty file system.
+/// An image file that contains an ext4 file system.
 #[derive(Clone, Debug)]
 pub struct Image {
     path: PathBuf,
@@ -40,14 +41,14 @@ pub struct Image {
 }
 
 impl Image {
-    /// Makes `<stem>.0` with a file system of this size.
+    /// Creates `<stem>.0` with an empty file system of this size.
     pub fn create(stem: &Path, mib: u64) -> Result<Self> {
         let image = Self { path: stem.with_extension("0"), losses: 0 };
         image.format(mib)?;
         Ok(image)
     }
 
-    /// Makes the file system anew.
+    /// Replaces the image's contents with an empty file system.
     pub fn format(&self, mib: u64) -> Result<()> {
         let file = File::create(&self.path)?;
         file.set_len(mib << 20)?;
@@ -59,8 +60,8 @@ impl Image {
         &self.path
     }
 
-    /// The disk without the bytes that have not reached it. Stop the broker that writes to it
-    /// first. The old image stays until [`Image::remove`].
+    /// Copies the image without the data that is still in the page cache. Pause the broker that
+    /// writes to it first. The old image stays until [`Image::remove`].
     pub fn lose_power(&self) -> Result<Self> {
         let losses = self.losses + 1;
         let path = self.path.with_extension(losses.to_string());
@@ -69,16 +70,17 @@ impl Image {
         Ok(Self { path, losses })
     }
 
-    /// Waits until no loop device has the image any more: a mount ends some time after the last process that saw it.
+    /// Waits until no loop device uses the image. The kernel unmounts it some time after the last
+    /// process in its mount namespace has exited.
     pub fn await_released(&self) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let output = Command::new("losetup").arg("-j").arg(&self.path).output()?;
             if output.stdout.is_empty() {
                 return Ok(());
             }
             ensure!(Instant::now() < deadline, "{} is still in use", self.path.display());
-            thread::sleep(LOOK_AGAIN_AFTER);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -87,7 +89,8 @@ impl Image {
     }
 }
 
-/// Shows that the method does what it says on this machine: what was flushed is in the copy, what was not is not.
+/// Checks that the emulation works on this machine: a copy of an image must contain the fsynced
+/// data, and not the unsynced data.
 pub fn prove() -> Result<()> {
     let dir = folder()?;
     let (mount, image) = (dir.path().join("mount"), Image::create(&dir.path().join("proof"), 64)?);
@@ -105,7 +108,7 @@ pub fn prove() -> Result<()> {
     let text = String::from_utf8_lossy(&seen.stdout);
     ensure!(
         text == "kept\n",
-        "no loss of power: {text:?} {:?}",
+        "the copy does not have exactly the fsynced data: {text:?} {:?}",
         String::from_utf8_lossy(&seen.stderr)
     );
     Ok(())

@@ -23,6 +23,3 @@ pub mod workload;
 
 pub use tidemark_checker::{checker, history, random};
 pub use tidemark_tidy::{privileges::skip_without_root, repository};
-
-#[doc(hidden)]
-pub use self::conformance as judge;

@@ -12,20 +12,20 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 use anyhow::Result;
 use tidemark_protocol::NodeId;
 
-use self::namespaces::World;
+use self::namespaces::Topology;
 use crate::{
     port::Port,
     proxy::{Proxy, Rules},
 };
 
-/// Where nodes listen inside their namespaces.
+/// The ports on which nodes listen inside their namespaces.
 const DATA_PORT: u16 = 9092;
 const HTTP_PORT: u16 = 9644;
 
 /// One end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// Clients, all of them: whatever runs in the test's own process, or was started by it.
+    /// All clients, which means the test's own process and the programs that it starts.
     Clients,
     Node(NodeId),
 }
@@ -33,55 +33,62 @@ pub enum End {
 /// How the nodes of a cluster reach each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Namespaces where they can be made, else proxies.
+    /// Network namespaces if they are available, and proxies otherwise.
     Best,
     Proxies,
 }
 
-/// Addresses of one node.
+/// The addresses of one node.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct NodeAddresses {
     pub listen: SocketAddr,
     pub http_listen: SocketAddr,
-    /// Where others, clients included, reach it.
+    /// The address at which clients and other nodes reach the node.
     pub advertised: SocketAddr,
     pub namespace: Option<PathBuf>,
-    /// Keep the addresses from other sockets. A namespace needs none.
+    /// Reservations that keep other sockets off the node's ports. A node in a namespace needs none.
     pub ports: Vec<Port>,
 }
 
 /// The links of one cluster.
 ///
-/// With namespaces, the thread that makes it lives in the world of that cluster until it is dropped, and so does every
-/// thread and program started from it: ordinary sockets lead to the nodes.
+/// With namespaces, the thread that creates the network joins the clients' namespace until the
+/// network is dropped. Threads and programs that it starts inherit the namespace, so they reach the
+/// nodes with ordinary sockets.
 #[derive(Debug)]
 pub enum Network {
-    Namespaces(World),
+    Namespaces(Topology),
     Proxies(BTreeMap<NodeId, Proxy>),
 }
 
 impl Network {
     pub fn new(kind: Kind) -> Result<Self> {
         if kind == Kind::Best && namespaces::available() {
-            return Ok(Self::Namespaces(World::enter()?));
+            return Ok(Self::Namespaces(Topology::enter()?));
         }
         Ok(Self::Proxies(BTreeMap::new()))
     }
 
     /// Whether links can be cut for one pair of nodes, and in one direction.
-    pub fn tells_pairs_apart(&self) -> bool {
+    pub fn supports_pairwise_cuts(&self) -> bool {
         matches!(self, Self::Namespaces(_))
     }
 
-    /// Connects one more node.
-    pub fn add(&mut self, node: NodeId) -> Result<Place> {
+    /// Adds a node to the network and returns its addresses.
+    pub fn add(&mut self, node: NodeId) -> Result<NodeAddresses> {
         match self {
-            Self::Namespaces(world) => {
-                let namespace = Some(world.add(node)?);
+            Self::Namespaces(topology) => {
+                let namespace = Some(topology.add(node)?);
                 let address = namespaces::address(End::Node(node));
                 let listen = SocketAddr::from((address, DATA_PORT));
                 let http_listen = SocketAddr::from((address, HTTP_PORT));
-                Ok(Place { listen, http_listen, advertised: listen, namespace, ports: Vec::new() })
+                Ok(NodeAddresses {
+                    listen,
+                    http_listen,
+                    advertised: listen,
+                    namespace,
+                    ports: Vec::new(),
+                })
             }
             Self::Proxies(proxies) => {
                 let ports = vec![Port::reserve()?, Port::reserve()?];
@@ -89,23 +96,23 @@ impl Network {
                 let proxy = Proxy::start(listen, u64::from(node))?;
                 let advertised = proxy.address();
                 proxies.insert(node, proxy);
-                Ok(Place { listen, http_listen, advertised, namespace: None, ports })
+                Ok(NodeAddresses { listen, http_listen, advertised, namespace: None, ports })
             }
         }
     }
 
-    /// From now on drops everything that `from` sends to `to`. With proxies the source does not
-    /// matter: everything sent to that node is dropped and, for [`End::Clients`], everything that
-    /// all nodes answer.
+    /// Starts to drop everything that `from` sends to `to`. A proxy cannot identify the sender, so
+    /// it drops all traffic to the node `to`, or, if `to` is [`End::Clients`], all responses of the
+    /// node `from`.
     pub fn cut(&mut self, from: End, to: End) -> Result<()> {
         match self {
-            Self::Namespaces(world) => world.cut(from, to),
+            Self::Namespaces(topology) => topology.cut(from, to),
             Self::Proxies(proxies) => {
                 for (node, proxy) in proxies {
                     if to == End::Node(*node) {
-                        proxy.change(|rules| rules.to_target.swallow = true);
+                        proxy.change(|rules| rules.to_target.blackhole = true);
                     } else if to == End::Clients && from == End::Node(*node) {
-                        proxy.change(|rules| rules.from_target.swallow = true);
+                        proxy.change(|rules| rules.from_target.blackhole = true);
                     }
                 }
                 Ok(())
@@ -113,10 +120,10 @@ impl Network {
         }
     }
 
-    /// Loses everything between `node` and all others, clients included.
+    /// Drops all traffic between `node` and everything else, including clients.
     pub fn isolate(&mut self, node: NodeId) -> Result<()> {
         match self {
-            Self::Namespaces(world) => world.isolate(node),
+            Self::Namespaces(topology) => topology.isolate(node),
             Self::Proxies(_) => {
                 self.cut(End::Clients, End::Node(node))?;
                 self.cut(End::Node(node), End::Clients)
@@ -124,10 +131,10 @@ impl Network {
         }
     }
 
-    /// Every link as it was.
+    /// Restores all links.
     pub fn heal(&mut self) -> Result<()> {
         match self {
-            Self::Namespaces(world) => world.heal(),
+            Self::Namespaces(topology) => topology.heal(),
             Self::Proxies(proxies) => {
                 for proxy in proxies.values() {
                     proxy.set(Rules::default());
@@ -137,7 +144,7 @@ impl Network {
         }
     }
 
-    /// The proxy in front of a node, where there is one.
+    /// The proxy in front of a node, unless the network uses namespaces.
     pub fn proxy(&self, node: NodeId) -> Option<&Proxy> {
         match self {
             Self::Namespaces(_) => None,

@@ -8,12 +8,13 @@ use std::{
 
 use tokio::net::TcpSocket;
 
-/// A port that the system gives to no other socket, as long as a clone of this lives. A server may
-/// listen there, also again after a restart. Until then connections to it are refused.
+/// A reserved port, which the kernel assigns to no other socket while a clone of this value exists.
+/// A server can listen on it, also after a restart. While no server does, connections are refused.
 #[derive(Clone, Debug)]
 pub struct Port {
     pub address: SocketAddr,
-    /// Bound and not listening. Linux lets a server with `SO_REUSEADDR` bind beside it.
+    /// This socket is bound but does not listen, so Linux lets a server with `SO_REUSEADDR` bind
+    /// the same port.
     _socket: Arc<TcpSocket>,
 }
 

@@ -23,23 +23,23 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 use crate::{image, isolation::isolated, port::Port};
 
-/// How long a broker may take to say that it is ready, or to end when told to, before a test fails.
-const PATIENCE: Duration = Duration::from_mins(1);
+/// How long a broker may take to become ready, or to exit after a signal, before a test fails.
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-/// The folder of the programs that belong to the build of this test or program.
+/// The directory with the executables of the current build.
 pub fn programs_dir() -> PathBuf {
     let test = env::current_exe().expect("this is a program");
     let dir = test.parent().expect("in a folder");
     match dir.parent() {
-        // Where Cargo puts tests.
+        // Cargo puts test executables in `deps`, one level below the programs.
         Some(profile) if dir.ends_with("deps") => profile.to_owned(),
         _ => dir.to_owned(),
     }
 }
 
-/// A new folder for what a person needs to understand a failure, kept below the build's folder.
+/// Creates a directory in the build directory for the logs and other evidence of a failure.
 pub fn failure_dir() -> Result<PathBuf> {
     static FAILURES: AtomicU32 = AtomicU32::new(0);
     let number = FAILURES.fetch_add(1, Ordering::Relaxed);
@@ -49,10 +49,10 @@ pub fn failure_dir() -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// `tidemarkd` or `tidemark`, as of the present source.
+/// The path of `tidemarkd` or `tidemark`, built from the current source.
 ///
-/// `cargo test --workspace` has built both. Cargo does it anew only when a source has changed, or when a test of this package
-/// runs alone.
+/// `cargo test --workspace` has already built both. This function runs Cargo only if one is missing
+/// or older than a source file, which can happen when this package is tested alone.
 pub fn program(name: &str) -> PathBuf {
     static BUILT: Once = Once::new();
     let dir = programs_dir();
@@ -65,8 +65,9 @@ pub fn program(name: &str) -> PathBuf {
         // Cargo reuses the libraries that it has compiled for this test.
         let variant = if dir.ends_with("release") { "--release" } else { "--examples" };
         build.args(["build", "--bins", variant]);
-        // Cargo has set these for this test. `ring` watches them, so they would have it and all that
-        // uses it compiled again, now and at the next build.
+        // Cargo sets these variables for the running test. The build script of `ring` watches them,
+        // so passing them on would recompile `ring` and its dependents, both now and in the next
+        // build.
         for (name, _) in env::vars_os() {
             let is_of = |prefix: &str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
             if is_of("CARGO_PKG_") || is_of("CARGO_MANIFEST_") {
@@ -79,13 +80,14 @@ pub fn program(name: &str) -> PathBuf {
     dir.join(name)
 }
 
-/// Whether a program is newer than every source that it can be made of.
+/// Whether a program is newer than all source files of the product.
 fn is_current(program: &Path) -> bool {
     let built_at = fs::metadata(program).and_then(|program| program.modified());
     built_at.is_ok_and(|built_at| is_unchanged(Path::new(WORKSPACE), built_at).unwrap_or(false))
 }
 
-/// Whether no source below `dir` has changed since then. Tests and benchmarks are in no program.
+/// Whether no source file below `dir` was modified after `since`. Tests and benchmarks are skipped,
+/// because they are not part of the programs.
 fn is_unchanged(dir: &Path, since: SystemTime) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let (entry, metadata) = entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?;
@@ -114,33 +116,36 @@ pub struct BrokerConfig {
     pub data_dir: PathBuf,
     pub listen: SocketAddr,
     pub http_listen: SocketAddr,
-    /// Keep its addresses from other sockets.
+    /// Reservations that keep other sockets off the broker's ports.
     pub ports: Vec<Port>,
     /// Further flags, as `("log-level", "debug")`.
     pub flags: Vec<(String, String)>,
-    /// A file system of its own that is mounted on the data directory.
+    /// A private file system to mount on the data directory.
     pub mount: Option<Mount>,
-    /// The network namespace to run in, as a file; that of the test when absent.
+    /// The file of the network namespace to run in, or `None` for the test's own namespace.
     pub namespace: Option<PathBuf>,
-    /// The `tidemarkd` of another build; that of the present source when absent.
+    /// The `tidemarkd` of another build, or `None` for the current build.
     pub program: Option<PathBuf>,
 }
 
 /// A file system that only one broker sees, for as long as it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mount {
-    /// In memory and empty, with these options (`size=64m`, `ro`); gone with its process. Works without root.
+    /// An empty tmpfs with these options (`size=64m`, `ro`), which disappears when the process
+    /// exits. It does not need root.
     Memory(String),
-    /// In an image, see [`crate::image`].
+    /// A disk image; see [`crate::image`].
     Image(PathBuf),
-    /// Another type that needs no device and no root, with its options.
+    /// Another type of file system that needs neither a device nor root, with its mount options.
     Other { kind: &'static str, options: String },
 }
 
 impl Mount {
-    /// The words in front of a command that run it with this mounted on `dir`.
+    /// The arguments to put before a command so that it runs with this file system mounted on
+    /// `dir`.
     pub(crate) fn wrap(&self, dir: &Path) -> Vec<OsString> {
-        // A mount namespace of its own, and a user namespace with it where that is enough: no other process sees the mount.
+        // A private mount namespace hides the mount from other processes. A user namespace (`-r`)
+        // avoids the need for root, but cannot mount an image.
         let (namespaces, kind, options, source) = match self {
             Self::Memory(options) => ("-rm", "tmpfs", options.as_str(), Path::new("tidemark")),
             Self::Other { kind, options } => {
@@ -159,11 +164,11 @@ impl Mount {
     }
 }
 
-/// What a broker prints, both streams. Several runs of one node may share it.
+/// A broker's standard output and standard error. Successive processes of one node may share a log.
 pub type Log = Arc<Mutex<String>>;
 
 impl BrokerConfig {
-    /// Free ports, which stay the same over restarts of this configuration.
+    /// Reserves free ports, which stay the same when the broker restarts with this configuration.
     pub fn new(data_dir: &Path) -> Result<Self> {
         let ports = vec![Port::reserve()?, Port::reserve()?];
         Ok(Self {
@@ -185,7 +190,8 @@ impl BrokerConfig {
         self
     }
 
-    /// Gives the broker a file system in memory with these mount options, gone when it ends.
+    /// Puts the data directory on a tmpfs with these mount options, which disappears when the
+    /// broker exits.
     #[must_use]
     pub fn mount(mut self, options: &str) -> Self {
         self.mount = Some(Mount::Memory(options.to_owned()));
@@ -215,14 +221,15 @@ impl BrokerConfig {
         command
     }
 
-    /// Starts a broker and waits until it says that it is ready.
+    /// Starts a broker and waits until it reports that it is ready.
     pub fn start(&self) -> Result<Broker> {
         let mut broker = self.spawn(Log::default())?;
-        broker.await_ready(PATIENCE)?;
+        broker.await_ready(TIMEOUT)?;
         Ok(broker)
     }
 
-    /// Starts a broker without waiting for it: nodes of a cluster need each other to become ready.
+    /// Starts a broker without waiting for it, because the nodes of a cluster need each other to
+    /// become ready.
     pub fn spawn(&self, log: Log) -> Result<Broker> {
         let started = Instant::now();
         let mut child = self.command().spawn().context("start tidemarkd")?;
@@ -233,7 +240,7 @@ impl BrokerConfig {
         Ok(Broker { config, child, log, shows_log, started, ready_after, ready, said })
     }
 
-    /// Starts a broker that is expected to refuse, and returns what it said.
+    /// Runs a broker that is expected to refuse to start, and returns its output.
     pub fn start_refused(&self) -> Result<Output> {
         self.run(&[])
     }
@@ -246,7 +253,8 @@ impl BrokerConfig {
     }
 }
 
-/// Reads lines into the log; the receiver gets a message when one contains `signal`, and closes when the stream ends.
+/// Copies a stream's lines into the log. The returned channel gets a message when a line contains
+/// `signal`, and closes when the stream ends.
 fn collect(
     stream: impl Read + Send + 'static,
     log: &Log,
@@ -257,7 +265,7 @@ fn collect(
     thread::spawn(move || {
         for line in BufReader::new(stream).lines().map_while(Result::ok) {
             if signal.is_some_and(|signal| line.contains(signal)) {
-                // Only the first message has a receiver.
+                // The receiver is dropped after the first message, so later sends fail.
                 let _first = sender.send(());
             }
             let mut log = log.lock().expect("no holder panics");
@@ -278,17 +286,17 @@ pub struct Broker {
     shows_log: bool,
     started: Instant,
     ready_after: Duration,
-    /// Tells once that the broker is ready; `None` when it has told.
+    /// Signals that the broker is ready. It is `None` once the signal has been received.
     ready: Option<Receiver<()>>,
-    /// Closed once everything it said on standard error is in the log.
+    /// Closes when all of the broker's standard error is in the log.
     said: Receiver<()>,
 }
 
 impl Broker {
-    /// Waits until the broker says that it is ready; kills it when it does not.
-    pub fn await_ready(&mut self, patience: Duration) -> Result<()> {
+    /// Waits until the broker reports that it is ready, and kills it on a timeout.
+    pub fn await_ready(&mut self, timeout: Duration) -> Result<()> {
         let Some(ready) = &self.ready else { return Ok(()) };
-        if ready.recv_timeout(patience).is_err() {
+        if ready.recv_timeout(timeout).is_err() {
             self.child.kill()?;
             let ended = self.child.wait()?;
             let _closed = self.said.recv();
@@ -299,12 +307,13 @@ impl Broker {
         Ok(())
     }
 
-    /// Leaves it to the caller to show the log when a test fails.
+    /// Stops the broker from printing its log when a test panics, for callers that print it
+    /// themselves.
     pub fn keep_quiet(&mut self) {
         self.shows_log = false;
     }
 
-    /// How the process ended, if it has.
+    /// The exit status, if the process has exited.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
         Ok(self.child.try_wait()?)
     }
@@ -321,36 +330,36 @@ impl Broker {
         self.child.id()
     }
 
-    /// From the start of the process until it reports that it is ready.
+    /// The time from the start of the process until it reported that it was ready.
     pub fn ready_after(&self) -> Duration {
         self.ready_after
     }
 
-    /// The data directory as the broker sees it, from outside its namespace.
+    /// A path to the data directory that also works from outside the broker's mount namespace.
     pub fn data_dir(&self) -> PathBuf {
         let inside = self.config.data_dir.strip_prefix("/").unwrap_or(&self.config.data_dir);
         Path::new("/proc").join(self.pid().to_string()).join("root").join(inside)
     }
 
-    /// Everything it has printed so far, both streams.
+    /// The broker's standard output and standard error so far.
     pub fn log(&self) -> String {
         self.log.lock().expect("no holder panics").clone()
     }
 
-    /// `kill -9`; the configuration to start it again with.
+    /// Sends SIGKILL, and returns the configuration with which to restart the broker.
     pub fn kill(mut self) -> Result<BrokerConfig> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(self.config.clone())
     }
 
-    /// SIGTERM, and the exit status that follows.
+    /// Sends SIGTERM, and returns the exit status.
     pub fn terminate(mut self) -> Result<ExitStatus> {
         self.signal("TERM")?;
         wait(&mut self.child)
     }
 
-    /// SIGTERM. Fails with the broker's log unless it ends well.
+    /// Sends SIGTERM. Fails with the broker's log unless it exits successfully.
     pub fn stop(mut self) -> Result<()> {
         self.signal("TERM")?;
         let status = wait(&mut self.child)?;
@@ -358,18 +367,21 @@ impl Broker {
         Ok(())
     }
 
-    /// SIGSTOP; when this returns, none of its threads runs any more.
+    /// Sends SIGSTOP, and returns when all of the broker's threads have stopped.
     pub fn pause(&self) -> Result<()> {
         self.signal("STOP")?;
         let pid = Pid::from_child(&self.child);
-        // Only looks, so that the caller can still wait for the end of the process.
+        // `NOWAIT` does not reap the process, so the caller can still wait for its exit.
         let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         let status = waitid(WaitId::Pid(pid), options)?;
-        ensure!(status.is_some_and(|status| status.stopped()), "it ended instead");
+        ensure!(
+            status.is_some_and(|status| status.stopped()),
+            "the broker exited instead of pausing"
+        );
         Ok(())
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn resume(&self) -> Result<()> {
         self.signal("CONT")
     }
@@ -382,7 +394,7 @@ impl Broker {
         Ok(())
     }
 
-    /// A metric's value, by series as printed.
+    /// Scrapes the value of a series, which is given as it is printed.
     pub fn metric(&self, series: &str) -> Result<Option<f64>> {
         Ok(crate::http::metric(&crate::http::get(self.http_address(), "/metrics")?.body, series))
     }
@@ -390,26 +402,24 @@ impl Broker {
 
 impl Drop for Broker {
     fn drop(&mut self) {
-        // Gone already is as good.
+        // Errors are ignored, because the process may have exited already.
         let _killed = self.child.kill();
         let _reaped = self.child.wait();
-        #[expect(
-            clippy::print_stderr,
-            reason = "what a person who reads a failed test wants to see"
-        )]
+        #[expect(clippy::print_stderr, reason = "a failed test shows the logs")]
         if self.shows_log && thread::panicking() {
             eprintln!("broker log:\n{}", self.log());
         }
     }
 }
 
-/// Waits for the end of a process without a busy loop: the standard library offers no timeout, so a thread kills it.
+/// Waits for a process to exit. The standard library's wait has no timeout, so a separate thread
+/// kills the process if it takes too long.
 fn wait(child: &mut Child) -> Result<ExitStatus> {
     let (done, ended) = mpsc::channel::<()>();
     let pid = child.id().to_string();
     let guard = thread::spawn(move || {
         let timed_out = ended
-            .recv_timeout(PATIENCE)
+            .recv_timeout(TIMEOUT)
             .is_err_and(|error| error == mpsc::RecvTimeoutError::Timeout);
         if timed_out {
             let _killed = Command::new("kill").args(["-9", &pid]).status();
@@ -418,6 +428,6 @@ fn wait(child: &mut Child) -> Result<ExitStatus> {
     });
     let status = child.wait()?;
     drop(done);
-    ensure!(!guard.join().expect("the guard does not panic"), "still running after {PATIENCE:?}");
+    ensure!(!guard.join().expect("the guard does not panic"), "still running after {TIMEOUT:?}");
     Ok(status)
 }

@@ -24,72 +24,75 @@ use tokio::{
 use self::pump::Pump;
 use crate::random::Random;
 
-/// What happens to the bytes of one direction.
+/// The faults that a proxy applies to one direction of its connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Way {
-    /// Accepts everything and delivers nothing. The sender only notices that no answer comes.
-    pub swallow: bool,
-    /// Everything arrives this much later, in order.
+pub struct DirectionRules {
+    /// Accepts all bytes and delivers none. The sender only notices that no response arrives.
+    pub blackhole: bool,
+    /// Delays all bytes by this much, without reordering them.
     pub delay: Duration,
     pub bytes_per_second: Option<u64>,
-    /// One chunk in so many ends its connection with a reset, and is lost with it; never, for zero.
+    /// On average, one in this many chunks is dropped and its connection is reset. Zero disables
+    /// the fault.
     pub break_one_in: u64,
-    /// One chunk in so many is delivered in part and ends its connection: a frame stops in its middle.
+    /// On average, one in this many chunks is truncated and its connection is closed, so that a
+    /// frame ends early.
     pub cut_short_one_in: u64,
 }
 
-/// What a proxy does.
+/// The faults that a proxy injects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// No connections: those there are end with a reset, and new ones at once.
+    /// Resets all existing connections, and every new one immediately.
     pub cut: bool,
     /// From the client to the target.
-    pub to_target: Way,
-    /// From the target back.
-    pub from_target: Way,
+    pub to_target: DirectionRules,
+    /// From the target to the client.
+    pub from_target: DirectionRules,
 }
 
 impl Rules {
     /// Whether a connection may have lost bytes and yet be open.
     fn loses_bytes(&self) -> bool {
-        self.to_target.swallow || self.from_target.swallow
+        self.to_target.blackhole || self.from_target.blackhole
     }
 
-    /// The same for both directions.
-    pub fn both(way: &Way) -> Self {
-        Self { cut: false, to_target: way.clone(), from_target: way.clone() }
+    /// Applies the same faults in both directions.
+    pub fn both(direction: &DirectionRules) -> Self {
+        Self { cut: false, to_target: direction.clone(), from_target: direction.clone() }
     }
 }
 
-/// What the connections of a proxy look at.
+/// The state that a proxy shares with its connections.
 #[derive(Clone, Debug, Default)]
-struct Orders {
+struct Control {
     rules: Rules,
-    /// Connections that began under a lower number are to end.
+    /// Connections that were opened in an earlier generation must close.
     generation: u64,
 }
 
-/// A proxy in front of one address; gone when dropped, with all its connections.
+/// A proxy in front of one address. Dropping it closes its listener and all its connections.
 #[derive(Debug)]
 pub struct Proxy {
     address: SocketAddr,
-    orders: watch::Sender<Orders>,
+    control: watch::Sender<Control>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
 impl Proxy {
-    /// Listens on a free port of the loopback and carries bytes to `target`. `seed` decides what breaks when.
+    /// Listens on a free loopback port and forwards connections to `target`. `seed` determines the
+    /// random faults.
     pub fn start(target: SocketAddr, seed: u64) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let bind = TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
         let listener = runtime.block_on(bind).context("bind a proxy")?;
         let address = listener.local_addr()?;
-        let (orders, followed) = watch::channel(Orders::default());
-        let carry = carry(listener, target, followed, Random::new(seed));
+        let (control, followed) = watch::channel(Control::default());
+        let accept_connections = accept_connections(listener, target, followed, Random::new(seed));
         let thread = thread::Builder::new()
             .name("proxy".to_owned())
-            .spawn(move || runtime.block_on(carry))?;
-        Ok(Self { address, orders, thread: Some(thread) })
+            .spawn(move || runtime.block_on(accept_connections))?;
+        Ok(Self { address, control, thread: Some(thread) })
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -97,17 +100,18 @@ impl Proxy {
     }
 
     pub fn rules(&self) -> Rules {
-        self.orders.borrow().rules.clone()
+        self.control.borrow().rules.clone()
     }
 
-    /// From now on, these rules; for connections that exist, too, except those that may have lost bytes: they end.
+    /// Replaces the rules, also for existing connections. When a blackhole ends, the connections
+    /// that may have lost bytes in it are reset.
     pub fn set(&self, rules: Rules) {
-        self.orders.send_modify(|orders| {
-            if orders.rules.loses_bytes() && !rules.loses_bytes() {
-                // A stream with bytes missing from its middle is nothing that a network makes.
-                orders.generation += 1;
+        self.control.send_modify(|control| {
+            if control.rules.loses_bytes() && !rules.loses_bytes() {
+                // TCP never delivers a stream with bytes missing from its middle.
+                control.generation += 1;
             }
-            orders.rules = rules;
+            control.rules = rules;
         });
     }
 
@@ -118,82 +122,82 @@ impl Proxy {
         self.set(rules);
     }
 
-    /// Ends every connection there is with a reset. New ones are welcome.
+    /// Resets all existing connections. New connections are still accepted.
     pub fn reset_connections(&self) {
-        self.orders.send_modify(|orders| orders.generation += 1);
+        self.control.send_modify(|control| control.generation += 1);
     }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // Ends the thread, because its orders channel closes.
-        let (gone, _) = watch::channel(Orders::default());
-        drop(std::mem::replace(&mut self.orders, gone));
+        // Closing the control channel ends the thread.
+        let (gone, _) = watch::channel(Control::default());
+        drop(std::mem::replace(&mut self.control, gone));
         if let Some(thread) = self.thread.take() {
             thread.join().ok();
         }
     }
 }
 
-/// Accepts connections until the orders channel closes.
-async fn carry(
+/// Accepts connections until the control channel closes.
+async fn accept_connections(
     listener: TcpListener,
     target: SocketAddr,
-    mut orders: watch::Receiver<Orders>,
+    mut control: watch::Receiver<Control>,
     mut random: Random,
 ) {
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
-            changed = orders.changed() => if changed.is_err() { return } else { continue },
-            // So that the set does not grow.
+            changed = control.changed() => if changed.is_err() { return } else { continue },
+            // Finished tasks are removed so that the set does not grow.
             Some(_ended) = connections.join_next() => continue,
         };
-        // Out of descriptors, or the caller is gone already.
+        // The process is out of file descriptors, or the client has already disconnected.
         let Ok((client, _)) = accepted else { continue };
-        let (orders, random) = (orders.clone(), random.fork());
+        let (control, random) = (control.clone(), random.fork());
         connections.spawn(async move {
             let (client, server) = (Arc::new(client), TcpStream::connect(target).await);
             let Ok(server) = server.map(Arc::new) else {
                 return client.set_zero_linger().unwrap_or(());
             };
-            let ended = serve(&client, &server, orders, random).await;
+            let ended = serve(&client, &server, control, random).await;
             if ended.is_err_and(|error| error.kind() != io::ErrorKind::UnexpectedEof) {
-                // With a reset and without what is still to be sent, on both sides.
+                // A zero linger time resets both sockets and discards their unsent bytes.
                 client.set_zero_linger().and(server.set_zero_linger()).unwrap_or(());
             }
         });
     }
 }
 
-/// Carries in both directions until both have ended in order. An error ends the connection at once.
+/// Forwards both directions until both have been closed. An error ends the connection immediately.
 async fn serve(
     client: &Arc<TcpStream>,
     server: &Arc<TcpStream>,
-    mut orders: watch::Receiver<Orders>,
+    mut control: watch::Receiver<Control>,
     mut random: Random,
 ) -> io::Result<()> {
-    let generation = orders.borrow().generation;
+    let generation = control.borrow().generation;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let there = Pump {
         from: client.clone(),
         to: server.clone(),
-        orders: orders.clone(),
+        control: control.clone(),
         generation,
-        way: |rules| &rules.to_target,
+        direction: |rules| &rules.to_target,
         random: random.fork(),
     };
     let back = Pump {
         from: server.clone(),
         to: client.clone(),
-        orders: orders.clone(),
+        control: control.clone(),
         generation,
-        way: |rules| &rules.from_target,
+        direction: |rules| &rules.from_target,
         random: random.fork(),
     };
-    let ended = orders.wait_for(|orders| orders.rules.cut || orders.generation != generation);
+    let ended = control.wait_for(|control| control.rules.cut || control.generation != generation);
     tokio::select! {
         both = async { tokio::try_join!(there.run(), back.run()) } => both.map(|_| ()),
         _ended = ended => Err(io::ErrorKind::ConnectionReset.into()),

@@ -23,11 +23,12 @@ use tidemark_protocol::{
 
 use crate::process::Broker;
 
-/// Of every record: in the future, so that no retention of a default topic deletes it under a test.
+/// The timestamp of every record. It is in the future, so that default retention never deletes a
+/// record during a test.
 pub const TIMESTAMP_MS: i64 = 4_000_000_000_000;
-/// Longest wait for bytes before a test fails.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// What requests here allow the broker.
+/// How long to wait for bytes before a test fails.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout that requests pass to the broker.
 pub const TIMEOUT_MS: u32 = 15_000;
 
 /// A connection to a broker's data port.
@@ -45,9 +46,10 @@ impl Raw {
         Self::open_silent(broker)?.greeted()
     }
 
-    /// Connects to an address and exchanges prefaces; no later wait is longer than `patience`.
-    pub fn open_at(address: SocketAddr, patience: Duration) -> Result<Self> {
-        Self::over(TcpStream::connect_timeout(&address, patience)?, patience)?.greeted()
+    /// Connects to an address and exchanges prefaces. `timeout` applies to the connect and to each
+    /// later read and write.
+    pub fn open_at(address: SocketAddr, timeout: Duration) -> Result<Self> {
+        Self::over(TcpStream::connect_timeout(&address, timeout)?, timeout)?.greeted()
     }
 
     fn greeted(mut self) -> Result<Self> {
@@ -59,7 +61,7 @@ impl Raw {
         Ok(self)
     }
 
-    /// Goes on as a node of the broker's cluster.
+    /// Introduces this connection as another node of the broker's cluster.
     pub fn introduced(mut self) -> Result<Self> {
         let cluster_id = self.call(&MetadataRequest::default(), &[])?.0?.cluster_id;
         let introduction = IntroduceRequest { node: 2, cluster_id };
@@ -69,12 +71,12 @@ impl Raw {
 
     /// Connects without sending anything.
     pub fn open_silent(broker: &Broker) -> Result<Self> {
-        Self::over(TcpStream::connect(broker.address())?, PATIENCE)
+        Self::over(TcpStream::connect(broker.address())?, TIMEOUT)
     }
 
-    fn over(stream: TcpStream, patience: Duration) -> Result<Self> {
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))?;
+    fn over(stream: TcpStream, timeout: Duration) -> Result<Self> {
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         stream.set_nodelay(true)?;
         let decoder = FrameDecoder::new(FRAME_BYTES_MAX);
         Ok(Self { stream, buffer: BytesMut::new(), decoder, correlation: 0 })
@@ -85,7 +87,7 @@ impl Raw {
         Ok(self.stream.write_all(bytes)?)
     }
 
-    /// Sends a request frame and returns its correlation.
+    /// Sends a request frame and returns its correlation id.
     pub fn request<T: Serialize>(&mut self, api: u16, header: &T, payload: &[u8]) -> Result<u32> {
         self.correlation += 1;
         let head = encode_head(FrameKind::Request, api, self.correlation, header, payload.len())?;
@@ -94,7 +96,7 @@ impl Raw {
         Ok(self.correlation)
     }
 
-    /// The next frame; `None` when the broker closes the connection instead.
+    /// Reads the next frame, or returns `None` if the broker closes the connection instead.
     pub fn read_frame(&mut self) -> Result<Option<Frame>> {
         loop {
             if let Some(frame) = self.decoder.decode(&mut self.buffer)? {
@@ -105,29 +107,29 @@ impl Raw {
                 Ok(0) => return Ok(None),
                 Ok(count) => self.buffer.extend_from_slice(&scratch[..count]),
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => return Ok(None),
-                Err(error) => return Err(error).context("no answer"),
+                Err(error) => return Err(error).context("no response"),
             }
         }
     }
 
-    /// Fails unless the broker closes the connection without another word.
+    /// Fails unless the broker closes the connection without sending another frame.
     pub fn expect_close(&mut self) -> Result<()> {
         match self.read_frame()? {
             None => Ok(()),
-            Some(frame) => bail!("an answer instead of a close: {frame:?}"),
+            Some(frame) => bail!("expected the connection to close, but received {frame:?}"),
         }
     }
 
-    /// Says that nothing more will be sent, so that a broker waiting for the rest of a frame need not.
+    /// Shuts down the sending side, so that the broker stops waiting for the rest of a frame.
     pub fn finish_sending(&mut self) -> Result<()> {
         match self.stream.shutdown(Shutdown::Write) {
-            // Closed by the other side already.
+            // `NotConnected` means that the broker has already closed the connection.
             Err(error) if error.kind() != ErrorKind::NotConnected => Err(error.into()),
             _ => Ok(()),
         }
     }
 
-    /// All bytes until the broker closes.
+    /// Reads all bytes until the broker closes the connection.
     pub fn read_to_close(&mut self) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         match self.stream.read_to_end(&mut bytes) {
@@ -136,23 +138,26 @@ impl Raw {
         }
     }
 
-    /// Sends a request and returns the outcome and the payload of its answer.
+    /// Sends a request and returns the outcome and the payload of its response.
     pub fn call<R: Request>(
         &mut self,
         request: &R,
         payload: &[u8],
     ) -> Result<(Result<R::Response, Failure>, Bytes)> {
         let correlation = self.request(R::API.number(), request, payload)?;
-        self.answer::<R>(correlation)
+        self.response::<R>(correlation)
     }
 
-    /// Reads the answer to an earlier request.
-    pub fn answer<R: Request>(
+    /// Reads the response to an earlier request.
+    pub fn response<R: Request>(
         &mut self,
         correlation: u32,
     ) -> Result<(Result<R::Response, Failure>, Bytes)> {
-        let frame = self.read_frame()?.context("closed instead of an answer")?;
-        anyhow::ensure!(frame.correlation == correlation, "an answer to another request");
+        let frame = self.read_frame()?.context("the connection closed before the response")?;
+        anyhow::ensure!(
+            frame.correlation == correlation,
+            "the response has the wrong correlation id"
+        );
         Ok((frame.message()?, frame.payload))
     }
 
@@ -208,7 +213,7 @@ impl Raw {
     }
 }
 
-/// A request that appends `batch_bytes` to one partition and waits for all.
+/// Builds a request that appends `batch_bytes` bytes to one partition with `Acks::All`.
 pub fn produce_request(partition: TopicPartition, batch_bytes: usize) -> Result<ProduceRequest> {
     let batch_bytes = u32::try_from(batch_bytes)?;
     Ok(ProduceRequest {

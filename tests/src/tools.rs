@@ -15,11 +15,12 @@ use anyhow::{Context, Result, ensure};
 
 use crate::process::programs_dir;
 
-/// A program of Debian's.
+/// A program from a Debian package.
 #[derive(Debug)]
 pub struct Program {
     path: PathBuf,
-    /// Where the libraries are that it needs, when they are not installed.
+    /// The directory of the program's shared libraries, if they were unpacked rather than
+    /// installed.
     libraries: Option<PathBuf>,
 }
 
@@ -33,13 +34,13 @@ impl Program {
     }
 }
 
-/// A program of that name: from the `PATH`, or else unpacked from the Debian packages that have it and the libraries that it
-/// needs. They are downloaded but not installed, so that no service of their own starts.
+/// Finds a program on the `PATH`, or else unpacks it from these Debian packages, which must include
+/// its libraries. The packages are not installed, so they start no services.
 pub fn debian_program(packages: &[&str], program: &str) -> Result<Program> {
     if let Some(path) = on_path(program) {
         return Ok(Program { path, libraries: None });
     }
-    let unpacked = bring("apt", &packages.join("+"), |into| unpack(packages, into));
+    let unpacked = cached_dir("apt", &packages.join("+"), |into| unpack(packages, into));
     let unpacked = unpacked
         .with_context(|| needs(&format!("{program} (`apt-get install {}`)", packages.join(" "))))?;
     let triplet = format!("usr/lib/{}-linux-gnu", env::consts::ARCH);
@@ -64,14 +65,15 @@ fn needs(tool: &str) -> String {
     format!("this test needs {tool}; to skip it, run `cargo test --workspace -- --skip {test}`")
 }
 
-/// A script of `tests/python`, with these packages of `PyPI`, each as `name==version`, and what they depend on.
+/// Builds the command for a script in `tests/python`. First installs these `PyPI` packages, each
+/// given as `name==version`, and their dependencies.
 pub fn python(script: &str, packages: &[&str]) -> Result<Command> {
     on_path("python3").with_context(|| needs("Python 3.11 or later"))?;
     let mut command = Command::new("python3");
-    // -B: no compiled files next to the source.
+    // `-B` keeps Python from writing bytecode files next to the source.
     command.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script));
     if !packages.is_empty() {
-        let installed = bring("pip", &packages.join("+"), |into| {
+        let installed = cached_dir("pip", &packages.join("+"), |into| {
             let install = ["-m", "pip", "install", "--quiet", "--only-binary=:all:", "--target"];
             run(Command::new("python3").args(install).arg(into).args(packages))
         });
@@ -80,7 +82,7 @@ pub fn python(script: &str, packages: &[&str]) -> Result<Command> {
     Ok(command)
 }
 
-/// A scenario of `tests/java`, compiled and with the jars that its `pom.xml` names.
+/// Compiles `tests/java` and builds the command for one of its scenarios.
 pub fn java(scenario: &str) -> Result<Command> {
     let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("java");
     let pom = project.join("pom.xml");
@@ -91,7 +93,7 @@ pub fn java(scenario: &str) -> Result<Command> {
     let built = maven(&pom, sources, &["compile"])?;
     let jars = std::fs::read_to_string(built.join("classpath"))?;
     let mut command = Command::new("java");
-    // For programs that run for seconds.
+    // These options shorten the startup of programs that run for only a few seconds.
     command.args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx256m"]);
     command.arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn");
     command.arg("-cp").arg(format!("{}:{}", built.join("classes").display(), jars.trim()));
@@ -99,27 +101,27 @@ pub fn java(scenario: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// The class path of the jars that a `pom.xml` in a folder of `tests/java` names.
+/// The class path with the dependencies of a Maven project in a subdirectory of `tests/java`.
 pub fn jars(project: &str) -> Result<String> {
     let pom = Path::new(env!("CARGO_MANIFEST_DIR")).join("java").join(project).join("pom.xml");
     let built = maven(&pom, vec![pom.clone()], &[])?;
     Ok(std::fs::read_to_string(built.join("classpath"))?.trim().to_owned())
 }
 
-/// The folder of JSON files with which Kafka describes its messages, out of its jar of clients.
+/// Extracts the JSON message schemas from Kafka's client jar, and returns their directory.
 pub fn kafka_messages() -> Result<PathBuf> {
     let jars = jars("kafka")?;
     let clients = jars.split(':').find(|jar| jar.contains("/kafka-clients-"));
-    let clients = clients.context("kafka has its clients")?;
+    let clients = clients.context("the class path has no kafka-clients jar")?;
     let name = Path::new(clients).file_stem().unwrap_or_default().to_string_lossy();
-    let unpacked = bring("jar", &format!("messages-{name}"), |into| {
+    let unpacked = cached_dir("jar", &format!("messages-{name}"), |into| {
         run(Command::new("jar").args(["xf", clients, "common/message"]).current_dir(into))
     })?;
     Ok(unpacked.join("common/message"))
 }
 
-/// What Maven makes of a project, with a file `classpath` that names its jars. Done once for each
-/// state of the sources.
+/// Builds a Maven project and returns its output directory, in which the file `classpath` lists the
+/// dependencies. The output is cached by a checksum of the sources.
 fn maven(pom: &Path, mut sources: Vec<PathBuf>, goals: &[&str]) -> Result<PathBuf> {
     sources.sort();
     let mut version = crc32fast::Hasher::new();
@@ -127,7 +129,7 @@ fn maven(pom: &Path, mut sources: Vec<PathBuf>, goals: &[&str]) -> Result<PathBu
         version.update(&std::fs::read(path)?);
     }
     let repository = programs_dir().join("tools").join("maven");
-    let built = bring("maven", &format!("java-{:08x}", version.finalize()), |into| {
+    let built = cached_dir("maven", &format!("java-{:08x}", version.finalize()), |into| {
         let define = |name: &str, path: &Path| format!("-D{name}={}", path.display());
         let mut maven = Command::new("mvn");
         maven.args(["--quiet", "--batch-mode"]).args(goals);
@@ -140,7 +142,7 @@ fn maven(pom: &Path, mut sources: Vec<PathBuf>, goals: &[&str]) -> Result<PathBu
     built.with_context(|| needs("Java 17, Maven and access to Maven Central"))
 }
 
-/// Whether a script or a scenario came to its end, where it says `ok`.
+/// Checks that a script or scenario exited successfully and printed `ok` as its last line.
 pub fn check_script(output: &Output) -> Result<()> {
     let (said, complained) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -149,30 +151,35 @@ pub fn check_script(output: &Output) -> Result<()> {
     Ok(())
 }
 
-/// A folder that `fill` has filled, now or once before: whole, or not there. Each `installer` runs
-/// for one test at a time, and holds up no test that needs another.
-fn bring(installer: &str, name: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+/// Returns a cached directory, which `fill` populates on first use. The directory appears
+/// atomically. A lock per `installer` makes tests take turns with it, without blocking tests that
+/// need another installer.
+fn cached_dir(
+    installer: &str,
+    name: &str,
+    fill: impl FnOnce(&Path) -> Result<()>,
+) -> Result<PathBuf> {
     let parent = programs_dir().join("tools");
-    let brought = parent.join(name);
-    if brought.is_dir() {
-        return Ok(brought);
+    let cached = parent.join(name);
+    if cached.is_dir() {
+        return Ok(cached);
     }
     std::fs::create_dir_all(&parent)?;
     let turn = File::create(parent.join(format!("{installer}.lock")))?;
     turn.lock()?;
-    if !brought.is_dir() {
+    if !cached.is_dir() {
         let filled = tempfile::tempdir_in(&parent)?;
         fill(filled.path())?;
-        std::fs::rename(filled.path(), &brought)?;
+        std::fs::rename(filled.path(), &cached)?;
     }
-    Ok(brought)
+    Ok(cached)
 }
 
 fn unpack(packages: &[&str], into: &Path) -> Result<()> {
     let downloads = tempfile::tempdir()?;
     let download =
         || run(Command::new("apt-get").arg("download").args(packages).current_dir(&downloads));
-    // Without package lists, as on a new machine, they are fetched first.
+    // The download fails on a machine without package lists, so fetch them and retry.
     if download().is_err() {
         run(Command::new("apt-get").args(["update", "-qq"]))?;
         download()?;

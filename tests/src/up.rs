@@ -18,26 +18,26 @@ use crate::{
     process::{Mount, program},
 };
 
-/// How long anything may take that is over in a moment.
-pub const PATIENCE: Duration = Duration::from_mins(1);
+/// A generous timeout for steps that normally complete immediately.
+pub const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// A running `tidemark up`; told to stop when dropped.
+/// A running `tidemark up`, which gets SIGTERM when dropped.
 #[derive(Debug)]
 pub struct Up {
     child: Child,
-    /// What it says on standard error, line by line.
+    /// The lines of its standard error.
     said: Receiver<String>,
-    /// What it says is up, as JSON.
+    /// The JSON report of the cluster that it has started.
     pub report: Value,
 }
 
 impl Up {
-    /// Starts it on free ports, and waits until it says that all is up.
+    /// Starts `tidemark up` on free ports, and waits until it reports that the cluster is ready.
     pub fn start(arguments: &[&str]) -> Result<Self> {
         Self::run(isolated(program("tidemark")), arguments)
     }
 
-    /// With its data in `dir`, where a file system in memory with these mount options lies for as long as it runs.
+    /// Like [`Up::start`], but with the data in `dir`, on a tmpfs with these mount options.
     pub fn start_in_memory(dir: &Path, options: &str, arguments: &[&str]) -> Result<Self> {
         let words = Mount::Memory(options.to_owned()).wrap(dir);
         let mut command = isolated(&words[0]);
@@ -56,20 +56,20 @@ impl Up {
         let mut report = String::new();
         // The report is one object; its last line is its closing brace.
         while !report.ends_with("\n}\n") {
-            report += &printed.recv_timeout(PATIENCE).context("a report")?;
+            report += &printed.recv_timeout(TIMEOUT).context("a report")?;
             report += "\n";
         }
         up.report = serde_json::from_str(&report)?;
         Ok(up)
     }
 
-    /// What the report says of a node; they count from 0.
+    /// A field of the report on one node. `at` counts from 0.
     pub fn node(&self, at: usize, field: &str) -> String {
         let value = &self.report["nodes"][at][field];
         value.as_str().map_or_else(|| value.to_string(), str::to_owned)
     }
 
-    /// Where clients find the nodes, as `TIDEMARK_BROKERS` has it.
+    /// The addresses of the nodes, in the format of `TIDEMARK_BROKERS`.
     pub fn addresses(&self) -> String {
         let nodes = self.report["nodes"].as_array().map_or(0, Vec::len);
         (0..nodes).map(|at| self.node(at, "address")).collect::<Vec<_>>().join(",")
@@ -83,14 +83,13 @@ impl Up {
         self.child.id().to_string()
     }
 
-    /// Returns when it has said this.
+    /// Waits for a line on standard error that contains this text.
     pub fn says(&self, words: &str) -> Result<()> {
-        while !self.said.recv_timeout(PATIENCE).with_context(|| words.to_owned())?.contains(words) {
-        }
+        while !self.said.recv_timeout(TIMEOUT).with_context(|| words.to_owned())?.contains(words) {}
         Ok(())
     }
 
-    /// Ctrl-C, and how it ended.
+    /// Sends SIGINT, as Ctrl-C does, and returns the exit status.
     pub fn interrupt(mut self) -> Result<ExitStatus> {
         signal("INT", &self.pid())?;
         Ok(self.child.wait()?)
@@ -99,7 +98,7 @@ impl Up {
 
 impl Drop for Up {
     fn drop(&mut self) {
-        // Told, it stops its nodes in order.
+        // On SIGTERM it shuts its nodes down gracefully.
         let _told = signal("TERM", &self.pid());
         let _reaped = self.child.wait();
     }

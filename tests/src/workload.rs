@@ -21,32 +21,36 @@ use tidemark_protocol::PartitionIndex;
 use tokio::{runtime::Runtime, sync::watch, task::JoinSet};
 
 pub use self::recorder::Recorder;
-use crate::history::{History, ProcessId, Repeats};
+use crate::history::{History, ProcessId, Retries};
 
-/// Between an error and the next try.
-const AFTER_ERROR: Duration = Duration::from_millis(50);
+/// The delay before a retry.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The clients of one existing topic.
+/// Configures the clients of one existing topic.
 #[derive(Clone, Debug)]
 pub struct WorkloadConfig {
     pub topic: String,
     pub partitions: u32,
-    /// Producers as they are by default: they send again whatever is not answered, and nothing is written twice.
-    pub numbered_producers: u32,
-    /// Producers without idempotence that leave a record alone when its outcome is unknown.
-    pub careful_producers: u32,
-    /// Producers without idempotence that send it again, and may write it twice.
-    pub blind_producers: u32,
-    /// Consumers of all partitions from their starts; every second one fetches instead of being pushed to.
+    /// The number of idempotent producers, which is the default kind. They retry without writing
+    /// duplicates.
+    pub idempotent_producers: u32,
+    /// The number of producers without idempotence that do not retry a record whose outcome is
+    /// unknown.
+    pub non_retrying_producers: u32,
+    /// The number of producers without idempotence that do retry such a record, and may write it
+    /// twice.
+    pub retrying_producers: u32,
+    /// The number of consumers, each of which reads all partitions from the start. They alternate
+    /// between the push and fetch transports.
     pub consumers: u32,
-    /// Of each producer, over all partitions.
+    /// The rate of each producer, over all partitions.
     pub records_per_second: u32,
     pub record_bytes: usize,
-    /// Sends of each producer without an outcome, at most.
+    /// The limit on each producer's outstanding sends.
     pub window: usize,
     /// After this long a producer gives up on a record.
     pub delivery_timeout: Duration,
-    /// Of all clients.
+    /// The credentials of all clients.
     pub security: Security,
 }
 
@@ -55,9 +59,9 @@ impl WorkloadConfig {
         Self {
             topic: topic.to_owned(),
             partitions,
-            numbered_producers: 2,
-            careful_producers: 1,
-            blind_producers: 1,
+            idempotent_producers: 2,
+            non_retrying_producers: 1,
+            retrying_producers: 1,
             consumers: 2,
             records_per_second: 200,
             record_bytes: 200,
@@ -68,17 +72,17 @@ impl WorkloadConfig {
     }
 }
 
-/// The phase of the work. Clients check it between operations.
+/// The phase of the workload. Clients check it between operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Working,
     /// Producers send nothing new and wait for outcomes.
     Draining,
-    /// Consumers end, too.
+    /// Consumers stop too.
     Over,
 }
 
-/// Clients at work.
+/// A running workload.
 #[derive(Debug)]
 pub struct Workload {
     config: WorkloadConfig,
@@ -89,7 +93,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Sets the clients to work. The thread that calls must be one that reaches the cluster, see
+    /// Starts the clients. The calling thread must be able to reach the cluster; see
     /// [`crate::network::Network`].
     pub fn start(client: ClientConfig, config: WorkloadConfig) -> Result<Self> {
         let recorder = Recorder::new(&config.topic);
@@ -103,23 +107,24 @@ impl Workload {
     }
 
     /// Waits until every partition has acknowledged something that was sent after this call began.
-    pub fn await_progress(&self, patience: Duration) -> Result<Duration> {
+    pub fn await_progress(&self, timeout: Duration) -> Result<Duration> {
         let partitions = 0..self.config.partitions;
-        self.recorder.await_progress(partitions, patience).with_context(|| {
+        self.recorder.await_progress(partitions, timeout).with_context(|| {
             let ended = self.thread.as_ref().is_some_and(JoinHandle::is_finished);
-            if ended { "the clients have stopped" } else { "the clients are at work" }
+            if ended { "the clients have stopped" } else { "the clients are still running" }
         })
     }
 
-    /// Ends the work and, once everything is up again, reads everything once more from the start. The history.
+    /// Stops the producers, reads all partitions once more from the start, stops the consumers, and
+    /// returns the history.
     ///
-    /// To be called when faults are over and all replicas are in sync.
-    pub fn finish(mut self, client: ClientConfig, patience: Duration) -> Result<History> {
+    /// Call this after the faults have been healed and all replicas are in sync.
+    pub fn finish(mut self, client: ClientConfig, timeout: Duration) -> Result<History> {
         self.phase.send_replace(Phase::Draining);
-        // Its end is as good: that of the thread is looked at below.
+        // The channel also closes if the thread fails. That error is reported below.
         runtime()?.block_on(self.drained.wait_for(|drained| *drained)).ok();
         self.recorder.healed();
-        let reading = consuming::read_all(client, &self.config, &self.recorder, patience);
+        let reading = consuming::read_all(client, &self.config, &self.recorder, timeout);
         let read = runtime()?.block_on(reading);
         self.phase.send_replace(Phase::Over);
         let thread = self.thread.take().expect("finished once");
@@ -128,7 +133,7 @@ impl Workload {
         Ok(self.recorder.history())
     }
 
-    /// Writes down what was done to the system, for the reader of the history.
+    /// Adds a note about a fault to the history, for whoever reads it after a failure.
     pub fn note(&self, what: impl Into<String>) {
         self.recorder.note(what.into());
     }
@@ -143,13 +148,14 @@ impl Drop for Workload {
     fn drop(&mut self) {
         self.phase.send_replace(Phase::Over);
         if let Some(thread) = self.thread.take() {
-            // A caller that drops it without `finish` has an error of its own.
+            // The result is ignored, because a caller that skips `finish` already has an error to
+            // report.
             drop(thread.join());
         }
     }
 }
 
-/// Runs all clients until the phase is over. The first failure ends all.
+/// Runs all clients until the phase is `Over`, or until one of them returns an error.
 async fn run(
     client: ClientConfig,
     config: WorkloadConfig,
@@ -161,14 +167,14 @@ async fn run(
     let mut consumers = JoinSet::new();
     let mut processes: std::ops::RangeFrom<ProcessId> = 1..;
     let mut next = || processes.next().expect("fewer than 4 billion");
-    for (repeats, count) in [
-        (Repeats::Numbered, config.numbered_producers),
-        (Repeats::Never, config.careful_producers),
-        (Repeats::Blindly, config.blind_producers),
+    for (retries, count) in [
+        (Retries::Idempotent, config.idempotent_producers),
+        (Retries::Never, config.non_retrying_producers),
+        (Retries::NonIdempotent, config.retrying_producers),
     ] {
         for _ in 0..count {
             let context = Worker::new(next(), &client, &config, &recorder, &phase);
-            producers.spawn(producing::produce(context, repeats));
+            producers.spawn(producing::produce(context, retries));
         }
     }
     for number in 0..config.consumers {
@@ -188,7 +194,7 @@ async fn run(
     Ok(())
 }
 
-/// What every client has.
+/// The state that every client of the workload needs.
 #[derive(Clone, Debug)]
 struct Worker {
     process: ProcessId,
@@ -210,14 +216,14 @@ impl Worker {
         Self { process, client, config, recorder: recorder.clone(), phase: phase.clone() }
     }
 
-    /// Connects, however long that takes; fails when the work is over first.
+    /// Retries until it has connected. Fails only if the workload ends first.
     async fn connect(&self) -> Result<Client> {
         loop {
             let security = self.config.security.clone();
             match Client::connect_with(self.client.clone(), security).await {
                 Ok(client) => return Ok(client),
                 Err(error) if self.is_at_least(Phase::Over) => return Err(error.into()),
-                Err(_nobody_there) => tokio::time::sleep(AFTER_ERROR).await,
+                Err(_nobody_there) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }

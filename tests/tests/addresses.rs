@@ -8,8 +8,8 @@ use tidemark_client::NewTopic;
 use tidemark_protocol::messages::MetadataRequest;
 use tidemark_tests::{
     cli::Cli,
-    cluster::{self, Cluster, ClusterConfig, PATIENCE},
-    conformance::{schema, talk::Connection},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT},
+    conformance::{connection::Connection, schema},
     network::Kind,
     port::Port,
     process::{Broker, BrokerConfig, Log},
@@ -17,7 +17,7 @@ use tidemark_tests::{
     raw::Raw,
 };
 
-/// Three nodes on loopback, all of them controllers.
+/// Configures three nodes on loopback, all of them controllers.
 pub(crate) fn three_nodes(dir: &Path) -> Result<Vec<BrokerConfig>> {
     let configs = (1..=3).map(|id| BrokerConfig::new(&dir.join(format!("node-{id}"))));
     let configs: Vec<_> = configs.collect::<Result<_>>()?;
@@ -33,13 +33,13 @@ pub(crate) fn start_together(configs: &[BrokerConfig]) -> Result<Vec<Broker>> {
     let brokers = configs.iter().map(|config| config.spawn(Log::default()));
     let mut brokers: Vec<_> = brokers.collect::<Result<_>>()?;
     for broker in &mut brokers {
-        broker.await_ready(PATIENCE)?;
+        broker.await_ready(TIMEOUT)?;
     }
     Ok(brokers)
 }
 
-/// Restarts each node with one more listener. Returns its ports, and the reserved ports that it
-/// advertises, where nothing listens.
+/// Restarts each node with one more listener. Returns the ports that the listeners bind, and the
+/// reserved ports that they advertise, on which nothing listens.
 fn add_listener(cluster: &mut Cluster, name: &str) -> Result<(Vec<Port>, Vec<Port>)> {
     let (mut bound, mut advertised) = (Vec::new(), Vec::new());
     for id in cluster.ids() {
@@ -54,9 +54,9 @@ fn add_listener(cluster: &mut Cluster, name: &str) -> Result<(Vec<Port>, Vec<Por
     Ok((bound, advertised))
 }
 
-/// The brokers' ports that a native client and a Kafka client are told at `address`.
-fn told_ports(address: SocketAddr) -> Result<[Vec<u64>; 2]> {
-    let native = Raw::open_at(address, PATIENCE)?.call(&MetadataRequest::default(), &[])?.0?;
+/// The brokers' ports in the metadata that a native client and a Kafka client get from `address`.
+fn advertised_ports(address: SocketAddr) -> Result<[Vec<u64>; 2]> {
+    let native = Raw::open_at(address, TIMEOUT)?.call(&MetadataRequest::default(), &[])?.0?;
     let (apis, mut kafka) = (schema::load()?, Connection::open(address)?);
     kafka.send(apis.get("Metadata").context("an API")?, 1, &json!({"topics": null}), true)?;
     let response = kafka.receive()?;
@@ -68,16 +68,17 @@ fn told_ports(address: SocketAddr) -> Result<[Vec<u64>; 2]> {
 }
 
 #[test]
-fn a_client_is_told_the_addresses_of_the_listener_that_it_came_through() -> Result<()> {
+fn metadata_has_the_addresses_of_the_clients_listener() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3).network(Kind::Proxies), |cluster| {
         let (bound, advertised) = add_listener(cluster, "outside")?;
-        // Whoever has applied this has applied the last broker's listeners.
-        Cli::at(cluster.place(1)?.listen.to_string()).done(&["topic", "create", "barrier"]);
+        // A node that has applied this topic's creation has also applied the last broker's
+        // listeners.
+        Cli::at(cluster.addresses(1)?.listen.to_string()).done(&["topic", "create", "barrier"]);
         let outside: Vec<u64> = advertised.iter().map(|it| it.address.port().into()).collect();
-        assert_eq!(told_ports(bound[0].address)?, [outside.clone(), outside]);
-        let inside = (1..=3).map(|id| Ok(cluster.place(id)?.advertised.port().into()));
+        assert_eq!(advertised_ports(bound[0].address)?, [outside.clone(), outside]);
+        let inside = (1..=3).map(|id| Ok(cluster.addresses(id)?.advertised.port().into()));
         let inside: Vec<u64> = inside.collect::<Result<_>>()?;
-        assert_eq!(told_ports(cluster.place(1)?.listen)?, [inside.clone(), inside]);
+        assert_eq!(advertised_ports(cluster.addresses(1)?.listen)?, [inside.clone(), inside]);
         Ok(())
     })
 }
@@ -98,16 +99,16 @@ fn followers_use_the_replication_listener() -> Result<()> {
     cli.done(&["partition", "elect"]);
     let produce = ["produce", "orders", "--partition", "0", "--timeout", "1s"];
     cli.pipe(&produce[..4], b"replicated\n").exits(0);
-    proxy.change(|rules| rules.from_target.swallow = true);
+    proxy.change(|rules| rules.from_target.blackhole = true);
     ensure!(!cli.pipe(&produce, b"held up\n").is_done(), "replicated through the main address");
-    // The main address takes over.
+    // Without the proxy, replication falls back to the main address.
     drop(proxy);
     cli.pipe(&produce[..4], b"replicated again\n").exits(0);
     Ok(())
 }
 
 #[test]
-fn one_forwarded_port_serves_a_secured_cluster_with_the_callers_own_rights() -> Result<()> {
+fn one_forwarded_port_serves_a_secured_cluster_with_the_callers_acls() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let secure = dir.path().join("secure").display().to_string();
     Cli::at("127.0.0.1:1").done(&["cluster", "secure", &secure]);
@@ -133,7 +134,7 @@ fn one_forwarded_port_serves_a_secured_cluster_with_the_callers_own_rights() -> 
         let listed = listed.join(",");
         let read_listed = [&read[..], &["--brokers", &listed]].concat();
         assert_eq!(reader.done(&read_listed).text(), "order\n".repeat(3));
-        // The relaying broker itself may write everywhere.
+        // The user's ACLs must apply, although the relaying broker itself may write everywhere.
         for partition in ["0", "1", "2"] {
             let refused = reader.pipe(&["produce", "orders", "--partition", partition], b"no\n");
             refused.exits(1).says(&["user reader"]);
@@ -170,19 +171,19 @@ fn a_broker_leads_nothing_until_its_advertised_address_works() -> Result<()> {
         let fourth = cluster.add_node()?;
         cluster.create_topic(NewTopic::new("orders").partitions(4).replication_factor(3))?;
         cluster.terminate(fourth)?;
-        let swallow = |cluster: &mut Cluster, swallow| {
+        let blackhole = |cluster: &mut Cluster, blackhole| {
             let proxy = cluster.network().proxy(fourth).context("a proxy")?;
-            proxy.change(|rules| rules.to_target.swallow = swallow);
+            proxy.change(|rules| rules.to_target.blackhole = blackhole);
             anyhow::Ok(())
         };
-        swallow(cluster, true)?;
+        blackhole(cluster, true)?;
         cluster.spawn(fourth)?;
         cluster.await_listening(fourth)?;
         let says_why =
             |_: &_| cluster.broker(fourth).is_ok_and(|it| it.log().contains("stays fenced"));
         let metadata = cluster.await_metadata("the broker says why it waits", says_why)?;
         ensure!(metadata.brokers.iter().any(|it| it.id == fourth && it.fenced), "{metadata:?}");
-        swallow(cluster, false)?;
+        blackhole(cluster, false)?;
         cluster.await_ready(fourth)?;
         cluster.await_in_sync("orders")
     })

@@ -22,8 +22,8 @@ use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
 use tidemark_bucket::Catalog;
 use tidemark_tests::{
-    cli::{Cli, Ran},
-    cluster::{self, Cluster, ClusterConfig, PATIENCE},
+    cli::{Cli, CommandResult},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT},
 };
 
 /// The exit codes for a problem of the cluster, and for a command that did only part of its work.
@@ -69,7 +69,7 @@ impl Store {
     }
 }
 
-/// What a directory has with this extension, sorted.
+/// The files in a directory with this extension, sorted by name.
 fn files(dir: &Path, extension: Option<&str>) -> Result<Vec<PathBuf>> {
     let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
     let mut paths = paths.collect::<Result<Vec<_>>>()?;
@@ -79,12 +79,12 @@ fn files(dir: &Path, extension: Option<&str>) -> Result<Vec<PathBuf>> {
 }
 
 /// Runs a command whose arguments have no spaces.
-fn run(cli: &Cli, line: &str) -> Ran {
+fn run(cli: &Cli, line: &str) -> CommandResult {
     cli.run(&line.split(' ').collect::<Vec<_>>())
 }
 
 #[track_caller]
-fn done(cli: &Cli, line: &str) -> Ran {
+fn done(cli: &Cli, line: &str) -> CommandResult {
     cli.done(&line.split(' ').collect::<Vec<_>>())
 }
 
@@ -95,7 +95,7 @@ fn await_problem(cli: &Cli, words: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns a time after all that has been written and before all that will be.
+/// Returns a time that is after all earlier writes and before all later ones.
 fn moment(cli: &Cli) -> Result<u128> {
     sync(cli);
     let at_ms = UNIX_EPOCH.elapsed()?.as_millis() + 2;
@@ -103,10 +103,10 @@ fn moment(cli: &Cli) -> Result<u128> {
     Ok(at_ms)
 }
 
-/// One line of 1,000 bytes for each offset, which begins with that offset.
+/// Builds one line of 1,000 bytes for each offset. Each line begins with its offset.
 pub(crate) fn records(offsets: Range<u64>) -> String {
     offsets.fold(String::new(), |mut text, offset| {
-        writeln!(text, "{offset:<999}").expect("into memory");
+        writeln!(text, "{offset:<999}").expect("writing to a string cannot fail");
         text
     })
 }
@@ -120,7 +120,7 @@ fn sync(cli: &Cli) {
     cli.done(&["bucket", "status", "--sync", "--timeout", "1m"]);
 }
 
-/// The topic has exactly these records, each at its offset.
+/// Asserts that the topic has exactly these records, each at its offset.
 #[track_caller]
 pub(crate) fn assert_holds(cli: &Cli, topic: &str, offsets: Range<u64>) {
     let read = cli.done(&["consume", topic, "-e", "-f", "%o %v\n", "--timeout", "1m"]);
@@ -137,11 +137,11 @@ fn cluster_id(cli: &Cli) -> Result<String> {
     Ok(info["cluster_id"].as_str().context("no cluster id")?.to_owned())
 }
 
-/// Polls, because no event tells what brokers do in the background.
+/// Waits for a condition by polling, because brokers send no event for their background work.
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds()? {
-        ensure!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
+        ensure!(Instant::now() < deadline, "{what}: timed out after {TIMEOUT:?}");
         thread::sleep(Duration::from_millis(50));
     }
     Ok(())

@@ -10,10 +10,10 @@ use tidemark_client::NewTopic;
 use tidemark_protocol::NodeId;
 use tidemark_tests::{
     cli::Cli,
-    cluster::{self, Cluster, ClusterConfig, Disk, PATIENCE, view},
+    cluster::{self, Cluster, ClusterConfig, Disk, TIMEOUT, view},
     conformance::{
+        connection::{CLOSED, Connection},
         schema,
-        talk::{CLOSED, Connection},
     },
     effort,
     faults::Faults,
@@ -21,30 +21,33 @@ use tidemark_tests::{
     workload::{Workload, WorkloadConfig, verdict::verify},
 };
 
-/// Strikes in the ordinary run; `TIDEMARK_TEST_FAULTS` asks for more.
+/// The default number of faults, which `TIDEMARK_TEST_FAULTS` overrides.
 const FAULTS: u64 = 6;
-/// Kills in the ordinary run; `TIDEMARK_TEST_KILLS` asks for more.
+/// The default number of kills, which `TIDEMARK_TEST_KILLS` overrides.
 const KILLS: u64 = 3;
-/// Faults between two verdicts: what bounds a history.
-const CHAPTER_FAULTS: u64 = 25;
+/// The number of faults between two checks, which bounds the size of a history.
+const ROUND_FAULTS: u64 = 25;
 const PARTITIONS: u32 = 3;
-/// Topics created one after the other, for what happens to one in a few.
+/// How many topics are created in sequence, to catch a race that hits only some of them.
 const TOPICS: u32 = 15;
-/// When a new topic has acknowledged something on all partitions: well before a silent replica is given up.
+/// The deadline for a new topic's first acknowledgement in all partitions. It is well below the
+/// time after which an unresponsive replica leaves the ISR.
 const FIRST_ACKNOWLEDGED: Duration = Duration::from_secs(7);
-/// How long nothing has to be acknowledged for it to count as stopped: longer than any failover.
+/// Writes count as stopped if nothing is acknowledged for this long, which is longer than any
+/// failover.
 const STALL: Duration = Duration::from_secs(8);
 
-/// A broker stores no metadata. A script that believed its empty answers would create a topic again, or skip its backup.
+/// A node without the controller role stores no metadata. A script that trusted its empty responses
+/// would create a topic again, or skip its backup.
 #[test]
-fn a_broker_that_starts_without_a_controller_denies_no_topic() -> Result<()> {
+fn a_broker_without_metadata_does_not_report_topics_as_missing() -> Result<()> {
     cluster::with(ClusterConfig::apart(1, 1), |cluster| {
         cluster.create_topic(NewTopic::new("orders"))?;
         cluster.pause(1)?;
         cluster.kill(2)?;
         cluster.spawn(2)?;
         cluster.await_listening(2)?;
-        let listen = cluster.place(2)?.listen;
+        let listen = cluster.addresses(2)?.listen;
         let cli = Cli::at(listen.to_string());
         for command in [
             "topic list",
@@ -55,12 +58,12 @@ fn a_broker_that_starts_without_a_controller_denies_no_topic() -> Result<()> {
             "consume orders",
         ] {
             let words: Vec<_> = command.split(' ').chain(["--timeout", "1s"]).collect();
-            // It fails or times out. Neither success nor "not found" would be true.
+            // The command must fail or time out. Neither success nor "not found" would be true.
             cli.run(&words).exits_among(&[1, 5]);
         }
         let health = cli.run(&["cluster", "health"]);
         ensure!(health.exits(6).text().contains("node 2 is starting"), "{}", health.text());
-        // It says why it waits, although it is not in its own metadata.
+        // The broker explains why it is waiting, although it is not in its own metadata.
         for words in [&["broker", "describe"][..], &["broker", "describe", "2"]] {
             let described = cli.done(&[words, &["--output", "json"]].concat()).json();
             ensure!(described["id"] == 2 && described["ready"] == false, "{described}");
@@ -71,10 +74,10 @@ fn a_broker_that_starts_without_a_controller_denies_no_topic() -> Result<()> {
 
         let apis = schema::load()?;
         let mut connection = Connection::open(listen)?;
-        let metadata = apis.get("Metadata").context("Kafka describes it")?;
+        let metadata = apis.get("Metadata").context("the API is in Kafka's schemas")?;
         connection.send(metadata, 1, &json!({"topics": null}), true)?;
-        let answer = connection.receive()?;
-        ensure!(answer == CLOSED, "Kafka's clients hear {answer}");
+        let response = connection.receive()?;
+        ensure!(response == CLOSED, "Kafka clients get {response}");
 
         cluster.resume(1)?;
         cluster.await_ready(2)?;
@@ -93,7 +96,7 @@ fn a_killed_leader_is_replaced_and_comes_back_in_sync() -> Result<()> {
             let leader = cluster.await_leader("ledger", index, None)?;
             cluster.kill(leader)?;
             cluster.await_leader("ledger", index, Some(leader))?;
-            workload.await_progress(PATIENCE).with_context(|| format!("kill {kill}"))?;
+            workload.await_progress(TIMEOUT).with_context(|| format!("kill {kill}"))?;
             cluster.heal()?;
             cluster.await_in_sync("ledger")?;
         }
@@ -111,7 +114,7 @@ fn a_killed_controller_is_replaced_and_topics_can_be_created() -> Result<()> {
             cluster.kill(controller)?;
             cluster.await_controller(Some(controller))?;
             cluster.create_topic(replicated(&format!("after-kill-{kill}"), 2))?;
-            workload.await_progress(PATIENCE).with_context(|| format!("kill {kill}"))?;
+            workload.await_progress(TIMEOUT).with_context(|| format!("kill {kill}"))?;
             cluster.heal()?;
         }
         verify(cluster, workload, "ledger").map(drop)
@@ -136,21 +139,21 @@ fn the_replicas_of_new_topics_follow_at_once() -> Result<()> {
         for number in 0..TOPICS {
             let topic = format!("new-{number}");
             cluster.create_topic(replicated(&topic, 3))?;
-            // The first acknowledgement waits for all replicas: one that does not follow is waited for until it has
-            // fallen out of sync, ten seconds by default.
+            // The first acknowledgement waits for all replicas. A replica that does not follow
+            // delays it until it falls out of sync, which takes ten seconds by default.
             let workload =
                 Workload::start(cluster.client_config(), WorkloadConfig::new(&topic, PARTITIONS))?;
-            let waited = workload.await_progress(PATIENCE)?;
+            let waited = workload.await_progress(TIMEOUT)?;
             ensure!(waited < FIRST_ACKNOWLEDGED, "{topic}: acknowledged only after {waited:?}");
         }
         Ok(())
     })
 }
 
-/// A registration that a dead process had sent arrives when the next one runs and is silent for a moment: the one that runs
-/// has to register again, and nothing it said before that counts any more.
+/// A registration from a dead process arrives while its successor is running but briefly
+/// unresponsive. The successor has to register again, and its earlier state no longer counts.
 #[test]
-fn a_broker_that_was_registered_over_follows_again() -> Result<()> {
+fn a_broker_whose_registration_was_replaced_replicates_again() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3).flag("initial-feature-level", "2"), |cluster| {
         let workload = begin(cluster, "ledger")?;
         let controller = cluster.await_controller(None)?;
@@ -180,19 +183,19 @@ fn a_lost_majority_stops_writes_and_its_return_resumes_them() -> Result<()> {
 }
 
 #[test]
-fn controllers_that_are_no_brokers_come_and_go_and_say_whether_their_quorum_works() -> Result<()> {
+fn dedicated_controllers_fail_over_and_report_the_quorums_health() -> Result<()> {
     cluster::with(ClusterConfig::apart(3, 3), |cluster| {
         let workload = begin(cluster, "ledger")?;
         let first = cluster.await_controller(None)?;
-        ensure!(!cluster.is_broker(first), "node {first} is no controller");
+        ensure!(!cluster.is_broker(first), "node {first} is not a controller");
         // Clients know the addresses of brokers only.
         let broker = cluster.await_leader("ledger", 0, None)?;
-        let through_broker = Cli::at(cluster.place(broker)?.advertised.to_string());
+        let through_broker = Cli::at(cluster.addresses(broker)?.advertised.to_string());
         through_broker.done(&["cluster", "quorum"]);
         cluster.kill(first)?;
         let second = cluster.await_controller(Some(first))?;
         cluster.create_topic(replicated("with-two-controllers", 3))?;
-        workload.await_progress(PATIENCE).context("with two controllers of three")?;
+        workload.await_progress(TIMEOUT).context("with two controllers of three")?;
         let up = |cluster: &Cluster| {
             let ids = cluster.ids().into_iter();
             ids.filter(|id| cluster.is_up(*id)).collect::<Vec<_>>()
@@ -206,16 +209,16 @@ fn controllers_that_are_no_brokers_come_and_go_and_say_whether_their_quorum_work
             cluster.await_health(id, Some("controller"))?;
         }
         // A leader continues as long as the controller need not decide anything.
-        workload.await_progress(PATIENCE).context("with one controller of three")?;
+        workload.await_progress(TIMEOUT).context("with one controller of three")?;
         cluster.start_node(second)?;
         for id in up(cluster) {
             cluster.await_health(id, None)?;
         }
-        // Now something has to be decided.
+        // Killing a leader now requires a decision by the controller.
         let leader = cluster.await_leader("ledger", 0, None)?;
         cluster.kill(leader)?;
         cluster.await_leader("ledger", 0, Some(leader))?;
-        workload.await_progress(PATIENCE).context("without a broker and a controller")?;
+        workload.await_progress(TIMEOUT).context("without a broker and a controller")?;
         verify(cluster, workload, "ledger").map(drop)
     })
 }
@@ -228,16 +231,16 @@ fn a_follower_with_a_full_disk_does_not_stop_the_others() -> Result<()> {
 }
 
 #[test]
-fn a_leader_with_a_full_disk_has_others_lead() -> Result<()> {
+fn a_leader_with_a_full_disk_gives_up_leadership() -> Result<()> {
     fill_a_disk(|_, leader| Ok(leader))
 }
 
-/// Fills the disk of a node that `whose` chooses, when it knows the leader.
+/// Fills the disk of the node that `whose` chooses, given the leader.
 fn fill_a_disk(whose: impl FnOnce(&Cluster, NodeId) -> Result<NodeId>) -> Result<()> {
     let disk = Disk::Memory("size=200m".to_owned());
     let config = ClusterConfig::nodes(3).disk(disk).flag("disk-reserve-bytes", "8MiB");
     cluster::with(config, |cluster| {
-        // Of a single partition all but one are followers and nothing else.
+        // With a single partition, every node but one is only a follower.
         cluster.create_topic(replicated("ledger", 3).partitions(1))?;
         let workload = work(cluster, "ledger", 1)?;
         cluster.await_in_sync("ledger")?;
@@ -245,7 +248,7 @@ fn fill_a_disk(whose: impl FnOnce(&Cluster, NodeId) -> Result<NodeId>) -> Result
         let full = whose(cluster, leader)?;
         cluster.fill_disk(full)?;
         cluster.await_leader("ledger", 0, Some(full))?;
-        workload.await_progress(PATIENCE).context("with a full disk")?;
+        workload.await_progress(TIMEOUT).context("with a full disk")?;
         cluster.empty_disk(full)?;
         verify(cluster, workload, "ledger").map(drop)
     })
@@ -260,15 +263,15 @@ fn the_active_controller_is_removed_and_added_again() -> Result<()> {
         cluster.cli().done(&["cluster", "remove-controller", &id, "--yes"]);
         ensure!(!cluster.voters()?.contains(&removed), "still among {:?}", cluster.voters()?);
         cluster.await_controller(Some(removed))?;
-        // It is a broker as before.
+        // The removed controller still works as a broker.
         cluster.create_topic(replicated("without-a-vote", 3))?;
         cluster.await_in_sync("without-a-vote")?;
-        workload.await_progress(PATIENCE).context("with two controllers")?;
+        workload.await_progress(TIMEOUT).context("with two controllers")?;
 
-        let address = cluster.place(removed)?.advertised.to_string();
+        let address = cluster.addresses(removed)?.advertised.to_string();
         cluster.cli().done(&["cluster", "add-controller", &id, &address]);
         ensure!(cluster.voters()? == cluster.ids(), "only {:?}", cluster.voters()?);
-        // Now either of the others can be done without.
+        // Now the quorum can lose either of the other two.
         let other = cluster.await_controller(Some(removed))?;
         cluster.kill(other)?;
         cluster.await_controller(Some(other))?;
@@ -285,7 +288,7 @@ fn a_controller_that_was_removed_while_it_was_down_comes_back_as_a_broker() -> R
         cluster.kill(removed)?;
         let id = removed.to_string();
         cluster.cli().done(&["cluster", "remove-controller", &id, "--yes"]);
-        // No controller talks to it any more.
+        // No controller contacts the removed node any more.
         cluster.heal()?;
         cluster.await_in_sync("ledger")?;
         ensure!(!cluster.voters()?.contains(&removed), "still among {:?}", cluster.voters()?);
@@ -295,7 +298,8 @@ fn a_controller_that_was_removed_while_it_was_down_comes_back_as_a_broker() -> R
 
 #[test]
 fn a_replica_that_was_cut_off_for_a_while_is_in_sync_again() -> Result<()> {
-    // Later than connections are given up over which nothing arrives: it is about the next ones.
+    // These timeouts are longer than the one that closes silent connections, because the test is
+    // about the connections that replace them.
     let config = ClusterConfig::nodes(3).flag("replica-lag-timeout", "3s");
     cluster::with(config.flag("broker-session-timeout", "4s"), |cluster| {
         let workload = begin(cluster, "ledger")?;
@@ -308,7 +312,7 @@ fn a_replica_that_was_cut_off_for_a_while_is_in_sync_again() -> Result<()> {
                 let partition = view::partition(metadata, "ledger", 0);
                 partition.is_some_and(|partition| partition.isr.len() < 3)
             })?;
-            // Nothing else happens that would make them talk to each other.
+            // No other event prompts the two nodes to reconnect.
             cluster.heal()?;
             cluster.await_in_sync("ledger").with_context(|| format!("{from:?} to {to:?}"))?;
         }
@@ -335,7 +339,7 @@ fn a_fourth_broker_takes_partitions_under_load_and_gives_them_back() -> Result<(
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         let workload = begin(cluster, "ledger")?;
         let fourth = cluster.add_node()?;
-        let (id, address) = (fourth.to_string(), cluster.place(fourth)?.advertised.to_string());
+        let (id, address) = (fourth.to_string(), cluster.addresses(fourth)?.advertised.to_string());
         cluster.cli().run(&["cluster", "add-controller", &id, &address]).exits(1).says(&["roles"]);
         for index in 0..PARTITIONS {
             move_partition(
@@ -345,13 +349,13 @@ fn a_fourth_broker_takes_partitions_under_load_and_gives_them_back() -> Result<(
                 &[fourth, 1 + index % 3, 1 + (index + 1) % 3],
             )?;
             cluster.await_in_sync("ledger")?;
-            workload.await_progress(PATIENCE).context("while partitions move")?;
+            workload.await_progress(TIMEOUT).context("while partitions move")?;
         }
         ensure!(replicas_on(cluster, fourth)? == PARTITIONS as usize, "not moved");
         drain(cluster, fourth)?;
         ensure!(replicas_on(cluster, fourth)? == 0, "not drained");
         cluster.terminate(fourth)?;
-        workload.await_progress(PATIENCE).context("after one has left")?;
+        workload.await_progress(TIMEOUT).context("after one has left")?;
         verify(cluster, workload, "ledger").map(drop)
     })
 }
@@ -359,40 +363,41 @@ fn a_fourth_broker_takes_partitions_under_load_and_gives_them_back() -> Result<(
 #[test]
 fn a_broker_that_lost_its_disk_catches_up() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
-        // No controller: whose disk a quorum can do without, but which it does not let vote again.
+        // The wiped node is not a controller, so this tests only its replicas.
         let fourth = cluster.add_node()?;
         cluster.create_topic(replicated("ledger", 4))?;
         let workload = work(cluster, "ledger", PARTITIONS)?;
         cluster.await_in_sync("ledger")?;
         cluster.kill(fourth)?;
         cluster.wipe(fourth)?;
-        workload.await_progress(PATIENCE)?;
+        workload.await_progress(TIMEOUT)?;
         verify(cluster, workload, "ledger").map(drop)
     })
 }
 
-/// Strikes until there were enough, with a verdict and a new topic now and then.
+/// Injects the requested number of faults, in rounds that each have a new topic and a check of the
+/// history.
 fn survive_faults(network: Kind, seed: u64) -> Result<()> {
     let wanted = effort::faults(FAULTS)?;
     let seed = effort::seed(seed)?;
     let config = ClusterConfig::nodes(3).network(network);
     let survived = cluster::with(config, |cluster| {
-        let (mut done, mut chapter) = (0, 0);
+        let (mut done, mut round) = (0, 0);
         while done < wanted {
-            let topic = format!("chapter-{chapter}");
-            let faults = (wanted - done).min(CHAPTER_FAULTS);
-            done += survive_chapter(cluster, &topic, (seed + chapter, faults))?;
-            // The processes were ended to read their files.
+            let topic = format!("round-{round}");
+            let faults = (wanted - done).min(ROUND_FAULTS);
+            done += survive_round(cluster, &topic, (seed + round, faults))?;
+            // The check has killed the processes to read their files.
             cluster.heal()?;
             cluster.cli().done(&["topic", "delete", &topic, "--yes"]);
-            chapter += 1;
+            round += 1;
         }
         Ok(())
     });
     survived.with_context(|| format!("TIDEMARK_TEST_SEED={seed}"))
 }
 
-fn survive_chapter(cluster: &mut Cluster, topic: &str, (seed, wanted): (u64, u64)) -> Result<u64> {
+fn survive_round(cluster: &mut Cluster, topic: &str, (seed, wanted): (u64, u64)) -> Result<u64> {
     let workload = begin(cluster, topic)?;
     let mut faults = Faults::new(seed, topic);
     let struck = RefCell::default();
@@ -409,17 +414,17 @@ fn survive(
 ) -> Result<()> {
     let topic = faults.topic().to_owned();
     while faults.total() < wanted {
-        faults.strike(cluster, |fault| {
+        faults.inject_round(cluster, |fault| {
             workload.note(&fault);
             struck.borrow_mut().push(fault);
         })?;
         cluster.check_processes()?;
-        workload.note("mended");
-        cluster.mend()?;
+        workload.note("faults cleared");
+        cluster.clear_faults()?;
         if faults.grants_recovery() {
             cluster.heal()?;
             cluster.await_in_sync(&topic)?;
-            workload.await_progress(PATIENCE)?;
+            workload.await_progress(TIMEOUT)?;
         }
     }
     let report = verify(cluster, workload, &topic)?;
@@ -427,7 +432,7 @@ fn survive(
     Ok(())
 }
 
-/// A topic with three replicas and clients at work on it.
+/// Creates a topic with three replicas, and starts a workload on it.
 fn begin(cluster: &Cluster, topic: &str) -> Result<Workload> {
     cluster.create_topic(replicated(topic, 3))?;
     let workload = work(cluster, topic, PARTITIONS)?;
@@ -437,14 +442,14 @@ fn begin(cluster: &Cluster, topic: &str) -> Result<Workload> {
 
 fn replicated(topic: &str, replicas: u16) -> NewTopic {
     let topic = NewTopic::new(topic).partitions(PARTITIONS).replication_factor(replicas);
-    // Small segments, so that faults meet rolls.
+    // Segments are small so that some faults coincide with a segment roll.
     topic.setting("min_insync_replicas", "2").setting("segment_bytes", "1MiB")
 }
 
 fn work(cluster: &Cluster, topic: &str, partitions: u32) -> Result<Workload> {
     let config = WorkloadConfig::new(topic, partitions);
     let workload = Workload::start(cluster.client_config(), config)?;
-    workload.await_progress(PATIENCE)?;
+    workload.await_progress(TIMEOUT)?;
     Ok(workload)
 }
 

@@ -20,7 +20,7 @@ use tidemark_tests::{
     process::{Broker, BrokerConfig},
 };
 
-/// A broker of the test's own, and the command line that talks to it.
+/// A broker for one test, and a command line that connects to it.
 struct Bench {
     cli: Cli,
     broker: Broker,
@@ -37,20 +37,22 @@ fn bench_with(change: impl FnOnce(BrokerConfig) -> BrokerConfig) -> Result<Bench
     Ok(Bench { cli: Cli::new(&broker), broker, _dir: dir })
 }
 
-/// With a disk of its own that has room: how full the machine's is decides nothing.
+/// Starts the broker on a private file system with free space, so that the machine's disk usage
+/// does not affect its health.
 fn bench_in_health() -> Result<Bench> {
     bench_with(|config| config.mount("size=256m").flag("disk-reserve-bytes", "8MiB"))
 }
 
-/// Each on a line of its own.
+/// Formats each item on its own line.
 fn lines(items: impl IntoIterator<Item = impl Display>) -> String {
     items.into_iter().fold(String::new(), |mut text, item| {
-        fmt::Write::write_fmt(&mut text, format_args!("{item}\n")).expect("into memory");
+        fmt::Write::write_fmt(&mut text, format_args!("{item}\n"))
+            .expect("writing to a string cannot fail");
         text
     })
 }
 
-/// A topic of one partition with the numbers from 0 on as values, so that a record's value is its offset.
+/// Creates a topic with one partition, in which each record's value is its offset.
 fn numbers(cli: &Cli, topic: &str, count: u32) {
     cli.done(&["topic", "create", topic]);
     let lines = lines(0..count);
@@ -60,7 +62,7 @@ fn numbers(cli: &Cli, topic: &str, count: u32) {
 // ---- Exit codes and what to do next -------------------------------------------------------------------------------------
 
 #[test]
-fn what_is_not_there_is_exit_code_3_with_the_nearest_name() -> Result<()> {
+fn a_missing_resource_is_exit_code_3_with_the_nearest_name() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     cli.done(&["topic", "create", "orders", "payments"]);
     for verb in
@@ -115,7 +117,7 @@ fn a_conflict_is_exit_code_4_unless_the_flag_accepts_it() -> Result<()> {
 }
 
 #[test]
-fn what_cannot_be_undone_is_shown_and_needs_a_yes() -> Result<()> {
+fn destructive_commands_show_their_effect_and_need_confirmation() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     numbers(cli, "orders", 10);
     let delete = cli.run(&["topic", "delete", "orders"]);
@@ -139,17 +141,17 @@ fn what_cannot_be_undone_is_shown_and_needs_a_yes() -> Result<()> {
 }
 
 #[test]
-fn without_a_broker_it_says_how_to_get_one() -> Result<()> {
+fn an_unreachable_broker_gives_an_error_with_a_hint() -> Result<()> {
     let port = Port::reserve()?;
     let free = port.address.to_string();
     let refused = Cli::at(free.as_str()).run(&["topic", "list"]);
     refused.exits(1).says(&[&free, "tidemarkd", "--brokers", "TIDEMARK_BROKERS"]);
-    // Listens and never answers.
+    // This server listens but never responds.
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let address = silent.local_addr()?.to_string();
     let timed_out = Cli::at(address.as_str()).run(&["topic", "list", "--timeout", "200ms"]);
     timed_out.exits(5).says(&[&address, "did not accept a connection within"]);
-    // Speaks something else.
+    // This port speaks another protocol.
     let Bench { cli, broker, .. } = &bench()?;
     let http = broker.http_address().to_string();
     cli.run(&["-b", &http, "topic", "list"]).exits(1).says(&["does not speak", "9092"]);
@@ -157,10 +159,10 @@ fn without_a_broker_it_says_how_to_get_one() -> Result<()> {
 }
 
 #[test]
-fn a_cluster_in_trouble_is_exit_code_6_with_the_reason() -> Result<()> {
+fn a_degraded_cluster_is_exit_code_6_with_the_reason() -> Result<()> {
     let Bench { cli, .. } = &bench_in_health()?;
     assert_eq!(cli.done(&["cluster", "health", "-o", "name"]).text(), "healthy\n");
-    // No machine has this much free.
+    // No machine has this much free space.
     let Bench { cli, .. } = &bench_with(|config| config.flag("disk-reserve-bytes", "1000TiB"))?;
     let degraded = cli.run(&["cluster", "health", "-o", "json"]);
     let problems = degraded.exits(6).json()["problems"].to_string();
@@ -170,7 +172,7 @@ fn a_cluster_in_trouble_is_exit_code_6_with_the_reason() -> Result<()> {
 }
 
 #[test]
-fn what_was_done_in_part_is_exit_code_7() -> Result<()> {
+fn partial_success_is_exit_code_7() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     cli.done(&["topic", "create", "orders"]);
     let described = cli.run(&["topic", "describe", "orders", "nothing", "-o", "name"]);
@@ -178,7 +180,8 @@ fn what_was_done_in_part_is_exit_code_7() -> Result<()> {
     let produced = cli.pipe(&["produce", "orders", "-K", "="], b"a=1\nb\nc=3\n");
     produced.exits(7).says(&["1 record ", "record 2 has no key delimiter"]);
     assert_eq!(cli.done(&["consume", "orders", "-e", "-f", "%k=%v\\n"]).text(), "a=1\n");
-    // A batch that the topic does not take: those around it are in, and it is said which is not.
+    // The topic rejects one oversized batch. The records around it are written, and the command
+    // reports the failure.
     let large = [b"small\n".to_vec(), vec![b'x'; 2 << 20], b"\n".to_vec()].concat();
     cli.pipe(&["produce", "orders"], &large).exits(7).says(&["1 record failed", "max_batch_bytes"]);
     Ok(())
@@ -187,7 +190,7 @@ fn what_was_done_in_part_is_exit_code_7() -> Result<()> {
 // ---- Results for people and for programs --------------------------------------------------------------------------------
 
 #[test]
-fn every_result_has_a_form_for_people_for_programs_and_for_shell_loops() -> Result<()> {
+fn results_are_printed_as_tables_json_or_names() -> Result<()> {
     let Bench { cli, .. } = &bench_in_health()?;
     cli.done(&["topic", "create", "orders", "payments", "--partitions", "2"]);
     let table = cli.done(&["topic", "list"]);
@@ -242,11 +245,11 @@ fn settings_are_altered_and_go_back_to_their_defaults() -> Result<()> {
 
 // ---- Records in and out -------------------------------------------------------------------------------------------------
 
-/// Topic, flags of `produce`, its input, a format, and what `consume` prints in that format.
+/// The topic, the flags and input of `produce`, a format, and what `consume` prints in that format.
 type Case<'a> = (&'a str, &'a [&'a str], &'a [u8], &'a str, &'a [u8]);
 
 #[test]
-fn lines_come_back_as_they_went_in() -> Result<()> {
+fn consume_returns_produced_lines_unchanged() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     let cases: &[Case<'_>] = &[
         ("empty-lines", &[], b"one\n\nthree\n", "%v\\n", b"one\n\nthree\n"),
@@ -273,7 +276,7 @@ fn lines_come_back_as_they_went_in() -> Result<()> {
 }
 
 #[test]
-fn files_are_read_in_order_and_every_codec_brings_the_same_back() -> Result<()> {
+fn produce_reads_files_in_order_and_every_codec_round_trips() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     let dir = tempfile::tempdir()?;
     let (first, second) = (lines(0..20_000), lines(20_000..40_000));
@@ -324,7 +327,7 @@ fn json_lines_make_the_round_trip_with_keys_headers_times_and_bytes() -> Result<
         (&"/w==".into(), &"AP8=".into())
     );
     assert_eq!(records[3]["value"], r#"{"spelled":  1.50}"#);
-    // A misspelt field is not a record without a value.
+    // A misspelt field is an error, rather than a record without a value.
     cli.pipe(&["produce", "first", "--json"], b"{\"valu\":1}\n").exits(1).says(&["line 1", "valu"]);
     Ok(())
 }
@@ -351,7 +354,7 @@ fn positions_and_ranges_choose_the_records() -> Result<()> {
         ("98:200", "98 99"),
         ("200:300", ""),
     ] {
-        // The end is where it stops, whether or not the range says so.
+        // With `-e` the command stops at the end of the partition, even if the range has no end.
         assert_eq!(values(&["--offset", position, "-e"]), expected, "--offset {position}");
         if position.split_once(':').is_some_and(|(_, to)| !to.is_empty()) {
             assert_eq!(
@@ -430,7 +433,7 @@ fn a_format_prints_every_part_of_a_record() -> Result<()> {
 
 // ---- In a pipeline ------------------------------------------------------------------------------------------------------
 
-/// A command whose output is cut off after its first line.
+/// Starts a command, and closes its output after the first line.
 fn first_line_only(cli: &Cli, arguments: &[&str]) -> Result<(String, Child)> {
     let mut child = cli.command(arguments).spawn()?;
     let mut line = String::new();
@@ -440,12 +443,13 @@ fn first_line_only(cli: &Cli, arguments: &[&str]) -> Result<(String, Child)> {
 }
 
 #[test]
-fn a_reader_that_goes_away_ends_a_command_quietly() -> Result<()> {
+fn a_closed_output_pipe_ends_a_command_quietly() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     numbers(cli, "n", 200_000);
     let cases = [
         &["consume", "n", "-e"][..],
-        // Follows a topic to which nothing more comes: nothing will be written that could fail.
+        // This one follows a topic that gets no more records, so no write can reveal the closed
+        // pipe.
         &["consume", "n", "--offset", "199999"],
         &["completion", "bash"],
     ];
@@ -460,7 +464,7 @@ fn a_reader_that_goes_away_ends_a_command_quietly() -> Result<()> {
 }
 
 #[test]
-fn following_prints_what_arrives_as_it_arrives() -> Result<()> {
+fn consume_prints_new_records_as_they_arrive() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     cli.done(&["topic", "create", "t"]);
     let mut child = cli.command(&["consume", "t", "-n", "2"]).spawn()?;
@@ -474,7 +478,7 @@ fn following_prints_what_arrives_as_it_arrives() -> Result<()> {
 }
 
 #[test]
-fn a_pipeline_goes_on_over_a_kill_of_the_broker() -> Result<()> {
+fn produce_and_consume_continue_after_the_broker_is_killed() -> Result<()> {
     let Bench { cli, broker, _dir } = bench()?;
     cli.done(&["topic", "create", "t"]);
     let mut producing = cli.command(&["produce", "t"]).stdin(Stdio::piped()).spawn()?;
@@ -485,7 +489,7 @@ fn a_pipeline_goes_on_over_a_kill_of_the_broker() -> Result<()> {
     assert_eq!(lines.next().context("a line")??, "before");
     let _broker = broker.kill()?.start()?;
     writeln!(input, "after")?;
-    // If the kill came between the record and its acknowledgement, it was sent once more.
+    // If the kill came between the write and its acknowledgement, the record was sent again.
     let next = lines.find(|line| !line.as_ref().is_ok_and(|line| line == "before"));
     assert_eq!(next.context("a line after the restart")??, "after");
     drop((input, lines));

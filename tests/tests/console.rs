@@ -17,10 +17,11 @@ use tidemark_tests::{
     tools::{check_script, python, require_chromium},
 };
 
-/// Names and texts that a page, a spreadsheet or a terminal could obey.
+/// Names and values that a web page, a spreadsheet or a terminal could interpret as commands.
 const MISLEADING: [&str; 3] = ["<script>document.title='gone'</script>", "=1+1", "\x1b[2J"];
 
-/// Records as people have them, and some that are made to mislead whatever shows them.
+/// Writes typical records, and some that try to inject markup or commands into whatever displays
+/// them.
 async fn fill(address: &str) -> Result<()> {
     let client = Client::connect(ClientConfig::new(address)).await?;
     client.admin().create_topic(NewTopic::new("orders").partitions(2)).await?;
@@ -73,7 +74,7 @@ async fn fill(address: &str) -> Result<()> {
     Ok(())
 }
 
-/// The share group `mailer`, with two dead letters.
+/// Creates the share group `mailer`, with two dead letters.
 fn fail_jobs(cli: &Cli) {
     cli.done(&["topic", "create", "jobs", "--partitions", "1"]);
     cli.done(&["group", "alter", "mailer", "--dead-letters", "dead"]);
@@ -83,7 +84,7 @@ fn fail_jobs(cli: &Cli) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn people_find_their_way_in_a_browser() -> Result<()> {
+async fn the_consoles_pages_work_in_a_browser() -> Result<()> {
     require_chromium()?;
     let dir = tempfile::tempdir()?;
     let broker = BrokerConfig::new(dir.path())?.flag("console", "write").start()?;
@@ -116,13 +117,13 @@ fn an_overview_without_a_login_hides_users_and_the_audit_log() -> Result<()> {
     let get = |path: &str| http::get(broker.http_address(), &format!("/console/api/{path}"));
     assert_eq!(get("subjects")?.status, 200);
     for path in ["access/users", "access/acls", "access/quotas", "access/topic?topic=a", "audit"] {
-        let answer = get(path)?;
-        assert!(answer.status == 403 && answer.body.contains("--console read"), "{path}");
+        let response = get(path)?;
+        assert!(response.status == 403 && response.body.contains("--console read"), "{path}");
     }
     Ok(())
 }
 
-/// A broker with two records of 40 kB in `orders`, each in a batch of its own.
+/// Starts a broker with two records of 40 kB in `orders`, each in its own batch.
 fn with_two_records(dir: &Path) -> Result<(Broker, Cli)> {
     let broker = BrokerConfig::new(dir)?.start()?;
     let cli = Cli::new(&broker);
@@ -134,14 +135,14 @@ fn with_two_records(dir: &Path) -> Result<(Broker, Cli)> {
 }
 
 #[test]
-fn a_list_lacks_no_record_that_the_broker_sends_late() -> Result<()> {
+fn a_record_list_is_complete_when_the_broker_throttles() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (broker, cli) = with_two_records(dir.path())?;
-    // The first record costs a pause of three seconds.
+    // With this quota, the first record causes three seconds of throttling.
     cli.done(&["quota", "set", "--user", "*", "--consume", "10000"]);
-    let answer = http::get(broker.http_address(), "/console/api/records?topic=orders")?;
-    let list: Value = serde_json::from_str(&answer.body)?;
-    assert_eq!(list["records"].as_array().map(Vec::len), Some(2), "{}", answer.status);
+    let response = http::get(broker.http_address(), "/console/api/records?topic=orders")?;
+    let list: Value = serde_json::from_str(&response.body)?;
+    assert_eq!(list["records"].as_array().map(Vec::len), Some(2), "{}", response.status);
     Ok(())
 }
 
@@ -151,8 +152,8 @@ fn an_offset_behind_the_end_is_refused_without_a_read() -> Result<()> {
     let (broker, _cli) = with_two_records(dir.path())?;
     for offset in [2, 3, u64::MAX] {
         let path = format!("/console/api/record?topic=orders&partition=0&offset={offset}");
-        let answer = http::get(broker.http_address(), &path)?;
-        assert_eq!(answer.status, 404, "{}", answer.body);
+        let response = http::get(broker.http_address(), &path)?;
+        assert_eq!(response.status, 404, "{}", response.body);
     }
     let read = broker.metric(r#"tidemark_records_out_total{topic="orders",protocol="native"}"#)?;
     assert_eq!(read, Some(0.0));
@@ -166,7 +167,7 @@ async fn a_list_ends_at_the_marker_of_a_transaction() -> Result<()> {
     let client = Client::connect(ClientConfig::new(broker.address())).await?;
     let mut producer = client.transactional_producer(TransactionalConfig::new("one")).await?;
     for value in ["c", "d"] {
-        // The second waits for the marker of the first, at offset 3.
+        // The second transaction waits for the marker of the first, which is at offset 3.
         producer.begin()?;
         producer.send(ProducerRecord::to("orders").value(value)).await?.await?;
         producer.commit().await?;

@@ -21,7 +21,7 @@ use tidemark_tests::{
 const LABELS_OF_PROMETHEUS: &[&str] = &["job", "instance", "le"];
 /// Metrics of Prometheus itself.
 const METRICS_OF_PROMETHEUS: &[&str] = &["up"];
-/// Environment variables that are no settings of the broker.
+/// Environment variables that are not broker settings.
 const OTHER_VARIABLES: &[&str] = &["TIDEMARK_BROKERS", "TIDEMARK_LOG"];
 
 #[test]
@@ -60,7 +60,8 @@ fn prometheus_understands_its_configuration_the_alerts_and_every_query() -> Resu
     };
     check("config", &root().join("deploy/prometheus/prometheus.yml"))?;
     check("rules", &root().join("deploy/prometheus/alerts.yml"))?;
-    // As rules, since only those are checked without a server. The variables are Grafana's, and so is `label_values`.
+    // The queries are checked as rules, because promtool checks only those without a server. The
+    // variables and `label_values` belong to Grafana.
     let queries = expressions().into_iter().map(|(_, expression)| expression);
     let queries = queries.filter(|expression| !expression.starts_with("label_values("));
     let rules: Vec<Value> = queries
@@ -79,7 +80,7 @@ fn prometheus_understands_its_configuration_the_alerts_and_every_query() -> Resu
 #[test]
 fn every_metric_that_the_documents_mention_exists() {
     let known = metrics();
-    // Filters of the log name crates.
+    // Log filters contain crate names, which look like metrics.
     let crates: BTreeSet<String> = tracked("Cargo.toml")
         .iter()
         .filter_map(|path| Some(Path::new(path).parent()?.file_name()?.to_str()?.to_owned()))
@@ -97,7 +98,7 @@ fn every_metric_that_the_documents_mention_exists() {
 }
 
 #[test]
-fn every_alert_says_how_bad_it_is_what_has_happened_and_what_it_means() {
+fn every_alert_has_a_severity_a_summary_and_a_description() {
     let mut names = BTreeSet::new();
     for rule in rules().into_iter().filter(|rule| rule["record"].is_null()) {
         let name = rule["alert"].as_str().expect("a name").to_owned();
@@ -105,10 +106,10 @@ fn every_alert_says_how_bad_it_is_what_has_happened_and_what_it_means() {
         assert!(["page", "ticket"].contains(&text("labels", "severity").as_str()), "{name}");
         assert!(!text("annotations", "summary").is_empty(), "{name}");
         assert!(text("annotations", "description").ends_with('.'), "{name}");
-        assert!(names.insert(name.clone()), "{name} is there twice");
+        assert!(names.insert(name.clone()), "{name} is defined twice");
     }
     assert!(names.len() >= 20, "{} alerts", names.len());
-    // Each leads to the page that says what to do.
+    // Each alert must appear on the page that says what to do about it.
     let page = read("docs/operations/monitoring.md");
     let explained = page.split("### What to do about each alert").nth(1).expect("there is a table");
     let explained: BTreeSet<_> = words(explained).collect();
@@ -119,7 +120,7 @@ fn every_alert_says_how_bad_it_is_what_has_happened_and_what_it_means() {
 }
 
 #[test]
-fn every_panel_of_the_dashboard_has_a_query_and_a_place_of_its_own() {
+fn every_dashboard_panel_has_a_query_and_overlaps_no_other() {
     let dashboard = dashboard();
     let mut taken = BTreeSet::new();
     for panel in dashboard["panels"].as_array().expect("panels") {
@@ -147,13 +148,13 @@ fn every_variable_is_a_setting() {
         let text = read(&path);
         for word in words(&text).filter(|word| word.starts_with("TIDEMARK_")) {
             let is_known = settings.contains(word) || OTHER_VARIABLES.contains(&word);
-            assert!(is_known, "{path}: {word} is no setting");
+            assert!(is_known, "{path}: {word} is not a setting");
         }
     }
 }
 
 #[test]
-fn every_yaml_reads_and_gives_nobody_privileges() {
+fn every_yaml_file_parses_and_grants_no_privileges() {
     let is_yaml = |path: &&String| [".yml", ".yaml"].iter().any(|end| path.ends_with(end));
     for path in shipped().iter().filter(is_yaml) {
         // Helm templates are YAML only once they are rendered, which `.ci/long chart` checks.
@@ -179,7 +180,8 @@ fn every_image_has_a_version() {
             let Some(image) = image.and_then(|rest| rest.split_whitespace().next()) else {
                 continue;
             };
-            // A stage of the same file, by a variable, or the Helm chart's value.
+            // Skip images that come from a variable: a stage of the same file, or a value of the
+            // Helm chart.
             if image.starts_with("${") || image.starts_with("\"{{") {
                 continue;
             }
@@ -193,7 +195,8 @@ fn every_image_has_a_version() {
     assert_eq!(ours.into_iter().collect::<Vec<_>>(), [version], "the version of the workspace");
 }
 
-/// Cargo gives neither the package `tidemark`, which is outside of the workspace, nor dependencies their version.
+/// Cargo does not propagate the workspace's version to dependencies, or to the package `tidemark`,
+/// which is outside the workspace.
 #[test]
 fn every_package_has_the_version_of_the_workspace() {
     let version = format!("version = \"{}\"", env!("CARGO_PKG_VERSION"));
@@ -252,7 +255,7 @@ fn uses(expression: &str) -> Vec<Use> {
     found
 }
 
-/// Every query of alerts and dashboard, and where it is.
+/// Every query of the alerts and the dashboard, with its location.
 pub(crate) fn expressions() -> Vec<(String, String)> {
     let mut found = Vec::new();
     for rule in rules() {
@@ -291,7 +294,8 @@ fn dashboard() -> Value {
     serde_json::from_str(&text).expect("the dashboard is JSON")
 }
 
-/// Every metric of the table in `docs/operations/metrics.md`, which the broker's own test holds equal to the code, and its labels.
+/// Every metric in `docs/operations/metrics.md`, with its labels. A test of the broker keeps that
+/// table equal to the code.
 fn metrics() -> BTreeMap<String, Vec<String>> {
     let page = read("docs/operations/metrics.md");
     let labels = |cell: &str| words(cell).map(str::to_owned).collect();
@@ -302,7 +306,7 @@ fn metrics() -> BTreeMap<String, Vec<String>> {
 pub(crate) fn assert_exposed(cluster: &Cluster, prefix: &str) -> Result<()> {
     let mut exposed = String::new();
     for id in cluster.ids() {
-        exposed += &http::get(cluster.place(id)?.http_listen, "/metrics")?.body;
+        exposed += &http::get(cluster.addresses(id)?.http_listen, "/metrics")?.body;
     }
     for name in metrics().keys().filter(|name| name.starts_with(prefix)) {
         ensure!(exposed.contains(&format!("# TYPE {name} ")), "{name} is not exposed");
@@ -310,14 +314,14 @@ pub(crate) fn assert_exposed(cluster: &Cluster, prefix: &str) -> Result<()> {
     Ok(())
 }
 
-/// The name in the table: without the ending that one series of a histogram has.
+/// A metric's name in the table, which omits the suffixes of a histogram's series.
 fn base_name<'a>(name: &'a str, known: &BTreeMap<String, Vec<String>>) -> &'a str {
     let endings = ["_bucket", "_sum", "_count"];
     let bases = endings.iter().filter_map(|ending| name.strip_suffix(ending));
     bases.into_iter().find(|base| known.contains_key(*base)).unwrap_or(name)
 }
 
-/// The rows of a table between its marks, as cells without code marks.
+/// The rows of a Markdown table between its marker comments, as cells without backticks.
 fn table<'a>(document: &'a str, name: &str) -> impl Iterator<Item = Vec<String>> + use<'a> {
     let (start, end) = (format!("<!-- {name} -->"), format!("<!-- end {name} -->"));
     let rest = document.split_once(&start).expect("the table's start is marked").1;
@@ -334,7 +338,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.is_empty())
 }
 
-/// Everything that is for running Tidemark somewhere.
+/// All files that are used to deploy Tidemark.
 fn shipped() -> Vec<String> {
     let all = tracked("");
     let shipped = all.into_iter().filter(|path| path.starts_with("deploy/"));

@@ -15,7 +15,7 @@ fn lines(numbers: std::ops::Range<u32>) -> String {
     numbers.flat_map(|number| [format!("<{number:04}>"), "\n".to_owned()]).collect()
 }
 
-/// A topic with one partition that node 1 leads, and 40 records.
+/// Creates a topic with 40 records in one partition, which node 1 leads.
 fn begin(cluster: &mut Cluster) -> Result<()> {
     let cli = cluster.cli();
     cli.done(&["topic", "create", TOPIC, "--replication-factor", "3"]);
@@ -112,7 +112,8 @@ fn an_unclean_election_shows_the_replicas_and_takes_the_most_complete() -> Resul
 fn a_follower_keeps_committed_records_that_two_other_disks_have_lost() -> Result<()> {
     cluster::with(without_journal(), |cluster| {
         begin(cluster)?;
-        // Its checkpoint then says what is committed, and it has left the ISR.
+        // After a clean stop, node 3's checkpoint has the committed offset, and it has left the
+        // ISR.
         cluster.terminate(3)?;
         crash(cluster, &[1, 2])?;
         for id in [1, 2] {

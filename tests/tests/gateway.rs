@@ -36,7 +36,7 @@ fn records_are_encoded_decoded_and_validated_by_schema() -> Result<()> {
 }
 
 #[test]
-fn what_connectors_and_other_registries_send_is_understood_or_refused() -> Result<()> {
+fn requests_of_connectors_and_other_registries_are_handled_or_refused() -> Result<()> {
     run(&["cases", "proxy"])
 }
 

@@ -14,9 +14,9 @@ use tidemark_tests::{
     workload::{Workload, WorkloadConfig, replicas, verdict},
 };
 
-/// Faults of each kind of network.
+/// The number of faults on each kind of network.
 const FAULTS: u64 = 5;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_node_is_killed_paused_cut_off_wiped_and_is_back_each_time() -> Result<()> {
@@ -64,19 +64,19 @@ fn clients_work_through_kills_pauses_and_cuts_and_the_history_is_clean() -> Resu
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         cluster.create_topic(NewTopic::new("ledger").partitions(2))?;
         let workload = Workload::start(cluster.client_config(), WorkloadConfig::new("ledger", 2))?;
-        workload.await_progress(PATIENCE)?;
+        workload.await_progress(TIMEOUT)?;
         cluster.kill(1)?;
         cluster.heal()?;
-        workload.await_progress(PATIENCE)?;
+        workload.await_progress(TIMEOUT)?;
         cluster.pause(1)?;
         cluster.heal()?;
-        workload.await_progress(PATIENCE)?;
+        workload.await_progress(TIMEOUT)?;
         cluster.network().cut(End::Node(1), End::Clients)?;
         cluster.heal()?;
-        workload.await_progress(PATIENCE)?;
-        let mut history = workload.finish(cluster.client_config(), PATIENCE)?;
+        workload.await_progress(TIMEOUT)?;
+        let mut history = workload.finish(cluster.client_config(), TIMEOUT)?;
         history.replicas = replicas::collect(cluster, "ledger")?;
-        let report = verdict::demand_clean(&history)?;
+        let report = verdict::require_clean(&history)?;
         assert!(report.counts.values_acknowledged > 0 && report.lag.polls > 0, "{report}");
         assert_eq!(report.counts.replica_logs, 2);
         Ok(())
@@ -93,14 +93,14 @@ fn a_single_node_loses_nothing_to_random_faults() -> Result<()> {
             let workload = Workload::start(cluster.client_config(), config)?;
             let mut faults = Faults::new(effort::seed(seed)?, "ledger");
             while faults.total() < wanted {
-                faults.strike(cluster, |fault| workload.note(fault))?;
+                faults.inject_round(cluster, |fault| workload.note(fault))?;
                 workload.note("healed");
                 cluster.heal()?;
-                workload.await_progress(PATIENCE)?;
+                workload.await_progress(TIMEOUT)?;
             }
-            let mut history = workload.finish(cluster.client_config(), PATIENCE)?;
+            let mut history = workload.finish(cluster.client_config(), TIMEOUT)?;
             history.replicas = replicas::collect(cluster, "ledger")?;
-            let report = verdict::demand_clean(&history)?;
+            let report = verdict::require_clean(&history)?;
             println!("{:?}\n{report}", faults.injected);
             Ok(())
         })?;

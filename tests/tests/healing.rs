@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use tidemark_protocol::messages::MetadataResponse;
 use tidemark_tests::{
     cli::Cli,
-    cluster::{self, ClusterConfig, PATIENCE},
+    cluster::{self, ClusterConfig, TIMEOUT},
     http,
     workload::verdict::verify,
 };
@@ -24,10 +24,10 @@ fn voters_that_lose_their_disks_one_after_the_other_are_replaced() -> Result<()>
             cluster.kill(id)?;
             cluster.wipe(id)?;
             cluster.start_all()?;
-            // All that a rolling restart waits for.
+            // A rolling restart waits for nothing more than this.
             cluster.await_caught_up(id)?;
             cluster.await_in_sync(TOPIC)?;
-            workload.await_progress(PATIENCE)?;
+            workload.await_progress(TIMEOUT)?;
         }
         ensure!(cluster.voters()? == cluster.ids(), "only {:?} vote", cluster.voters()?);
         verify(cluster, workload, TOPIC).map(drop)
@@ -41,13 +41,13 @@ fn a_controller_without_its_vote_is_ready_but_not_caught_up() -> Result<()> {
         cluster.terminate(3)?;
         cluster.start_all()?;
         cluster.await_health(3, None)?;
-        // Until its replica of the audit topic is in sync, that is the reason.
+        // Until the node's replica of the audit topic is in sync, the probe reports that instead.
         eventually("the missing vote", || {
             let probe = http::get(cluster.broker(3)?.http_address(), "/health/caught-up")?;
             ensure!(probe.status == 503, "{}", probe.body);
             Ok(probe.body.contains("vote"))
         })?;
-        let address = cluster.place(3)?.advertised.to_string();
+        let address = cluster.addresses(3)?.advertised.to_string();
         let health = cluster.cli().run(&["cluster", "health"]);
         let cure = format!("`tidemark cluster add-controller 3 {address}`");
         ensure!(health.exits(6).text().contains(&cure), "{}", health.text());
@@ -113,7 +113,7 @@ fn the_replicas_of_a_dead_broker_move_to_a_new_one() -> Result<()> {
             partitions.all(|it| !it.replicas.contains(&3) && it.isr.contains(&fourth))
         };
         cluster.await_metadata("all replicas of node 3 on the new broker", has_moved)?;
-        workload.await_progress(PATIENCE)?;
+        workload.await_progress(TIMEOUT)?;
         verify(cluster, workload, TOPIC).map(drop)
     })
 }

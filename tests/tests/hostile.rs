@@ -25,7 +25,7 @@ use tidemark_tests::{
 
 use crate::security::nodes::await_log;
 
-/// A broker with one topic, and the promise to check on it at the end.
+/// A broker with one topic, which each test checks at its end.
 struct Fixture {
     broker: Broker,
     partition: TopicPartition,
@@ -45,7 +45,8 @@ impl Fixture {
         Raw::open(&self.broker)
     }
 
-    /// What was acknowledged before is there, and more can be added.
+    /// Checks that the earlier acknowledged record is still there, and that the broker accepts new
+    /// ones.
     fn check(&self) -> Result<()> {
         let mut raw = self.raw()?;
         let receipt = raw.produce(self.partition, &batch(&[b"after"]))??;
@@ -63,7 +64,7 @@ impl Fixture {
     /// Sends one produce with these bytes as its batches and returns the refusal.
     fn refused(&self, batches: &[u8]) -> Result<Failure> {
         let outcome = self.raw()?.produce(self.partition, batches)?;
-        outcome.err().context("the broker took it")
+        outcome.err().context("the broker accepted the batch")
     }
 }
 
@@ -97,7 +98,7 @@ fn bytes_of_another_protocol_close_the_connection() -> Result<()> {
 }
 
 #[test]
-fn a_version_nobody_speaks_is_told_what_we_speak() -> Result<()> {
+fn an_unknown_protocol_version_gets_the_brokers_preface() -> Result<()> {
     let fixture = Fixture::start()?;
     let mut raw = Raw::open_silent(&fixture.broker)?;
     raw.send(&Preface { min: 900, max: 901 }.encode())?;
@@ -106,7 +107,7 @@ fn a_version_nobody_speaks_is_told_what_we_speak() -> Result<()> {
 }
 
 #[test]
-fn frames_that_lie_about_their_length_close_the_connection() -> Result<()> {
+fn frames_with_a_wrong_length_close_the_connection() -> Result<()> {
     let fixture = Fixture::start()?;
     let too_long = u32::try_from(FRAME_BYTES_MAX)? + 1;
     for length in [too_long, u32::MAX, 0, 15] {
@@ -114,7 +115,7 @@ fn frames_that_lie_about_their_length_close_the_connection() -> Result<()> {
         raw.send(&length.to_be_bytes())?;
         raw.expect_close().with_context(|| format!("length {length}"))?;
     }
-    // A header longer than its frame, with a CRC that is right.
+    // The header is longer than its frame, but has a valid CRC.
     let mut head = BytesMut::from(
         &encode_head(FrameKind::Request, 20, 1, &MetadataRequest::default(), 0)?[..],
     );
@@ -134,7 +135,8 @@ fn a_frame_with_a_wrong_crc_closes_the_connection() -> Result<()> {
         damaged[at] ^= 0x10;
         let mut raw = fixture.raw()?;
         raw.send(&damaged)?;
-        // A header length that grew may leave the broker waiting for bytes that do not come: end it from here.
+        // A larger header length may leave the broker waiting for more bytes, so close the sending
+        // side.
         raw.finish_sending()?;
         raw.expect_close().with_context(|| format!("byte {at}"))?;
     }
@@ -158,7 +160,7 @@ fn a_connection_that_ends_in_the_middle_of_a_frame_leaves_nothing_behind() -> Re
 }
 
 #[test]
-fn random_frames_never_harm() -> Result<()> {
+fn random_frames_do_not_harm_the_broker() -> Result<()> {
     let fixture = Fixture::start()?;
     let mut noise = Noise(0x5EED_0001);
     for _ in 0..200 {
@@ -172,13 +174,13 @@ fn random_frames_never_harm() -> Result<()> {
 }
 
 #[test]
-fn random_headers_in_whole_frames_are_answered_and_the_connection_lives() -> Result<()> {
+fn random_headers_get_a_response_and_the_connection_stays_open() -> Result<()> {
     let fixture = Fixture::start()?;
     let mut noise = Noise(0x5EED_0002);
     let mut raw = fixture.raw()?.introduced()?;
     for round in 0..500 {
         let api = Api::ALL[round % Api::ALL.len()];
-        // What has no answer by itself.
+        // These APIs never get a response.
         let is_silent = matches!(api, Api::QuorumMessage | Api::ReplicaPositions | Api::Introduce);
         if api == Api::Subscribe || is_silent {
             continue;
@@ -195,7 +197,7 @@ fn random_headers_in_whole_frames_are_answered_and_the_connection_lives() -> Res
     fixture.check()
 }
 
-/// A request frame around arbitrary header bytes, its CRC right.
+/// Builds a request frame with arbitrary header bytes and a valid CRC.
 fn frame_with_header(api: u16, header: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();
     frame.extend_from_slice(&u32::try_from(16 + header.len()).expect("small").to_be_bytes());
@@ -212,7 +214,7 @@ fn frame_with_header(api: u16, header: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn message_pack_bombs_are_refused_and_the_connection_lives() -> Result<()> {
+fn message_pack_bombs_are_refused_and_the_connection_stays_open() -> Result<()> {
     let fixture = Fixture::start()?;
     let mut raw = fixture.raw()?;
     let nested = vec![0x91; 60_000];
@@ -232,7 +234,7 @@ fn message_pack_bombs_are_refused_and_the_connection_lives() -> Result<()> {
 }
 
 #[test]
-fn unknown_apis_are_named_and_the_connection_lives() -> Result<()> {
+fn unknown_apis_are_named_and_the_connection_stays_open() -> Result<()> {
     let fixture = Fixture::start()?;
     let mut raw = fixture.raw()?;
     raw.request(60_000, &MetadataRequest::default(), &[])?;
@@ -250,7 +252,8 @@ fn a_flipped_bit_anywhere_in_a_batch_is_refused() -> Result<()> {
     let fixture = Fixture::start()?;
     let good = batch(&[b"some value", b"another"]);
     let mut raw = fixture.raw()?;
-    // Base offset and leader epoch are the broker's to write; the CRC does not cover them.
+    // The base offset and leader epoch are skipped, because the broker sets them and the CRC does
+    // not cover them.
     for at in (8..12).chain(16..good.len()) {
         let mut damaged = BytesMut::from(&good[..]);
         damaged[at] ^= 1;
@@ -272,7 +275,8 @@ fn a_flipped_bit_anywhere_in_a_batch_is_refused() -> Result<()> {
 #[test]
 fn a_batch_whose_records_contradict_its_header_is_refused() -> Result<()> {
     let fixture = Fixture::start()?;
-    // Record count, last offset delta, attributes: each changed with the CRC made right again.
+    // The record count, the last offset delta and the attributes are each changed, and the CRC is
+    // then corrected.
     for (at, value) in [(60, 9), (26, 9), (22, 0x20), (22, 0x07), (22, 0x80)] {
         let mut damaged = BytesMut::from(&batch(&[b"a", b"b"])[..]);
         damaged[at] = value;
@@ -293,7 +297,8 @@ fn with_right_crc(mut batch: BytesMut) -> BytesMut {
 #[test]
 fn decompression_bombs_are_refused_within_bounded_memory() -> Result<()> {
     let fixture = Fixture::start()?;
-    // One record of a gigabyte of zeros would be about a megabyte of gzip; half of that limit is what we send.
+    // 512 MiB of zeros compress to about half a megabyte, which is within the size limit of a
+    // batch.
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
     for _ in 0..512 {
         gzip.write_all(&vec![0; 1 << 20])?;
@@ -365,7 +370,7 @@ fn a_request_for_more_partitions_than_allowed_is_refused() -> Result<()> {
     };
     let request =
         ListOffsetsRequest { partitions: vec![one; 10_001], isolation: Isolation::default() };
-    let failure = raw.call(&request, &[])?.0.err().context("answered")?;
+    let failure = raw.call(&request, &[])?.0.err().context("the request succeeded")?;
     assert_eq!(failure.code, ErrorCode::InvalidRequest, "{failure}");
     fixture.check()
 }
@@ -429,18 +434,19 @@ fn a_client_that_never_reads_costs_bounded_memory() -> Result<()> {
         partitions: vec![one],
         isolation: Isolation::ReadUncommitted,
     };
-    // Asks for gigabytes and reads nothing, until the broker hangs up; before that, the sends block.
+    // The client requests gigabytes and reads nothing. Its sends block until the broker closes the
+    // connection.
     while deaf.request(FetchRequest::API.number(), &request, &[]).is_ok() {}
     let stalled = broker.metric("tidemark_connections_ended_total{reason=\"stalled\"}")?;
     assert_eq!(stalled, Some(1.0));
     let grown = peak_bytes(&broker)?.saturating_sub(before);
-    // Pages of the log are shared and counted too: 32 of them are under 32 MiB.
+    // The limit allows for the log's mapped pages, which count too and take less than 32 MiB.
     assert!(grown < 96 << 20, "a client that does not read cost {} MiB", grown >> 20);
     raw.fetch(partition, 0)??;
     Ok(())
 }
 
-/// A request in the Kafka protocol, of the client `till`.
+/// Builds a request in the Kafka protocol, with the client id `till`.
 pub(crate) fn kafka_request(api: i16, version: i16, body: &[u8]) -> BytesMut {
     let mut request = BytesMut::new();
     request.put_i32(14 + i32::try_from(body.len()).expect("a short body"));
@@ -453,27 +459,27 @@ pub(crate) fn kafka_request(api: i16, version: i16, body: &[u8]) -> BytesMut {
     request
 }
 
-/// Sends a request, and returns its answer from the correlation id on.
-pub(crate) fn kafka_answer(stream: &mut (impl Read + Write), request: &[u8]) -> Result<Vec<u8>> {
+/// Sends a request, and returns its response from the correlation id on.
+pub(crate) fn kafka_response(stream: &mut (impl Read + Write), request: &[u8]) -> Result<Vec<u8>> {
     stream.write_all(request)?;
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
-    let mut answer = vec![0; usize::try_from(u32::from_be_bytes(length))?];
-    stream.read_exact(&mut answer)?;
-    Ok(answer)
+    let mut response = vec![0; usize::try_from(u32::from_be_bytes(length))?];
+    stream.read_exact(&mut response)?;
+    Ok(response)
 }
 
-/// Most clients show their user a code and no reason.
+/// Most clients show their user only an error code, so the reason has to be in the broker's log.
 #[test]
-fn the_log_names_a_kafka_client_whose_request_makes_no_sense_and_says_so_once() -> Result<()> {
+fn an_invalid_kafka_request_is_logged_once_with_its_client_id() -> Result<()> {
     let fixture = Fixture::start()?;
     let mut stream = TcpStream::connect(fixture.broker.address())?;
-    // No transactional id, acks=7, no time limit and no topics.
+    // The request has no transactional id, acks=7, no timeout and no topics.
     let produce = kafka_request(0, 3, &[255, 255, 0, 7, 0, 0, 0, 0, 0, 0, 0, 0]);
-    // Of a member that the group "g" does not have, which happens every day.
+    // This heartbeat is from an unknown member of the group "g", which is a routine error.
     let heartbeat = kafka_request(12, 0, b"\0\x01g\0\0\0\x01\0\x01m");
     for request in [&produce, &produce, &heartbeat] {
-        kafka_answer(&mut stream, request)?;
+        kafka_response(&mut stream, request)?;
     }
     await_log(&fixture.broker, "till")?;
     let log = fixture.broker.log();

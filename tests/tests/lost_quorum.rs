@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use tidemark_protocol::NodeId;
 use tidemark_tests::{
-    cluster::{self, Cluster, ClusterConfig, PATIENCE},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT},
     workload::verdict::verify,
 };
 
@@ -42,7 +42,7 @@ fn one_survivor_brings_back_every_acknowledged_record() -> Result<()> {
         ensure!(cluster.voters()? == cluster.ids(), "only {:?} vote", cluster.voters()?);
         cluster.kill(1)?;
         cluster.await_controller(Some(1))?;
-        workload.await_progress(PATIENCE)?;
+        workload.await_progress(TIMEOUT)?;
         verify(cluster, workload, TOPIC).map(drop)
     })
 }
@@ -59,7 +59,8 @@ fn controllers_that_return_after_a_recovery_stop_until_they_rejoin() -> Result<(
         for id in [2, 3] {
             refused(cluster, id, &[], "`tidemarkd --rejoin`")?;
         }
-        // They remember it: together they would be a majority of the old quorum.
+        // The fencing survives a restart. Otherwise these two would be a majority of the old
+        // quorum.
         cluster.kill(1)?;
         refused(cluster, 2, &[], "`tidemarkd --rejoin`")?;
         for id in [2, 3] {

@@ -23,7 +23,7 @@ use tidemark_tests::{
 };
 
 const TOPICS: usize = 15_000;
-/// Topics that are created at a time.
+/// How many topics are created concurrently.
 const PIPELINED: usize = 250;
 
 fn create(broker: &Broker, names: &[String]) -> Result<()> {
@@ -42,7 +42,7 @@ fn create(broker: &Broker, names: &[String]) -> Result<()> {
             correlations.push(raw.request(Api::CreateTopic.number(), &request, &[])?);
         }
         for correlation in correlations {
-            raw.answer::<CreateTopicRequest>(correlation)?.0?;
+            raw.response::<CreateTopicRequest>(correlation)?.0?;
         }
     }
     Ok(())
@@ -51,7 +51,8 @@ fn create(broker: &Broker, names: &[String]) -> Result<()> {
 /// The number of topics in Kafka's Metadata response of version 0.
 fn kafka_topics(broker: &Broker) -> Result<usize> {
     let mut stream = TcpStream::connect(broker.address())?;
-    // Length, API, version, correlation id, an empty client id, and an empty list, which means all.
+    // The request has a length, the API key, the version, a correlation id, an empty client id, and
+    // an empty list, which means all topics.
     stream.write_all(&[0, 0, 0, 14, 0, 3, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0])?;
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
@@ -82,7 +83,8 @@ fn every_client_and_a_new_broker_get_all_topics() -> Result<()> {
         ensure!(kafka_topics(broker)? == TOPICS);
 
         cluster.ask(async |admin| {
-            // Any node would do without an id, also the controller, which has no partitions.
+            // Without an id any node could respond, including the controller, which has no
+            // partitions.
             let dirs = admin.describe_log_dirs(Some(2)).await?.dirs;
             ensure!(dirs[0].topics.iter().map(|topic| &topic.name).eq(&names));
             let by_name = admin.metadata(Some(names.clone())).await?.topics;

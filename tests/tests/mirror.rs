@@ -104,7 +104,7 @@ fn a_standby_takes_over_through_failovers_and_hands_back() -> Result<()> {
         let next = ["consume", "orders", "--group", "billing", "-n", "1"];
         assert_eq!(new.done(&next).text(), records(500..501));
 
-        // The promotion has taken offset 1100.
+        // The promotion's barrier has taken offset 1100.
         produce(&new, "orders", 1101..1200);
         east.start_all()?;
         east.await_formed()?;

@@ -1,4 +1,4 @@
-//! Nodes that are not what they seem: damaged metadata and identity files, a volume that is mounted
+//! Nodes with a doubtful identity: damaged metadata and identity files, a volume that is mounted
 //! late, older copies of a data directory, and copies that are started elsewhere.
 
 use std::{fs, path::Path, process::Command};
@@ -123,12 +123,13 @@ fn a_node_on_an_older_copy_of_its_directory_rejoins_as_a_new_voter() -> Result<(
         fs::remove_dir_all(&dir)?;
         copy(&snapshot, &dir)?;
         assert_votes(cluster, id)?;
-        ensure!(dir.join("metadata-damaged-1").exists(), "it votes as its former self");
+        ensure!(dir.join("metadata-damaged-1").exists(), "the node votes with its old voter id");
         Ok(())
     })
 }
 
-/// Three stopped nodes with a record and a bucket, and the settings of copies of them on other ports.
+/// Returns the settings of three stopped nodes with a record and a bucket, and those of copies of
+/// them on other ports.
 fn original_and_copies(dir: &Path) -> Result<[Vec<BrokerConfig>; 2]> {
     let bucket = format!("file://{}", dir.join("bucket").display());
     let nodes = |name| -> Result<Vec<_>> {

@@ -26,8 +26,8 @@ use tidemark_tests::{
     tools::{debian_program, python},
 };
 
-/// How long Prometheus may take to start and to have scraped; it scrapes every second.
-const PATIENCE: Duration = Duration::from_mins(1);
+/// How long Prometheus may take to start and scrape. It scrapes every second.
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 struct Prometheus {
     child: Child,
@@ -37,7 +37,7 @@ struct Prometheus {
 
 impl Drop for Prometheus {
     fn drop(&mut self) {
-        // Gone already is as good.
+        // Errors are ignored, because the process may have exited already.
         let _killed = self.child.kill();
         let _reaped = self.child.wait();
     }
@@ -74,20 +74,20 @@ impl Prometheus {
         Ok(Self { child, port, _dir: dir })
     }
 
-    /// The value of an expression that selects one series; `None` while there is none.
+    /// The value of an expression that selects one series, or `None` while there is none.
     fn query(&self, expression: &str) -> Option<f64> {
         let encoded =
             expression.bytes().fold(String::new(), |text, byte| format!("{text}%{byte:02X}"));
-        // Refused while it starts.
-        let answer =
+        // The connection is refused while Prometheus starts.
+        let response =
             http::get(self.port.address, &format!("/api/v1/query?query={encoded}")).ok()?;
-        let json: Value = serde_json::from_str(&answer.body).ok()?;
+        let json: Value = serde_json::from_str(&response.body).ok()?;
         json["data"]["result"][0]["value"][1].as_str()?.parse().ok()
     }
 
-    /// Asks until the expression has the value.
+    /// Polls until the expression has this value.
     fn wait_for(&self, expression: &str, value: f64) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let seen = self.query(expression);
             if seen == Some(value) {
@@ -147,18 +147,20 @@ fn a_transaction_shows_while_it_is_open_and_once_it_has_ended() -> Result<()> {
     })
 }
 
-/// A secured broker tells callers from elsewhere its metrics if they log in as a user that may see the cluster.
+/// A secured broker serves its metrics to remote callers only if they log in as a user that may
+/// describe the cluster.
 #[test]
 fn prometheus_logs_in() -> Result<()> {
-    // Before there is a network of its own, from which there is no way to the packages.
+    // The package is downloaded first, because the cluster's network namespace has no route to the
+    // package index.
     debian_program(&["prometheus"], "prometheus")?;
     let dir = tempfile::tempdir()?;
     let path = |name: &str| dir.path().join(name).display().to_string();
     let (secure, login, password) = (path("secure"), path("login"), path("password"));
     fs::write(&password, "password of prometheus")?;
     cluster::with(ClusterConfig::nodes(1), |cluster| {
-        if !cluster.network().tells_pairs_apart() {
-            // Each caller comes from this machine then, and needs no login.
+        if !cluster.network().supports_pairwise_cuts() {
+            // Without namespaces every caller is local, and needs no login.
             tidemark_tests::skip_without_root("scrape from another network namespace");
             return Ok(());
         }
@@ -166,15 +168,15 @@ fn prometheus_logs_in() -> Result<()> {
         cluster.terminate(1)?;
         cluster.set_flag(1, "security-dir", &secure)?;
         cluster.start_node(1)?;
-        let target = cluster.place(1)?.http_listen;
-        let plain = |path: &str| http::get(target, path).map(|answer| answer.status);
+        let target = cluster.addresses(1)?.http_listen;
+        let plain = |path: &str| http::get(target, path).map(|response| response.status);
         ensure!(plain("/metrics")? == 200, "refused before there are rules");
         cluster.connect_as(Security::administrator(Path::new(&secure))?);
         let enforce = AccessChanges { enforced: Some(true), ..AccessChanges::default() };
         cluster.ask(async |admin| Ok(admin.change_access(enforce).await?))?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while plain("/metrics")? != 403 {
-            ensure!(Instant::now() < deadline, "metrics are told without a login");
+            ensure!(Instant::now() < deadline, "metrics are served without a login");
             std::thread::sleep(Duration::from_millis(50));
         }
         ensure!(plain("/health/live")? == 200, "probes need no login");

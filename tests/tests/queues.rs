@@ -19,13 +19,13 @@ use tidemark_tests::{
 
 use crate::{bucket::eventually, deploy::assert_exposed};
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-/// Works until the queue is empty, and returns what the commands have printed.
+/// Runs a worker until the queue is empty, and returns what its commands have printed.
 fn work(cli: &Cli, group: &str, command: &str, more: &[&str]) -> String {
     cli.done(&[&["consume", "jobs", "-e", "--queue", group, "--exec", command], more].concat())
         .text()
@@ -65,7 +65,7 @@ fn failed_records_are_retried_become_dead_letters_and_are_redriven() -> Result<(
         assert_eq!(cli.done(&words("consume jobs --queue mailer -e")).text(), "flaky\nwrong\n");
         assert_prints(&cli, "group redrive mailer --yes", 0, &["0 records requeued"]);
 
-        // Only the copies are left.
+        // After the trim, only the copies in the dead letters are left.
         cli.done(&words("topic trim jobs --before 3 --yes"));
         assert_prints(&cli, "group redrive mailer --again --yes", 7, &["2 records deleted"]);
         assert_prints(
@@ -82,7 +82,7 @@ fn failed_records_are_retried_become_dead_letters_and_are_redriven() -> Result<(
 #[test]
 fn letters_wait_for_their_topic_and_operators_see_why() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
-        let (cli, console) = (cluster.cli(), cluster.place(1)?.http_listen);
+        let (cli, console) = (cluster.cli(), cluster.addresses(1)?.http_listen);
         cli.done(&words("topic create jobs -p 1"));
         cli.done(&words("group alter mailer --dead-letters dead"));
         cli.done(&words("topic delete dead --yes"));
@@ -140,7 +140,7 @@ fn a_failed_record_blocks_only_its_key_and_a_delayed_one_waits() -> Result<()> {
 }
 
 #[test]
-fn a_name_is_that_of_one_kind_of_group_and_a_wrong_command_stops_the_worker() -> Result<()> {
+fn group_names_are_unique_across_kinds_and_a_wrong_command_stops_the_worker() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         let cli = cluster.cli();
         cli.done(&words("topic create jobs -p 1"));
@@ -162,7 +162,7 @@ fn a_name_is_that_of_one_kind_of_group_and_a_wrong_command_stops_the_worker() ->
 async fn receive(queue: &Queue, count: usize) -> Result<Vec<QueueRecord>> {
     let mut records = Vec::new();
     while records.len() < count {
-        let more = queue.receive(u32::try_from(count - records.len())?, PATIENCE).await?;
+        let more = queue.receive(u32::try_from(count - records.len())?, TIMEOUT).await?;
         ensure!(!more.is_empty(), "{} of {count} records have come", records.len());
         records.extend(more);
     }
@@ -184,7 +184,7 @@ fn another_client_acknowledges_a_receipt_and_the_outcome_survives_the_leader() -
         let text = serde_json::to_string(&records.iter().map(|it| it.receipt).collect::<Vec<_>>())?;
         let receipts: Vec<QueueReceipt> = serde_json::from_str(&text)?;
         let outcomes = [(receipts[0], QueueOutcome::Accept), (receipts[2], QueueOutcome::Accept)];
-        // The second time changes nothing.
+        // The second acknowledgement changes nothing.
         for _ in 0..2 {
             runtime
                 .block_on(gateway.acknowledge(&outcomes))
@@ -226,7 +226,7 @@ fn a_redrive_requires_read_on_the_topics_of_the_group() -> Result<()> {
 }
 
 #[test]
-fn a_worker_handles_signals_and_says_what_becomes_of_a_job() -> Result<()> {
+fn a_worker_handles_signals_and_reports_each_jobs_outcome() -> Result<()> {
     run_suite("workers")
 }
 

@@ -43,7 +43,7 @@ fn a_data_directory_has_one_broker_at_a_time() -> Result<()> {
     let path = dir.path().display().to_string();
     assert_refused(&second.start_refused()?, 1, &[&path, "another process"]);
     first.stop()?;
-    // The lock goes with the process, however it ended.
+    // The lock is released with the process, however that ended.
     second.start()?.kill()?.start()?.terminate()?;
     Ok(())
 }
@@ -76,7 +76,7 @@ fn a_directory_of_another_node_or_of_something_else_is_refused_and_left_alone() 
     assert_refused(&config.start_refused()?, 1, &["format", "`tidemarkd --restore-identity`"]);
     fs::write(&format, &intact)?;
 
-    // Nothing was lost by being refused.
+    // The refused starts have not lost any data.
     let broker = config.start()?;
     let (fetched, _) = Raw::open(&broker)?.fetch(partition, 0)??;
     assert_eq!(fetched.high_watermark, 1);

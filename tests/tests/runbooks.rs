@@ -12,37 +12,37 @@ use anyhow::{Context as _, Result, ensure};
 use tidemark_client::NewTopic;
 use tidemark_tests::{
     cli::Cli,
-    cluster::{self, Cluster, ClusterConfig, PATIENCE, view},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT, view},
     workload::{Workload, WorkloadConfig, verdict::verify},
 };
 
 pub(crate) const TOPIC: &str = "ledger";
-/// Well below `shutdown_timeout`, after which a node ends what has not ended by itself.
+/// This is well below `shutdown_timeout`, after which a node aborts whatever has not stopped.
 const STOPS_WITHIN: Duration = Duration::from_secs(4);
 const FIRST_SEGMENT: &str = "topics/ledger/0/00000000000000000000.log";
-/// Where in its first segment a replica is damaged: in the middle of a batch.
+/// The position of the damage in a replica's first segment. It is in the middle of a batch.
 const DAMAGE_AT: u64 = 30_000;
 
-/// The manual steps that earlier releases needed, which scripts may still take.
+/// Runs the manual steps that earlier releases needed, because scripts may still use them.
 #[test]
-fn a_lost_disk_costs_a_controller_and_its_node_becomes_one_again() -> Result<()> {
+fn a_controller_with_a_lost_disk_is_replaced_manually() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         let workload = begin(cluster, 3)?;
         let lost = cluster.await_controller(None)?;
         cluster.kill(lost)?;
         cluster.wipe(lost)?;
         cluster.await_controller(Some(lost))?;
-        let (id, address) = (lost.to_string(), cluster.place(lost)?.advertised.to_string());
+        let (id, address) = (lost.to_string(), cluster.addresses(lost)?.advertised.to_string());
         cluster.cli().done(&["cluster", "remove-controller", &id, "--yes"]);
         cluster.start_all()?;
         cluster.await_in_sync(TOPIC)?;
         cluster.cli().done(&["cluster", "add-controller", &id, &address]);
         ensure!(cluster.voters()? == cluster.ids(), "only {:?} vote", cluster.voters()?);
-        // It counts: with it, another can be done without.
+        // The node votes again, so the quorum can lose another one.
         let other = cluster.await_controller(Some(lost))?;
         cluster.kill(other)?;
         cluster.await_controller(Some(other))?;
-        workload.await_progress(PATIENCE)?;
+        workload.await_progress(TIMEOUT)?;
         verify(cluster, workload, TOPIC).map(drop)
     })
 }
@@ -61,10 +61,10 @@ fn nodes_are_restarted_one_after_the_other_under_load() -> Result<()> {
             ensure!(took < STOPS_WITHIN, "node {id} took {took:?} to stop");
             cluster.start_all()?;
             cluster.await_caught_up(id)?;
-            let here = Cli::at(cluster.place(id)?.advertised.to_string());
+            let here = Cli::at(cluster.addresses(id)?.advertised.to_string());
             let missed = here.done(&["partition", "list", "--under-replicated"]);
             ensure!(!missed.text().contains(TOPIC), "{}", missed.text());
-            workload.await_progress(PATIENCE)?;
+            workload.await_progress(TIMEOUT)?;
         }
         verify(cluster, workload, TOPIC).map(drop)
     })
@@ -111,7 +111,10 @@ fn a_damaged_replica_is_repaired_from_the_others() -> Result<()> {
         cli.run(&["consume", TOPIC, "-e"]);
         cli.done(&["cluster", "health", "--deep", "--wait", "30s"]);
         lead(damaged);
-        ensure!(cli.done(&["consume", TOPIC, "-e"]).text() == sent, "other records than sent");
+        ensure!(
+            cli.done(&["consume", TOPIC, "-e"]).text() == sent,
+            "the records differ from those that were sent"
+        );
         Ok(())
     })
 }
@@ -127,7 +130,7 @@ fn health_names_a_partition_whose_replicas_are_all_damaged() -> Result<()> {
         for node in cluster.ids() {
             damage(&cluster.files(node)?.join(FIRST_SEGMENT))?;
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let end = loop {
             let health = cli.run(&["cluster", "health", "--deep", "-o", "json"]).json().to_string();
             if let Some((_, rest)) = health.split_once("--before ") {
@@ -145,7 +148,7 @@ fn health_names_a_partition_whose_replicas_are_all_damaged() -> Result<()> {
 }
 
 #[test]
-fn a_broker_is_drained_only_when_others_can_take_what_it_holds() -> Result<()> {
+fn a_broker_is_drained_only_when_others_can_take_its_replicas() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         cluster.create_topic(NewTopic::new(TOPIC).partitions(2).replication_factor(3))?;
         let cli = cluster.cli();
@@ -166,14 +169,14 @@ fn a_broker_is_drained_only_when_others_can_take_what_it_holds() -> Result<()> {
 }
 
 #[test]
-fn a_drain_is_called_off_before_its_moves_are() -> Result<()> {
+fn a_drain_must_be_cancelled_before_its_moves() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         cluster.create_topic(NewTopic::new(TOPIC).partitions(1).replication_factor(1))?;
         let cli = cluster.cli();
         cli.pipe(&["produce", TOPIC, "--quiet"], b"a\n").exits(0);
         let leader = cluster.await_leader(TOPIC, 0, None)?;
         let id = leader.to_string();
-        // So slow that it does not end.
+        // The throttle is so low that the move never completes.
         cli.done(&["broker", "drain", &id, "--throttle", "1", "--no-wait", "--yes"]);
         cluster.await_metadata("the move begun", |metadata| {
             view::partition(metadata, TOPIC, 0).is_some_and(|it| it.removing == [leader])
@@ -191,7 +194,7 @@ fn a_drain_is_called_off_before_its_moves_are() -> Result<()> {
 }
 
 #[test]
-fn whoever_watches_a_move_learns_that_it_was_taken_back() -> Result<()> {
+fn partition_move_reports_that_its_move_was_cancelled() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         cluster.create_topic(NewTopic::new(TOPIC).partitions(1).replication_factor(1))?;
         let cli = cluster.cli();
@@ -199,7 +202,7 @@ fn whoever_watches_a_move_learns_that_it_was_taken_back() -> Result<()> {
         let leader = cluster.await_leader(TOPIC, 0, None)?;
         let to = cluster.ids().into_iter().find(|id| *id != leader).context("three nodes")?;
         let partition = format!("{TOPIC}/0");
-        // So slow that it does not end.
+        // The throttle is so low that the move never completes.
         let words =
             ["partition", "move", &partition, "--to", &to.to_string(), "--throttle", "1", "--yes"];
         let watching = cli.command(&words).spawn()?;
@@ -215,7 +218,7 @@ fn whoever_watches_a_move_learns_that_it_was_taken_back() -> Result<()> {
     })
 }
 
-/// Turns over a byte.
+/// Inverts one byte of a file.
 fn damage(file: &Path) -> Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(file).context("the log")?;
     let mut byte = [0];
@@ -223,13 +226,13 @@ fn damage(file: &Path) -> Result<()> {
     Ok(file.write_all_at(&[byte[0] ^ 0xff], DAMAGE_AT)?)
 }
 
-/// A topic with three replicas and clients at work on it.
+/// Creates a topic with three replicas, and starts a workload on it.
 pub(crate) fn begin(cluster: &Cluster, partitions: u32) -> Result<Workload> {
     let topic = NewTopic::new(TOPIC).partitions(partitions).replication_factor(3);
     cluster.create_topic(topic)?;
     let config = WorkloadConfig::new(TOPIC, partitions);
     let workload = Workload::start(cluster.client_config(), config)?;
-    workload.await_progress(PATIENCE)?;
+    workload.await_progress(TIMEOUT)?;
     cluster.await_in_sync(TOPIC)?;
     Ok(workload)
 }

@@ -22,15 +22,18 @@ use tidemark_tests::{
 };
 
 const PARTITIONS: u32 = 1000;
-/// Partitions one request names; a debug build on a busy machine answers it well within the patience of a test.
+/// The number of partitions in one request. A debug build on a busy machine handles that many well
+/// within the timeout.
 const REQUEST_PARTITIONS: usize = 100;
-/// Memory of its own that a partition with data may cost the broker. Files it has mapped are the page cache's.
+/// The limit on the broker's anonymous memory for each partition with data. Mapped files do not
+/// count, because they belong to the page cache.
 const PARTITION_BYTES_MAX: u64 = 16 << 10;
-/// What the threads take that wait for the disk, however many partitions there are: the slower it is, the more of them.
+/// The allowance for the threads that wait for the disk. Their number depends on the disk's speed,
+/// not on the number of partitions.
 const THREADS_BYTES_MAX: u64 = 8 << 20;
 /// How long a killed broker may take to start; generous, for debug builds and busy machines.
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// What a broker may open besides segments while a topic is created.
+/// How many files other than segments a broker may open while a topic is created.
 const OTHER_FILES_MAX: usize = 50;
 
 #[test]
@@ -92,7 +95,7 @@ fn check_listed(raw: &mut Raw) -> Result<()> {
     Ok(())
 }
 
-/// One record to each partition: the partition's number.
+/// Writes one record to each partition, with the partition's number as its value.
 fn produce_to_each(raw: &mut Raw, partitions: &[TopicPartition]) -> Result<()> {
     for some in partitions.chunks(REQUEST_PARTITIONS) {
         let (mut wanted, mut payload) = (Vec::new(), Vec::new());
@@ -103,17 +106,17 @@ fn produce_to_each(raw: &mut Raw, partitions: &[TopicPartition]) -> Result<()> {
             payload.extend_from_slice(&batch);
         }
         let request = ProduceRequest { partitions: wanted, ..produce_request(some[0], 0)? };
-        let answers = raw.call(&request, &payload)?.0?.partitions;
-        ensure!(answers.len() == some.len(), "an answer for each");
-        for answer in answers {
-            let ProduceReceipt { base_offset, replicas_durable, .. } = answer?;
+        let responses = raw.call(&request, &payload)?.0?.partitions;
+        ensure!(responses.len() == some.len(), "each partition has a result");
+        for response in responses {
+            let ProduceReceipt { base_offset, replicas_durable, .. } = response?;
             ensure!((base_offset, replicas_durable) == (0, 1), "first, and on stable storage");
         }
     }
     Ok(())
 }
 
-/// Each partition holds its number and nothing else.
+/// Checks that each partition has its number and nothing else.
 fn check_each(raw: &mut Raw, partitions: &[TopicPartition]) -> Result<()> {
     for some in partitions.chunks(REQUEST_PARTITIONS) {
         let from_start = |&partition| FetchPartition {
@@ -146,7 +149,7 @@ fn check_each(raw: &mut Raw, partitions: &[TopicPartition]) -> Result<()> {
     Ok(())
 }
 
-/// `RssAnon`, in bytes.
+/// The broker's `RssAnon`, in bytes.
 fn own_memory_bytes(broker: &Broker) -> Result<u64> {
     let status = fs::read_to_string(proc_of(broker).join("status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));

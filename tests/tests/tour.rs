@@ -17,18 +17,20 @@ use tidemark_tests::{
     cli::Cli,
     isolation::isolated,
     process::{BrokerConfig, program, programs_dir},
-    up::{PATIENCE, Up, signal},
+    up::{TIMEOUT, Up, signal},
 };
 
-/// Lines of real text that the tour runs on; there are a million where `apt-cache` has its lists.
+/// The limit on the lines of real text. `apt-cache` has about a million if its package lists are
+/// present.
 const LINES_MAX: usize = 100_000;
 /// Stands for output that a page omits.
 const ELISION: &str = "[…]";
-/// Fewer than this and it is not the lists, but what a bare container says of itself.
+/// With fewer lines than this, `apt-cache` has no package lists and shows only a bare container's
+/// own packages.
 const LINES_MIN: usize = 20_000;
 
 #[test]
-fn what_was_piped_in_is_read_back_and_survives_a_kill() -> Result<()> {
+fn piped_text_is_read_back_and_survives_a_kill() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = BrokerConfig::new(dir.path())?.start()?;
     let cli = Cli::new(&broker);
@@ -45,7 +47,8 @@ fn what_was_piped_in_is_read_back_and_survives_a_kill() -> Result<()> {
     check_order_by_key(&fields, back.bytes())?;
 
     for (topic, records) in [("packages", count_lines(&text)), ("fields", fields.len())] {
-        // Out as often as in: what is read once is sent once, also when partitions end at different times.
+        // As many records went out as came in, so none was sent twice, even where partitions end at
+        // different times.
         for way in ["in", "out"] {
             let labels = format!("{{topic=\"{topic}\",protocol=\"native\"}}");
             let counted = broker.metric(&format!("tidemark_records_{way}_total{labels}"))?;
@@ -59,7 +62,7 @@ fn what_was_piped_in_is_read_back_and_survives_a_kill() -> Result<()> {
     ensure!(again.bytes() == text, "not the same after a kill");
     let again = cli.done(&["consume", "fields", "-e", "-f", "%p %k: %v\\n"]);
     check_order_by_key(&fields, again.bytes())?;
-    // And it goes on where it was.
+    // New records continue at the next offset.
     cli.pipe(&["produce", "packages"], b"one more\n").exits(0);
     let last = cli.done(&["consume", "packages", "--offset", "-1", "-e", "-f", "%o %v"]);
     assert_eq!(last.text(), format!("{} one more", count_lines(&text)));
@@ -101,7 +104,8 @@ fn the_readme_and_the_tour_print_what_they_show() -> Result<()> {
     let cli = Cli::at(config.listen.to_string());
     let (mut broker, mut jobs) = (None, Vec::new());
     for step in &steps {
-        // These are about processes and times of the reader's.
+        // These commands refer to the reader's own processes and times, so the test performs them
+        // itself.
         if step.command == "cargo run --release" {
             ensure!(broker.is_none(), "the tour starts a second broker");
             broker = Some(config.start()?);
@@ -127,14 +131,15 @@ fn the_readme_and_the_tour_print_what_they_show() -> Result<()> {
 fn the_tours_three_nodes_lose_their_leader_and_nothing_else() -> Result<()> {
     let (_, steps) = tour()?;
     assert!(steps.len() > 7, "the tour has shrunk to {} commands", steps.len());
-    // On a disk with room: how full the machine's is decides nothing.
+    // The nodes get a private file system with free space, so that the machine's disk usage does
+    // not matter.
     let dir = tempfile::tempdir()?;
     let arguments = ["--nodes", "3", "--set", "disk_reserve_bytes=8MiB"];
     let up = Up::start_in_memory(dir.path(), "size=500m", &arguments)?;
     let mut terminal = Terminal::open(up.addresses())?;
     let (mut killed, mut again) = (None, None);
     for step in &steps {
-        // These are about processes of the reader's.
+        // These commands refer to the reader's own processes, so the test performs them itself.
         if step.command.starts_with("cargo tidemark up") {
             ensure!(step.command.contains("--nodes 3"), "another cluster than this test's");
         } else if step.command.starts_with("kill -9 ") {
@@ -146,7 +151,7 @@ fn the_tours_three_nodes_lose_their_leader_and_nothing_else() -> Result<()> {
             killed = Some(at);
         } else if step.command.starts_with("TIDEMARK_NODE_ID=") {
             let command = up.node(killed.context("no node was killed")?, "command");
-            // As the cluster sees its disk, which no other process can see.
+            // The cluster's file system is private, so the command reaches it through `/proc`.
             let (inside, pid) = (dir.path().display().to_string(), up.pid());
             let command = command.replace(&inside, &format!("/proc/{pid}/root{inside}"));
             again = Some(Background::start(&command)?);
@@ -160,12 +165,12 @@ fn the_tours_three_nodes_lose_their_leader_and_nothing_else() -> Result<()> {
     Ok(())
 }
 
-/// Waits until so many members share the group, and each has read something.
+/// Waits until the group has this many members, and each has read something.
 fn await_readers(cli: &Cli, members: usize) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let described = cli.run(&["group", "describe", "crew", "-o", "json"]);
-        // It is not there before its first member is.
+        // The group does not exist before its first member has joined.
         if described.is_done() {
             let described = described.json();
             let partitions = described["lag"]["partitions"].as_array().context("partitions")?;
@@ -180,7 +185,7 @@ fn await_readers(cli: &Cli, members: usize) -> Result<()> {
     }
 }
 
-/// A process beside the test; killed when dropped.
+/// A background process, which is killed when dropped.
 struct Background(Child);
 
 impl Background {
@@ -193,7 +198,7 @@ impl Background {
 
 impl Drop for Background {
     fn drop(&mut self) {
-        // Gone already is as good.
+        // Errors are ignored, because the process may have exited already.
         let _killed = self.0.kill();
         let _reaped = self.0.wait();
     }
@@ -220,17 +225,18 @@ impl Terminal {
         shell
     }
 
-    /// Starts a command that goes on beside the others.
+    /// Starts a command in the background.
     fn background(&mut self, command: &str) -> Result<Background> {
         let command = command.replace("cargo tidemark", "tidemark");
         writeln!(self.transcript, "$ {command} &")?;
-        // One program is to be the process that is killed, and not the child of a shell.
+        // `exec` makes the program itself the process that is killed, rather than a child of the
+        // shell.
         let exec = if command.starts_with("tidemark ") { "exec " } else { "" };
         let mut shell = self.command(&format!("{exec}{command}"));
         Ok(Background(shell.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?))
     }
 
-    /// Runs a command, with what `adapt` changes in it, and compares what it says with what is shown.
+    /// Runs a command as modified by `adapt`, and compares its output with the documented output.
     fn run(&mut self, step: &Step, adapt: impl FnOnce(&str) -> String) -> Result<()> {
         let command = step.command.replace("cargo tidemark", "tidemark");
         let command =
@@ -251,8 +257,9 @@ struct Step {
 }
 
 impl Step {
-    /// Numbers differ from machine to machine. Lines without any must be printed as shown, but for the width of columns; so must
-    /// those that are a number and nothing else, since the reader counts on it.
+    /// Most numbers differ from machine to machine. Lines without numbers must be printed as shown,
+    /// except for column widths. So must lines that are only a number, because the reader relies on
+    /// them.
     fn check(&self, said: &str) -> Result<()> {
         let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         let said: Vec<_> = said.lines().map(words).collect();
@@ -280,7 +287,7 @@ fn tour() -> Result<(Vec<Step>, Vec<Step>)> {
     Ok((steps(one)?, steps(three)?))
 }
 
-/// The commands in `console` blocks, in order, without what they show.
+/// The commands in `console` blocks, in order, without their output.
 pub(crate) fn commands(text: &str) -> Result<Vec<String>> {
     Ok(steps(text)?.into_iter().map(|step| step.command).collect())
 }
@@ -304,7 +311,7 @@ fn steps(tour: &str) -> Result<Vec<Step>> {
 
 /// A `PATH` with the programs of this build.
 pub(crate) fn path() -> Result<OsString> {
-    // Built, if it is not yet.
+    // This builds the programs if necessary.
     program("tidemark");
     let inherited = env::var_os("PATH").unwrap_or_default();
     let dirs = [programs_dir()].into_iter().chain(env::split_paths(&inherited));
@@ -329,7 +336,7 @@ fn real_text() -> Result<Vec<u8>> {
             writeln!(text, "{name}: {line}")?;
         }
     }
-    ensure!(count_lines(text.as_bytes()) >= LINES_MIN, "too little text to be worth a tour");
+    ensure!(count_lines(text.as_bytes()) >= LINES_MIN, "too little text for the tour");
     Ok(text.into_bytes())
 }
 

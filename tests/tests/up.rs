@@ -11,10 +11,10 @@ use std::{
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 use tidemark_protocol::frame::Preface;
-use tidemark_tests::up::{PATIENCE, Up, signal};
+use tidemark_tests::up::{TIMEOUT, Up, signal};
 
 #[test]
-fn one_node_is_up_and_gone_again_with_its_data() -> Result<()> {
+fn one_node_starts_and_its_data_is_removed_on_exit() -> Result<()> {
     let up = Up::start(&[])?;
     let dir = up.report["data_dir"].as_str().context("a directory")?.to_owned();
     assert!(Path::new(&dir).join("node-1").exists());
@@ -29,7 +29,7 @@ fn one_node_is_up_and_gone_again_with_its_data() -> Result<()> {
 }
 
 #[test]
-fn a_directory_that_is_named_is_kept_and_brings_the_same_cluster_back() -> Result<()> {
+fn a_named_directory_is_kept_and_restarts_the_same_cluster() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("cluster");
     let data = data.to_str().context("UTF-8")?;
@@ -44,24 +44,25 @@ fn a_directory_that_is_named_is_kept_and_brings_the_same_cluster_back() -> Resul
 }
 
 #[test]
-fn killed_it_takes_its_node_along() -> Result<()> {
+fn killing_up_stops_its_node() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let up = Up::start(&["--dir", dir.path().to_str().context("UTF-8")?])?;
     let mut connection = TcpStream::connect(up.node(0, "address"))?;
     connection.write_all(&Preface::OURS.encode())?;
-    connection.set_read_timeout(Some(PATIENCE))?;
+    connection.set_read_timeout(Some(TIMEOUT))?;
     signal("KILL", &up.pid())?;
-    // The node closes an idle connection only when it stops; with a reset, when it had not read all of it yet.
+    // The node closes an idle connection only when it stops. That is a reset if it had not yet read
+    // all of the data.
     match connection.read_to_end(&mut Vec::new()) {
         Err(error) if error.kind() != ErrorKind::ConnectionReset => {
-            Err(error).context("the node goes on alone")
+            Err(error).context("the node outlived `tidemark up`")
         }
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
 #[test]
-fn of_three_nodes_one_may_die_and_the_others_go_on() -> Result<()> {
+fn three_nodes_keep_working_when_one_dies() -> Result<()> {
     let up = Up::start(&["--nodes", "3"])?;
     let cli = up.cli();
     cli.done(&["topic", "create", "orders", "--partitions", "3", "--replication-factor", "3"]);

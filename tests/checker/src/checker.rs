@@ -3,7 +3,7 @@
 //! It is pure and deterministic, and shared by real-process tests and the simulator. Anomalies use
 //! Jepsen's names where they exist. Each has a file with its definition and a test of a similar but
 //! valid history. The checker makes no exceptions of its own: the history states which guarantees
-//! apply (see [`crate::history::Send::survives`] and [`crate::history::Repeats`]).
+//! apply (see [`crate::history::Send::survives`] and [`crate::history::Retries`]).
 
 mod aborted_read;
 mod commit_regression;

@@ -8,16 +8,17 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use tidemark_protocol::{LeaderEpoch, NodeId, Offset, PartitionIndex};
 
-/// Unique over a whole history: sent once, by one operation.
+/// A record's value. It is unique in a history, because only one operation sends it.
 pub type Value = u64;
 /// One client. Its operations are ordered by when they were invoked; sends may overlap each other.
 pub type ProcessId = u32;
 /// Nanoseconds, on one clock for the whole history.
 pub type TimeNs = u64;
-/// Where an operation stands in the history.
+/// The index of an operation in the history.
 pub type OpId = usize;
 
-/// A partition of a topic. A topic that is deleted and created again is another topic: name it differently.
+/// A partition of a topic. A topic that is deleted and created again must get a different name in
+/// the history.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Partition {
     pub topic: Arc<str>,
@@ -47,53 +48,53 @@ pub enum Outcome {
     Info,
 }
 
-/// Whether a send whose outcome is not known is sent again.
+/// Whether and how a producer retries a send whose outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeats {
-    /// Written at most once.
+pub enum Retries {
+    /// It does not retry, so the values are written at most once.
     Never,
-    /// Without the broker's help: may be written twice, and late.
-    Blindly,
-    /// Under a sequence number: written once, in order.
-    Numbered,
+    /// It retries without idempotence, so the values may be written twice, and late.
+    NonIdempotent,
+    /// It retries with a sequence number, so the values are written once and in order.
+    Idempotent,
 }
 
-/// A transaction of a producer; unique over the history.
+/// Identifies a transaction within the history.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionId {
     pub producer: Arc<str>,
-    /// Transactions of one producer count up.
+    /// The number increases with each transaction of the producer.
     pub number: u64,
 }
 
-/// Who wrote, as brokers fence it.
+/// A producer and the epoch by which brokers fence it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerEpoch {
     pub producer: Arc<str>,
     pub epoch: u32,
 }
 
-/// Values to one partition, next to each other and all or none.
+/// A batch of values for one partition. They are written contiguously and atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Send {
     pub partition: Partition,
     pub values: Vec<Value>,
-    pub repeats: Repeats,
-    /// Whether an acknowledgement means that nothing which happens in this history may lose the values.
+    pub retries: Retries,
+    /// Whether acknowledged values must survive every fault in this history.
     pub survives: bool,
     pub producer: Option<ProducerEpoch>,
     pub transaction: Option<TransactionId>,
-    /// Offset of the first value, and the epoch of the leader that said so, when acknowledged.
+    /// The offset of the first value and the leader's epoch, if the send was acknowledged.
     pub acknowledged: Option<(Offset, LeaderEpoch)>,
 }
 
 impl Send {
-    /// One value outside of transactions, acknowledged by all.
-    pub fn durable(partition: Partition, value: Value, repeats: Repeats) -> Self {
+    /// A send of one value outside a transaction, which must survive once it is acknowledged.
+    pub fn durable(partition: Partition, value: Value, retries: Retries) -> Self {
         Self {
             partition,
             values: vec![value],
-            repeats,
+            retries,
             survives: true,
             producer: None,
             transaction: None,
@@ -107,11 +108,11 @@ impl Send {
 pub struct Read {
     pub offset: Offset,
     pub value: Value,
-    /// Of the leader that appended it.
+    /// The epoch of the leader that appended the record.
     pub epoch: LeaderEpoch,
 }
 
-/// A member of a group, in one generation of it.
+/// A member of a group in one generation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member {
     pub group: Arc<str>,
@@ -119,31 +120,32 @@ pub struct Member {
     pub id: Arc<str>,
 }
 
-/// Records as one call returned them.
+/// The records that one poll returned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Poll {
-    /// By partition, in the order returned.
+    /// The records of each partition, in the order in which they were returned.
     pub records: Vec<(Partition, Vec<Read>)>,
-    /// Whether records of undecided and aborted transactions were asked for.
+    /// Whether the consumer uses `read_uncommitted`.
     pub uncommitted: bool,
     pub member: Option<Member>,
-    /// The transaction in whose course it was read.
+    /// The transaction during which the records were read.
     pub transaction: Option<TransactionId>,
 }
 
-/// What was asked. What was answered is filled in when it is known.
+/// A client's request. The fields for its result are filled in when it completes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     Send(Send),
-    /// A consumer goes on at these offsets and reads nothing else.
+    /// A consumer is assigned exactly these partitions, at these offsets.
     Assign(Vec<(Partition, Offset)>),
     Poll(Poll),
-    /// A consumer was told that its position does not exist.
+    /// A consumer got an out-of-range error for its position.
     OutOfRange {
         partition: Partition,
         position: Offset,
     },
-    /// The end of what can be read, and the epoch of the leader that said so.
+    /// A query for a partition's readable end offset. The result includes the epoch of the
+    /// responding leader.
     ReadEnd {
         partition: Partition,
         end: Option<(Offset, LeaderEpoch)>,
@@ -153,7 +155,7 @@ pub enum Action {
         partition: Partition,
         offset: Offset,
     },
-    /// `offset`: what was committed, if anything was.
+    /// A query for a group's committed offset. `offset` is the result, if there is one.
     FetchOffset {
         group: Arc<str>,
         partition: Partition,
@@ -163,7 +165,7 @@ pub enum Action {
         transaction: TransactionId,
         commit: bool,
     },
-    /// Records below `before` may be gone from now on.
+    /// Records below `before` may be deleted from now on.
     DeleteRecords {
         partition: Partition,
         before: Offset,
@@ -171,7 +173,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Its name in counts.
+    /// The name under which actions of this kind are counted.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Send(_) => "send",
@@ -187,15 +189,15 @@ impl Action {
     }
 }
 
-/// One thing that a client did.
+/// One operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
     pub process: ProcessId,
     pub action: Action,
     pub invoked_ns: TimeNs,
-    /// `None`: never.
+    /// `None` if the operation never completed.
     pub completed_ns: Option<TimeNs>,
-    /// Of an operation that never completed: [`Outcome::Info`].
+    /// An operation that never completed has [`Outcome::Info`].
     pub outcome: Outcome,
 }
 
@@ -211,16 +213,17 @@ fn ms(time_ns: TimeNs) -> TimeNs {
     time_ns / 1_000_000
 }
 
-/// The log of one replica, read from its disk when it had stopped.
+/// The log of one replica, read from its disk after the node had stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaLog {
     pub node: NodeId,
     pub partition: Partition,
-    /// It holds all there is from `start` to `end`.
+    /// The replica must have every record from `start` to `end`.
     pub start: Offset,
     pub end: Offset,
     pub records: Vec<Read>,
-    /// It was in the ISR, and no client wrote any more: all acknowledged records must be there.
+    /// Whether the replica was in the ISR after all writes had ended, so that it must have all
+    /// acknowledged records.
     pub complete: bool,
 }
 
@@ -229,30 +232,30 @@ pub struct ReplicaLog {
 pub struct History {
     pub operations: Vec<Operation>,
     pub replicas: Vec<ReplicaLog>,
-    /// Faults that were injected meanwhile. For people; the checker ignores them.
+    /// The faults that were injected. They help a reader, and the checker ignores them.
     pub notes: Vec<(TimeNs, String)>,
-    /// When all faults had ended. A consumer that reads to the end after this must see everything
-    /// acknowledged. `None`: there was no such read.
+    /// The time when all faults had ended. A consumer that reads to the end after this must see
+    /// everything acknowledged. It is `None` if there was no such read.
     pub healed_ns: Option<TimeNs>,
 }
 
 impl History {
-    /// An operation begins.
+    /// Records the start of an operation.
     pub fn invoke(&mut self, process: ProcessId, invoked_ns: TimeNs, action: Action) -> OpId {
         let (completed_ns, outcome) = (None, Outcome::Info);
         self.operations.push(Operation { process, action, invoked_ns, completed_ns, outcome });
         self.operations.len() - 1
     }
 
-    /// It ended; what was answered is in its action already.
+    /// Records the completion of an operation, whose action must already contain the result.
     pub fn complete(&mut self, op: OpId, completed_ns: TimeNs, outcome: Outcome) {
         let operation = &mut self.operations[op];
-        assert!(operation.completed_ns.is_none(), "operations end once: {operation}");
+        assert!(operation.completed_ns.is_none(), "an operation completed twice: {operation}");
         operation.completed_ns = Some(completed_ns);
         operation.outcome = outcome;
     }
 
-    /// A send was acknowledged.
+    /// Records that a send was acknowledged.
     pub fn acknowledge(&mut self, op: OpId, at_ns: TimeNs, offset: Offset, epoch: LeaderEpoch) {
         if let Action::Send(send) = &mut self.operations[op].action {
             send.acknowledged = Some((offset, epoch));
@@ -260,7 +263,7 @@ impl History {
         self.complete(op, at_ns, Outcome::Ok);
     }
 
-    /// An operation that is over already.
+    /// Records an operation that has already completed.
     pub fn record(
         &mut self,
         process: ProcessId,
@@ -273,7 +276,8 @@ impl History {
         op
     }
 
-    /// All of it as text: one operation a line with its number, and what was done to the system in between.
+    /// Formats the history with one numbered operation per line, and the notes about faults in
+    /// between.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         let mut notes = self.notes.iter().peekable();
         let operations = self.operations.iter().enumerate().flat_map(move |(op, operation)| {
@@ -287,7 +291,7 @@ impl History {
         operations.chain(self.replicas.iter().map(|log| format!("{log:?}")))
     }
 
-    /// The log start of each partition that records were deleted from, as far as deletions may have got.
+    /// For each partition with deletions, the highest log start offset that they may have reached.
     pub fn log_starts(&self) -> BTreeMap<&Partition, Offset> {
         let mut starts = BTreeMap::new();
         for operation in &self.operations {

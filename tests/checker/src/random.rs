@@ -1,6 +1,6 @@
 //! A seeded random number generator whose output is the same on every machine and in every version.
 
-/// `SplitMix64`: small, good enough to choose faults with, and of no use for secrets.
+/// `SplitMix64`, which is small and good enough to choose faults, but not cryptographically secure.
 #[derive(Clone, Debug)]
 pub struct Random {
     state: u64,
@@ -19,7 +19,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// At least `low` and less than `high`.
+    /// Draws a number in `low..high`.
     ///
     /// # Panics
     /// When there is no such number.
@@ -28,12 +28,12 @@ impl Random {
         low + self.next_u64() % (high - low)
     }
 
-    /// True once in `times`, on average; never for zero.
+    /// Returns true with a probability of one in `times`, and never if `times` is zero.
     pub fn one_in(&mut self, times: u64) -> bool {
         times > 0 && self.between(0, times) == 0
     }
 
-    /// One of these.
+    /// Picks a random element.
     ///
     /// # Panics
     /// When there is none.
@@ -42,7 +42,7 @@ impl Random {
         &among[usize::try_from(self.between(0, count)).expect("below a length")]
     }
 
-    /// A seed for something that draws on its own.
+    /// Creates an independent generator that is seeded from this one.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self::new(self.next_u64())
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_draws_the_same_and_within_bounds() {
+    fn draws_are_deterministic_and_within_bounds() {
         let draw = |seed| {
             let mut random = Random::new(seed);
             (0..100).map(|_| random.between(3, 9)).collect::<Vec<_>>()

@@ -1,12 +1,11 @@
-//! The safety and liveness properties, one file each, numbered as in `docs/simulator.md` (S1 to
-//! S40; B1 to B14; L1 to L17).
+//! The safety and liveness properties, mostly one per file, numbered as in `docs/simulator.md`.
 //!
 //! The oracles have a global view that no node has: all logs at once, everything ever committed,
 //! and which node lost which data. After every step they check only what the step changed, which
 //! keeps checks cheap, and they report a violation in one sentence. They never modify the
 //! simulation.
 
-#![expect(clippy::ref_option, unreachable_pub, reason = "oracles are handed what the ghost has")]
+#![expect(clippy::ref_option, unreachable_pub, reason = "oracles borrow fields of the model")]
 
 mod atomicity;
 mod bounds;
@@ -22,10 +21,9 @@ pub mod delivered;
 mod epochs;
 mod exactly_once;
 mod generations;
-mod ghost;
+mod group_deliveries;
 mod group_fencing;
 mod group_log;
-mod handed;
 pub mod health;
 mod idempotence;
 mod isr_cas;
@@ -38,6 +36,7 @@ mod marks;
 mod metadata;
 mod metadata_matching;
 mod min_isr_gate;
+mod model;
 mod no_loss;
 mod producer_fencing;
 mod quorum_superset;
@@ -64,9 +63,9 @@ pub use self::{
     crash_image::Recovered,
     exactly_once::{Copied, ExactlyOnce},
     generations::Generations,
-    ghost::{Ghost, Mark, Observed, ReplicaKey, Shadow, Truth},
+    group_deliveries::GroupDeliveries,
     group_fencing::Claims,
-    handed::Handed,
+    model::{CommittedLog, Mark, Model, Observed, ReplicaKey, ReplicaState},
     no_loss::Acknowledged,
     scan::{Roles, Scan},
     unclean_exclusion::Loss,
@@ -93,7 +92,7 @@ pub fn violation(property: &'static str, text: impl Into<String>) -> Violation {
     Violation { property, text: text.into() }
 }
 
-/// Holds, or is a violation.
+/// Returns a violation of `property` unless `holds` is true.
 pub(crate) fn require(
     holds: bool,
     property: &'static str,

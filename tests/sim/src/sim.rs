@@ -10,12 +10,11 @@
     clippy::struct_excessive_bools,
     clippy::case_sensitive_file_extension_comparisons,
     missing_debug_implementations,
-    reason = "faults of every kind have one signature; worlds are printed by their trace"
+    reason = "all faults share one signature, and the trace takes the place of `Debug`"
 )]
 
 pub mod batch;
 pub mod bucket;
-pub mod bugs;
 mod calls;
 pub mod client;
 mod coordinated;
@@ -26,11 +25,12 @@ mod faults;
 pub mod figures;
 pub mod heal;
 pub mod hosts;
-mod lives;
+mod incarnations;
 mod lost_quorum;
 pub mod message;
 mod mirroring;
 mod missed_marker;
+pub mod mutants;
 pub mod network;
 pub mod node;
 mod queues;

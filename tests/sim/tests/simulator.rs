@@ -10,7 +10,7 @@ use tidemark_sim::sim::{
 
 /// Without optimisation a seed takes twenty times as long as in `cargo sim`.
 const SEEDS: u64 = 21;
-/// Only makes a hang a failure.
+/// The timeout only turns a hang into a failure.
 const TIMEOUT: Duration = Duration::from_mins(5);
 const OPTIONS: Options = Options {
     seconds: 12,
@@ -48,7 +48,7 @@ fn assert_clean(seeds: u64, options: Options) {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn a_seed_is_deterministic() {
     let options = Options { seconds: 6, ..OPTIONS };
     // Seed 8 has a bucket.
     let hashes = [3, 8, 1_000_003].map(|seed| {
@@ -57,5 +57,5 @@ fn the_same_seed_is_the_same_run() {
         assert_eq!(first.figures, second.figures);
         first.trace_hash
     });
-    assert_eq!(BTreeSet::from(hashes).len(), hashes.len(), "two seeds are one run");
+    assert_eq!(BTreeSet::from(hashes).len(), hashes.len(), "two seeds produced the same run");
 }

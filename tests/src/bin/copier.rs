@@ -1,10 +1,10 @@
 //! `copier`: a group member that copies one topic to another with exactly-once semantics.
 //! `tests/tests/transactions/pipeline.rs` kills, pauses and resumes it.
 //!
-//! It reports its actions on standard output, one per line: `member`, `commit`, `abort`, `anew`
-//! with the reason, and `fenced`. When its standard input closes, it leaves the group and exits. It
-//! does not verify its own output.
-#![expect(clippy::print_stdout, reason = "its output is how its owner knows what it does")]
+//! It reports its actions on standard output, one per line: `member`, `commit`, `abort`, `anew` (it
+//! starts a new session after an error, which follows on the line), and `fenced`. When its standard
+//! input closes, it leaves the group and exits. It does not verify its own output.
+#![expect(clippy::print_stdout, reason = "the parent process reads this output")]
 
 use std::{
     collections::BTreeMap,
@@ -22,12 +22,13 @@ use tidemark_client::{
 use tidemark_tests::random::Random;
 use tokio::{sync::watch, time::sleep};
 
-/// A transaction that is open for longer is aborted; who was stopped in one holds the others up for no longer than this.
+/// The coordinator aborts a transaction that is open for longer, so a worker that is paused in a
+/// transaction blocks the others for at most this long.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(4);
-/// Between an error and the next try.
-const AFTER_ERROR: Duration = Duration::from_millis(50);
+/// The delay before a retry.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 const POLL_WAIT: Duration = Duration::from_millis(200);
-/// Records of a transaction at most.
+/// The maximum number of records in one transaction.
 const RECORDS_MAX: usize = 50;
 
 #[derive(Parser)]
@@ -42,10 +43,11 @@ struct Arguments {
     group: String,
     #[arg(long)]
     transactional_id: String,
-    /// Of its choices.
+    /// The seed of the random aborts and delays.
     #[arg(long)]
     seed: u64,
-    /// Commits offsets after the transaction and not in it: then it must be seen that things are copied twice.
+    /// Commit offsets after the transaction instead of in it. This is a control: the test must then
+    /// detect duplicates.
     #[arg(long)]
     offsets_apart: bool,
 }
@@ -54,7 +56,7 @@ fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let (stop, stopped) = watch::channel(false);
     thread::Builder::new().name("stdin".to_owned()).spawn(move || {
-        // Whatever comes: only the end counts.
+        // The input is ignored. Only its end matters.
         drop(std::io::stdin().read_to_end(&mut Vec::new()));
         stop.send_replace(true);
     })?;
@@ -70,14 +72,15 @@ fn main() -> Result<()> {
                 }
                 Err(error) => say(&format!("anew {error:#}").replace('\n', " ")),
             }
-            sleep(AFTER_ERROR).await;
+            sleep(RETRY_DELAY).await;
         }
     })
 }
 
 fn say(what: &str) {
     println!("{what}");
-    // The reader is gone, so this process ends soon.
+    // If the flush fails, the parent has exited, and this process will stop when it sees the end of
+    // its input.
     drop(std::io::stdout().flush());
 }
 
@@ -85,7 +88,7 @@ fn is_fenced(error: &anyhow::Error) -> bool {
     error.downcast_ref::<TransactionError>().is_some_and(TransactionError::is_fenced)
 }
 
-/// One time as a member and as a producer: ends when it is told to, or with the first error.
+/// Joins the group and copies records until the stop signal or the first error.
 async fn live(
     arguments: &Arguments,
     random: &mut Random,
@@ -123,8 +126,8 @@ async fn live(
         if !records.is_empty()
             && let Err(error) = copy(arguments, random, &mut producer, &mut member, &records).await
         {
-            // The abort tells at the latest whether another process uses the transactional id. Then
-            // this one must not start again.
+            // The abort reveals whether another process has taken over the transactional id. In
+            // that case this process must not start a new session.
             return match producer.abort().await {
                 Err(fenced) if fenced.is_fenced() => Err(fenced.into()),
                 _ => Err(error),
@@ -135,7 +138,7 @@ async fn live(
     Ok(member.close().await?)
 }
 
-/// One transaction.
+/// Copies the records in one transaction. One in twelve transactions is aborted on purpose.
 async fn copy(
     arguments: &Arguments,
     random: &mut Random,
@@ -160,7 +163,7 @@ async fn copy(
     if !arguments.offsets_apart {
         producer.send_offsets(&arguments.group, Some(member.member()), offsets.clone()).await?;
     }
-    // Time for a kill in the middle.
+    // The delay gives the test a chance to kill this process in the middle of a transaction.
     sleep(Duration::from_millis(random.between(0, 30))).await;
     if gives_up {
         producer.abort().await?;
@@ -183,7 +186,7 @@ async fn copy(
 async fn commit(producer: &mut TransactionalProducer) -> Result<()> {
     loop {
         match producer.commit().await {
-            Err(error) if error.is_indeterminate() => sleep(AFTER_ERROR).await,
+            Err(error) if error.is_indeterminate() => sleep(RETRY_DELAY).await,
             Err(error) => return Err(anyhow!(error)),
             Ok(()) => return Ok(()),
         }

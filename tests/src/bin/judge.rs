@@ -1,6 +1,6 @@
 //! `judge`: the conformance tool. Sends the same requests to Apache Kafka and to Tidemark, and
 //! reports the differences.
-#![expect(clippy::print_stdout, reason = "what it finds is its output")]
+#![expect(clippy::print_stdout, reason = "the differences are this program's output")]
 
 use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
@@ -9,7 +9,7 @@ use tidemark_tests::{
         answers,
         apache::Kafka,
         commands,
-        conversation::{self, hold},
+        conversation::{self, run_cases},
         differences::{evaluate, find},
         schema,
     },
@@ -28,23 +28,24 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Start a Kafka, ask it, and keep its answers. Needs Java 17 and Maven.
+    /// Start Kafka, run the cases against it, and record its responses. Needs Java 17 and Maven.
     Renew {
-        /// Only APIs with this in their name.
+        /// Only run the cases of APIs whose name contains this text.
         #[arg(default_value = "")]
         api: String,
     },
-    /// Start a Tidemark, ask it, and show what differs from the kept answers and is not meant.
+    /// Start Tidemark, run the cases, and show the unintended differences from Kafka's recorded
+    /// responses.
     Compare {
         #[arg(default_value = "")]
         api: String,
-        /// Show what is meant, too.
+        /// Also show the intended differences.
         #[arg(long)]
         all: bool,
     },
-    /// Start a Kafka, run its command-line tools, and keep what they say. Needs Java 17 and Maven.
+    /// Start Kafka, run its command-line tools, and record their output. Needs Java 17 and Maven.
     Tools,
-    /// Take the description of the messages from Kafka's jar, after another version was chosen.
+    /// Extract the message schemas from Kafka's jar. Run this after changing the Kafka version.
     Messages,
 }
 
@@ -53,20 +54,24 @@ fn main() -> Result<()> {
         Verb::Renew { api } => {
             let (apis, cases) = (schema::load()?, conversation::load(&api)?);
             let kafka = Kafka::start()?;
-            let held = hold(&apis, kafka.address, &cases)?;
-            answers::keep(held.answers)?;
-            ensure!(held.failures.is_empty(), "not kept:\n{}", held.failures.join("\n"));
+            let results = run_cases(&apis, kafka.address, &cases)?;
+            answers::keep(results.answers)?;
+            ensure!(
+                results.failures.is_empty(),
+                "these cases failed and were not recorded:\n{}",
+                results.failures.join("\n")
+            );
             Ok(())
         }
         Verb::Compare { api, all } => {
             let (apis, cases) = (schema::load()?, conversation::load(&api)?);
             let dir = tempfile::tempdir()?;
             let broker = BrokerConfig::new(dir.path())?.start()?;
-            let held = hold(&apis, broker.address().parse()?, &cases)?;
-            for one in &held.failures {
-                println!("no end: {one}");
+            let results = run_cases(&apis, broker.address().parse()?, &cases)?;
+            for one in &results.failures {
+                println!("failed: {one}");
             }
-            let found = find(&held.answers)?;
+            let found = find(&results.answers)?;
             if all {
                 for one in found {
                     println!("{one}");

@@ -4,7 +4,7 @@
 //! Not part of `cargo test`: it needs root and loop devices, and takes minutes. Each node's data is
 //! on an ext4 file system in an image file; [`tidemark_tests::image`] explains how power loss is
 //! modelled. The history checker verifies the result.
-#![expect(clippy::print_stdout, reason = "a program that reports to a person")]
+#![expect(clippy::print_stdout, reason = "this program prints a report")]
 
 use std::{
     thread,
@@ -16,7 +16,7 @@ use clap::Parser;
 use tidemark_client::NewTopic;
 use tidemark_protocol::NodeId;
 use tidemark_tests::{
-    cluster::{self, Cluster, ClusterConfig, Disk, PATIENCE},
+    cluster::{self, Cluster, ClusterConfig, Disk, TIMEOUT},
     image,
     random::Random,
     workload::{Workload, WorkloadConfig, replicas, verdict},
@@ -24,35 +24,36 @@ use tidemark_tests::{
 
 const PARTITIONS: u32 = 3;
 
-/// Takes the power from brokers and demands that nothing acknowledged is gone.
+/// Cuts the power to brokers and checks that no acknowledged record is lost.
 #[derive(Parser)]
 struct Arguments {
-    /// How often the power goes away.
+    /// The number of power losses.
     #[arg(long, default_value_t = 20)]
     losses: u32,
-    /// Nodes of the cluster; each loss hits some of them, or all, at once.
+    /// The number of nodes. Each power loss hits some or all of them at once.
     #[arg(long, default_value_t = 1)]
     nodes: u32,
-    /// Losses between two verdicts.
+    /// The number of power losses between two checks of the history.
     #[arg(long, default_value_t = 10)]
     chapter: u32,
     /// Size of each node's disk.
     #[arg(long, default_value_t = 512)]
     image_mib: u64,
-    /// The longest time between two losses.
+    /// The longest time between two power losses.
     #[arg(long, default_value_t = 1500)]
     gap_ms: u64,
-    /// Of the topics. With `memory`, things are lost, and this program fails: a way to see that it can.
+    /// The durability of the topics. With `memory`, records are lost and this program must fail,
+    /// which shows that it can detect a loss.
     #[arg(long, default_value = "disk")]
     durability: String,
-    /// Of the choices made.
+    /// The seed that selects the nodes and the delays.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    image::prove().context("this machine cannot lose power")?;
+    image::prove().context("power loss cannot be emulated on this machine")?;
     let config = ClusterConfig::nodes(arguments.nodes).disk(Disk::Image(arguments.image_mib));
     let config = config.flag("disk-reserve-bytes", "32MiB");
     let mut random = Random::new(arguments.seed);
@@ -64,8 +65,8 @@ fn main() -> Result<()> {
             if losses == 0 {
                 break;
             }
-            let topic = format!("chapter-{number}");
-            recoveries.extend(chapter(cluster, &topic, losses, (&arguments, &mut random))?);
+            let topic = format!("round-{number}");
+            recoveries.extend(run_round(cluster, &topic, losses, (&arguments, &mut random))?);
             left -= losses;
         }
         Ok(())
@@ -73,13 +74,14 @@ fn main() -> Result<()> {
     .with_context(|| format!("--seed {}", arguments.seed))?;
     recoveries.sort_unstable();
     let (median, max) = (recoveries[recoveries.len() / 2], recoveries[recoveries.len() - 1]);
-    println!("{} losses of power, nothing lost", arguments.losses);
-    println!("until all was acknowledged again: median {median:?}, max {max:?}");
+    println!("{} power losses, no record lost", arguments.losses);
+    println!("time until all partitions accepted writes again: median {median:?}, max {max:?}");
     Ok(())
 }
 
-/// One topic, some losses of power, and the verdict. How long each took until produce went on everywhere.
-fn chapter(
+/// Loads a new topic, cuts the power `losses` times, and checks the history. Returns how long it
+/// took after each power loss until all partitions accepted writes again.
+fn run_round(
     cluster: &mut Cluster,
     topic: &str,
     losses: u32,
@@ -91,34 +93,34 @@ fn chapter(
     let created = created
         .replication_factor(u16::try_from(replicas)?)
         .setting("durability", &arguments.durability);
-    // Small segments, so that losses meet rolls.
+    // Segments are small so that some power losses coincide with a segment roll.
     let created = created.setting("segment_bytes", "1MiB").setting("min_insync_replicas", min);
     cluster.create_topic(created)?;
     let load =
         WorkloadConfig { records_per_second: 1000, ..WorkloadConfig::new(topic, PARTITIONS) };
     let workload = Workload::start(cluster.client_config(), load)?;
-    workload.await_progress(PATIENCE)?;
+    workload.await_progress(TIMEOUT)?;
     let mut recoveries = Vec::new();
     for _ in 0..losses {
-        // Somewhere in the middle of things.
+        // A random delay varies the state in which the power loss finds the brokers.
         thread::sleep(Duration::from_millis(random.between(1, arguments.gap_ms.max(2))));
         cluster.lose_power(&victims(cluster, random))?;
         let began = Instant::now();
         cluster.heal()?;
-        workload.await_progress(PATIENCE)?;
+        workload.await_progress(TIMEOUT)?;
         recoveries.push(began.elapsed());
         cluster.await_in_sync(topic)?;
     }
-    let mut history = workload.finish(cluster.client_config(), PATIENCE)?;
+    let mut history = workload.finish(cluster.client_config(), TIMEOUT)?;
     history.replicas = replicas::collect(cluster, topic)?;
-    let report = verdict::demand_clean(&history)?;
+    let report = verdict::require_clean(&history)?;
     println!("{topic}: {losses} losses\n{report}");
     cluster.heal()?;
     cluster.cli().done(&["topic", "delete", topic, "--yes"]);
     Ok(recoveries)
 }
 
-/// Some of the nodes, or all.
+/// Chooses a random nonempty subset of the nodes.
 fn victims(cluster: &Cluster, random: &mut Random) -> Vec<NodeId> {
     let mut victims = cluster.ids();
     let count = random.between(1, victims.len() as u64 + 1);

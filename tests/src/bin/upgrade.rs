@@ -5,7 +5,7 @@
 //! Not part of `cargo test`: it needs the earlier release's binary. After each node, the
 //! mixed-version cluster runs for a while with injected faults. The history checker verifies what
 //! the native clients observed, and `upgrade.py` does so for librdkafka.
-#![expect(clippy::print_stdout, reason = "a program that reports to a person")]
+#![expect(clippy::print_stdout, reason = "this program prints a report")]
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -18,7 +18,7 @@ use clap::Parser;
 use tidemark_client::{AccessChanges, NewTopic};
 use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, Rule};
 use tidemark_tests::{
-    cluster::{self, Cluster, ClusterConfig, PATIENCE},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT},
     faults::Faults,
     tools::{check_script, python},
     workload::{Workload, WorkloadConfig, verdict::verify},
@@ -29,7 +29,7 @@ const LEDGER: &str = "ledger";
 const TOPICS: [&str; 3] = [LEDGER, "numbers", "copies"];
 const ADDRESS_RANGE: &str = "127.0.0.0/8";
 
-/// Upgrades a cluster of three nodes under load and demands that nothing acknowledged is gone.
+/// Upgrades a cluster of three nodes under load and checks that no acknowledged record is lost.
 #[derive(Parser)]
 struct Arguments {
     /// The `tidemarkd` of the earlier release.
@@ -38,10 +38,11 @@ struct Arguments {
     /// the start. At 3 it also has an ACL for a CIDR block and a share group's settings.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
     level: u8,
-    /// Faults before the first node is upgraded, and after each change of a node's version.
+    /// The number of faults before the first node is upgraded, and after each change of a node's
+    /// version.
     #[arg(long, default_value_t = 4)]
     faults: u32,
-    /// Of the faults.
+    /// The seed of the faults.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
@@ -49,14 +50,16 @@ struct Arguments {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let earlier = arguments.earlier.canonicalize().context("the earlier release")?;
-    // Before there is a cluster: from its network there is no way to the packages.
+    // The packages are installed first, because the cluster's network namespace has no route to the
+    // package index.
     let mut script = python("kafka/upgrade.py", &["confluent-kafka==2.16.2"])?;
     let config = ClusterConfig { program: Some(earlier.clone()), ..ClusterConfig::nodes(3) };
     cluster::with(config, |cluster| {
         for topic in TOPICS {
             let topic = NewTopic::new(topic).partitions(PARTITIONS).replication_factor(3);
             let topic = topic.setting("min_insync_replicas", "2");
-            // Small segments, so that each build reads whole ones of the other.
+            // Segments are small so that each release reads closed segments that the other one
+            // wrote.
             cluster.create_topic(topic.setting("segment_bytes", "1MiB"))?;
         }
         if arguments.level >= 2 {
@@ -69,16 +72,17 @@ fn main() -> Result<()> {
         }
         let workload =
             Workload::start(cluster.client_config(), WorkloadConfig::new(LEDGER, PARTITIONS))?;
-        workload.await_progress(PATIENCE)?;
+        workload.await_progress(TIMEOUT)?;
         script.arg(cluster.bootstrap().join(","));
         let pipes = script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut client = pipes.spawn()?;
         let mut said = BufReader::new(client.stdout.as_mut().context("piped")?).lines();
-        said.next().context("the groups do not read")??;
+        said.next().context("the consumer groups did not start to read")??;
         let faults = Faults::new(arguments.seed, LEDGER);
         let upgraded =
             Run { cluster, workload: &workload, faults, arguments: &arguments }.all(&earlier);
-        // Ends its input, with which it stops writing, and looks at what there is.
+        // This closes the script's input, which makes it stop producing and verify what it has
+        // consumed.
         let output = client.wait_with_output()?;
         upgraded?;
         check_script(&output).context("librdkafka")?;
@@ -118,7 +122,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn all(&mut self, earlier: &Path) -> Result<()> {
-        self.strike()?;
+        self.inject_round()?;
         self.roll(None)?;
         self.expect_level(self.arguments.level)?;
         self.roll(Some(earlier))?;
@@ -127,12 +131,12 @@ impl Run<'_> {
 
         allow_from(self.cluster, ADDRESS_RANGE).context("use a feature of level 3")?;
         self.expect_level(3)?;
-        self.strike()?;
+        self.inject_round()?;
         self.await_in_sync()?;
         self.cluster.ask(async |admin| Ok(admin.raise_feature_level(4).await?))?;
         self.expect_level(4)?;
         configure_queue(self.cluster, 3);
-        self.strike()?;
+        self.inject_round()?;
         for node in self.cluster.ids() {
             self.await_in_sync()?;
             self.cluster.terminate(node)?;
@@ -146,8 +150,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Restarts each node with `program`, the active controller last, as the manual says. `None`:
-    /// with the present source's.
+    /// Restarts each node with `program`, or with the current build if it is `None`. The active
+    /// controller goes last, as the manual recommends.
     fn roll(&mut self, program: Option<&Path>) -> Result<()> {
         let verb = if program.is_some() { "downgrade" } else { "upgrade" };
         let mut left = self.cluster.ids();
@@ -158,9 +162,9 @@ impl Run<'_> {
             self.await_in_sync()?;
             let restarted = self.cluster.restart_with(node, program);
             restarted.with_context(|| format!("{verb} node {node}"))?;
-            let pause = self.workload.await_progress(PATIENCE)?;
-            println!("node {node} is {verb}d; goes on after {pause:?}");
-            self.strike()?;
+            let pause = self.workload.await_progress(TIMEOUT)?;
+            println!("node {node} is {verb}d; writes resumed after {pause:?}");
+            self.inject_round()?;
             if self.arguments.level >= 3 {
                 configure_queue(self.cluster, 4 + node);
             }
@@ -182,14 +186,14 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn strike(&mut self) -> Result<()> {
+    fn inject_round(&mut self) -> Result<()> {
         for _ in 0..self.arguments.faults {
-            self.faults.strike(self.cluster, |fault| {
+            self.faults.inject_round(self.cluster, |fault| {
                 println!("  {fault}");
                 self.workload.note(fault);
             })?;
             self.cluster.heal()?;
-            self.workload.await_progress(PATIENCE)?;
+            self.workload.await_progress(TIMEOUT)?;
         }
         Ok(())
     }

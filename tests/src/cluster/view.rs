@@ -18,51 +18,51 @@ use tidemark_protocol::{
     },
 };
 
-use super::{Cluster, PATIENCE};
+use super::{Cluster, TIMEOUT};
 use crate::{
-    http::{self, Answer},
+    http::{self, Response},
     raw::Raw,
 };
 
-/// How long one node may take to answer before the next is asked.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
-/// Pause between two questions, because no event tells when metadata changes.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// How long to wait for one node's response before trying the next node.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The tests poll, because the protocol has no notification of metadata changes.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Cluster {
-    /// The metadata of this node. Asks it directly, not like clients, which may be cut off.
+    /// Fetches a node's metadata from its listen address, which bypasses any proxy in front of it.
     pub fn metadata_of(&self, id: NodeId) -> Result<MetadataResponse> {
         if self.security.is_some() {
-            let bootstrap = vec![self.place(id)?.listen.to_string()];
+            let bootstrap = vec![self.addresses(id)?.listen.to_string()];
             let config = ClientConfig { bootstrap, ..self.client_config() };
             return self.ask_with(config, async |admin| Ok(admin.metadata(None).await?));
         }
-        let mut raw = Raw::open_at(self.place(id)?.listen, ANSWER_PATIENCE)?;
+        let mut raw = Raw::open_at(self.addresses(id)?.listen, RESPONSE_TIMEOUT)?;
         Ok(raw.call(&MetadataRequest::default(), &[])?.0?)
     }
 
-    /// The newest metadata among the nodes that answer.
+    /// The newest metadata among the nodes that respond.
     pub fn metadata(&self) -> Result<MetadataResponse> {
         let up = self.ids().into_iter().filter(|id| self.is_up(*id));
         let mut last = None;
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for id in up {
             match self.metadata_of(id) {
-                Ok(answer) => answers.push(answer),
+                Ok(response) => responses.push(response),
                 Err(error) => last = Some(error.context(format!("node {id}"))),
             }
         }
-        let best = answers.into_iter().max_by_key(|answer| answer.metadata_index);
+        let best = responses.into_iter().max_by_key(|response| response.metadata_index);
         best.ok_or_else(|| last.unwrap_or_else(|| anyhow::anyhow!("no node is up")))
     }
 
-    /// Waits until the metadata satisfies a condition. Fails with `what` after too long.
+    /// Waits until the metadata satisfies a condition. On a timeout, the error names `what`.
     pub fn await_metadata(
         &self,
         what: &str,
         mut holds: impl FnMut(&MetadataResponse) -> bool,
     ) -> Result<MetadataResponse> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let seen = match self.metadata() {
                 Ok(metadata) if holds(&metadata) => return Ok(metadata),
@@ -70,13 +70,14 @@ impl Cluster {
                 Err(error) => format!("{error:#}"),
             };
             if Instant::now() >= deadline {
-                bail!("not within {PATIENCE:?}: {what}. Last seen: {seen}");
+                bail!("timed out after {TIMEOUT:?} waiting for {what}. Last seen: {seen}");
             }
-            thread::sleep(LOOK_AGAIN_AFTER);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Waits for a controller, and for every broker that is up to be known and not fenced.
+    /// Waits until there is an active controller, and every running broker is registered and not
+    /// fenced.
     pub fn await_formed(&self) -> Result<()> {
         let is_here = |id: &NodeId| self.is_up(*id) && self.is_broker(*id);
         let up: BTreeSet<_> = self.ids().into_iter().filter(is_here).collect();
@@ -93,7 +94,7 @@ impl Cluster {
         let elected =
             |metadata: &MetadataResponse| metadata.controller_id.filter(|id| Some(*id) != not);
         let metadata = self.await_metadata("a controller", |m| elected(m).is_some())?;
-        elected(&metadata).context("just seen")
+        elected(&metadata).context("checked above")
     }
 
     /// Waits until a node other than `not` leads the partition.
@@ -109,20 +110,20 @@ impl Cluster {
         };
         let what = format!("a leader of {topic}/{index}");
         let metadata = self.await_metadata(&what, |metadata| leader(metadata).is_some())?;
-        leader(&metadata).context("just seen")
+        leader(&metadata).context("checked above")
     }
 
-    /// Waits until nodes that are up know a coordinator of the group or transactional id, and it is one of them.
+    /// Waits until a running node reports a running coordinator for the group or transactional id.
     pub fn await_coordinator(
         &self,
         kind: CoordinatorKind,
         key: &str,
     ) -> Result<FindCoordinatorResponse> {
         let request = FindCoordinatorRequest { kind, key: key.to_owned(), timeout_ms: 10_000 };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             for id in self.ids().into_iter().filter(|id| self.is_up(*id)) {
-                let mut raw = Raw::open_at(self.place(id)?.listen, PATIENCE)?;
+                let mut raw = Raw::open_at(self.addresses(id)?.listen, TIMEOUT)?;
                 if let Ok(found) = raw.call(&request, &[])?.0
                     && self.is_up(found.broker)
                 {
@@ -130,12 +131,13 @@ impl Cluster {
                 }
             }
             ensure!(Instant::now() < deadline, "no broker coordinates {key}");
-            thread::sleep(LOOK_AGAIN_AFTER);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Registers a node that is silent as if by another run of it, as soon as the controller has given it up.
-    /// The request reports no feature level, so the cluster must be at level 2 or below.
+    /// Registers another incarnation under the id of an unresponsive node, as soon as the
+    /// controller has expired that node's session. The request reports no feature level, so the
+    /// cluster must be at level 2 or below.
     pub fn register_over(&self, id: NodeId) -> Result<()> {
         let command = Command::RegisterBroker(RegisterBroker {
             broker_id: id,
@@ -148,17 +150,20 @@ impl Cluster {
             supports_access: true,
         });
         let request = ControllerCommandRequest { command: command.encode(), timeout_ms: 1_000 };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let controller = self.await_controller(Some(id))?;
-            let mut raw = Raw::open_at(self.place(controller)?.listen, PATIENCE)?;
+            let mut raw = Raw::open_at(self.addresses(controller)?.listen, TIMEOUT)?;
             match raw.call(&request, &[])?.0 {
                 Ok(_) => return Ok(()),
                 Err(failure) => {
-                    ensure!(Instant::now() < deadline, "node {id} is not given up: {failure}");
+                    ensure!(
+                        Instant::now() < deadline,
+                        "the session of node {id} did not expire: {failure}"
+                    );
                 }
             }
-            thread::sleep(LOOK_AGAIN_AFTER);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -178,33 +183,34 @@ impl Cluster {
 
     /// Connects to a node that was started without waiting for it.
     pub fn await_listening(&self, id: NodeId) -> Result<Raw> {
-        let (address, deadline) = (self.place(id)?.listen, Instant::now() + PATIENCE);
+        let (address, deadline) = (self.addresses(id)?.listen, Instant::now() + TIMEOUT);
         loop {
-            let raw = Raw::open_at(address, PATIENCE);
+            let raw = Raw::open_at(address, TIMEOUT);
             if raw.is_ok() || Instant::now() >= deadline {
                 return raw;
             }
-            thread::sleep(LOOK_AGAIN_AFTER);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Waits until a node reports damage that is not repaired, which does not affect its readiness.
+    /// Waits until a node reports unrepaired damage. Such damage does not affect its readiness.
     pub fn await_damage(&self, id: NodeId) -> Result<()> {
         let address = self.broker(id)?.http_address();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !http::get(address, "/health/ready")?.body.contains("\"damaged\"") {
             ensure!(Instant::now() < deadline, "node {id} reports no damage");
-            thread::sleep(LOOK_AGAIN_AFTER);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
-    /// Waits until `/health/ready` of a node gives this reason for not being ready; `None`: until it is ready.
+    /// Waits until a node's `/health/ready` gives this reason for not being ready, or with `None`
+    /// until the node is ready.
     pub fn await_health(&self, id: NodeId, reason: Option<&str>) -> Result<()> {
         let address = self.broker(id)?.http_address();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let Answer { status, body } = http::get(address, "/health/ready")?;
+            let Response { status, body } = http::get(address, "/health/ready")?;
             let is_so = match reason {
                 Some(reason) => status == 503 && body.contains(&format!("{reason:?}")),
                 None => status == 200,
@@ -212,46 +218,49 @@ impl Cluster {
             if is_so {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "node {id}, not {reason:?}: {status} {body}");
-            thread::sleep(LOOK_AGAIN_AFTER);
+            ensure!(
+                Instant::now() < deadline,
+                "node {id} does not report {reason:?}: {status} {body}"
+            );
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Waits until the node says that its replicas have caught up since it started.
+    /// Waits until the node reports that its replicas have caught up since it started.
     pub fn await_caught_up(&self, id: NodeId) -> Result<()> {
         let address = self.broker(id)?.http_address();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let Answer { status, body } = http::get(address, "/health/caught-up")?;
+            let Response { status, body } = http::get(address, "/health/caught-up")?;
             if status == 200 {
                 return Ok(());
             }
             ensure!(Instant::now() < deadline, "node {id} does not catch up: {body}");
-            thread::sleep(LOOK_AGAIN_AFTER);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Waits until the node says that its disk is `ok`, `full` or `failed`.
+    /// Waits until the node reports this state for its disk: `ok`, `full` or `failed`.
     pub fn await_disk(&self, id: NodeId, state: &str) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
-        let mut raw = Raw::open_at(self.place(id)?.listen, PATIENCE)?;
+        let deadline = Instant::now() + TIMEOUT;
+        let mut raw = Raw::open_at(self.addresses(id)?.listen, TIMEOUT)?;
         loop {
             let dirs = raw.call(&DescribeLogDirsRequest {}, &[])?.0?.dirs;
             if dirs.iter().all(|dir| dir.state == state) {
                 return Ok(());
             }
             ensure!(Instant::now() < deadline, "node {id}: the disk is not {state}: {dirs:?}");
-            thread::sleep(LOOK_AGAIN_AFTER);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
-/// One topic of an answer.
+/// Finds a topic in a metadata response.
 pub fn find<'a>(metadata: &'a MetadataResponse, topic: &str) -> Option<&'a TopicMetadata> {
     metadata.topics.iter().find(|known| known.name == topic)
 }
 
-/// One partition of an answer.
+/// Finds a partition in a metadata response.
 pub fn partition<'a>(
     metadata: &'a MetadataResponse,
     topic: &str,

@@ -9,51 +9,53 @@ use serde_json::Value;
 
 use super::{
     compare::{absorb, agree},
-    conversation::{Answers, Case},
+    conversation::{Case, Responses},
     data,
     schema::Versions,
 };
 
-/// Longest line of a file, where its content can be broken.
+/// Lines in the files are wrapped at this width where the JSON allows it.
 const COLUMNS: usize = 120;
 
-/// The answers to a case in some versions.
+/// Kafka's responses to one case in a range of versions.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Kept {
+pub struct Recorded {
     pub versions: Versions,
     pub answers: Value,
 }
 
-/// The kept answers of one API, by case.
-pub type File = BTreeMap<String, Vec<Kept>>;
+/// The recorded responses of one API, by case name.
+pub type File = BTreeMap<String, Vec<Recorded>>;
 
 pub fn load(api: &str) -> Result<File> {
     let path = data("answers").join(format!("{api}.json"));
     let text = fs::read_to_string(&path).with_context(|| {
         format!(
-            "{}: `cargo run -p tidemark-tests --bin judge -- renew {api}` asks Kafka",
+            "{}: `cargo run -p tidemark-tests --bin judge -- renew {api}` records it",
             path.display()
         )
     })?;
     serde_json::from_str(&text).with_context(|| path.display().to_string())
 }
 
-/// Writes the files of all APIs in `said`. Nothing else is left of the cases that they had.
-pub fn keep(said: Vec<(Case, BTreeMap<i16, Answers>)>) -> Result<()> {
+/// Writes the golden file of each API in `results`. Each file is replaced, so cases that are not in
+/// `results` are dropped.
+pub fn keep(results: Vec<(Case, BTreeMap<i16, Responses>)>) -> Result<()> {
     let mut files: BTreeMap<String, File> = BTreeMap::new();
-    for (case, said) in said {
-        let mut kept: Vec<Kept> = Vec::new();
-        for (version, answers) in said {
+    for (case, results) in results {
+        let mut recorded: Vec<Recorded> = Vec::new();
+        for (version, answers) in results {
             let answers = Value::from(answers);
-            match kept.last_mut() {
+            match recorded.last_mut() {
                 Some(last) if agree(&last.answers, &answers) && agree(&answers, &last.answers) => {
                     absorb(&mut last.answers, &answers);
                     last.versions.max = version;
                 }
-                _ => kept.push(Kept { versions: Versions { min: version, max: version }, answers }),
+                _ => recorded
+                    .push(Recorded { versions: Versions { min: version, max: version }, answers }),
             }
         }
-        files.entry(case.api).or_default().insert(case.name, kept);
+        files.entry(case.api).or_default().insert(case.name, recorded);
     }
     for (api, file) in files {
         let mut text = String::new();
@@ -63,7 +65,7 @@ pub fn keep(said: Vec<(Case, BTreeMap<i16, Answers>)>) -> Result<()> {
     Ok(())
 }
 
-/// JSON with as much on a line as fits.
+/// Formats JSON, putting as much on each line as fits.
 fn write(value: &Value, indent: usize, out: &mut String) {
     let line = value.to_string();
     let used = out.len() - out.rfind('\n').map_or(0, |at| at + 1);

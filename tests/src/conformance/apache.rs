@@ -14,11 +14,11 @@ use tempfile::TempDir;
 
 use crate::{port::Port, tools};
 
-/// How long it may take to start.
-const PATIENCE: Duration = Duration::from_mins(2);
-/// Between two looks at whether it has.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
-/// Of a cluster in tests; any 16 bytes in Kafka's writing.
+/// How long Kafka may take to start.
+const TIMEOUT: Duration = Duration::from_mins(2);
+/// How often to check whether Kafka has started.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// An arbitrary cluster id: 16 bytes in Kafka's Base64 encoding.
 const CLUSTER_ID: &str = "dGlkZW1hcmstanVkZ2UtMQ";
 const AUTHORIZER: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
@@ -37,8 +37,8 @@ impl Kafka {
         Ok(Self::cluster(1)?.remove(0))
     }
 
-    /// Nodes with ids from 1. The first is the only controller. Several nodes have an authorizer, which lets clients without
-    /// a login do everything.
+    /// Starts a cluster whose node ids begin at 1. The first node is the only controller. A cluster
+    /// of several nodes has an authorizer, which allows anonymous clients to do everything.
     pub fn cluster(nodes: usize) -> Result<Vec<Self>> {
         let ports = (0..=nodes).map(|_| Port::reserve()).collect::<Result<Vec<_>, _>>()?;
         (1..=nodes).map(|id| Self::node((id, nodes), ports[id].address, ports[0].address)).collect()
@@ -69,14 +69,14 @@ impl Kafka {
         Ok(kafka)
     }
 
-    /// It opens its port when it is ready to answer.
+    /// Waits for Kafka to open its port, which it does when it is ready to serve requests.
     fn await_ready(&mut self) -> Result<()> {
         let started = Instant::now();
         while TcpStream::connect(self.address).is_err() {
-            if self.child.try_wait()?.is_some() || started.elapsed() > PATIENCE {
+            if self.child.try_wait()?.is_some() || started.elapsed() > TIMEOUT {
                 bail!("Kafka does not start:\n{}", self.log()?);
             }
-            thread::sleep(BETWEEN_LOOKS);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -85,7 +85,7 @@ impl Kafka {
         self.child.id()
     }
 
-    /// What it has printed.
+    /// Kafka's output so far.
     pub fn log(&self) -> Result<String> {
         fs::read_to_string(self.dir.path().join("log")).context("Kafka's log")
     }
@@ -93,13 +93,14 @@ impl Kafka {
 
 impl Drop for Kafka {
     fn drop(&mut self) {
-        // Gone already is as good.
+        // Errors are ignored, because the process may have exited already.
         let _killed = self.child.kill();
         let _reaped = self.child.wait();
     }
 }
 
-/// Kafka's defaults, except for what one small node needs and what would only take time.
+/// Builds `server.properties`: Kafka's defaults, except for smaller internal topics and shorter
+/// delays.
 fn settings(
     (id, nodes): (usize, usize),
     address: SocketAddr,

@@ -9,12 +9,12 @@ use super::{
     schema::{Field, Message},
 };
 
-/// Ids are told from other text by this, and bytes that are no text are.
+/// These prefixes distinguish UUIDs and binary data from ordinary strings in JSON.
 const UUID: &str = "uuid:";
 const HEX: &str = "0x";
 
-/// A request's body. Fields that its version has not are left out; those that `body` has not get
-/// their default.
+/// Encodes a request's body. Fields that this version lacks are omitted, and fields that `body`
+/// lacks get their defaults.
 pub fn encode(message: &Message, version: i16, body: &Value) -> Result<Vec<u8>> {
     let is_flexible = message.flexible_versions.contains(version);
     let mut writer = Writer { version, is_flexible, out: Vec::new() };
@@ -23,7 +23,7 @@ pub fn encode(message: &Message, version: i16, body: &Value) -> Result<Vec<u8>> 
     Ok(writer.out)
 }
 
-/// A response's body, with every field that its version has.
+/// Decodes a response's body, including every field of this version.
 pub fn decode(message: &Message, version: i16, body: &[u8]) -> Result<Value> {
     let is_flexible = message.flexible_versions.contains(version);
     let mut reader = Reader { version, is_flexible, rest: body };
@@ -32,7 +32,7 @@ pub fn decode(message: &Message, version: i16, body: &[u8]) -> Result<Value> {
     Ok(value)
 }
 
-/// Fails on a name that no version of the message has: a slip of the pen.
+/// Fails on a field name that no version of the message has, which is probably a typo.
 fn check_names(fields: &[Field], value: &Value) -> Result<()> {
     match value {
         Value::Array(items) => items.iter().try_for_each(|item| check_names(fields, item)),
@@ -114,13 +114,13 @@ impl Writer {
     fn value(&mut self, field: &Field, kind: &str, value: &Value) -> Result<()> {
         if let Some(kind) = kind.strip_prefix("[]") {
             let items = value.as_array();
-            ensure!(items.is_some() || value.is_null(), "{value} is no list");
+            ensure!(items.is_some() || value.is_null(), "{value} is not a list");
             self.length(items.map(Vec::len), 4)?;
             return items.into_iter().flatten().try_for_each(|item| self.value(field, kind, item));
         }
-        let number = || value.as_i64().with_context(|| format!("{value} is no number"));
+        let number = || value.as_i64().with_context(|| format!("{value} is not a number"));
         match kind {
-            "bool" => self.out.push(value.as_bool().context("true or false?")?.into()),
+            "bool" => self.out.push(value.as_bool().context("expected a boolean")?.into()),
             "int8" => self.out.extend(i8::try_from(number()?)?.to_be_bytes()),
             "int16" => self.out.extend(i16::try_from(number()?)?.to_be_bytes()),
             "uint16" => self.out.extend(u16::try_from(number()?)?.to_be_bytes()),
@@ -129,13 +129,13 @@ impl Writer {
             "float64" => self.out.extend(value.as_f64().context("a number?")?.to_be_bytes()),
             "uuid" => {
                 let hex = value.as_str().and_then(|text| text.strip_prefix(UUID));
-                let id = u128::from_str_radix(hex.context("an id?")?, 16)?;
+                let id = u128::from_str_radix(hex.context("expected a UUID")?, 16)?;
                 self.out.extend(id.to_be_bytes());
             }
             "records" => self.bytes(records::encode(value)?.as_deref(), 4)?,
             "string" | "bytes" => {
                 let text = value.as_str();
-                ensure!(text.is_some() || value.is_null(), "{value} is no text");
+                ensure!(text.is_some() || value.is_null(), "{value} is not a string");
                 let prefix = if kind == "string" { 2 } else { 4 };
                 let bytes = text.map(from_text).transpose()?;
                 self.bytes(bytes.as_deref(), prefix)?;
@@ -159,7 +159,8 @@ impl Writer {
         Ok(())
     }
 
-    /// A length, or that there is nothing. `prefix` is its size in versions that are not flexible.
+    /// Writes a length, or the marker for null. `prefix` is the size of the length in bytes in
+    /// versions that are not flexible.
     fn length(&mut self, length: Option<usize>, prefix: usize) -> Result<()> {
         let length = length.map(i32::try_from).transpose()?;
         if self.is_flexible {
@@ -181,10 +182,11 @@ impl Writer {
     }
 }
 
-/// `0xff00` is two bytes, all else is text.
+/// Decodes a string such as `0xff00` as hexadecimal bytes, and any other string as UTF-8.
 fn from_text(text: &str) -> Result<Vec<u8>> {
     let Some(hex) = text.strip_prefix(HEX) else { return Ok(text.as_bytes().to_vec()) };
-    let digits = (0..hex.len()).step_by(2).map(|at| hex.get(at..at + 2).context("half a byte"));
+    let digits =
+        (0..hex.len()).step_by(2).map(|at| hex.get(at..at + 2).context("odd number of hex digits"));
     digits.map(|byte| Ok(u8::from_str_radix(byte?, 16)?)).collect()
 }
 
@@ -281,7 +283,8 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8]> {
-        let (taken, rest) = self.rest.split_at_checked(length).context("the answer ends early")?;
+        let (taken, rest) =
+            self.rest.split_at_checked(length).context("the response is truncated")?;
         self.rest = rest;
         Ok(taken)
     }
@@ -299,6 +302,6 @@ impl<'a> Reader<'a> {
                 return Ok(number);
             }
         }
-        bail!("a number of more than five bytes")
+        bail!("a varint is longer than five bytes")
     }
 }

@@ -7,13 +7,15 @@ use anyhow::Result;
 use super::data;
 use crate::tools::{check_script, java};
 
-/// The commands for a cluster of so many nodes, each with what it says for a real Kafka.
+/// The file with the commands for a cluster of this size, each followed by its output against
+/// Apache Kafka.
 pub fn file(nodes: usize) -> PathBuf {
     data(&format!("tools-{nodes}.txt"))
 }
 
-/// Runs the commands against a cluster that has no topics yet. The answer is the file as it would be
-/// with what they say here. `pids`: the processes of its nodes, of which a command may kill one.
+/// Runs the commands against a cluster that has no topics yet, and returns them with their output
+/// in the format of [`file()`]. `pids` are the processes of the nodes, because a command may kill
+/// one.
 pub fn run(address: SocketAddr, pids: &[String]) -> Result<String> {
     let mut tools = java("tools")?;
     let output = tools.arg(address.to_string()).arg(file(pids.len())).args(pids).output()?;

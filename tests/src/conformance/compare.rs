@@ -4,18 +4,18 @@ use serde_json::Value;
 
 use super::normal::name;
 
-/// Fields whose words are each server's own. It only counts that there are some where Kafka has some, and
-/// that the field is null, not empty, where Kafka's is null.
+/// Fields whose wording may differ between servers. They only have to contain some text where
+/// Kafka's do, and must not be the empty string where Kafka's are null.
 const FREE_TEXT: &[&str] = &["errorMessage", "batchIndexErrorMessage"];
 
-/// Whether two answers of different versions say the same in the fields that both have.
+/// Whether two responses of different versions are equal in the fields that both have.
 pub fn agree(one: &Value, other: &Value) -> bool {
     let mut differences = Vec::new();
     diff("", one, other, &mut differences);
     differences.is_empty()
 }
 
-/// Adds the fields that only the other has. The two [`agree`].
+/// Adds the fields to `one` that only `other` has. The two must [`agree`].
 pub fn absorb(one: &mut Value, other: &Value) {
     match (one, other) {
         (Value::Object(one), Value::Object(other)) => {
@@ -35,8 +35,8 @@ pub fn absorb(one: &mut Value, other: &Value) {
     }
 }
 
-/// Where `actual` says something else than `expected`, which may have more fields: those of other
-/// versions.
+/// Collects the paths at which `actual` differs from `expected`. Fields that only `expected` has
+/// are ignored, because they belong to other versions.
 pub fn diff(path: &str, expected: &Value, actual: &Value, found: &mut Vec<(String, Value, Value)>) {
     match (expected, actual) {
         (Value::Object(expected), Value::Object(actual)) => {
@@ -60,7 +60,8 @@ pub fn diff(path: &str, expected: &Value, actual: &Value, found: &mut Vec<(Strin
     }
 }
 
-/// Elements with names are compared with those of the same name, others with those at the same place.
+/// Compares two lists. Elements are matched by name if they have unique names, and otherwise by
+/// position.
 fn lists(
     path: &str,
     expected: &[Value],

@@ -1,4 +1,5 @@
-//! The conformance test cases. `tests/data/kafka/conversation/README.md` explains how to write one.
+//! Parses and runs the conformance test cases. `tests/data/kafka/README.md` explains how to write
+//! one.
 
 use std::{
     collections::BTreeMap,
@@ -16,29 +17,29 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Map, Value, json};
 
 use super::{
+    connection::{CLOSED, Connection},
     data, normal,
     schema::{Apis, Versions},
-    talk::{CLOSED, Connection},
 };
 
-/// Cases that run at the same time: most of them wait.
+/// How many cases run concurrently. The number is high because cases spend most of their time
+/// waiting.
 const CASES_AT_ONCE: usize = 24;
-/// How long a state may take that a case waits for.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two looks at it. Kafka's protocol has no way to be told.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(10);
-/// Errors with which a server says "not yet", so that every client asks again:
-/// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`, `NOT_COORDINATOR` and
-/// `CONCURRENT_TRANSACTIONS`.
+/// How long a step waits for the state that it expects.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Steps poll, because Kafka's protocol has no notifications.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Transient errors that every client retries: `COORDINATOR_LOAD_IN_PROGRESS`,
+/// `COORDINATOR_NOT_AVAILABLE`, `NOT_COORDINATOR` and `CONCURRENT_TRANSACTIONS`.
 const NOT_YET: &[i64] = &[14, 15, 16, 51];
 
-/// Some steps that belong together, asked in each version of the API that they are about.
+/// A sequence of steps that runs once for each version of the API under test.
 #[derive(Clone, Debug)]
 pub struct Case {
-    /// `Metadata`: the name of the file.
+    /// The API under test, such as `Metadata`. It is also the name of the case's file.
     pub api: String,
     pub name: String,
-    /// Those of the API for which the case makes sense.
+    /// The versions of the API to which the case applies.
     versions: Versions,
     steps: Vec<Step>,
 }
@@ -46,28 +47,29 @@ pub struct Case {
 #[derive(Clone, Debug)]
 struct Step {
     action: Action,
-    /// A part of the preparation: not compared.
+    /// Whether the step is only setup, so that its response is not compared.
     is_given: bool,
-    /// Repeated until an answer has this.
+    /// The request is repeated until its response contains this error code or string.
     until: Option<Value>,
-    /// In front of the names of what later steps take from the answer.
+    /// The prefix under which later steps refer to the fields of this step's response.
     label: String,
-    /// The connection, when it is not the first.
+    /// The name of the connection. It is empty for the default connection.
     connection: String,
 }
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// `Metadata@12: …`, and without a version in that of the case.
+    /// Sends a request, as in `Metadata@12: …`. Without a version, it uses the version under test.
     Ask { api: String, version: Option<i16>, body: Value },
-    /// `receive: JoinGroup` with `on: other`: the answer to what was sent there.
+    /// Receives the response to an earlier request, as in `receive: JoinGroup` with `on: other`.
     Receive(String),
-    /// `topic: {$a: 2}`: a topic with two partitions that is ready for use.
+    /// Creates topics and waits until they are usable. `topic: {$a: 2}` creates one with two
+    /// partitions.
     Topic(Map<String, Value>),
 }
 
-/// What was answered to one case in one version: `[{"Metadata": …}, …]`.
-pub type Answers = Vec<Value>;
+/// The responses to one case in one version: `[{"Metadata": …}, …]`.
+pub type Responses = Vec<Value>;
 
 /// All cases of the APIs whose names contain `filter`.
 pub fn load(filter: &str) -> Result<Vec<Case>> {
@@ -80,7 +82,8 @@ pub fn load(filter: &str) -> Result<Vec<Case>> {
         }
         let parse = || -> Result<Vec<Case>> {
             let text = fs::read_to_string(&path)?;
-            // Not into JSON at once, which would take the last of two cases with one name.
+            // Parsing straight into JSON would silently keep only the last of two cases with the
+            // same name.
             let cases: BTreeMap<String, serde_yaml_ng::Value> = serde_yaml_ng::from_str(&text)?;
             let cases = cases.into_iter().map(|(name, steps)| {
                 let case = Case::parse(&api, &name, serde_json::to_value(steps)?);
@@ -110,7 +113,7 @@ impl Case {
         Ok(case)
     }
 
-    /// The versions to ask in, of those that a server has.
+    /// The versions to test: those that the case, the schema and the server all support.
     fn versions(&self, apis: &Apis, served: &BTreeMap<i16, Versions>) -> Result<Versions> {
         let api = apis.get(&self.api).with_context(|| format!("there is no API {}", self.api))?;
         let served = served.get(&api.request.api_key).copied().unwrap_or(Versions::NONE);
@@ -142,7 +145,7 @@ impl Step {
                     action = Some(Action::Topic(topics));
                 }
                 call => {
-                    ensure!(call.starts_with(char::is_uppercase), "what is {call:?}?");
+                    ensure!(call.starts_with(char::is_uppercase), "unknown key {call:?} in a step");
                     let (api, version) = match call.split_once('@') {
                         Some((api, version)) => (api, Some(version.parse()?)),
                         None => (call, None),
@@ -151,50 +154,51 @@ impl Step {
                 }
             }
         }
-        let action = action.context("a step that does nothing")?;
+        let action = action.context("a step has no action")?;
         Ok(Self { action, is_given, until, label, connection })
     }
 }
 
-/// What a server said.
+/// The results of running cases against a server.
 #[derive(Debug, Default)]
-pub struct Held {
-    /// By case and version.
-    pub answers: Vec<(Case, BTreeMap<i16, Answers>)>,
-    /// Cases that came to no end, each with the reason.
+pub struct Results {
+    /// The responses, by case and version.
+    pub answers: Vec<(Case, BTreeMap<i16, Responses>)>,
+    /// The cases that could not be completed, each with its error.
     pub failures: Vec<String>,
 }
 
-/// Asks a server all of this.
-pub fn hold(apis: &Apis, server: SocketAddr, cases: &[Case]) -> Result<Held> {
-    let served = greet(apis, server)?;
+/// Runs each case against a server, in every applicable version.
+pub fn run_cases(apis: &Apis, server: SocketAddr, cases: &[Case]) -> Result<Results> {
+    let served = prepare_server(apis, server)?;
     let mut runs = Vec::new();
     for (index, case) in cases.iter().enumerate() {
         runs.extend(case.versions(apis, &served)?.iter().map(|version| (index, version)));
     }
-    let (next, held) =
+    let (next, results) =
         (AtomicUsize::new(0), Mutex::new((vec![BTreeMap::new(); cases.len()], vec![])));
     let work = || {
         while let Some((index, version)) = runs.get(next.fetch_add(1, Ordering::Relaxed)) {
             let case = &cases[*index];
             let prefix = format!("{}{index}v{version}-", normal::PREFIX);
-            let said = Run::new(apis, server, *version, prefix).steps(&case.steps);
-            let mut held = held.lock().unwrap_or_else(PoisonError::into_inner);
-            match said {
-                Ok(said) => drop(held.0[*index].insert(*version, said)),
+            let outcome = Run::new(apis, server, *version, prefix).steps(&case.steps);
+            let mut results = results.lock().unwrap_or_else(PoisonError::into_inner);
+            match outcome {
+                Ok(outcome) => drop(results.0[*index].insert(*version, outcome)),
                 Err(error) => {
-                    held.1.push(format!("{} {version}: {}: {error:#}", case.api, case.name));
+                    results.1.push(format!("{} {version}: {}: {error:#}", case.api, case.name));
                 }
             }
         }
     };
     thread::scope(|scope| (0..CASES_AT_ONCE).for_each(|_| drop(scope.spawn(work))));
-    let (answers, failures) = held.into_inner().unwrap_or_else(PoisonError::into_inner);
-    Ok(Held { answers: cases.iter().cloned().zip(answers).collect(), failures })
+    let (answers, failures) = results.into_inner().unwrap_or_else(PoisonError::into_inner);
+    Ok(Results { answers: cases.iter().cloned().zip(answers).collect(), failures })
 }
 
-/// The versions that a server has of every API, after it has made its own topics.
-fn greet(apis: &Apis, server: SocketAddr) -> Result<BTreeMap<i16, Versions>> {
+/// Makes the server create its internal topics, and returns the versions that it supports of each
+/// API.
+fn prepare_server(apis: &Apis, server: SocketAddr) -> Result<BTreeMap<i16, Versions>> {
     let mut run = Run::new(apis, server, 0, String::new());
     let name = format!("{}0", normal::PREFIX);
     for kind in [0, 1] {
@@ -206,8 +210,8 @@ fn greet(apis: &Apis, server: SocketAddr) -> Result<BTreeMap<i16, Versions>> {
         &json!({"transactionalId": name, "transactionTimeoutMs": 1000}),
     )?;
     run.given("OffsetFetch", 7, &json!({"groupId": name, "topics": []}))?;
-    let answer = run.given("ApiVersions", 0, &json!({}))?;
-    let keys = answer["apiKeys"].as_array().context("no APIs")?;
+    let response = run.given("ApiVersions", 0, &json!({}))?;
+    let keys = response["apiKeys"].as_array().context("no APIs")?;
     let served = keys.iter().map(|api| {
         let number =
             |key: &str| i16::try_from(api[key].as_i64().context("a number")?).context("16 bits");
@@ -216,15 +220,15 @@ fn greet(apis: &Apis, server: SocketAddr) -> Result<BTreeMap<i16, Versions>> {
     served.collect()
 }
 
-/// A case in one version.
+/// The state of one case while it runs in one version.
 struct Run<'a> {
     apis: &'a Apis,
     server: SocketAddr,
     version: i16,
-    /// In front of the names that only this run uses.
+    /// The prefix that makes the names of this run's topics and groups unique.
     prefix: String,
     connections: BTreeMap<String, Connection<'a>>,
-    /// The last value of every field of an answer.
+    /// The latest value of each response field, for later steps to refer to.
     seen: BTreeMap<String, Value>,
 }
 
@@ -234,10 +238,10 @@ impl<'a> Run<'a> {
         Self { apis, server, version, prefix, connections, seen }
     }
 
-    fn steps(&mut self, steps: &[Step]) -> Result<Answers> {
+    fn steps(&mut self, steps: &[Step]) -> Result<Responses> {
         let mut answers = Vec::new();
         for step in steps {
-            let (api, answer) = match &step.action {
+            let (api, response) = match &step.action {
                 Action::Topic(topics) => {
                     self.topics(topics)?;
                     continue;
@@ -246,39 +250,40 @@ impl<'a> Run<'a> {
                 Action::Ask { api, version, body } => {
                     let (version, body) = (version.unwrap_or(self.version), self.resolve(body)?);
                     if step.is_given {
-                        let answer = self.given(api, version, &body)?;
-                        self.remember(&step.label, &answer);
+                        let response = self.given(api, version, &body)?;
+                        self.remember(&step.label, &response);
                         continue;
                     }
-                    // Produce with `acks=0` has no answer; what comes of it shows in the next one.
-                    let is_answered = api != "Produce" || body["acks"] != 0;
-                    if !step.connection.is_empty() || !is_answered {
-                        self.send(&step.connection, api, version, &body, is_answered)?;
+                    // Produce with `acks=0` has no response. Its effect shows in the next response.
+                    let expects_response = api != "Produce" || body["acks"] != 0;
+                    if !step.connection.is_empty() || !expects_response {
+                        self.send(&step.connection, api, version, &body, expects_response)?;
                         continue;
                     }
-                    let is_final = |answer: &Value| match &step.until {
-                        Some(awaited) => has(answer, awaited),
-                        None => !codes(answer).iter().any(|code| NOT_YET.contains(code)),
+                    let is_final = |response: &Value| match &step.until {
+                        Some(awaited) => has(response, awaited),
+                        None => !codes(response).iter().any(|code| NOT_YET.contains(code)),
                     };
                     (api, self.ask(api, version, &body, is_final)?)
                 }
             };
-            self.remember(&step.label, &answer);
-            answers.push(json!({ api: answer }));
+            self.remember(&step.label, &response);
+            answers.push(json!({ api: response }));
         }
         Ok(normal::normalize(answers, self.server, &self.prefix))
     }
 
-    /// Asks until the answer is without an error.
+    /// Sends a setup request, and retries it until the response has no error.
     fn given(&mut self, api: &str, version: i16, body: &Value) -> Result<Value> {
         let is_good =
-            |answer: &Value| answer != CLOSED && codes(answer).iter().all(|code| *code == 0);
-        let answer = self.ask(api, version, body, is_good)?;
-        ensure!(is_good(&answer), "{api} {version} {body} should succeed: {answer}");
-        Ok(answer)
+            |response: &Value| response != CLOSED && codes(response).iter().all(|code| *code == 0);
+        let response = self.ask(api, version, body, is_good)?;
+        ensure!(is_good(&response), "{api} {version} {body} should succeed: {response}");
+        Ok(response)
     }
 
-    /// Asks until `is_final`, or for as long as there is patience.
+    /// Repeats a request until `is_final` accepts the response or the timeout expires. Returns the
+    /// last response.
     fn ask(
         &mut self,
         api: &str,
@@ -289,11 +294,11 @@ impl<'a> Run<'a> {
         let started = Instant::now();
         loop {
             self.send("", api, version, body, true)?;
-            let answer = self.receive("")?;
-            if is_final(&answer) || started.elapsed() > PATIENCE {
-                return Ok(answer);
+            let response = self.receive("")?;
+            if is_final(&response) || started.elapsed() > TIMEOUT {
+                return Ok(response);
             }
-            thread::sleep(BETWEEN_LOOKS);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -303,34 +308,34 @@ impl<'a> Run<'a> {
         api: &str,
         version: i16,
         body: &Value,
-        is_answered: bool,
+        expects_response: bool,
     ) -> Result<()> {
         let api = self.apis.get(api).with_context(|| format!("there is no API {api}"))?;
         if !self.connections.contains_key(on) {
             self.connections.insert(on.to_owned(), Connection::open(self.server)?);
         }
         let connection = self.connections.get_mut(on).context("opened above")?;
-        connection.send(api, version, body, is_answered)
+        connection.send(api, version, body, expects_response)
     }
 
     fn receive(&mut self, on: &str) -> Result<Value> {
         let connection =
             self.connections.get_mut(on).with_context(|| format!("no connection {on:?}"))?;
-        let answer = connection.receive()?;
-        if answer == CLOSED {
+        let response = connection.receive()?;
+        if response == CLOSED {
             self.connections.remove(on);
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Creates topics, and waits until all their partitions have a leader that answers.
+    /// Creates topics, and waits until each of their partitions has a leader that responds.
     fn topics(&mut self, topics: &Map<String, Value>) -> Result<()> {
         for (name, partitions) in topics {
             let name = self.resolve(&name.as_str().into())?;
             let topic = json!({"name": name, "numPartitions": partitions, "replicationFactor": 1});
-            let answer =
+            let response =
                 self.given("CreateTopics", 7, &json!({"topics": [topic], "timeoutMs": 15000}))?;
-            self.remember("", &answer);
+            self.remember("", &response);
             let partitions = 0..partitions.as_i64().context("a number of partitions")?;
             let partitions: Vec<_> =
                 partitions.map(|index| json!({"partitionIndex": index, "timestamp": -1})).collect();
@@ -341,7 +346,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// `$a` is a name of this run's own, and `<memberId>` what the last answer with such a field had.
+    /// Expands placeholders. `$a` becomes a name that is unique to this run, and `<memberId>`
+    /// becomes the latest value of that response field.
     fn resolve(&self, value: &Value) -> Result<Value> {
         Ok(match value {
             Value::Array(items) => {
@@ -356,7 +362,7 @@ impl<'a> Run<'a> {
                 match text.strip_prefix('<').and_then(|text| text.strip_suffix('>')) {
                     Some(name) => match self.seen.get(name) {
                         Some(value) => value.clone(),
-                        None => bail!("no answer had a field {name}"),
+                        None => bail!("no response had a field {name}"),
                     },
                     None => text.replace('$', &self.prefix).into(),
                 }
@@ -365,8 +371,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    fn remember(&mut self, label: &str, answer: &Value) {
-        match answer {
+    fn remember(&mut self, label: &str, response: &Value) {
+        match response {
             Value::Array(items) => items.iter().for_each(|item| self.remember(label, item)),
             Value::Object(entries) => {
                 for (key, value) in entries {
@@ -381,9 +387,9 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Whether an answer has an error with this number, or a field with this text.
-fn has(answer: &Value, awaited: &Value) -> bool {
-    match answer {
+/// Whether a response contains this error code, or a field with this string.
+fn has(response: &Value, awaited: &Value) -> bool {
+    match response {
         Value::Array(items) => items.iter().any(|item| has(item, awaited)),
         Value::Object(entries) => {
             entries.get("errorCode") == Some(awaited)
@@ -394,9 +400,9 @@ fn has(answer: &Value, awaited: &Value) -> bool {
     }
 }
 
-/// All error codes in an answer.
-fn codes(answer: &Value) -> Vec<i64> {
-    match answer {
+/// All error codes in a response.
+fn codes(response: &Value) -> Vec<i64> {
+    match response {
         Value::Array(items) => items.iter().flat_map(codes).collect(),
         Value::Object(entries) => {
             let own = entries.get("errorCode").and_then(Value::as_i64);

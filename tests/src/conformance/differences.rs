@@ -9,25 +9,25 @@ use serde_json::Value;
 use super::{
     answers::{self, File},
     compare::diff,
-    conversation::{Answers, Case},
+    conversation::{Case, Responses},
     data,
 };
 
-/// A field in which Tidemark answers something else than Kafka.
+/// A field in which Tidemark's response differs from Kafka's.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Difference {
-    /// The file of the case.
+    /// The API under test, which is also the name of the case's file.
     pub api: String,
     pub case: String,
-    /// The versions of that API in which it was seen.
+    /// The versions of that API in which the difference occurs.
     pub versions: Vec<i16>,
-    /// `Metadata.topics[name=$a].errorCode`
+    /// The path of the field, such as `Metadata.topics[name=$a].errorCode`.
     pub at: String,
     pub kafka: Value,
     pub tidemark: Value,
 }
 
-/// As an entry of `differences.yaml`.
+/// Formats the difference as an entry for `differences.yaml`.
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { api, case, versions, at, kafka, tidemark } = self;
@@ -38,7 +38,7 @@ impl fmt::Display for Difference {
     }
 }
 
-/// A path without the names of the elements.
+/// Removes the names of list elements from a path.
 fn general(at: &str) -> String {
     let parts = at.split('[').enumerate();
     parts
@@ -50,13 +50,14 @@ fn general(at: &str) -> String {
         .collect()
 }
 
-/// Differences that an entry allows: what it does not say may be anything.
+/// An entry of `differences.yaml`. A field that the entry omits matches any value.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pattern {
-    /// `Metadata.topics.errorCode`, or with the names of elements. A `*` at the end stands for all that begins so.
+    /// A path such as `Metadata.topics.errorCode`, optionally with the names of list elements. A
+    /// trailing `*` matches any suffix.
     pub at: String,
-    /// `Metadata: a topic that is missing`, or its beginning.
+    /// The name of a case, such as `Metadata: a topic that is missing`, or a prefix of it.
     #[serde(default)]
     pub case: String,
     #[serde(default, deserialize_with = "given")]
@@ -65,7 +66,7 @@ pub struct Pattern {
     pub tidemark: Option<Value>,
 }
 
-/// Tells null from nothing.
+/// Distinguishes an explicit null from an absent field.
 fn given<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(from).map(Some)
 }
@@ -85,43 +86,45 @@ impl Pattern {
     }
 }
 
-/// Where answers show what differs on purpose, by the subject in the table of `docs/kafka.md`.
-pub fn meant() -> Result<BTreeMap<String, Vec<Pattern>>> {
+/// Loads the intended differences, grouped by their subject in the table of `docs/kafka.md`.
+pub fn intended() -> Result<BTreeMap<String, Vec<Pattern>>> {
     let path = data("differences.yaml");
     let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-    let meant: BTreeMap<String, Vec<Pattern>> =
+    let intended: BTreeMap<String, Vec<Pattern>> =
         serde_yaml_ng::from_str(&text).with_context(|| path.display().to_string())?;
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/kafka.md");
     let page = fs::read_to_string(page)?;
-    for subject in meant.keys() {
+    for subject in intended.keys() {
         let has_row = page.lines().any(|line| line.starts_with(&format!("| {subject} |")));
         ensure!(has_row, "the table in docs/kafka.md has no row for {subject:?}");
     }
-    Ok(meant)
+    Ok(intended)
 }
 
-/// Compares what Tidemark said with what is kept of Kafka.
-pub fn find(said: &[(Case, BTreeMap<i16, Answers>)]) -> Result<Vec<Difference>> {
+/// Compares Tidemark's responses with Kafka's recorded ones.
+pub fn find(results: &[(Case, BTreeMap<i16, Responses>)]) -> Result<Vec<Difference>> {
     let mut files: BTreeMap<&str, File> = BTreeMap::new();
     let mut differences: Vec<Difference> = Vec::new();
-    for (case, said) in said {
+    for (case, results) in results {
         let file = match files.entry(&case.api) {
             std::collections::btree_map::Entry::Occupied(file) => file.into_mut(),
             std::collections::btree_map::Entry::Vacant(place) => {
                 place.insert(answers::load(&case.api)?)
             }
         };
-        let kept = file.get(&case.name).with_context(|| {
+        let recorded = file.get(&case.name).with_context(|| {
             let Case { api, name, .. } = case;
-            format!("Kafka was never asked {name:?}: `cargo run -p tidemark-tests --bin judge -- renew {api}`")
+            format!("no responses are recorded for {name:?}: `cargo run -p tidemark-tests --bin judge -- renew {api}`")
         })?;
-        for (version, answers) in said {
+        for (version, answers) in results {
             // Versions that Kafka does not serve have nothing to compare with.
-            let Some(kept) = kept.iter().find(|kept| kept.versions.contains(*version)) else {
+            let Some(recorded) =
+                recorded.iter().find(|recorded| recorded.versions.contains(*version))
+            else {
                 continue;
             };
             let mut found = Vec::new();
-            diff("", &kept.answers, &Value::from(answers.clone()), &mut found);
+            diff("", &recorded.answers, &Value::from(answers.clone()), &mut found);
             for (at, kafka, tidemark) in found {
                 let (api, name) = (case.api.clone(), case.name.clone());
                 let mut new =
@@ -140,32 +143,29 @@ pub fn find(said: &[(Case, BTreeMap<i16, Answers>)]) -> Result<Vec<Difference>> 
     Ok(differences)
 }
 
-/// What stands against `differences.yaml`.
+/// The mismatches between the observed differences and `differences.yaml`.
 #[derive(Debug, Default)]
 pub struct Verdict {
-    /// Differences that it does not have.
+    /// Observed differences that the file does not list.
     pub unexpected: Vec<Difference>,
-    /// Its entries that no longer differ, with their subject.
+    /// Entries of the file that were not observed, with their subjects.
     pub gone: Vec<String>,
 }
 
-#[doc(hidden)]
-pub use self::evaluate as judge;
-
-/// Compares the differences with the expected ones. `is_whole`: all cases ran, so an expected
-/// difference that was not found is reported too.
+/// Compares the observed differences with the intended ones. If `is_whole` is true, all cases ran,
+/// so an intended difference that was not observed is reported too.
 pub fn evaluate(differences: Vec<Difference>, is_whole: bool) -> Result<Verdict> {
-    let meant = meant()?;
+    let intended = intended()?;
     let mut verdict = Verdict::default();
     let is_gone =
         |pattern: &&Pattern| is_whole && !differences.iter().any(|one| pattern.allows(one));
-    for (subject, patterns) in &meant {
+    for (subject, patterns) in &intended {
         let gone = patterns.iter().filter(is_gone);
         verdict
             .gone
             .extend(gone.map(|pattern| format!("{subject}: {} {}", pattern.at, pattern.case)));
     }
-    let patterns: Vec<_> = meant.values().flatten().collect();
+    let patterns: Vec<_> = intended.values().flatten().collect();
     verdict.unexpected = differences
         .into_iter()
         .filter(|one| !patterns.iter().any(|pattern| pattern.allows(one)))

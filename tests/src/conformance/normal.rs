@@ -5,13 +5,14 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde_json::Value;
 
-use super::{conversation::Answers, talk::now_ms};
+use super::{connection::now_ms, conversation::Responses};
 
-/// What the names of topics, groups and so on begin with. A number follows, for each run another.
+/// The prefix of the names of topics, groups and other resources. A number that is unique to the
+/// run follows it.
 pub const PREFIX: &str = "judge";
-/// What is closer to the present than this is a time that the server took.
+/// A number this close to the current time is taken to be a timestamp from the server's clock.
 const PRESENT_MS: i64 = 3_600_000;
-/// Fields that tell the elements of a list apart.
+/// Fields that identify the elements of a list.
 const NAMES: &[&str] = &[
     "name",
     "topic",
@@ -32,17 +33,17 @@ const NAMES: &[&str] = &[
     "errorCode",
 ];
 
-/// The answers of one run, in which all names began with `prefix`.
-pub fn normalize(mut answers: Answers, server: SocketAddr, prefix: &str) -> Answers {
+/// Normalizes the responses of one run, whose resource names all begin with `prefix`.
+pub fn normalize(mut answers: Responses, server: SocketAddr, prefix: &str) -> Responses {
     let mut normal = Normal { server, prefix, aliases: BTreeMap::new() };
-    for answer in &mut answers {
-        normal.tidy("", answer);
-        normal.rename("", answer);
+    for response in &mut answers {
+        normal.tidy("", response);
+        normal.rename("", response);
     }
     answers
 }
 
-/// What tells an element of a list from the others; empty where it has no name.
+/// Builds the name of a list element from its identifying fields. The name is empty if it has none.
 pub fn name(element: &Value) -> String {
     let names = NAMES.iter().filter_map(|name| Some((name, element.get(name)?)));
     names
@@ -55,16 +56,17 @@ pub fn name(element: &Value) -> String {
 struct Normal<'a> {
     server: SocketAddr,
     prefix: &'a str,
-    /// By kind, the values that were seen, in their order.
+    /// The distinct values of each kind, in the order of their first appearance.
     aliases: BTreeMap<&'static str, Vec<Value>>,
 }
 
 impl Normal<'_> {
-    /// Leaves out what other runs made, and puts lists in order where their order says nothing.
+    /// Removes the resources of concurrent runs, and sorts the lists whose order is not
+    /// significant.
     fn tidy(&self, key: &str, value: &mut Value) {
         match value {
             Value::String(text) => *text = text.replace(self.prefix, "$"),
-            // Clients take an empty list for the same.
+            // Clients treat null and an empty list alike here.
             Value::Null if key == "abortedTransactions" => *value = Value::Array(Vec::new()),
             Value::Object(entries) => {
                 entries.iter_mut().for_each(|(key, value)| self.tidy(key, value));
@@ -102,7 +104,8 @@ impl Normal<'_> {
                 ("port", port) if port == i64::from(self.server.port()) => "port",
                 ("producerId", 0..) => "producer",
                 ("sessionId", 1..) => "session",
-                // Of the log of metadata; no case writes so many records.
+                // Only the metadata log has offsets this high, because no case writes that many
+                // records.
                 ("logEndOffset" | "highWatermark", 100..) => "end",
                 ("finalizedFeaturesEpoch", 0..) => "epoch",
                 ("totalBytes" | "usableBytes", 1..) => "bytes",
@@ -123,13 +126,13 @@ impl Normal<'_> {
     }
 }
 
-/// Whether a server has made this name.
+/// Whether a name ends with a UUID, which means that the server generated it.
 fn ends_with_uuid(text: &str) -> bool {
     let digits = text.rsplit('-').take(5).map(str::len);
     digits.eq([12, 4, 4, 4, 8])
 }
 
-/// Whether another run has made this: its name has that run's prefix.
+/// Whether a list element belongs to another run, so that its name still has a run's prefix.
 fn is_foreign(item: &Value) -> bool {
     let is_foreign = |value: &Value| {
         let rest = value.as_str().and_then(|text| text.strip_prefix(PREFIX));
@@ -138,7 +141,7 @@ fn is_foreign(item: &Value) -> bool {
     is_foreign(item) || item.as_object().is_some_and(|entries| entries.values().any(is_foreign))
 }
 
-/// Numbers are in the order of their size.
+/// A sort key that orders numbers by value rather than as text.
 fn sort_key(item: &Value) -> (Vec<(i64, String)>, i64, String) {
     let one = |value: &Value| {
         (value.as_i64().unwrap_or_default(), value.as_str().unwrap_or_default().to_owned())

@@ -9,14 +9,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tidemark_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, batches, crc32c};
 
-use super::talk::now_ms;
+use super::connection::now_ms;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Batch {
-    /// `value`, or `key=value`.
+    /// Each record is `value` or `key=value`.
     values: Vec<String>,
-    /// Milliseconds; the present by default.
+    /// The timestamp in milliseconds. It defaults to the current time.
     timestamp: Option<i64>,
     #[serde(default = "none")]
     producer_id: i64,
@@ -30,10 +30,10 @@ struct Batch {
     is_control: bool,
     /// The version of the format.
     magic: Option<u8>,
-    /// Bytes that are missing at the end.
+    /// How many bytes to cut off the end of the batch.
     #[serde(default)]
     missing: usize,
-    /// Replaces the right checksum.
+    /// Overrides the correct checksum.
     crc: Option<u32>,
 }
 
@@ -41,7 +41,7 @@ fn none() -> i64 {
     -1
 }
 
-/// The bytes of the batches; `None` for null.
+/// Encodes the batches. Returns `None` for null.
 pub fn encode(records: &Value) -> Result<Option<Vec<u8>>> {
     let Some(items) = records.as_array() else { return Ok(None) };
     if items.iter().all(Value::is_string) && !items.is_empty() {
@@ -81,7 +81,7 @@ impl Batch {
     }
 }
 
-/// The batches of an answer, in the words of a request.
+/// Decodes the batches of a response into JSON.
 pub fn decode(bytes: &[u8]) -> Result<Value> {
     batches(Bytes::copy_from_slice(bytes))
         .map(|batch| {

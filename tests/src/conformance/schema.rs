@@ -12,7 +12,7 @@ use super::data;
 #[serde(try_from = "String", into = "String")]
 pub struct Versions {
     pub min: i16,
-    /// Below `min` where there is no version.
+    /// Less than `min` if the range is empty.
     pub max: i16,
 }
 
@@ -23,7 +23,7 @@ impl Versions {
         (self.min..=self.max).contains(&version)
     }
 
-    /// The versions in both.
+    /// The intersection of two ranges.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self { min: self.min.max(other.min), max: self.max.min(other.max) }
@@ -42,7 +42,7 @@ impl TryFrom<String> for Versions {
             return Ok(Self::NONE);
         }
         let number = |text: &str| {
-            text.parse::<i16>().with_context(|| format!("{text:?} is no range of versions"))
+            text.parse::<i16>().with_context(|| format!("{text:?} is not a range of versions"))
         };
         if let Some(min) = text.strip_suffix('+') {
             return Ok(Self { min: number(min)?, max: i16::MAX });
@@ -94,7 +94,7 @@ fn is_none(versions: &Versions) -> bool {
 }
 
 impl Field {
-    /// As Kafka's documents and tools write it in JSON: `errorCode`.
+    /// The field's name as Kafka's tools write it in JSON, such as `errorCode`.
     pub fn key(&self) -> String {
         let mut letters = self.name.chars();
         let first = letters.next().map(|letter| letter.to_ascii_lowercase());
@@ -117,12 +117,12 @@ pub struct Message {
     listeners: Vec<String>,
     #[serde(default, skip_serializing)]
     common_structs: Vec<Struct>,
-    /// None in messages that Kafka no longer has.
+    /// Empty for messages that Kafka has removed.
     #[serde(default)]
     pub fields: Vec<Field>,
 }
 
-/// Fields that a message has in several places.
+/// A named struct that a message uses in several places.
 #[derive(Clone, Debug, Deserialize)]
 struct Struct {
     name: String,
@@ -136,10 +136,10 @@ pub struct Api {
     pub response: Message,
 }
 
-/// All APIs that Kafka's brokers serve to clients, by name: `Metadata`.
+/// All APIs that Kafka's brokers serve to clients, by name, such as `Metadata`.
 pub type Apis = BTreeMap<String, Api>;
 
-/// The APIs of the description that is kept.
+/// Loads the APIs from `messages.json`.
 pub fn load() -> Result<Apis> {
     let path = data("messages.json");
     let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -165,7 +165,7 @@ pub fn load() -> Result<Apis> {
     Ok(apis.collect())
 }
 
-/// Writes the description anew, from the folder of JSON files that Kafka's jar of clients has.
+/// Regenerates `messages.json` from the directory of schema files in Kafka's client jar.
 pub fn condense(folder: &Path) -> Result<()> {
     let mut messages = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -194,7 +194,7 @@ pub fn condense(folder: &Path) -> Result<()> {
     Ok(fs::write(data("messages.json"), lines.join("\n") + "\n")?)
 }
 
-/// Gives a field of a common type the fields of that type.
+/// Replaces each reference to a common struct with that struct's fields.
 fn fill_in(field: &mut Field, structs: &BTreeMap<String, Vec<Field>>) {
     let kind = field.kind.trim_start_matches("[]");
     if let Some(fields) = structs.get(kind).filter(|_| field.fields.is_empty()) {
@@ -203,7 +203,7 @@ fn fill_in(field: &mut Field, structs: &BTreeMap<String, Vec<Field>>) {
     field.fields.iter_mut().for_each(|field| fill_in(field, structs));
 }
 
-/// Kafka's files have comments, which JSON has not.
+/// Strips a `//` comment, which Kafka's schema files have but JSON does not allow.
 fn without_comment(line: &str) -> String {
     let mut is_text = false;
     for (at, letter) in line.char_indices() {

@@ -1,4 +1,4 @@
-//! Network namespaces: one per node, and one between them for the test itself.
+//! Network namespaces: one per node, and one with a bridge, in which the test itself runs.
 //!
 //! Each namespace is kept alive by a `cat` process that exits when its standard input closes, which
 //! happens however the test ends. Nothing is left behind, and no two clusters share an address or a
@@ -24,13 +24,13 @@ use tidemark_protocol::NodeId;
 
 use super::End;
 
-/// The last octet of the address of clients.
+/// The last octet of the clients' address.
 const CLIENTS: u8 = 254;
 const NODES_MAX: NodeId = 200;
 /// A hardware address that no interface has.
 const NOWHERE: &str = "02:00:00:00:00:ff";
 
-/// Address of one end, the same in every world.
+/// The IP address of one end of a link, which is the same in every cluster.
 ///
 /// # Panics
 /// For a node number above 200.
@@ -38,21 +38,21 @@ pub fn address(end: End) -> Ipv4Addr {
     let last = match end {
         End::Clients => CLIENTS,
         End::Node(node) => {
-            assert!((1..=NODES_MAX).contains(&node), "nodes of a test have small numbers");
+            assert!((1..=NODES_MAX).contains(&node), "node ids must be from 1 to {NODES_MAX}");
             u8::try_from(node).expect("checked")
         }
     };
     Ipv4Addr::new(10, 77, 0, last)
 }
 
-/// Whether namespaces can be made and entered here.
+/// Whether this process can create and enter network namespaces.
 pub fn available() -> bool {
     rustix::process::geteuid().is_root() && Holder::new().is_ok_and(|holder| holder.ip(&[]).is_ok())
 }
 
-/// The namespaces of one cluster. The thread that entered is back where it was when this is dropped.
+/// The namespaces of one cluster. Dropping this returns the thread to its original namespace.
 #[derive(Debug)]
-pub struct World {
+pub struct Topology {
     hub: Holder,
     nodes: BTreeMap<NodeId, Holder>,
     cuts: BTreeSet<(End, End)>,
@@ -61,8 +61,8 @@ pub struct World {
     outside: File,
 }
 
-impl World {
-    /// Makes a world without nodes and moves this thread into it.
+impl Topology {
+    /// Creates the bridge's namespace, without any nodes, and moves this thread into it.
     pub fn enter() -> Result<Self> {
         let outside = File::open("/proc/thread-self/ns/net")?;
         let hub = Holder::new()?;
@@ -94,7 +94,7 @@ impl World {
         Ok(namespace)
     }
 
-    /// Loses what `from` sends to `to`.
+    /// Drops the packets that `from` sends to `to`.
     pub fn cut(&mut self, from: End, to: End) -> Result<()> {
         if from != to && self.cuts.insert((from, to)) {
             let (holder, device) = self.sender(from)?;
@@ -106,13 +106,13 @@ impl World {
         Ok(())
     }
 
-    /// Pulls the node's plug.
+    /// Takes the node's link to the bridge down.
     pub fn isolate(&mut self, node: NodeId) -> Result<()> {
         self.isolated.insert(node);
         self.hub.ip(&[&format!("link set {} down", port(node))])
     }
 
-    /// Mends everything.
+    /// Restores all links.
     pub fn heal(&mut self) -> Result<()> {
         for node in std::mem::take(&mut self.isolated) {
             self.hub.ip(&[&format!("link set {} up", port(node))])?;
@@ -132,14 +132,14 @@ impl World {
     }
 }
 
-impl Drop for World {
+impl Drop for Topology {
     fn drop(&mut self) {
-        // A thread that cannot go back can still end.
+        // A failure is ignored, because the thread can also finish in the cluster's namespace.
         let _back = move_into(&self.outside);
     }
 }
 
-/// The bridge's end of a node's link.
+/// The name of the bridge's end of a node's link.
 fn port(node: NodeId) -> String {
     format!("node{node}")
 }
@@ -149,7 +149,7 @@ fn move_into(namespace: &File) -> Result<()> {
         .context("enter a network namespace")
 }
 
-/// A namespace, for as long as this lives.
+/// Keeps a network namespace alive until it is dropped.
 #[derive(Debug)]
 struct Holder {
     cat: Child,
@@ -164,7 +164,7 @@ impl Holder {
         let stdout = holder.cat.stdout.take().expect("piped above");
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line)?;
-        ensure!(line == "made\n", "`unshare -n` makes no namespace here");
+        ensure!(line == "made\n", "`unshare -n` cannot create a namespace here");
         Ok(holder)
     }
 
@@ -172,7 +172,7 @@ impl Holder {
         format!("/proc/{}/ns/net", self.cat.id()).into()
     }
 
-    /// Runs `ip` inside, once with each of these arguments.
+    /// Runs each of these `ip` commands inside the namespace.
     fn ip(&self, commands: &[&str]) -> Result<()> {
         let mut nsenter = Command::new("nsenter");
         nsenter.arg(format!("--net={}", self.namespace().display()));
@@ -190,7 +190,7 @@ impl Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        // Gone already is as good.
+        // Errors are ignored, because the process may have exited already.
         let _killed = self.cat.kill();
         let _reaped = self.cat.wait();
     }
@@ -206,12 +206,13 @@ mod tests {
 
     use super::*;
 
-    /// How long a machine with other things to do may take to answer.
-    const PATIENCE: Duration = Duration::from_secs(20);
-    /// How long silence has to last to be a cut.
+    /// How long a busy machine may take to respond.
+    const TIMEOUT: Duration = Duration::from_secs(20);
+    /// A link counts as cut if there is no response for this long.
     const SILENCE: Duration = Duration::from_millis(300);
 
-    /// Connects to a closed port of the node: refused if packets travel both ways.
+    /// Connects to a closed port of the node. The connection is refused only if packets travel in
+    /// both directions.
     fn is_refused(node: NodeId, within: Duration) -> bool {
         let outcome = TcpStream::connect_timeout(&(address(End::Node(node)), 9).into(), within);
         match outcome.expect_err("no program listens").kind() {
@@ -222,7 +223,7 @@ mod tests {
     }
 
     fn reaches(node: NodeId) -> bool {
-        is_refused(node, PATIENCE)
+        is_refused(node, TIMEOUT)
     }
 
     fn is_silent(node: NodeId) -> bool {
@@ -230,38 +231,38 @@ mod tests {
     }
 
     #[test]
-    fn cuts_are_silent_one_way_and_mendable_and_the_thread_comes_back() {
+    fn cuts_drop_packets_until_healed_and_drop_restores_the_threads_namespace() {
         if !available() {
             return crate::skip_without_root("create network namespaces with `ip`");
         }
         let before = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
-        let mut world = World::enter().unwrap();
+        let mut topology = Topology::enter().unwrap();
         for node in [1, 2] {
-            world.add(node).unwrap();
+            topology.add(node).unwrap();
         }
         assert!(reaches(1) && reaches(2));
-        world.cut(End::Clients, End::Node(1)).unwrap();
+        topology.cut(End::Clients, End::Node(1)).unwrap();
         assert!(is_silent(1) && reaches(2));
-        world.heal().unwrap();
-        world.cut(End::Node(1), End::Clients).unwrap();
-        assert!(is_silent(1), "answers are lost");
-        world.cut(End::Node(1), End::Node(2)).unwrap();
-        world.heal().unwrap();
-        world.isolate(2).unwrap();
+        topology.heal().unwrap();
+        topology.cut(End::Node(1), End::Clients).unwrap();
+        assert!(is_silent(1), "responses are dropped");
+        topology.cut(End::Node(1), End::Node(2)).unwrap();
+        topology.heal().unwrap();
+        topology.isolate(2).unwrap();
         assert!(reaches(1) && is_silent(2));
-        world.heal().unwrap();
+        topology.heal().unwrap();
         assert!(reaches(1) && reaches(2));
-        drop(world);
+        drop(topology);
         assert_eq!(std::fs::read_link("/proc/thread-self/ns/net").unwrap(), before);
     }
 
     #[test]
-    fn a_cut_between_two_nodes_is_theirs_alone() {
+    fn a_cut_between_two_nodes_does_not_affect_clients() {
         if !available() {
             return crate::skip_without_root("create network namespaces with `ip`");
         }
-        let mut world = World::enter().unwrap();
-        let namespaces: Vec<_> = [1, 2].map(|node| world.add(node).unwrap()).into();
+        let mut topology = Topology::enter().unwrap();
+        let namespaces: Vec<_> = [1, 2].map(|node| topology.add(node).unwrap()).into();
         let dial = |from: usize, to: NodeId, within| {
             let inside = File::open(&namespaces[from - 1]).unwrap();
             std::thread::spawn(move || {
@@ -271,10 +272,10 @@ mod tests {
             .join()
             .unwrap()
         };
-        assert!(dial(1, 2, PATIENCE));
-        world.cut(End::Node(1), End::Node(2)).unwrap();
+        assert!(dial(1, 2, TIMEOUT));
+        topology.cut(End::Node(1), End::Node(2)).unwrap();
         assert!(!dial(1, 2, SILENCE) && !dial(2, 1, SILENCE), "a handshake needs both ways");
-        assert!(reaches(1) && reaches(2), "clients are not concerned");
+        assert!(reaches(1) && reaches(2), "clients are not affected");
         drop(TcpListener::bind((address(End::Clients), 0)).unwrap());
     }
 }

@@ -8,42 +8,43 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{Orders, Rules, Way};
+use super::{Control, DirectionRules, Rules};
 use crate::random::Random;
 
-/// Read at once, at most. Small, so that a break hits the middle of what was written together.
+/// The size limit of one read. It is small so that faults can hit the middle of a large write.
 const CHUNK_BYTES: usize = 16 << 10;
-/// Bytes on their way through a delay, at most; after that the sender is not read.
+/// The limit on delayed bytes. When it is reached, the pump stops reading from the sender.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
 pub(super) struct Pump {
     pub(super) from: Arc<TcpStream>,
     pub(super) to: Arc<TcpStream>,
-    pub(super) orders: watch::Receiver<Orders>,
-    /// Of the connection; nothing is carried under a later one.
+    pub(super) control: watch::Receiver<Control>,
+    /// The generation in which the connection was opened. Nothing is forwarded in a later one.
     pub(super) generation: u64,
-    /// Which of the rules are for this direction.
-    pub(super) way: fn(&Rules) -> &Way,
+    /// Selects the rules for this direction.
+    pub(super) direction: fn(&Rules) -> &DirectionRules,
     pub(super) random: Random,
 }
 
-/// Bytes and when they may leave.
+/// A delayed chunk, and the time at which to forward it.
 struct Held {
     due: Instant,
     bytes: Vec<u8>,
 }
 
-/// What becomes of a chunk.
-enum Lot {
+/// What to do with a chunk.
+enum ChunkAction {
     Deliver,
-    Swallow,
+    Discard,
     CutShort,
     Break,
 }
 
 impl Pump {
-    /// Carries until the sender ends. An error, be it the network's or by the rules, ends the connection: with a close
-    /// that delivers what was sent when it is `UnexpectedEof`, and else with a reset.
+    /// Forwards bytes until the sender closes its side. An error, whether real or injected, ends
+    /// the connection. After `UnexpectedEof` the connection is closed normally, so that bytes
+    /// already written arrive; after any other error it is reset.
     pub(super) async fn run(mut self) -> io::Result<()> {
         let mut held: VecDeque<Held> = VecDeque::new();
         let mut held_bytes = 0;
@@ -54,28 +55,29 @@ impl Pump {
             tokio::select! {
                 readable = self.from.readable(), if !ended && held_bytes < HELD_BYTES_MAX => {
                     readable?;
-                    let lot = self.draw();
+                    let action = self.draw();
                     let mut chunk = match self.read() {
                         Ok(None) => continue,
                         Ok(Some(chunk)) if !chunk.is_empty() => chunk,
-                        // A closed connection is hidden like everything else. The connection ends
-                        // when the rules change.
-                        _hung_up if matches!(lot, Lot::Swallow) => std::future::pending().await,
+                        // A blackhole also hides the sender's close. The connection ends when the
+                        // rules change.
+                        _hung_up if matches!(action, ChunkAction::Discard) => std::future::pending().await,
                         Ok(Some(_end)) => {
                             ended = true;
                             continue;
                         }
                         Err(error) => return Err(error),
                     };
-                    match lot {
-                        Lot::Swallow => continue,
-                        Lot::Break => return Err(io::ErrorKind::ConnectionReset.into()),
-                        // Behind what is still held, or bytes would be missing from the middle of the stream.
-                        Lot::CutShort => {
+                    match action {
+                        ChunkAction::Discard => continue,
+                        ChunkAction::Break => return Err(io::ErrorKind::ConnectionReset.into()),
+                        // The truncated chunk queues behind the delayed ones. Otherwise bytes would
+                        // be missing from the middle of the stream.
+                        ChunkAction::CutShort => {
                             chunk.truncate(chunk.len() / 2);
                             (ended, cut_short) = (true, true);
                         }
-                        Lot::Deliver => {}
+                        ChunkAction::Deliver => {}
                     }
                     let due = self.due(chunk.len(), &mut free_at);
                     held_bytes += chunk.len();
@@ -91,11 +93,11 @@ impl Pump {
         if cut_short {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        // The other direction may go on: a half-closed connection stays one.
+        // Only this direction is shut down, so a half-closed connection keeps working in the other.
         Ok(rustix::net::shutdown(&*self.to, rustix::net::Shutdown::Write)?)
     }
 
-    /// `None`: nothing there after all. Empty: the end.
+    /// Returns `None` if the read would block, and an empty chunk at the end of the stream.
     fn read(&self) -> io::Result<Option<Vec<u8>>> {
         let mut chunk = vec![0; CHUNK_BYTES];
         match self.from.try_read(&mut chunk) {
@@ -108,33 +110,33 @@ impl Pump {
         }
     }
 
-    fn draw(&mut self) -> Lot {
-        let orders = self.orders.borrow();
-        let way = (self.way)(&orders.rules);
-        if orders.generation != self.generation {
-            Lot::Break
-        } else if way.swallow {
-            Lot::Swallow
-        } else if self.random.one_in(way.break_one_in) {
-            Lot::Break
-        } else if self.random.one_in(way.cut_short_one_in) {
-            Lot::CutShort
+    fn draw(&mut self) -> ChunkAction {
+        let control = self.control.borrow();
+        let direction = (self.direction)(&control.rules);
+        if control.generation != self.generation {
+            ChunkAction::Break
+        } else if direction.blackhole {
+            ChunkAction::Discard
+        } else if self.random.one_in(direction.break_one_in) {
+            ChunkAction::Break
+        } else if self.random.one_in(direction.cut_short_one_in) {
+            ChunkAction::CutShort
         } else {
-            Lot::Deliver
+            ChunkAction::Deliver
         }
     }
 
-    /// When these bytes may leave: after the delay, and not faster than the rate.
+    /// The time at which to forward a chunk, given the delay and the bandwidth limit.
     fn due(&self, bytes: usize, free_at: &mut Instant) -> Instant {
-        let orders = self.orders.borrow();
-        let way = (self.way)(&orders.rules);
+        let control = self.control.borrow();
+        let direction = (self.direction)(&control.rules);
         let now = Instant::now();
-        let mut due = now + way.delay;
-        if let Some(rate) = way.bytes_per_second {
+        let mut due = now + direction.delay;
+        if let Some(rate) = direction.bytes_per_second {
             let bytes = u64::try_from(bytes).expect("a chunk is small");
             let takes = Duration::from_micros(bytes * 1_000_000 / rate.max(1));
             *free_at = (*free_at).max(now) + takes;
-            due = due.max(*free_at + way.delay);
+            due = due.max(*free_at + direction.delay);
         }
         due
     }

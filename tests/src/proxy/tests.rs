@@ -8,10 +8,10 @@ use std::{
 
 use super::*;
 
-/// For what has to happen.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// For what must not happen.
-const A_WHILE: Duration = Duration::from_millis(100);
+/// How long to wait for something that must happen.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for something that must not happen.
+const QUIET_PERIOD: Duration = Duration::from_millis(100);
 
 /// Echoes on every connection until the test ends.
 fn echo() -> SocketAddr {
@@ -31,19 +31,19 @@ fn echo() -> SocketAddr {
 
 fn connect(proxy: &Proxy) -> TcpStream {
     let stream = TcpStream::connect(proxy.address()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
 }
 
 fn ask(stream: &mut TcpStream, bytes: &[u8]) -> io::Result<Vec<u8>> {
     stream.write_all(bytes)?;
-    let mut answer = vec![0; bytes.len()];
-    stream.read_exact(&mut answer)?;
-    Ok(answer)
+    let mut response = vec![0; bytes.len()];
+    stream.read_exact(&mut response)?;
+    Ok(response)
 }
 
 #[test]
-fn without_rules_everything_arrives_and_the_end_does_too() {
+fn without_rules_all_bytes_and_the_close_are_forwarded() {
     let proxy = Proxy::start(echo(), 1).unwrap();
     let mut stream = connect(&proxy);
     let sent: Vec<u8> = (0..100_000_u32).map(|number| number.to_le_bytes()[0]).collect();
@@ -61,7 +61,7 @@ fn without_rules_everything_arrives_and_the_end_does_too() {
 }
 
 #[test]
-fn a_cut_resets_what_is_there_and_what_comes() {
+fn a_cut_resets_existing_and_new_connections() {
     let proxy = Proxy::start(echo(), 1).unwrap();
     let mut stream = connect(&proxy);
     assert_eq!(ask(&mut stream, b"hello").unwrap(), b"hello");
@@ -73,17 +73,21 @@ fn a_cut_resets_what_is_there_and_what_comes() {
 }
 
 #[test]
-fn swallowed_bytes_are_lost_without_a_word_and_in_one_direction_only() {
+fn a_blackhole_drops_bytes_silently_in_one_direction() {
     let proxy = Proxy::start(echo(), 1).unwrap();
     let mut stream = connect(&proxy);
-    proxy.change(|rules| rules.from_target.swallow = true);
+    proxy.change(|rules| rules.from_target.blackhole = true);
     stream.write_all(b"lost").unwrap();
-    stream.set_read_timeout(Some(A_WHILE)).unwrap();
+    stream.set_read_timeout(Some(QUIET_PERIOD)).unwrap();
     assert_eq!(stream.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
-    proxy.change(|rules| rules.from_target.swallow = false);
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    proxy.change(|rules| rules.from_target.blackhole = false);
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let ended = stream.read(&mut [0]).unwrap_err();
-    assert_eq!(ended.kind(), ErrorKind::ConnectionReset, "no stream with a hole");
+    assert_eq!(
+        ended.kind(),
+        ErrorKind::ConnectionReset,
+        "a connection that lost bytes must be reset"
+    );
     assert_eq!(ask(&mut connect(&proxy), b"seen").unwrap(), b"seen");
 }
 
@@ -98,10 +102,14 @@ fn connections_are_reset_on_demand_and_new_ones_work() {
 }
 
 #[test]
-fn what_arrives_of_a_connection_that_is_cut_short_has_no_holes() {
+fn a_connection_that_is_cut_short_delivers_a_prefix() {
     let proxy = Proxy::start(echo(), 1).unwrap();
-    let way = Way { delay: Duration::from_millis(3), cut_short_one_in: 5, ..Way::default() };
-    proxy.set(Rules { from_target: way, ..Rules::default() });
+    let direction = DirectionRules {
+        delay: Duration::from_millis(3),
+        cut_short_one_in: 5,
+        ..DirectionRules::default()
+    };
+    proxy.set(Rules { from_target: direction, ..Rules::default() });
     let sent: Vec<u8> = (0..5_000_u32).map(|number| (number % 251).to_le_bytes()[0]).collect();
     let mut cut_short = 0;
     for _ in 0..20 {
@@ -110,7 +118,8 @@ fn what_arrives_of_a_connection_that_is_cut_short_has_no_holes() {
         let writing = {
             let (mut stream, sent) = (stream.try_clone().unwrap(), sent.clone());
             thread::spawn(move || {
-                // One by one, so that they come in many chunks. The connection may end at any of them.
+                // Small writes reach the proxy as many chunks, and the connection may end at any of
+                // them.
                 let mut chunks = sent.chunks(10);
                 while chunks.next().is_some_and(|chunk| stream.write_all(chunk).is_ok()) {
                     thread::yield_now();
@@ -135,7 +144,7 @@ fn bytes_are_held_back_and_throttled() {
     let proxy = Proxy::start(echo(), 1).unwrap();
     let mut stream = connect(&proxy);
     let delay = Duration::from_millis(40);
-    proxy.set(Rules::both(&Way { delay, ..Way::default() }));
+    proxy.set(Rules::both(&DirectionRules { delay, ..DirectionRules::default() }));
     let began = Instant::now();
     assert_eq!(ask(&mut stream, b"slow").unwrap(), b"slow");
     assert!(began.elapsed() >= delay * 2, "{:?}", began.elapsed());

@@ -11,17 +11,17 @@ use tidemark_client::{
 use tidemark_protocol::{Offset, PartitionIndex};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{AFTER_ERROR, Phase, Recorder, Worker, WorkloadConfig};
+use super::{Phase, RETRY_DELAY, Recorder, Worker, WorkloadConfig};
 use crate::history::{Action, Outcome, Poll, ProcessId, Read};
 
-/// Longest wait of one poll for a record.
+/// How long one poll waits for records.
 const POLL_WAIT: Duration = Duration::from_millis(200);
-/// Between two questions for the ends of partitions.
-const BETWEEN_ENDS: Duration = Duration::from_millis(250);
-/// The process of the final read.
+/// The interval between two queries for end offsets.
+const END_OFFSETS_INTERVAL: Duration = Duration::from_millis(250);
+/// The process id under which the final read is recorded.
 const FINAL_READER: ProcessId = 1_000;
 
-/// Reads everything from the start until the work is over.
+/// Reads all partitions from the start until the workload ends.
 pub(super) async fn consume(worker: Worker, transport: Transport) -> Result<()> {
     let client = worker.connect().await?;
     let config = ConsumerConfig { transport, ..ConsumerConfig::default() };
@@ -30,49 +30,50 @@ pub(super) async fn consume(worker: Worker, transport: Transport) -> Result<()> 
     while !worker.is_at_least(Phase::Over) {
         if consumer.assignment().is_empty() {
             if reader.assign(&mut consumer).await.is_err() {
-                sleep(AFTER_ERROR).await;
+                sleep(RETRY_DELAY).await;
             }
         } else if !reader.poll(&mut consumer).await? {
-            sleep(AFTER_ERROR).await;
+            sleep(RETRY_DELAY).await;
         }
     }
     Ok(())
 }
 
-/// Asks for the ends of all partitions, again and again, until the work is over.
+/// Queries the end offsets of all partitions periodically until the workload ends.
 pub(super) async fn watch_ends(mut worker: Worker) -> Result<()> {
     let client = worker.connect().await?;
     let admin = client.admin();
     let topic = worker.config.topic.clone();
     while !worker.is_at_least(Phase::Over) {
-        let questions: Vec<_> =
+        let queries: Vec<_> =
             worker.partitions().map(|index| (&topic, index, OffsetSpec::Latest)).collect();
         let invoked_ns = worker.recorder.now_ns();
-        let answers = admin.list_offsets(&questions).await.unwrap_or_default();
-        for (index, answer) in (0..).zip(answers) {
-            let (end, outcome) = match answer {
-                Ok(answer) => (Some((answer.offset, answer.leader_epoch)), Outcome::Ok),
+        let responses = admin.list_offsets(&queries).await.unwrap_or_default();
+        for (index, response) in (0..).zip(responses) {
+            let (end, outcome) = match response {
+                Ok(response) => (Some((response.offset, response.leader_epoch)), Outcome::Ok),
                 Err(_refused) => (None, Outcome::Info),
             };
             let partition = worker.recorder.partition(index);
             let action = Action::ReadEnd { partition, end };
             worker.recorder.did(worker.process, invoked_ns, action, outcome);
         }
-        let next = Instant::now() + BETWEEN_ENDS;
-        // Ends early with the work.
+        let next = Instant::now() + END_OFFSETS_INTERVAL;
+        // The wait is cut short when the workload ends.
         timeout_at(next, worker.phase.wait_for(|phase| *phase == Phase::Over)).await.ok();
     }
     Ok(())
 }
 
-/// Reads every partition from its start to where it ends now, and fails if it cannot within `patience`.
+/// Reads every partition from its start to its current end. Fails if that takes longer than
+/// `timeout`.
 pub(super) async fn read_all(
     client: ClientConfig,
     config: &WorkloadConfig,
     recorder: &Recorder,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<()> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     let client = Client::connect_with(client, config.security.clone()).await?;
     let reader = Reader::new(FINAL_READER, config, recorder);
     let mut consumer = client.consumer(ConsumerConfig::default());
@@ -83,8 +84,10 @@ pub(super) async fn read_all(
         };
         match assigned {
             Ok(ends) => break ends,
-            Err(error) if Instant::now() > deadline => return Err(error).context("the ends"),
-            Err(_not_yet) => sleep(AFTER_ERROR).await,
+            Err(error) if Instant::now() > deadline => {
+                return Err(error).context("get the end offsets");
+            }
+            Err(_not_yet) => sleep(RETRY_DELAY).await,
         }
     };
     loop {
@@ -95,14 +98,14 @@ pub(super) async fn read_all(
         if behind.is_empty() {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "still to read after {patience:?}: {behind:?}");
+        ensure!(Instant::now() < deadline, "still to read after {timeout:?}: {behind:?}");
         if !reader.poll(&mut consumer).await? {
-            sleep(AFTER_ERROR).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
 
-/// Writes down what a consumer does.
+/// Records a consumer's operations in the history.
 struct Reader {
     process: ProcessId,
     topic: String,
@@ -116,7 +119,7 @@ impl Reader {
         Self { process, topic, partitions, recorder: recorder.clone() }
     }
 
-    /// Goes to the start of every partition.
+    /// Assigns all partitions to the consumer, each at its earliest offset.
     async fn assign(&self, consumer: &mut Consumer) -> Result<(), ConsumeError> {
         let invoked_ns = self.recorder.now_ns();
         let all = (0..self.partitions).map(|index| (&self.topic, index, Position::Earliest));
@@ -134,7 +137,8 @@ impl Reader {
         (0..self.partitions).map(at).collect()
     }
 
-    /// Polls once. False when it should pause before the next; an error when what came cannot be explained by faults.
+    /// Polls once. Returns false if the caller should back off before the next poll, and an error
+    /// for a result that no injected fault explains.
     async fn poll(&self, consumer: &mut Consumer) -> Result<bool> {
         let invoked_ns = self.recorder.now_ns();
         match consumer.poll(POLL_WAIT).await {
@@ -147,7 +151,7 @@ impl Reader {
                 let partition = self.recorder.partition(partition);
                 let action = Action::OutOfRange { partition, position: offset };
                 self.recorder.did(self.process, invoked_ns, action, Outcome::Ok);
-                // From the start again, as soon as that works.
+                // The consumer starts again from the earliest offsets.
                 Ok(self.assign(consumer).await.is_ok())
             }
             Err(error @ ConsumeError::Corrupt { .. }) => Err(error).context("a damaged batch"),
@@ -160,7 +164,7 @@ impl Reader {
     }
 }
 
-/// By partition, in the order in which they came.
+/// Groups the polled records by partition, preserving their order.
 fn poll_of(recorder: &Recorder, records: &[ConsumedRecord]) -> Result<Poll> {
     let mut by_partition: BTreeMap<PartitionIndex, Vec<Read>> = BTreeMap::new();
     for record in records {

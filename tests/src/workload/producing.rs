@@ -10,18 +10,18 @@ use tidemark_client::{
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
 use super::{Phase, Recorder, Worker};
-use crate::history::{OpId, Outcome, Repeats};
+use crate::history::{OpId, Outcome, Retries};
 
-/// Sends until told to drain, then waits for the last outcome.
-pub(super) async fn produce(mut worker: Worker, repeats: Repeats) -> Result<()> {
+/// Sends until the workload starts to drain, and then waits for all outstanding sends.
+pub(super) async fn produce(mut worker: Worker, retries: Retries) -> Result<()> {
     let client = worker.connect().await?;
     let producer = client.producer(ProducerConfig {
         acks: Acks::All,
         durability: Durability::Topic,
         delivery_timeout: worker.config.delivery_timeout,
         request_timeout: worker.client.request_timeout,
-        idempotent: repeats == Repeats::Numbered,
-        retry_indeterminate: repeats == Repeats::Blindly,
+        idempotent: retries == Retries::Idempotent,
+        retry_indeterminate: retries == Retries::NonIdempotent,
         ..ProducerConfig::default()
     });
     let pause = Duration::from_secs(1) / worker.config.records_per_second.max(1);
@@ -32,8 +32,8 @@ pub(super) async fn produce(mut worker: Worker, repeats: Repeats) -> Result<()> 
     while !worker.is_at_least(Phase::Draining) {
         tokio::select! {
             _tick = pace.tick(), if outcomes.len() < worker.config.window => {
-                let number = numbers.next().expect("without end");
-                send(&worker, &producer, number, repeats, &mut outcomes).await;
+                let number = numbers.next().expect("the range is unbounded");
+                send(&worker, &producer, number, retries, &mut outcomes).await;
             }
             Some(ended) = outcomes.join_next() => ended?,
             _changed = worker.phase.changed() => {}
@@ -42,7 +42,7 @@ pub(super) async fn produce(mut worker: Worker, repeats: Repeats) -> Result<()> 
     while let Some(ended) = outcomes.join_next().await {
         ended?;
     }
-    // Every outcome has been told already.
+    // The outcome of every send has already been recorded.
     producer.close().await.ok();
     Ok(())
 }
@@ -51,7 +51,7 @@ async fn send(
     worker: &Worker,
     producer: &Producer,
     number: u64,
-    repeats: Repeats,
+    retries: Retries,
     outcomes: &mut JoinSet<()>,
 ) {
     let Worker { process, config, recorder, .. } = worker;
@@ -62,7 +62,7 @@ async fn send(
         .partition(index)
         .key(process.to_string())
         .value(format!("{value:>width$}"));
-    let op = recorder.sending(*process, index, value, repeats);
+    let op = recorder.sending(*process, index, value, retries);
     match producer.send(record).await {
         Ok(delivery) => drop(outcomes.spawn(outcome(recorder.clone(), op, delivery))),
         Err(error) => recorder.ended(op, failed(&error)),

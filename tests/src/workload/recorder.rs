@@ -11,16 +11,16 @@ use anyhow::{Result, bail};
 use tidemark_protocol::PartitionIndex;
 
 use crate::history::{
-    Action, History, OpId, Outcome, Partition, ProcessId, Repeats, Send, TimeNs, Value,
+    Action, History, OpId, Outcome, Partition, ProcessId, Retries, Send, TimeNs, Value,
 };
 
-/// Values of one process are `process << VALUE_BITS` and up.
+/// Each process numbers its values from `process << VALUE_BITS`, which makes them unique.
 const VALUE_BITS: u32 = 40;
 
 #[derive(Debug, Default)]
 struct Written {
     history: History,
-    /// By partition, when the latest send was invoked that has been acknowledged.
+    /// For each partition, the time at which its latest acknowledged send was invoked.
     progress: BTreeMap<PartitionIndex, TimeNs>,
 }
 
@@ -33,7 +33,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// For clients of one topic.
+    /// Creates a recorder for the clients of one topic.
     pub fn new(topic: &str) -> Self {
         Self { began: Instant::now(), topic: topic.into(), written: Arc::default() }
     }
@@ -52,22 +52,23 @@ impl Recorder {
         (u64::from(process) << VALUE_BITS) | number
     }
 
-    /// A send begins.
+    /// Records the start of a send.
     pub fn sending(
         &self,
         process: ProcessId,
         index: PartitionIndex,
         value: Value,
-        repeats: Repeats,
+        retries: Retries,
     ) -> OpId {
-        let send = Send::durable(self.partition(index), value, repeats);
-        // Under the lock, so that the order of operations is that of time.
+        let send = Send::durable(self.partition(index), value, retries);
+        // The clock is read under the lock, so that operations are stored in the order of their
+        // times.
         let mut written = self.written();
         let now_ns = self.now_ns();
         written.history.invoke(process, now_ns, Action::Send(send))
     }
 
-    /// A send was acknowledged with an offset by a leader of an epoch.
+    /// Records that a send was acknowledged with this offset and leader epoch.
     pub fn acknowledged(&self, op: OpId, (offset, epoch): (u64, u32)) {
         let mut written = self.written();
         let now_ns = self.now_ns();
@@ -81,38 +82,39 @@ impl Recorder {
         self.written.1.notify_all();
     }
 
-    /// A send ended in another way.
+    /// Records that a send failed or has an unknown outcome.
     pub fn ended(&self, op: OpId, outcome: Outcome) {
         let mut written = self.written();
         let now_ns = self.now_ns();
         written.history.complete(op, now_ns, outcome);
     }
 
-    /// Something that began at `invoked_ns` is over.
+    /// Records an operation that began at `invoked_ns` and has just completed.
     pub fn did(&self, process: ProcessId, invoked_ns: TimeNs, action: Action, outcome: Outcome) {
         let mut written = self.written();
         let now_ns = self.now_ns();
         written.history.record(process, (invoked_ns, now_ns), action, outcome);
     }
 
-    /// Something was done to the system.
+    /// Records a note about a fault.
     pub fn note(&self, what: String) {
         let mut written = self.written();
         let now_ns = self.now_ns();
         written.history.notes.push((now_ns, what));
     }
 
-    /// Faults are over from now on.
+    /// Records that all faults have been healed.
     pub fn healed(&self) {
         let mut written = self.written();
         written.history.healed_ns = Some(self.now_ns());
     }
 
-    /// Waits until all these partitions have acknowledged something that was sent after now; how long that took.
+    /// Waits until each of these partitions has acknowledged a record that was sent after this call
+    /// began. Returns how long that took.
     pub fn await_progress(
         &self,
         partitions: Range<PartitionIndex>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Duration> {
         let since_ns = self.now_ns();
         let stalled = |written: &mut Written| {
@@ -124,11 +126,11 @@ impl Recorder {
         let (lock, told) = &*self.written;
         let held = lock.lock().expect("no holder panics");
         let (written, waited) =
-            told.wait_timeout_while(held, patience, stalled).expect("no holder panics");
+            told.wait_timeout_while(held, timeout, stalled).expect("no holder panics");
         if waited.timed_out() {
             let open = written.history.operations.iter().filter(|op| op.completed_ns.is_none());
             bail!(
-                "no acknowledgement for some partition within {patience:?}; last by partition: {:?}, now {since_ns}, {} sends open",
+                "no acknowledgement for some partition within {timeout:?}; latest acknowledged send by partition: {:?}, now {since_ns}, {} sends open",
                 written.progress,
                 open.count(),
             );

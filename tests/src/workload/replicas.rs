@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Pauses every node, reads the logs of all in-sync replicas of a topic, and kills the nodes. Call
-/// it when no client writes any more.
+/// it after all producers have stopped.
 pub fn collect(cluster: &mut Cluster, topic: &str) -> Result<Vec<ReplicaLog>> {
     let metadata = cluster.metadata()?;
     let partitions = &view::find(&metadata, topic).context("no such topic")?.partitions;
@@ -35,7 +35,8 @@ pub fn collect(cluster: &mut Cluster, topic: &str) -> Result<Vec<ReplicaLog>> {
     Ok(logs)
 }
 
-/// Reads the log of one partition below a node's data directory; `None` when the node has none.
+/// Reads the log of one partition from a node's data directory. Returns `None` if the node has no
+/// such log.
 pub fn read(
     node: NodeId,
     data_dir: &Path,
@@ -51,7 +52,7 @@ pub fn read(
             segments.push(path);
         }
     }
-    // Named by their first offset, all with the same number of digits.
+    // Segments are named by their zero-padded first offset, so the names sort in offset order.
     segments.sort();
     let mut log = ReplicaLog {
         node,
@@ -74,14 +75,15 @@ fn first_offset(segment: Option<&Path>) -> Result<Offset> {
     name.to_str().and_then(|name| name.parse().ok()).context("a segment is named by an offset")
 }
 
-/// The batches of a segment; what is allocated behind them and not used is zeros.
+/// Adds the records of a segment to `log`. The preallocated space after the last batch contains
+/// zeros.
 fn add_segment(log: &mut ReplicaLog, bytes: Vec<u8>) -> Result<()> {
     let used = bytes.len() - bytes.iter().rev().take_while(|byte| **byte == 0).count();
-    // A batch may well end in zeros.
+    // The zeros are not cut off before parsing, because the last batch itself may end in zeros.
     let mut all = batches(Bytes::from(bytes));
     let mut read_bytes = 0;
     while read_bytes < used {
-        let batch = all.next().context("bytes that are no batch")??;
+        let batch = all.next().context("the segment has bytes that are not a batch")??;
         batch.verify_crc()?;
         read_bytes += batch.header.batch_bytes;
         let epoch = batch.header.leader_epoch;

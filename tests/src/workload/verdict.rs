@@ -8,29 +8,27 @@ use anyhow::{Context as _, Result, bail};
 use super::{Workload, replicas};
 use crate::{
     checker::{Report, check},
-    cluster::{Cluster, PATIENCE},
+    cluster::{Cluster, TIMEOUT},
     history::History,
     process::failure_dir,
 };
 
-#[doc(hidden)]
-pub use self::verify as judge;
-
 /// Waits until the cluster has recovered, reads everything, compares the replicas, and fails on any
-/// anomaly. Ends all processes.
+/// anomaly. Kills all nodes.
 pub fn verify(cluster: &mut Cluster, workload: Workload, topic: &str) -> Result<Report> {
     cluster.heal()?;
     cluster.await_in_sync(topic)?;
-    workload.await_progress(PATIENCE).context("when all was well again")?;
-    let mut history = workload.finish(cluster.client_config(), PATIENCE)?;
+    workload.await_progress(TIMEOUT).context("no progress after all faults were healed")?;
+    let mut history = workload.finish(cluster.client_config(), TIMEOUT)?;
     cluster.await_in_sync(topic)?;
     cluster.check_processes()?;
     history.replicas = replicas::collect(cluster, topic)?;
-    demand_clean(&history)
+    require_clean(&history)
 }
 
-/// Checks a history. Anomalies become an error that also says where the history is.
-pub fn demand_clean(history: &History) -> Result<Report> {
+/// Checks a history. If it has anomalies, saves it and returns an error with the report and the
+/// file's path.
+pub fn require_clean(history: &History) -> Result<Report> {
     let report = check(history);
     if report.is_clean() {
         return Ok(report);
@@ -41,7 +39,7 @@ pub fn demand_clean(history: &History) -> Result<Report> {
     }
 }
 
-/// In a file, numbered as in the evidence.
+/// Saves the history in a file, with the operation numbers that the report refers to.
 fn keep(history: &History) -> Result<PathBuf> {
     let path = failure_dir()?.join("history.txt");
     let mut file = std::io::BufWriter::new(fs::File::create(&path)?);

@@ -30,7 +30,7 @@ fn a_backup_is_listed_verified_and_read_without_a_broker() -> Result<()> {
     Ok(())
 }
 
-/// Returns a command line whose broker is about to stop.
+/// Fills the cluster, and returns a command line whose broker is about to stop.
 fn fill(cluster: &mut cluster::Cluster) -> Result<Cli> {
     let cli = cluster.cli();
     cli.done(&["topic", "create", "orders"]);
@@ -80,7 +80,7 @@ fn an_outage_shows_in_status_health_and_metrics_and_does_not_stop_producers() ->
 }
 
 #[test]
-fn clean_spares_a_running_cluster_and_what_a_restored_one_uses() -> Result<()> {
+fn clean_keeps_the_objects_of_running_and_restored_clusters() -> Result<()> {
     let store = Store::new()?;
     let lost = store.with(1, |cluster| {
         let cli = cluster.cli();

@@ -1,4 +1,5 @@
-//! Nodes that believe that they share a bucket and do not, and copies of a node that share one.
+//! Nodes that are configured with different buckets by mistake, and copies of a node that use the
+//! same bucket.
 
 use std::{fs, process::Command};
 

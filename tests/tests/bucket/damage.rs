@@ -1,5 +1,5 @@
-//! Objects that the bucket has lost or corrupted: brokers find and replace them, and a restore says
-//! what it lacks.
+//! Objects that the bucket has lost or corrupted: brokers find and replace them, and a restore
+//! reports what is missing.
 
 use std::{fs, path::Path};
 
@@ -12,7 +12,7 @@ use super::{
     files, moment, produce, run, sync, tiering::await_offloaded,
 };
 
-/// Changes one bit, and changes it back the second time.
+/// Flips one bit of a file. A second call flips it back.
 fn flip(path: &Path) -> Result<()> {
     let mut bytes = fs::read(path)?;
     let middle = bytes.len() / 2;
@@ -20,7 +20,7 @@ fn flip(path: &Path) -> Result<()> {
     Ok(fs::write(path, bytes)?)
 }
 
-/// They share a cluster, because sweeps and verification come only every 10 s.
+/// These cases share a cluster, because sweeps and verification run only every 10 s.
 #[test]
 fn housekeeping_repairs_the_backup_and_reports_what_it_no_longer_has() -> Result<()> {
     let store = Store::new()?;
@@ -80,7 +80,8 @@ fn a_corrupt_offloaded_object_is_a_health_problem(cluster: &Cluster, store: &Sto
     let health = run(&cli, "cluster health -o json").exits(DEGRADED).json();
     assert!(health["problems"].to_string().contains("orders/0"), "{health}");
     for series in ["tidemark_bucket_damaged_objects", "tidemark_checksum_failures_total"] {
-        let metrics = tidemark_tests::http::get(cluster.place(1)?.http_listen, "/metrics")?.body;
+        let metrics =
+            tidemark_tests::http::get(cluster.addresses(1)?.http_listen, "/metrics")?.body;
         assert!(
             metrics.lines().any(|it| it.starts_with(series) && !it.ends_with(" 0")),
             "{series}"
@@ -165,7 +166,7 @@ fn a_restore_waits_for_its_downloads_and_reports_one_that_meets_a_corrupt_object
     })
 }
 
-/// With the default `bucket_lag`, only the sync makes a broker look at the bucket.
+/// With the default `bucket_lag`, only the sync makes a broker check the bucket.
 #[test]
 fn a_sync_replaces_what_the_bucket_has_lost_before_it_succeeds() -> Result<()> {
     let store = Store::new()?;

@@ -28,8 +28,8 @@ fn read(cli: &Cli, topic: &str) -> String {
     done(cli, &format!("consume {topic} -e --read-committed -f %o%v,")).text().to_owned()
 }
 
-/// It has a chapter, a trimmed log with an aborted transaction, a restored topic, a compacted one, a
-/// group, ACLs and a quota.
+/// The fixture has a chapter, a trimmed log with an aborted transaction, a restored topic, a
+/// compacted one, a group, ACLs and a quota.
 #[test]
 fn a_bucket_of_format_1_is_verified_read_and_restored() -> Result<()> {
     let store = Store::new()?;
@@ -52,12 +52,12 @@ fn a_bucket_of_format_1_is_verified_read_and_restored() -> Result<()> {
     Ok(())
 }
 
-/// It has marks, a cut with a trim that no manifest has, earlier settings of a topic, a compacted
-/// topic, a group, a queue, and a user with the key beside the bucket. The records from `d` on are
-/// dated 1970.
+/// The fixture has marks, a cut with a trim that no manifest has, earlier settings of a topic, a
+/// compacted topic, a group, a queue, and a user whose key is beside the bucket. The records from
+/// `d` on are dated 1970.
 #[test]
 fn a_bucket_with_marks_and_a_cut_is_verified_and_restored() -> Result<()> {
-    /// Before `d` and the new profiles were written, and before the trims.
+    /// This time is before `d` and the new profiles were written, and before the trims.
     const EARLIER_MS: i64 = 1_798_573_714_269;
     let store = Store::new()?;
     let key = store.dir.path().join("bucket.key").display().to_string();

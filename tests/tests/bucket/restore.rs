@@ -26,7 +26,7 @@ fn a_lost_cluster_is_restored_twice_in_a_row_with_settings_and_group_offsets() -
         assert_eq!(planned.text(), "orders\nusers\n");
         cli.run(&["topic", "describe", "orders"]).exits(3);
         cli.done(&["cluster", "restore", "--yes"]);
-        // Repeating it changes nothing.
+        // Repeating the restore changes nothing.
         cli.done(&["cluster", "restore", "--yes"]);
         assert_holds(&cli, "orders", 0..1000);
         assert!(cli.done(&["topic", "describe", "orders"]).text().contains("retention_bytes"));
@@ -81,7 +81,7 @@ fn a_topic_is_restored_as_it_was_before_a_trim_and_before_later_records() -> Res
         sync(&cli);
         let status = cli.done(&["bucket", "status", "--sync", "-o", "json"]).json();
         let at = status["recovery_point_ms"].to_string();
-        // Also lets the clock pass that millisecond.
+        // The sync also lets the clock pass that millisecond.
         sync(&cli);
         produce(&cli, "orders", 500..1000);
         cli.done(&["topic", "trim", "orders", "--before", "700", "--yes"]);

@@ -11,7 +11,7 @@ use tidemark_tests::{
 use super::{Store, assert_holds, eventually, produce, records, sync};
 
 const FIRST_SEGMENT: &str = "topics/orders/0/00000000000000000000.log";
-/// About 20 MB, which is more than two objects.
+/// These records take about 20 MB, which is more than two objects.
 const COUNT: u64 = 20_000;
 
 fn create_with_local_retention(cli: &Cli, replicas: &str) {
@@ -129,7 +129,7 @@ fn the_wrong_bucket_is_reported_and_offloaded_records_return_with_the_right_one(
 
 #[test]
 fn a_nearly_full_disk_drops_copied_records_and_keeps_accepting_writes() -> Result<()> {
-    /// Together 160 MB, in parts that fit into the free space.
+    /// The test writes 160 MB, in parts that each fit into the free space.
     const PARTS: u64 = 16;
     const PART: u64 = 10_000;
     let store = Store::new()?;
@@ -159,7 +159,7 @@ fn a_full_disk_of_a_new_cluster_keeps_the_records_of_a_topic_without_tiering() -
         produce(&cli, "other", 0..3_000);
         sync(&cli);
         let other = cluster.files(1)?.join(FIRST_SEGMENT.replace("orders", "other"));
-        // It leaves less than the reserve, and enough for the metadata.
+        // The filler leaves less free space than the reserve, but enough for the metadata.
         let stats = rustix::fs::statvfs(&other)?;
         let filling = usize::try_from(stats.f_bavail * stats.f_frsize)? - (4 << 20);
         fs::write(cluster.files(1)?.join("filling"), vec![1; filling])?;

@@ -41,7 +41,7 @@ fn after_keys_were_overwritten(cli: &Cli) -> Result<()> {
         write(&values("new"));
         Ok(!read("users").contains("old"))
     })?;
-    // Large enough for its upload to include the small objects before it.
+    // This record is so large that its upload includes the small objects before it.
     write(&format!("last={}\n", "x".repeat(10_000)));
     sync(cli);
     done(cli, &format!("topic restore users --at {at_ms} --as users-before"));

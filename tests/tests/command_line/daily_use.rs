@@ -40,7 +40,7 @@ fn files_of_other_tools_become_the_right_records() -> Result<()> {
 }
 
 #[test]
-fn a_run_that_stops_half_way_says_how_to_go_on() -> Result<()> {
+fn an_interrupted_produce_explains_how_to_resume() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     cli.done(&["topic", "create", "t"]);
     let wrong = b"{\"value\":1}\n{\"value\":2}\n{\"key\":\"a\"}\n{\"value\":4}\n";
@@ -48,14 +48,14 @@ fn a_run_that_stops_half_way_says_how_to_go_on() -> Result<()> {
     assert_eq!(cli.done(&["consume", "t", "-e"]).text(), "", "a check sends nothing");
     let stopped = cli.pipe(&["produce", "t", "--json"], wrong);
     stopped.exits(7).says(&["line 3", "no `value`", "--skip 2"]);
-    let mended = b"{\"value\":1}\n{\"value\":2}\n{\"value\":3}\n{\"value\":4}\n";
-    cli.pipe(&["produce", "t", "--json", "--skip", "2"], mended).exits(0);
+    let corrected = b"{\"value\":1}\n{\"value\":2}\n{\"value\":3}\n{\"value\":4}\n";
+    cli.pipe(&["produce", "t", "--json", "--skip", "2"], corrected).exits(0);
     assert_eq!(cli.done(&["consume", "t", "-e"]).text(), "1\n2\n3\n4\n");
     Ok(())
 }
 
 #[test]
-fn what_json_loses_is_said_and_can_be_kept() -> Result<()> {
+fn produce_json_warns_of_what_it_drops_and_can_keep_it() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     cli.done(&["topic", "create", "from", "to", "--partitions", "2"]);
     for partition in ["0", "1"] {
@@ -108,7 +108,7 @@ fn the_last_records_of_all_partitions_come_in_order_of_time() -> Result<()> {
 }
 
 #[test]
-fn lists_say_how_many_records_there_are_and_a_group_is_set_back_in_all_its_topics() -> Result<()> {
+fn lists_show_record_counts_and_group_seek_covers_all_topics() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     cli.done(&["topic", "create", "empty"]);
     cli.done(&["topic", "create", "last", "--set", "cleanup_policy=compact"]);
@@ -131,9 +131,9 @@ fn lists_say_how_many_records_there_are_and_a_group_is_set_back_in_all_its_topic
     Ok(())
 }
 
-/// A topic with everything that a copy has to keep.
+/// Creates a topic with every feature that a copy has to preserve.
 fn rich_topic(cli: &Cli) {
-    // Some by Kafka's names.
+    // Some of the settings use Kafka's names.
     let settings = [
         "retention.ms=3d",
         "segment_bytes=1MiB",
@@ -162,7 +162,7 @@ fn contents(cli: &Cli, topic: &str) -> Vec<String> {
 }
 
 #[test]
-fn copies_and_exports_keep_everything_and_go_on_where_they_stopped() -> Result<()> {
+fn copies_and_exports_preserve_everything_and_resume() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     rich_topic(cli);
     let expected = contents(cli, "rich");
@@ -183,7 +183,7 @@ fn copies_and_exports_keep_everything_and_go_on_where_they_stopped() -> Result<(
     cli.done(&["topic", "export", "rich", &whole]);
     cli.run(&["topic", "export", "rich", &whole]).exits(4).says(&["a complete export"]);
     let bytes = fs::read(&whole)?;
-    // As a run leaves it that is killed half-way.
+    // A run that is killed halfway leaves such a file.
     fs::write(&part, &bytes[..bytes.len() / 2])?;
     let imported = cli.run(&["topic", "import", &part, "import"]);
     imported.exits(7).says(&["before the export was complete", "are in import"]);
@@ -198,7 +198,7 @@ fn copies_and_exports_keep_everything_and_go_on_where_they_stopped() -> Result<(
 }
 
 #[test]
-fn an_import_that_goes_on_keeps_the_old_records_of_its_first_run() -> Result<()> {
+fn a_resumed_import_keeps_the_old_records_of_its_first_run() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     cli.done(&["topic", "create", "t"]);
     // The new record keeps retention from deleting their segment.
@@ -259,7 +259,7 @@ fn text_of_users_stays_text_on_a_terminal_and_in_a_spreadsheet() -> Result<()> {
     let csv = cli.done(&["consume", "t", "-e", "-o", "csv"]);
     assert!(csv.text().ends_with("\n'=1+1,'=1+1\n"), "{}", csv.text());
     assert!(cli.done(&["group", "list", "-o", "csv"]).text().contains("\n'=1+1,"));
-    // A million characters are no more special.
+    // Very long keys and values are printed in full.
     let long = "x".repeat(1_000_000);
     cli.pipe(&["produce", "t", "-K", ":"], format!("{long}:{long}").as_bytes()).exits(0);
     let printed = on_a_terminal(cli, &["consume", "t", "--last", "1", "-f", "%k%v"])?;
@@ -275,7 +275,7 @@ fn a_member_that_is_terminated_leaves_its_group_at_once() -> Result<()> {
         let mut child = cli.command(&["consume", "t", "--group", signal, "-Z"]).spawn()?;
         let mut line = String::new();
         BufReader::new(child.stdout.take().context("piped")?).read_line(&mut line)?;
-        // `timeout` stands between, and passes the signal on.
+        // The child process is `timeout`, which forwards the signal.
         let id = child.id().to_string();
         anyhow::ensure!(Command::new("kill").args(["-s", signal, &id]).status()?.success());
         child.wait()?;
@@ -287,7 +287,7 @@ fn a_member_that_is_terminated_leaves_its_group_at_once() -> Result<()> {
 }
 
 #[test]
-fn an_advertised_address_where_nothing_answers_is_bypassed() -> Result<()> {
+fn an_unreachable_advertised_address_is_bypassed() -> Result<()> {
     let port = Port::reserve()?;
     let free = port.address.to_string();
     let Bench { cli, .. } = &bench_with(|config| config.flag("advertised-address", &free))?;

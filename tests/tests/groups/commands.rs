@@ -10,14 +10,14 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use tidemark_client::{ProducerRecord, TransactionalConfig};
 use tidemark_tests::{
-    cluster::{self, Cluster, PATIENCE},
+    cluster::{self, Cluster, TIMEOUT},
     isolation::isolated,
     process::program,
 };
 
 use super::rig::{block_on, client, config, create, produce};
 
-/// A `tidemark consume --group` of its own, and its lines.
+/// A running `tidemark consume --group`, and the lines that it prints.
 struct Consuming {
     child: Child,
     lines: mpsc::Receiver<String>,
@@ -43,11 +43,13 @@ impl Consuming {
         Ok(Self { child, lines })
     }
 
-    /// The next lines, as many as there are within the patience.
+    /// Returns the next `count` lines, or fails on a timeout.
     fn take(&self, count: usize) -> Result<Vec<String>> {
         let mut taken = Vec::with_capacity(count);
         while taken.len() < count {
-            taken.push(self.lines.recv_timeout(PATIENCE).context("no more lines come")?);
+            taken.push(
+                self.lines.recv_timeout(TIMEOUT).context("timed out waiting for more lines")?,
+            );
         }
         Ok(taken)
     }
@@ -61,14 +63,14 @@ impl Consuming {
 
 impl Drop for Consuming {
     fn drop(&mut self) {
-        // It may have ended.
+        // Errors are ignored, because the process may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
 #[test]
-fn a_killed_process_is_replaced_by_the_one_that_is_left() -> Result<()> {
+fn the_remaining_consumer_takes_over_from_a_killed_one() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -88,7 +90,8 @@ fn a_killed_process_is_replaced_by_the_one_that_is_left() -> Result<()> {
             let client = client(cluster).await?;
             produce(&client, "orders", 4, 40).await.map(drop)
         })?;
-        // What the first had printed was committed: the second prints what came after, each once.
+        // The first process committed what it had printed, so the second prints only the later
+        // records, each once.
         let mut read = second.take(40)?;
         read.sort();
         read.dedup();
@@ -101,7 +104,7 @@ fn a_killed_process_is_replaced_by_the_one_that_is_left() -> Result<()> {
 }
 
 fn await_lag(cluster: &Cluster, records: u64) -> Result<()> {
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     loop {
         let lag = cluster.cli().done(&["group", "lag", "billing", "-o", "json"]).json();
         if lag["records"] == records {
@@ -113,7 +116,7 @@ fn await_lag(cluster: &Cluster, records: u64) -> Result<()> {
 }
 
 fn await_members(cluster: &Cluster, count: usize) -> Result<()> {
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     loop {
         let described = cluster.cli().done(&["group", "describe", "billing", "-o", "json"]).json();
         let members = described["members"].as_array().map_or(0, Vec::len);
@@ -126,7 +129,7 @@ fn await_members(cluster: &Cluster, count: usize) -> Result<()> {
 }
 
 #[test]
-fn offsets_are_set_listed_and_brought_back() -> Result<()> {
+fn group_offsets_are_set_listed_and_restored() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -204,8 +207,8 @@ fn offsets_are_set_listed_and_brought_back() -> Result<()> {
 }
 
 #[test]
-fn what_could_not_be_written_is_not_committed() -> Result<()> {
-    // More than fits into a pipe, and in one round of the command.
+fn records_that_could_not_be_printed_are_not_committed() -> Result<()> {
+    // These records exceed a pipe's capacity, but fit into one poll of the command.
     const RECORDS: u32 = 4_000;
     cluster::with(config(1), |cluster| {
         block_on(async {
@@ -236,7 +239,7 @@ fn what_could_not_be_written_is_not_committed() -> Result<()> {
 }
 
 #[test]
-fn a_group_with_members_is_not_moved_and_a_member_can_be_put_out() -> Result<()> {
+fn seek_refuses_an_active_group_and_a_member_can_be_removed() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -255,13 +258,13 @@ fn a_group_with_members_is_not_moved_and_a_member_can_be_put_out() -> Result<()>
         cli.done(&["group", "kick", "billing", &member, "--yes"]);
         let described = cli.done(&["group", "describe", "billing", "-o", "json"]).json();
         ensure!(described["removals"][0]["reason"] == "kicked", "{described}");
-        // Its process is told, and joins again.
+        // The removed member's process learns of the removal and joins again.
         await_members(cluster, 1)
     })
 }
 
 #[test]
-fn a_member_that_reads_what_is_committed_passes_what_was_aborted_and_is_done() -> Result<()> {
+fn a_read_committed_member_skips_aborted_records_and_has_no_lag() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -282,12 +285,13 @@ fn a_member_that_reads_what_is_committed_passes_what_was_aborted_and_is_done() -
         ensure!(cli.done(&all).text() == "kept\ngone\n");
         let committed = ["consume", "orders", "--group", "billing", "--read-committed", "-e"];
         ensure!(cli.done(&committed).text() == "kept\n");
-        // The end of a transaction is no record, and nothing that is left to read.
+        // A transaction marker is not a record, so it does not count as lag.
         for group in ["everything", "billing"] {
             let lag = cli.done(&["group", "lag", group, "--wait", "10s", "-o", "json"]).json();
             ensure!(lag["partitions"][0]["committed"] == 4, "{lag}");
         }
-        // Nor is it for a program that commits the offset after the last record that it got.
+        // That also holds for a program that commits the offset after the last record that it
+        // received.
         for (committed, records) in [("3", 0), ("2", 2)] {
             cli.done(&["group", "seek", "billing", "orders", "--to", committed, "--yes"]);
             let lag = cli.done(&["group", "lag", "billing", "-o", "json"]).json();
@@ -299,7 +303,7 @@ fn a_member_that_reads_what_is_committed_passes_what_was_aborted_and_is_done() -
 }
 
 #[test]
-fn a_rate_holds_a_member_back_and_lag_can_be_waited_for() -> Result<()> {
+fn rate_throttles_a_member_and_group_lag_can_wait() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -309,7 +313,8 @@ fn a_rate_holds_a_member_back_and_lag_can_be_waited_for() -> Result<()> {
         let cli = cluster.cli();
         let begun = std::time::Instant::now();
         cli.done(&["consume", "orders", "--group", "billing", "-n", "20", "--rate", "10"]);
-        // The last poll is due when what came before it was: two seconds without that one.
+        // Twenty records take two seconds at this rate, less the share of the last poll, which is
+        // not waited for.
         ensure!(begun.elapsed() >= Duration::from_secs(1), "{:?}", begun.elapsed());
         cli.run(&["group", "lag", "billing", "--wait", "100ms"]).exits(5);
         cli.done(&["consume", "orders", "--group", "billing", "-e"]);
@@ -320,8 +325,7 @@ fn a_rate_holds_a_member_back_and_lag_can_be_waited_for() -> Result<()> {
 }
 
 #[test]
-fn a_member_that_has_nothing_to_read_says_why_and_ends_when_the_others_have_read_it() -> Result<()>
-{
+fn a_member_without_partitions_explains_why_and_exits_when_the_group_is_done() -> Result<()> {
     cluster::with(config(1), |cluster| {
         let cli = cluster.cli();
         block_on(async {

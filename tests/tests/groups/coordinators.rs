@@ -22,8 +22,8 @@ use tidemark_protocol::{
 };
 use tidemark_tests::{
     checker,
-    cluster::{self, Cluster, ClusterConfig, PATIENCE},
-    conformance::{schema, talk::Connection},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT},
+    conformance::{connection::Connection, schema},
     effort,
     history::{Action, History, Outcome, Partition},
     http,
@@ -31,7 +31,7 @@ use tidemark_tests::{
 
 use super::rig::{Worker, await_all, block_on, client, config, create, group, produce};
 
-/// Kills in the ordinary run; `TIDEMARK_TEST_KILLS` asks for more.
+/// The default number of kills, which `TIDEMARK_TEST_KILLS` overrides.
 const KILLS: u64 = 2;
 
 fn coordinator(cluster: &Cluster, group: &str) -> Result<FindCoordinatorResponse> {
@@ -76,7 +76,7 @@ fn a_killed_coordinator_forgets_no_commit() -> Result<()> {
     })
 }
 
-/// Commits rising offsets and asks for them again, as one client and another.
+/// Commits increasing offsets and fetches them again, recorded in the history as two clients.
 async fn commit_and_ask(
     client: &Client,
     id: TopicPartition,
@@ -98,7 +98,7 @@ async fn commit_and_ask(
             OffsetToCommit { partition: id, offset, leader_epoch: None, metadata: String::new() };
         let outcome = match admin.commit_offsets("billing", vec![commit]).await {
             Ok(outcomes) if outcomes.iter().all(Result::is_ok) => Outcome::Ok,
-            // Whatever it was, an earlier attempt may have taken effect.
+            // Whatever the error, an earlier attempt may have taken effect.
             _ => Outcome::Info,
         };
         locked(history).complete(op, now_ns(), outcome);
@@ -135,7 +135,7 @@ fn acknowledged(history: &Mutex<History>) -> usize {
 }
 
 fn await_commits(history: &Mutex<History>, count: usize) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while acknowledged(history) < count {
         ensure!(Instant::now() < deadline, "no commits are acknowledged any more");
         thread::sleep(Duration::from_millis(5));
@@ -143,7 +143,7 @@ fn await_commits(history: &Mutex<History>, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// Commits offset 7 of a new topic, and returns Kafka's question for it.
+/// Commits offset 7 of a new topic, and returns the Kafka request that fetches it.
 fn commit_seven(cluster: &Cluster) -> Result<Value> {
     block_on(async {
         let client = client(cluster).await?;
@@ -162,11 +162,11 @@ fn commit_seven(cluster: &Cluster) -> Result<Value> {
     Ok(json!({"groups": [{"groupId": "billing", "topics": topics}]}))
 }
 
-/// A consumer that hears of no offset begins anew, or skips to the end.
+/// A consumer that is told that there is no offset starts over, or skips to the end.
 #[test]
-fn a_broker_without_metadata_does_not_say_that_nothing_is_committed() -> Result<()> {
+fn a_broker_without_metadata_does_not_report_offsets_as_missing() -> Result<()> {
     let apis = schema::load()?;
-    let api = |name| apis.get(name).context("Kafka describes it");
+    let api = |name| apis.get(name).context("the API is in Kafka's schemas");
     let (controller, broker) = (1, 4);
     cluster::with(ClusterConfig::apart(1, 3), |cluster| {
         let question = commit_seven(cluster)?;
@@ -174,22 +174,22 @@ fn a_broker_without_metadata_does_not_say_that_nothing_is_committed() -> Result<
         cluster.pause(controller)?;
         cluster.spawn(broker)?;
         cluster.await_listening(broker)?;
-        let mut connection = Connection::open(cluster.place(broker)?.listen)?;
+        let mut connection = Connection::open(cluster.addresses(broker)?.listen)?;
         connection.send(api("ApiVersions")?, 0, &json!({}), true)?;
         connection.send(api("OffsetFetch")?, 8, &question, true)?;
         connection.receive()?;
         cluster.resume(controller)?;
-        let answer = connection.receive()?;
-        let group = &answer["groups"][0];
+        let response = connection.receive()?;
+        let group = &response["groups"][0];
         let offset = &group["topics"][0]["partitions"][0]["committedOffset"];
-        ensure!(group["errorCode"] == 0 && *offset == 7, "{answer}");
+        ensure!(group["errorCode"] == 0 && *offset == 7, "{response}");
         cluster.await_ready(broker)
     })
 }
 
-/// It knows no brokers, and a topic keeps the replicas that it is made with.
+/// Such a broker knows no other brokers, and a topic keeps the replicas that it is created with.
 #[test]
-fn a_broker_without_metadata_makes_no_topic_with_too_few_replicas() -> Result<()> {
+fn a_broker_without_metadata_creates_no_topic_with_too_few_replicas() -> Result<()> {
     let (controller, broker, timeout_ms) = (1, 4, 60_000);
     cluster::with(ClusterConfig::apart(1, 3), |cluster| {
         cluster.kill(broker)?;
@@ -211,12 +211,13 @@ fn a_broker_without_metadata_makes_no_topic_with_too_few_replicas() -> Result<()
         };
         let created = raw.request(Api::CreateTopic.number(), &create, &[])?;
         let found = raw.request(Api::FindCoordinator.number(), &find, &[])?;
-        // The broker has begun both when it has answered on another connection.
+        // Once the broker has responded on another connection, it has begun to process both
+        // requests.
         cluster.await_listening(broker)?.call(&MetadataRequest::NO_TOPICS, &[])?.0?;
         cluster.resume(controller)?;
-        raw.answer::<CreateTopicRequest>(created)?.0?;
-        // The topic is made even if the group's partition has no leader yet.
-        let _coordinator = raw.answer::<FindCoordinatorRequest>(found)?;
+        raw.response::<CreateTopicRequest>(created)?.0?;
+        // The topic is created even if the group's partition has no leader yet.
+        let _coordinator = raw.response::<FindCoordinatorRequest>(found)?;
         let (metadata, _) = raw.call(&MetadataRequest::default(), &[])?;
         let replicas = |topic: TopicMetadata| (topic.name, topic.partitions[0].replicas.len());
         let replicas: Vec<_> = metadata?.topics.into_iter().map(replicas).collect();
@@ -225,21 +226,21 @@ fn a_broker_without_metadata_makes_no_topic_with_too_few_replicas() -> Result<()
     })
 }
 
-/// librdkafka never asks again once it has heard that the coordinator is elsewhere.
+/// librdkafka does not retry an offset fetch after it was told that the coordinator is elsewhere.
 #[test]
-fn every_broker_tells_kafkas_clients_what_is_committed() -> Result<()> {
+fn every_broker_serves_kafka_offset_fetches() -> Result<()> {
     let apis = schema::load()?;
     let fetch = apis.get("OffsetFetch");
-    let fetch = fetch.context("Kafka describes it")?;
+    let fetch = fetch.context("the API is in Kafka's schemas")?;
     cluster::with(config(3), |cluster| {
         let question = commit_seven(cluster)?;
         for id in cluster.ids() {
-            let mut connection = Connection::open(cluster.place(id)?.listen)?;
+            let mut connection = Connection::open(cluster.addresses(id)?.listen)?;
             connection.send(fetch, 8, &question, true)?;
-            let answer = connection.receive()?;
-            let group = &answer["groups"][0];
+            let response = connection.receive()?;
+            let group = &response["groups"][0];
             let offset = &group["topics"][0]["partitions"][0]["committedOffset"];
-            ensure!(group["errorCode"] == 0 && *offset == 7, "node {id}: {answer}");
+            ensure!(group["errorCode"] == 0 && *offset == 7, "node {id}: {response}");
         }
         Ok(())
     })
@@ -284,7 +285,7 @@ fn members_survive_the_death_of_their_coordinator() -> Result<()> {
 }
 
 #[test]
-fn a_damaged_log_of_groups_is_not_served_and_everything_else_is() -> Result<()> {
+fn a_corrupt_group_log_is_not_served_but_other_topics_are() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -302,7 +303,7 @@ fn a_damaged_log_of_groups_is_not_served_and_everything_else_is() -> Result<()> 
             .map(|entry| entry.path())
             .find(|path| path.extension().is_some_and(|it| it == "log"))
             .context("the log has a segment")?;
-        // In the middle of the first batch: its checksum does not hold any more.
+        // This lies in the middle of the first batch, so its checksum no longer matches.
         fs::OpenOptions::new().write(true).open(segment)?.write_all_at(b"damage", 70)?;
         cluster.start_all()?;
         block_on(async {
@@ -321,7 +322,7 @@ fn a_damaged_log_of_groups_is_not_served_and_everything_else_is() -> Result<()> 
             ensure!(list.unavailable.len() == 1, "{list:?}");
             Ok(())
         })?;
-        let metrics = http::get(cluster.place(1)?.http_listen, "/metrics")?.body;
+        let metrics = http::get(cluster.addresses(1)?.http_listen, "/metrics")?.body;
         let broken =
             http::metric(&metrics, "tidemark_coordinators{kind=\"groups\",state=\"broken\"}");
         ensure!(broken == Some(1.0), "{broken:?}");

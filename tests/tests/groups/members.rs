@@ -8,14 +8,14 @@ use std::{
 
 use anyhow::{Result, ensure};
 use tidemark_client::{GroupConfig, GroupError, Rebalance, StartAt};
-use tidemark_tests::cluster::{self, ClusterConfig, PATIENCE};
+use tidemark_tests::cluster::{self, ClusterConfig, TIMEOUT};
 
 use super::rig::{Worker, await_all, block_on, client, config, create, group, produce};
 
 const PARTITIONS: u32 = 6;
 
 #[test]
-fn a_newcomer_takes_its_part_and_nobody_else_stops() -> Result<()> {
+fn a_new_member_gets_partitions_without_stopping_the_others() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -34,7 +34,7 @@ fn a_newcomer_takes_its_part_and_nobody_else_stops() -> Result<()> {
             );
             let after = [first.await_assigned(2).await?, second.await_assigned(2).await?];
             for (before, after) in before.iter().zip(&after) {
-                // One partition less, and nothing that stayed was touched.
+                // The member has lost one partition, and its other partitions were not revoked.
                 let new = &after.rebalances[before.rebalances.len()..];
                 ensure!(revoked(new).len() == 1 && assigned(new).is_empty(), "{new:?}");
             }
@@ -74,7 +74,7 @@ fn assigned(rebalances: &[Rebalance]) -> Vec<u32> {
 }
 
 #[test]
-fn what_a_dead_member_had_goes_to_the_others_after_its_session() -> Result<()> {
+fn a_dead_members_partitions_are_reassigned_after_its_session() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -100,7 +100,7 @@ fn what_a_dead_member_had_goes_to_the_others_after_its_session() -> Result<()> {
 }
 
 #[test]
-fn a_group_goes_on_where_it_has_committed() -> Result<()> {
+fn a_group_resumes_at_its_committed_offsets() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -120,7 +120,7 @@ fn a_group_goes_on_where_it_has_committed() -> Result<()> {
 }
 
 #[test]
-fn where_nothing_is_committed_a_member_begins_as_it_was_told() -> Result<()> {
+fn without_a_committed_offset_a_member_starts_at_its_configured_position() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -148,7 +148,7 @@ fn where_nothing_is_committed_a_member_begins_as_it_was_told() -> Result<()> {
 }
 
 #[test]
-fn a_program_that_is_too_slow_is_told_and_its_partitions_go_to_others() -> Result<()> {
+fn a_member_that_misses_its_deadline_gets_an_error_and_loses_its_partitions() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -159,18 +159,18 @@ fn a_program_that_is_too_slow_is_told_and_its_partitions_go_to_others() -> Resul
             while slow.assignment().len() < 2 {
                 slow.poll(Duration::from_millis(100)).await?;
             }
-            // It does not poll while the other waits for what it holds.
+            // The slow member does not poll while the other one waits for its partitions.
             let other = Worker::start(&client, group("billing", "orders"));
             other.await_assigned(2).await?;
             let error =
                 slow.poll(Duration::from_secs(1)).await.expect_err("it missed its deadline");
             ensure!(matches!(error, GroupError::MissedProcessingDeadline { .. }), "{error}");
             ensure!(error.to_string().contains("max_poll_interval"), "{error}");
-            // Polling again joins again.
-            let deadline = Instant::now() + PATIENCE;
+            // The next poll joins the group again.
+            let deadline = Instant::now() + TIMEOUT;
             while slow.assignment().is_empty() {
                 slow.poll(Duration::from_millis(100)).await?;
-                ensure!(Instant::now() < deadline, "it does not come back");
+                ensure!(Instant::now() < deadline, "the member does not rejoin");
             }
             slow.close().await?;
             other.close().await
@@ -198,7 +198,7 @@ fn a_pattern_finds_topics_that_come_later_and_no_internal_one() -> Result<()> {
 }
 
 #[test]
-fn whoever_reads_a_topic_that_is_deleted_reads_on_with_the_others_of_its_pattern() -> Result<()> {
+fn a_pattern_subscription_continues_after_one_of_its_topics_is_deleted() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -223,7 +223,7 @@ fn whoever_reads_a_topic_that_is_deleted_reads_on_with_the_others_of_its_pattern
 }
 
 #[test]
-fn a_paused_partition_stays_assigned_and_says_nothing() -> Result<()> {
+fn a_paused_partition_stays_assigned_and_returns_no_records() -> Result<()> {
     cluster::with(config(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -255,8 +255,8 @@ fn a_paused_partition_stays_assigned_and_says_nothing() -> Result<()> {
 }
 
 #[test]
-fn a_static_member_that_comes_back_has_what_it_had_and_nobody_notices() -> Result<()> {
-    // Sessions as in production: a restart takes less.
+fn a_restarted_static_member_keeps_its_partitions_without_a_rebalance() -> Result<()> {
+    // The default session timeout is longer than a restart takes.
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         block_on(async {
             let client = client(cluster).await?;
@@ -270,7 +270,8 @@ fn a_static_member_that_comes_back_has_what_it_had_and_nobody_notices() -> Resul
             let second = Worker::start(&client, named("two"));
             let had = first.await_assigned(3).await?.assigned;
             let before = second.await_assigned(3).await?;
-            // While it is a member, another one with its name waits and gets no partition.
+            // While the instance is a member, a second process with its instance id waits and gets
+            // no partition.
             let mut double = client.group_consumer(named("one"));
             double.poll(Duration::from_secs(1)).await?;
             ensure!(double.assignment().is_empty(), "{:?}", double.assignment());

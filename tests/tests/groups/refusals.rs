@@ -17,7 +17,7 @@ use tidemark_protocol::{
     },
 };
 use tidemark_tests::{
-    cluster::{self, Cluster, ClusterConfig, PATIENCE},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT},
     raw::{Raw, batch},
 };
 
@@ -52,16 +52,16 @@ fn commit(epoch: Option<i32>, offset: OffsetToCommit) -> CommitOffsetsRequest {
 struct Rig {
     raw: Raw,
     partition: TopicPartition,
-    /// In a topic without consumers.
+    /// A partition of a topic that has no consumers.
     elsewhere: TopicPartition,
 }
 
 impl Rig {
-    /// A connection to the one broker, a topic with two partitions, and a coordinator that has been found.
+    /// Connects to the only broker, creates a topic with two partitions, and finds the coordinator.
     fn new(cluster: &Cluster) -> Result<Self> {
         let mut raw = Raw::open(cluster.broker(1)?)?;
-        // Created first: once a member has partitions of the other topic, its coordinator knows
-        // both.
+        // This topic is created first, so once a member has partitions of the other topic, its
+        // coordinator knows both.
         let elsewhere = raw.create_topic("elsewhere", 1, &[])?[0];
         let partition = raw.create_topic("orders", 2, &[])?[0];
         let find = FindCoordinatorRequest {
@@ -77,7 +77,7 @@ impl Rig {
 
     /// A new coordinator first learns of its role and reads its log, and sends no signal when it is done.
     fn await_loaded(&mut self) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let unknown_member = GroupHeartbeatRequest { epoch: 1, ..heartbeat("nobody", 1) };
         while let Err(failure) = self.ask(&unknown_member)?
             && failure.code.is_retriable()
@@ -92,21 +92,21 @@ impl Rig {
         Ok(self.raw.call(request, &[])?.0)
     }
 
-    /// Joins, and comes again until it has its partitions.
+    /// Joins the group, and sends heartbeats until it has its partitions.
     fn join(&mut self, member: &str) -> Result<GroupHeartbeatResponse> {
-        let mut answer = self.ask(&heartbeat(member, 1))??;
+        let mut response = self.ask(&heartbeat(member, 1))??;
         let mut sequence = 1;
-        while answer.assignment.as_ref().is_none_or(Vec::is_empty) {
+        while response.assignment.as_ref().is_none_or(Vec::is_empty) {
             sequence += 1;
             let next = GroupHeartbeatRequest {
-                epoch: answer.epoch,
+                epoch: response.epoch,
                 owned: Some(Vec::new()),
                 subscription: None,
                 ..heartbeat(member, sequence)
             };
-            answer = self.ask(&next)??;
+            response = self.ask(&next)??;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     fn refused<R: Request>(&mut self, request: &R, code: ErrorCode) -> Result<()>
@@ -128,15 +128,15 @@ impl Rig {
         }
     }
 
-    /// The code for the only partition of a commit.
+    /// The error code for the only partition of a commit.
     fn commit_code(&mut self, request: &CommitOffsetsRequest) -> Result<Option<ErrorCode>> {
-        let answer = self.ask(request)??;
-        Ok(answer.partitions[0].as_ref().err().map(|failure| failure.code))
+        let response = self.ask(request)??;
+        Ok(response.partitions[0].as_ref().err().map(|failure| failure.code))
     }
 }
 
 #[test]
-fn heartbeats_that_make_no_sense_are_refused() -> Result<()> {
+fn invalid_heartbeats_are_refused() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         let mut rig = Rig::new(cluster)?;
         let regex = |regex: &str| GroupHeartbeatRequest {
@@ -168,7 +168,7 @@ fn heartbeats_that_make_no_sense_are_refused() -> Result<()> {
 }
 
 #[test]
-fn commits_of_others_and_of_too_much_are_refused_one_by_one() -> Result<()> {
+fn invalid_offset_commits_are_refused_per_partition() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         let mut rig = Rig::new(cluster)?;
         let joined = rig.join("a")?;
@@ -198,7 +198,7 @@ fn commits_of_others_and_of_too_much_are_refused_one_by_one() -> Result<()> {
 }
 
 #[test]
-fn the_clusters_own_topics_belong_to_the_cluster() -> Result<()> {
+fn clients_cannot_change_internal_topics() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         let mut rig = Rig::new(cluster)?;
         let create = |name: &str| CreateTopicRequest {
@@ -227,7 +227,7 @@ fn the_clusters_own_topics_belong_to_the_cluster() -> Result<()> {
 }
 
 #[test]
-fn whoever_does_not_coordinate_says_so() -> Result<()> {
+fn a_broker_that_is_not_the_coordinator_refuses_group_requests() -> Result<()> {
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         let find = FindCoordinatorRequest {
             kind: CoordinatorKind::Group,

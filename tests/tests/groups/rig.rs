@@ -16,7 +16,7 @@ use tidemark_client::{
 use tidemark_protocol::{Offset, PartitionIndex};
 use tidemark_tests::{
     checker::{self, Kind},
-    cluster::{Cluster, ClusterConfig, PATIENCE},
+    cluster::{Cluster, ClusterConfig, TIMEOUT},
     history::{Action, History, Member, Outcome, Partition, Poll, Read},
 };
 use tokio::{sync::watch, task::JoinHandle};
@@ -26,13 +26,13 @@ pub(crate) const SESSION: &str = "2s";
 /// How long one poll waits.
 const POLL_WAIT: Duration = Duration::from_millis(200);
 
-/// So many nodes, whose groups notice soon that a member is gone.
+/// Configures a cluster whose groups quickly notice that a member is gone.
 pub(crate) fn config(nodes: u32) -> ClusterConfig {
     let config = ClusterConfig::nodes(nodes).flag("group-session-timeout", SESSION);
     config.flag("group-heartbeat-interval", "500ms")
 }
 
-/// Runs on a runtime with threads, as programs do.
+/// Runs a future on a multi-threaded runtime, as applications do.
 pub(crate) fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(work)
 }
@@ -43,12 +43,12 @@ pub(crate) async fn client(cluster: &Cluster) -> Result<Client> {
 }
 
 pub(crate) async fn create(client: &Client, topic: &str, partitions: u32) -> Result<()> {
-    let admin = client.admin().with_timeout(PATIENCE);
+    let admin = client.admin().with_timeout(TIMEOUT);
     admin.create_topic(NewTopic::new(topic).partitions(partitions)).await?;
     Ok(())
 }
 
-/// Writes `count` records, spread over the partitions; says how many each got.
+/// Writes `count` records, spread over the partitions. Returns how many each partition got.
 pub(crate) async fn produce(
     client: &Client,
     topic: &str,
@@ -70,13 +70,13 @@ pub(crate) async fn produce(
     Ok(counts)
 }
 
-/// What a member was handed, and what became of its partitions, as far as it is.
+/// The records, assignment and rebalances that a member has seen so far.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) assigned: BTreeSet<PartitionIndex>,
     pub(crate) rebalances: Vec<Rebalance>,
     pub(crate) records: Vec<(PartitionIndex, Offset)>,
-    /// The same, a poll each, with who the member was to the group.
+    /// The same records grouped by poll, each with the member's id and generation.
     polls: Vec<Poll>,
     pub(crate) failure: Option<String>,
 }
@@ -112,7 +112,7 @@ impl Worker {
         self.seen.borrow().clone()
     }
 
-    /// Waits until what it has seen is as wanted.
+    /// Waits until the member's observations satisfy a condition.
     pub(crate) async fn await_seen(
         &self,
         what: &str,
@@ -120,9 +120,9 @@ impl Worker {
     ) -> Result<Seen> {
         let mut seen = self.seen.clone();
         let waited = seen.wait_for(|seen| wanted(seen));
-        match tokio::time::timeout(PATIENCE, waited).await {
+        match tokio::time::timeout(TIMEOUT, waited).await {
             Ok(Ok(seen)) => Ok(seen.clone()),
-            _ => anyhow::bail!("{what}: not so after {PATIENCE:?}: {:?}", self.seen()),
+            _ => anyhow::bail!("{what}: timed out after {TIMEOUT:?}: {:?}", self.seen()),
         }
     }
 
@@ -131,7 +131,7 @@ impl Worker {
         self.await_seen(&what, |seen| seen.assigned.len() == count).await
     }
 
-    /// Leaves in order.
+    /// Leaves the group gracefully.
     pub(crate) async fn close(self) -> Result<()> {
         self.stop.send_replace(true);
         self.task.await?
@@ -172,7 +172,7 @@ async fn work(
     Ok(member.close().await?)
 }
 
-/// What a poll returned, as the checker takes it.
+/// Converts the result of a poll for the history checker.
 fn poll(records: &[ConsumedRecord], member: Member) -> Poll {
     let mut by_partition: BTreeMap<Partition, Vec<Read>> = BTreeMap::new();
     for record in records {
@@ -183,7 +183,7 @@ fn poll(records: &[ConsumedRecord], member: Member) -> Poll {
     Poll { records: by_partition.into_iter().collect(), member: Some(member), ..Poll::default() }
 }
 
-/// Fails if two of them were handed records of a partition in one epoch.
+/// Fails if two workers received records of the same partition in one epoch.
 fn verify(workers: &[&Worker]) -> Result<()> {
     let mut history = History::default();
     for (process, worker) in (0..).zip(workers) {
@@ -197,15 +197,15 @@ fn verify(workers: &[&Worker]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the workers together have seen every record, none of which two of them had in one epoch; fails if anything is
-/// missing after that.
+/// Waits until the workers together have received every record. Fails if two of them read a
+/// partition in the same epoch, or on a timeout.
 pub(crate) async fn await_all(
     workers: &[&Worker],
     wanted: &BTreeMap<PartitionIndex, u64>,
 ) -> Result<()> {
     let total: usize =
         wanted.values().map(|count| usize::try_from(*count).unwrap_or(usize::MAX)).sum();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let all: BTreeSet<_> = workers.iter().flat_map(|worker| worker.seen().records).collect();
         if all.len() >= total {
@@ -216,12 +216,12 @@ pub(crate) async fn await_all(
         let changed =
             changes.iter_mut().map(|seen| Box::pin(async move { drop(seen.changed().await) }));
         let any = futures(changed.collect());
-        // An error: nothing has changed for a while, which the deadline judges.
+        // This timeout is not an error by itself, because the loop checks the overall deadline.
         drop(tokio::time::timeout(Duration::from_secs(1), any).await);
     }
 }
 
-/// Completes when the first of these does.
+/// Completes when the first of these futures does.
 async fn futures(mut all: Vec<std::pin::Pin<Box<impl Future<Output = ()>>>>) {
     std::future::poll_fn(|context| {
         let is_ready = all.iter_mut().any(|one| one.as_mut().poll(context).is_ready());

@@ -9,7 +9,7 @@ use tidemark_tests::cluster;
 use super::rig::{Worker, block_on, client, config, create, group};
 
 #[test]
-fn a_full_group_and_a_transaction_for_too_long_are_refused() -> Result<()> {
+fn group_size_and_transaction_timeout_limits_are_enforced() -> Result<()> {
     let config = config(1).flag("group-members-max", "1").flag("transaction-timeout-max", "1s");
     cluster::with(config, |cluster| {
         block_on(async {
@@ -21,7 +21,8 @@ fn a_full_group_and_a_transaction_for_too_long_are_refused() -> Result<()> {
             let refused = second.await_seen("it is refused", |seen| seen.failure.is_some()).await?;
             let failure = refused.failure.context("a failure")?;
             ensure!(failure.contains("has reached its limit of 1 members"), "{failure}");
-            // It would ask again and again without end, since every poll tells.
+            // The refused member would otherwise retry forever, because each poll only reports the
+            // error.
             drop(second.close().await);
             first.close().await?;
 

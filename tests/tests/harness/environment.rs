@@ -18,7 +18,7 @@ fn a_broker_and_the_command_line_start_with_default_settings() -> Result<()> {
 }
 
 #[test]
-fn that_also_holds_in_a_shell_that_is_set_up_for_another_cluster() -> Result<()> {
+fn tests_ignore_a_shell_that_is_set_up_for_another_cluster() -> Result<()> {
     let (dir, unused) = (tempfile::tempdir()?, Port::reserve()?);
     fs::create_dir(dir.path().join("tidemark"))?;
     fs::write(dir.path().join("tidemark/profiles.toml"), "not a list of profiles")?;

@@ -17,12 +17,12 @@ use tidemark_client::{
 };
 use tidemark_tests::{
     cluster::{self, Cluster, ClusterConfig},
-    conformance::{schema, talk::Connection},
+    conformance::{connection::Connection, schema},
     process::{Broker, BrokerConfig},
     tools::{check_script, debian_program, java, python},
 };
 
-/// Clients of today, and what they compress with.
+/// The current clients, and their compression libraries.
 pub(crate) const PRESENT: &[&str] = &[
     "confluent-kafka==2.16.2",
     "kafka-python==3.0.12",
@@ -39,9 +39,9 @@ pub(crate) const FORMER: &[&str] = &[
     "zstandard==0.26.0",
     "python-snappy==0.7.3",
 ];
-/// Records in each partition that goes there and back.
+/// The number of records in each partition of the round trip through Kafka's clients.
 const ECHOED: usize = 500;
-/// In 2023.
+/// A timestamp in 2023.
 const LONG_AGO_MS: i64 = 1_700_000_000_000;
 
 fn start(dir: &tempfile::TempDir) -> Result<Broker> {
@@ -52,14 +52,14 @@ fn start(dir: &tempfile::TempDir) -> Result<Broker> {
     config.start()
 }
 
-/// Runs a script against a broker of its own.
+/// Runs a script against a new broker.
 fn run(script: &str, packages: &[&str]) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = start(&dir)?;
     run_against(&broker, script, packages, &[])
 }
 
-/// Runs scenarios of Kafka's Java clients against a broker of its own.
+/// Runs scenarios of Kafka's Java clients against a new broker.
 fn run_java(scenario: &str) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = start(&dir)?;
@@ -84,12 +84,12 @@ fn an_older_librdkafka() -> Result<()> {
 }
 
 #[test]
-fn groups_lose_nothing_with_a_member() -> Result<()> {
+fn groups_lose_no_records_when_a_member_dies() -> Result<()> {
     run("groups.py", PRESENT)
 }
 
 #[test]
-fn groups_of_an_older_librdkafka_lose_nothing_with_a_member() -> Result<()> {
+fn groups_of_an_older_librdkafka_lose_no_records_when_a_member_dies() -> Result<()> {
     run("groups.py", FORMER)
 }
 
@@ -108,7 +108,7 @@ fn aiokafka() -> Result<()> {
     run("aio.py", PRESENT)
 }
 
-/// Scenarios in one process and at the same time, since each would mostly wait.
+/// The scenarios run concurrently in one process, because each mostly waits.
 #[test]
 fn java_clients() -> Result<()> {
     run_java("administration,classic-group,consumer-group,groups,streams,transactions")
@@ -149,7 +149,7 @@ fn feed(command: &mut Command, input: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_our_client_writes_comes_back_from_kafkas_as_it_was() -> Result<()> {
+async fn native_records_round_trip_through_kafka_clients() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = start(&dir)?;
     let client = Client::connect(ClientConfig::new(broker.address())).await?;
@@ -193,31 +193,31 @@ async fn what_our_client_writes_comes_back_from_kafkas_as_it_was() -> Result<()>
     Ok(())
 }
 
-/// How long a broker waits for the controller before it names a dead leader all the same.
+/// How long a broker waits for the controller before it returns a dead leader anyway.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(1);
 
-/// librdkafka stands still for a second or two if it is told the dead leader once more, or no longer finds that broker in the
-/// list.
+/// librdkafka stalls for a second or two if it gets the dead leader again, or if that broker is
+/// missing from the list.
 #[test]
 fn a_client_that_has_just_lost_a_leader_is_not_sent_back_to_it() -> Result<()> {
     let apis = schema::load()?;
-    let metadata = apis.get("Metadata").context("Kafka describes it")?;
+    let metadata = apis.get("Metadata").context("the API is in Kafka's schemas")?;
     let question = json!({"topics": [{"name": "orders"}], "allowAutoTopicCreation": false});
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         cluster.create_topic(NewTopic::new("orders").replication_factor(3))?;
         for _ in 0..3 {
             cluster.await_in_sync("orders")?;
             let dead = cluster.await_leader("orders", 0, None)?;
-            let mut other = Connection::open(cluster.place(dead % 3 + 1)?.listen)?;
+            let mut other = Connection::open(cluster.addresses(dead % 3 + 1)?.listen)?;
             let killed_at = Instant::now();
             cluster.kill(dead)?;
             other.send(metadata, 12, &question, true)?;
-            let answer = other.receive()?;
-            let leader = &answer["topics"][0]["partitions"][0]["leaderId"];
-            ensure!(leader.is_i64(), "{answer}");
-            ensure!(*leader != dead || killed_at.elapsed() >= SUCCESSOR_WAIT, "{answer}");
-            let mut brokers = answer["brokers"].as_array().into_iter().flatten();
-            ensure!(brokers.any(|broker| broker["nodeId"] == dead), "{answer}");
+            let response = other.receive()?;
+            let leader = &response["topics"][0]["partitions"][0]["leaderId"];
+            ensure!(leader.is_i64(), "{response}");
+            ensure!(*leader != dead || killed_at.elapsed() >= SUCCESSOR_WAIT, "{response}");
+            let mut brokers = response["brokers"].as_array().into_iter().flatten();
+            ensure!(brokers.any(|broker| broker["nodeId"] == dead), "{response}");
             cluster.await_leader("orders", 0, Some(dead))?;
             cluster.start_node(dead)?;
         }
@@ -227,7 +227,8 @@ fn a_client_that_has_just_lost_a_leader_is_not_sent_back_to_it() -> Result<()> {
 
 #[test]
 fn an_idempotent_producer_outlives_killed_leaders() -> Result<()> {
-    // Before there is a cluster: from its network there is no way to the packages.
+    // The packages are installed first, because the cluster's network namespace has no route to the
+    // package index.
     let mut script = python("kafka/failover.py", PRESENT)?;
     cluster::with(ClusterConfig::nodes(3), |cluster| {
         let topic = NewTopic::new("failover").partitions(3).replication_factor(3);
@@ -236,7 +237,7 @@ fn an_idempotent_producer_outlives_killed_leaders() -> Result<()> {
         let pipes = script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut producer = pipes.spawn()?;
         let outcome = kill_leaders(cluster, &mut producer);
-        // Ends its input, with which it stops writing, and looks at what there is.
+        // This closes the script's input, which makes it stop producing and verify the topic.
         let output = producer.wait_with_output()?;
         check_script(&output)?;
         outcome

@@ -1,5 +1,5 @@
-//! Java, librdkafka and native consumers read from the follower in their rack (KIP-392), and go on
-//! without loss or duplicates when it lags or dies.
+//! Java, librdkafka and native consumers read from the follower in their rack (KIP-392), and
+//! continue without loss or duplicates when it lags or dies.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use tidemark_protocol::{
     messages::{Election, Operation, ResourceKind},
 };
 use tidemark_tests::{
-    cluster::{self, Cluster, ClusterConfig, PATIENCE},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT},
     http,
     isolation::isolated,
     network::End,
@@ -44,7 +44,7 @@ const UNCOMMITTED: &str = "read_uncommitted";
 /// A client and a line that it has printed: isolation level, partition, key.
 type Line = (&'static str, String);
 
-/// Killed when dropped.
+/// A child process that is killed when dropped.
 struct Running(Child);
 
 impl Drop for Running {
@@ -67,7 +67,8 @@ struct Traffic {
 
 #[test]
 fn consumers_read_in_their_rack_and_outlast_its_follower() -> Result<()> {
-    // Before there is a cluster: from its network there is no way to the packages.
+    // The packages are installed first, because the cluster's network namespace has no route to the
+    // package indexes.
     let programs = (java("rack")?, python("kafka/rack.py", PRESENT)?);
     let dir = tempfile::tempdir()?;
     let secure = dir.path().join("secure");
@@ -78,7 +79,7 @@ fn consumers_read_in_their_rack_and_outlast_its_follower() -> Result<()> {
         .secured(&secure)?
         .flag("rack", "rack-{id}")
         .flag("leader-balance-interval", "1h")
-        // So that a busy machine makes no replica leave the ISR.
+        // The timeouts are long enough that no replica leaves the ISR on a busy machine.
         .flag("broker-session-timeout", "4s");
     cluster::with(config, |cluster| {
         let mut traffic = Traffic::start(cluster, dir.path(), programs)?;
@@ -86,7 +87,7 @@ fn consumers_read_in_their_rack_and_outlast_its_follower() -> Result<()> {
         traffic.await_local(cluster)?;
         let (all, near) = consumed_bytes(cluster)?;
         println!("since the start, {} of {all} bytes crossed racks", all - near);
-        if cluster.network().tells_pairs_apart() {
+        if cluster.network().supports_pairwise_cuts() {
             // The follower falls behind, while consumers still reach it.
             for other in [1, 2] {
                 cluster.network().cut(End::Node(other), End::Node(NEAR))?;
@@ -193,7 +194,7 @@ impl Traffic {
             }
         }
         while missing.values().any(|keys| !keys.is_empty()) {
-            let line = self.lines.recv_timeout(PATIENCE);
+            let line = self.lines.recv_timeout(TIMEOUT);
             let (client, line) = line.with_context(|| format!("not read: {missing:?}"))?;
             let (stream, key) = line.rsplit_once(' ').context("a line has a key")?;
             let next = missing.get_mut(&(client, stream.to_owned())).and_then(Vec::pop);
@@ -210,7 +211,7 @@ impl Traffic {
     /// Waits until the follower serves all consumers for several rounds. One partition of one
     /// consumer is more than 1% of the bytes.
     fn await_local(&mut self, cluster: &Cluster) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let before = consumed_bytes(cluster)?;
             (0..3).try_for_each(|_| self.round())?;
@@ -224,9 +225,9 @@ impl Traffic {
     }
 }
 
-/// Opens the metrics to the test, and takes all leadership from the node near the consumers.
+/// Allows the test to read the metrics, and moves all leadership off the node near the consumers.
 async fn prepare(client: &Client) -> Result<()> {
-    let admin = client.admin().with_timeout(PATIENCE);
+    let admin = client.admin().with_timeout(TIMEOUT);
     let add_rules =
         vec![allow("ANONYMOUS", Operation::Describe, (ResourceKind::Cluster, "kafka-cluster"))];
     for outcome in

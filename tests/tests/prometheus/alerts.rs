@@ -92,7 +92,8 @@ const OTHER_PROGRAM: &[(&str, &str)] = &[
     ("process_start_time_seconds", "0+60x40"),
 ];
 
-/// An alert, the series of node `a1` that raises it, its samples, and the minute to look at.
+/// An alert, the series of node `a1` that raises it, its samples, and the minute at which to
+/// evaluate it.
 type Fault = (&'static str, &'static str, &'static str, u32);
 
 /// These alerts name the cluster.

@@ -9,7 +9,7 @@ use tidemark_tests::{
     tools::debian_program,
 };
 
-use super::{PATIENCE, Prometheus};
+use super::{Prometheus, TIMEOUT};
 use crate::deploy::expressions;
 
 /// The dashboard's queries and their places, with its variables set to show one whole cluster.
@@ -25,12 +25,13 @@ fn queries(cluster_id: &str) -> Vec<(String, String)> {
 
 #[test]
 fn every_panel_has_data_and_a_dead_node_shows() -> Result<()> {
-    // Before there is a network of its own, from which there is no way to the packages.
+    // The package is downloaded first, because the cluster's network namespace has no route to the
+    // package index.
     debian_program(&["prometheus"], "prometheus")?;
     let bucket = tempfile::tempdir()?;
     let url = format!("file://{}", bucket.path().display());
     cluster::with(ClusterConfig::nodes(3).flag("bucket-url", &url), |cluster| {
-        let targets = cluster.ids().into_iter().map(|id| Ok(cluster.place(id)?.http_listen));
+        let targets = cluster.ids().into_iter().map(|id| Ok(cluster.addresses(id)?.http_listen));
         let prometheus = Prometheus::start(&targets.collect::<Result<Vec<_>>>()?)?;
         cluster.create_topic(NewTopic::new("orders").partitions(1).replication_factor(3))?;
         let cli = cluster.cli();
@@ -38,7 +39,7 @@ fn every_panel_has_data_and_a_dead_node_shows() -> Result<()> {
         cli.done(&["consume", "orders", "--group", "billing", "--offset", "start", "-n", "1"]);
 
         let own = queries(&cluster.metadata()?.cluster_id);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         for (panel, query) in &own {
             // Some series are hidden while they are zero.
             let query = query.trim_end_matches(" > 0");
@@ -54,7 +55,7 @@ fn every_panel_has_data_and_a_dead_node_shows() -> Result<()> {
         let query = |panel: &str| own.iter().find(|(it, _)| it == panel).map_or("", |it| &it.1);
         prometheus.wait_for(query("Nodes ready"), 1.0)?;
 
-        // A new code shows with its first error.
+        // The series of an error code appears in the panel with its first error.
         prometheus
             .wait_for(r#"count(tidemark_error_responses_total{error="TopicExists"})"#, 3.0)?;
         ensure!(!cli.run(&["topic", "create", "orders"]).is_done());
@@ -63,7 +64,7 @@ fn every_panel_has_data_and_a_dead_node_shows() -> Result<()> {
 
         cluster.kill(2)?;
         prometheus.wait_for(query("Nodes ready"), 2.0 / 3.0)?;
-        let down = cluster.place(2)?.http_listen;
+        let down = cluster.addresses(2)?.http_listen;
         for labels in [
             r#"alertname="TidemarkVoterSilent", voter="2", cluster_id!="""#,
             &format!(r#"alertname="TidemarkBrokerDown", instance="{down}""#),

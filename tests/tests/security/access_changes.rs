@@ -24,21 +24,23 @@ use crate::security::sasl::allow;
 
 pub(crate) const TOPIC: &str = "orders";
 pub(crate) const PASSWORD: &str = "the first password";
-/// How soon a refused client has to know: a second, and another one beside a busy processor.
+/// How soon a denied client must get its error: one second, and another for a busy machine.
 const SOON: Duration = Duration::from_secs(2);
-/// The same where its password does not count any more: each refused login of an address takes longer, up to two seconds.
-const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Records of one writer that are on their way at the same time.
+/// The same limit after a password change. It is longer, because each failed login from an address
+/// is delayed more, by up to two seconds.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The limit on each writer's records in flight.
 const WINDOW: usize = 20;
 
-/// A client at work: how far it is, and how it has ended.
+/// A running client, with its progress and its result.
 struct Worker {
     done: watch::Receiver<u64>,
     ended: JoinHandle<Ended>,
 }
 
-/// What a client has done in all, and the error that has ended its work, unless the test did.
+/// The number of records that a client has handled, and the error that stopped it, unless the test
+/// did.
 #[derive(Debug)]
 struct Ended {
     done: u64,
@@ -46,7 +48,7 @@ struct Ended {
 }
 
 impl Ended {
-    fn as_told(done: u64) -> Self {
+    fn stopped(done: u64) -> Self {
         Self { done, error: None }
     }
 
@@ -54,8 +56,8 @@ impl Ended {
         Self { done, error: Some((code, error.to_string())) }
     }
 
-    /// What it had done when it was refused. A client that may not even see the topic hears that there is none if it asks for
-    /// the leader first.
+    /// Checks that the client was denied, and returns its record count. A client that may not
+    /// describe the topic is told that it does not exist, if it asks for the leader first.
     fn refused(self, sees_topic: bool) -> Result<u64> {
         let is_refusal = self.error.as_ref().is_some_and(|(code, told)| {
             let is_hidden = !sees_topic && told.contains("no topic named");
@@ -65,7 +67,7 @@ impl Ended {
         Ok(self.done)
     }
 
-    /// What it had done when its password did not count any more.
+    /// Checks that the client's password was rejected, and returns its record count.
     fn locked_out(self) -> Result<u64> {
         let told = self.error.as_ref().map_or("", |(_, told)| told);
         ensure!(told.contains("rejected the credentials"), "{self:?}");
@@ -74,25 +76,25 @@ impl Ended {
 }
 
 impl Worker {
-    /// Returns when it has done more than before.
-    async fn goes_on(&mut self) -> Result<()> {
+    /// Waits until the client has made progress beyond its records in flight.
+    async fn await_progress(&mut self) -> Result<()> {
         let (known, enough) = (*self.done.borrow(), WINDOW as u64 + 1);
         let more = self.done.wait_for(|done| *done >= known + enough);
-        let more = timeout(PATIENCE, more).await.context("it does not go on")?.is_ok();
+        let more = timeout(TIMEOUT, more).await.context("the client makes no progress")?.is_ok();
         ensure!(more, "it has ended: {:?}", (&mut self.ended).await?);
         Ok(())
     }
 
     async fn refused(self, sees_topic: bool) -> Result<u64> {
-        timeout(SOON, self.ended).await.context("it is not told")??.refused(sees_topic)
+        timeout(SOON, self.ended).await.context("the client gets no error")??.refused(sees_topic)
     }
 
     async fn locked_out(self) -> Result<u64> {
-        timeout(LOGIN_PATIENCE, self.ended).await.context("it is not told")??.locked_out()
+        timeout(LOGIN_TIMEOUT, self.ended).await.context("the client gets no error")??.locked_out()
     }
 }
 
-/// Writes numbers, until it is refused or `stop` says so.
+/// Writes numbers until it is denied or `stop` is set.
 #[expect(clippy::disallowed_methods, reason = "a test ends with its tasks")]
 fn write(client: &Client, name: &'static str, stop: watch::Receiver<bool>) -> Worker {
     let (tell, done) = watch::channel(0);
@@ -121,12 +123,13 @@ fn write(client: &Client, name: &'static str, stop: watch::Receiver<bool>) -> Wo
             }
             tell.send_replace(written);
         }
-        Ended::as_told(written)
+        Ended::stopped(written)
     });
     Worker { done, ended }
 }
 
-/// Reads as the only member of a group, until it is refused or has read as much as `until` says.
+/// Reads as the only member of a group, until it is denied or has read as many records as `until`
+/// says.
 #[expect(clippy::disallowed_methods, reason = "a test ends with its tasks")]
 fn read(client: &Client, group: &'static str, until: watch::Receiver<Option<u64>>) -> Worker {
     let (tell, done) = watch::channel(0);
@@ -135,7 +138,7 @@ fn read(client: &Client, group: &'static str, until: watch::Receiver<Option<u64>
         let mut seen = BTreeSet::new();
         while until.borrow().is_none_or(|until| (seen.len() as u64) < until) {
             match member.poll(Duration::from_millis(100)).await {
-                // A group may give a record again.
+                // A group may deliver a record again.
                 Ok(records) => seen.extend(records.iter().map(|it| (it.partition, it.offset))),
                 Err(error) => {
                     return Ended::by(seen.len() as u64, error.code(), &error);
@@ -143,7 +146,7 @@ fn read(client: &Client, group: &'static str, until: watch::Receiver<Option<u64>
             }
             tell.send_replace(seen.len() as u64);
         }
-        Ended::as_told(seen.len() as u64)
+        Ended::stopped(seen.len() as u64)
     });
     Worker { done, ended }
 }
@@ -173,7 +176,8 @@ fn rules(user: &str) -> [Rule; 3] {
     ]
 }
 
-/// A broker with the topic, which these users may write and read, and a client that may do everything.
+/// Starts a broker with the topic, which these users may write and read. Also returns a client with
+/// all permissions.
 pub(crate) async fn with_users(dir: &TempDir, users: &[&str]) -> Result<(Broker, Client)> {
     let secure = dir.path().join("secure");
     let config = BrokerConfig::new(&dir.path().join("data"))?;
@@ -195,7 +199,7 @@ async fn change(root: &Client, changes: AccessChanges) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_changes_under_load_counts_at_once_and_for_nobody_else() -> Result<()> {
+async fn access_changes_apply_immediately_and_only_to_their_user() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (broker, root) = with_users(&dir, &["steady", "shop"]).await?;
     let change = async |changes| change(&root, changes).await;
@@ -208,19 +212,20 @@ async fn what_changes_under_load_counts_at_once_and_for_nobody_else() -> Result<
     let shop = log_in(&broker, "shop", PASSWORD).await?;
     let (mut writer, mut reader) =
         (write(&shop, "shop", stopped.clone()), read(&shop, "shop", until.clone()));
-    // Each logs in by itself, when it connects.
-    writer.goes_on().await?;
-    reader.goes_on().await?;
+    // Each client authenticates when it connects.
+    writer.await_progress().await?;
+    reader.await_progress().await?;
 
-    // Scripts set the same password again and again. Its clients connect again, and lose nothing.
+    // Scripts often set the same password again. The user's clients then reconnect, and lose
+    // nothing.
     for salt in ["second salt", "third salt", "fourth salt"] {
         let set_verifiers = password("shop", PASSWORD, salt);
         change(AccessChanges { set_verifiers, ..AccessChanges::default() }).await?;
-        writer.goes_on().await?;
-        reader.goes_on().await?;
+        writer.await_progress().await?;
+        reader.await_progress().await?;
     }
 
-    // Who has the old one is out.
+    // Clients with the old password are locked out.
     let set_verifiers = password("shop", "the second password", "salt");
     change(AccessChanges { set_verifiers, ..AccessChanges::default() }).await?;
     let mut written = writer.locked_out().await?;
@@ -230,8 +235,8 @@ async fn what_changes_under_load_counts_at_once_and_for_nobody_else() -> Result<
     let shop = log_in(&broker, "shop", "the second password").await?;
     let (mut writer, mut reader) =
         (write(&shop, "second", stopped.clone()), read(&shop, "shop", until.clone()));
-    writer.goes_on().await?;
-    reader.goes_on().await?;
+    writer.await_progress().await?;
+    reader.await_progress().await?;
 
     let take = async |which: usize| {
         let remove_rules = vec![rules("shop")[which].clone()];
@@ -239,26 +244,26 @@ async fn what_changes_under_load_counts_at_once_and_for_nobody_else() -> Result<
     };
     take(0).await?;
     written += writer.refused(true).await?;
-    reader.goes_on().await?;
+    reader.await_progress().await?;
     take(1).await?;
     reader.refused(false).await?;
 
     let add_rules = rules("shop").into();
     change(AccessChanges { add_rules, ..AccessChanges::default() }).await?;
     let mut writer = write(&shop, "again", stopped);
-    writer.goes_on().await?;
+    writer.await_progress().await?;
     let remove_users = vec!["shop".to_owned()];
     change(AccessChanges { remove_users, ..AccessChanges::default() }).await?;
     written += writer.refused(false).await?;
 
-    steady_writer.goes_on().await?;
-    steady_reader.goes_on().await?;
+    steady_writer.await_progress().await?;
+    steady_reader.await_progress().await?;
     stop.send_replace(true);
     let by_steady = steady_writer.ended.await?;
     ensure!(by_steady.error.is_none(), "the other writer: {by_steady:?}");
     let all = by_steady.done + written;
     finish.send_replace(Some(all));
-    let read = timeout(PATIENCE, steady_reader.ended).await.context("records are lost")??;
+    let read = timeout(TIMEOUT, steady_reader.ended).await.context("records are lost")??;
     ensure!(read.error.is_none() && read.done == all, "of {all} read: {read:?}");
     each_is_there_once(&root, all).await
 }
@@ -270,7 +275,7 @@ async fn each_is_there_once(root: &Client, all: u64) -> Result<()> {
     let ends = consumer.end_offsets().await?;
     let records: u64 = ends.iter().map(|(_, _, end)| *end).sum();
     for _ in 0..records {
-        let record = timeout(PATIENCE, consumer.next()).await??;
+        let record = timeout(TIMEOUT, consumer.next()).await??;
         let value = String::from_utf8(record.value.context("a value")?.to_vec())?;
         *seen.entry(value).or_insert(0) += 1;
     }
@@ -281,7 +286,7 @@ async fn each_is_there_once(root: &Client, all: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pattern_matches_what_its_user_may_read() -> Result<()> {
+async fn a_pattern_matches_only_topics_that_its_user_may_read() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (broker, root) = with_users(&dir, &["shop"]).await?;
     root.admin().create_topic(NewTopic::new("hidden")).await?;
@@ -297,7 +302,7 @@ async fn a_pattern_matches_what_its_user_may_read() -> Result<()> {
     let mut until = async |by_user: &[&str], by_administrator: &[&str]| -> Result<()> {
         let expected = [by_user, by_administrator]
             .map(|names| names.iter().map(ToString::to_string).collect());
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while [topics(&user), topics(&administrator)] != expected {
             ensure!(Instant::now() < deadline, "{:?} {:?}", topics(&user), topics(&administrator));
             let moment = Duration::from_millis(50);
@@ -309,7 +314,7 @@ async fn a_pattern_matches_what_its_user_may_read() -> Result<()> {
         Ok(())
     };
     until(&[TOPIC], &["hidden", TOPIC]).await?;
-    // What the user may not read any more is read by the other one.
+    // The other member takes over the topic that this user may no longer read.
     let remove_rules = vec![rules("shop")[1].clone()];
     change(&root, AccessChanges { remove_rules, ..AccessChanges::default() }).await?;
     until(&[], &["hidden", TOPIC]).await

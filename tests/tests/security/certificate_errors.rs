@@ -17,7 +17,7 @@ use tidemark_tests::{
 
 use crate::kafka::clients::PRESENT;
 
-/// An authority that is not the cluster's.
+/// A certificate authority that is not the cluster's.
 struct Company {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -33,7 +33,7 @@ impl Company {
         Ok(Self { issuer: Issuer::new(params, key), pem })
     }
 
-    /// Starts a node of its own that shows clients a certificate for this name, valid until that year.
+    /// Starts a single node that presents a certificate for this name, valid until that year.
     fn broker(&self, dir: &Path, name: &str, until: i32) -> Result<Broker> {
         let secure = dir.join("secure");
         fs::create_dir_all(&secure)?;

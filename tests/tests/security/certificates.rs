@@ -44,10 +44,10 @@ impl Company {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Makes `NAME.crt` and `NAME.key`.
+    /// Creates `NAME.crt` and `NAME.key`.
     fn issue(&self, name: &str, subject: &str, extensions: &str) -> Result<()> {
         self.openssl(&format!("req -utf8 {P256} -keyout {name}.key -out request -subj {subject}"))?;
-        // Without an extension the certificate would be one of X.509's first version.
+        // Without an extension, this would be an X.509 version 1 certificate.
         fs::write(self.path("extensions"), format!("basicConstraints = CA:FALSE\n{extensions}"))?;
         let sign =
             "x509 -req -extfile extensions -in request -CA ca.crt -CAkey ca.key -CAcreateserial";
@@ -64,7 +64,8 @@ impl Company {
         self.start_with(&flags.iter().fold(self.config()?, flagged))
     }
 
-    /// A broker with the topic `orders`, and its administrator.
+    /// Starts a broker with the topic `orders`, and returns it with its administrator's command
+    /// line.
     fn start_with(&self, config: &BrokerConfig) -> Result<(Broker, Cli)> {
         let broker = config.start()?;
         let admin = Cli::new(&broker).variable("TIDEMARK_SECURITY_DIR", &self.path("secure"));

@@ -26,8 +26,8 @@ use tidemark_protocol::{
 };
 use tidemark_tests::{
     cli::Cli,
-    cluster::{self, ClusterConfig, PATIENCE},
-    http::Answer,
+    cluster::{self, ClusterConfig, TIMEOUT},
+    http::Response,
     process::{Broker, BrokerConfig},
     raw::Raw,
 };
@@ -43,7 +43,7 @@ const SIDECAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 struct Browser {
     server: SocketAddr,
     source: Option<Ipv4Addr>,
-    /// The CA file for HTTPS; `None`: plain HTTP.
+    /// The CA file for HTTPS, or `None` for plain HTTP.
     ca: Option<PathBuf>,
     host: String,
     headers: String,
@@ -80,14 +80,14 @@ impl Browser {
     }
 
     fn api(&self, path: &str) -> Result<Value> {
-        let Answer { status, body } = self.send("GET", &format!("/console/api/{path}"), "")?;
+        let Response { status, body } = self.send("GET", &format!("/console/api/{path}"), "")?;
         ensure!(status == 200, "{path}: {status} {body}");
         Ok(serde_json::from_str(&body)?)
     }
 
     /// Polls a chart, as its page does, until it passes the check.
     fn await_chart(&self, path: &str, check: impl Fn(&[Value], &Value) -> bool) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let chart = self.api(path)?;
             if chart["points"].as_array().is_some_and(|points| check(points, &chart["notes"])) {
@@ -98,19 +98,19 @@ impl Browser {
         }
     }
 
-    fn post(&self, path: &str, body: &Value) -> Result<Answer> {
+    fn post(&self, path: &str, body: &Value) -> Result<Response> {
         let page = self.header("X-Tidemark-Console: 1");
         page.send("POST", &format!("/console/api/{path}"), &body.to_string())
     }
 
-    fn send(&self, method: &str, path: &str, body: &str) -> Result<Answer> {
+    fn send(&self, method: &str, path: &str, body: &str) -> Result<Response> {
         let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
         if let Some(source) = self.source {
             rustix::net::bind(&socket, &SocketAddr::from((source, 0)))?;
         }
         rustix::net::connect(&socket, &self.server)?;
         let socket = TcpStream::from(socket);
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         let (Self { host, headers, .. }, length) = (self, body.len());
         let request = format!(
             "{method} {path} HTTP/1.0\r\nHost: {host}\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
@@ -122,16 +122,16 @@ impl Browser {
     }
 }
 
-fn exchange(mut stream: impl Read + Write, request: &str) -> Result<Answer> {
+fn exchange(mut stream: impl Read + Write, request: &str) -> Result<Response> {
     stream.write_all(request.as_bytes())?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
-    let (head, body) = text.split_once("\r\n\r\n").context("a response has a head")?;
-    let status = head.split(' ').nth(1).context("a head has a status")?.parse()?;
-    Ok(Answer { status, body: body.to_owned() })
+    let (head, body) = text.split_once("\r\n\r\n").context("the response has no header")?;
+    let status = head.split(' ').nth(1).context("the response has no status code")?.parse()?;
+    Ok(Response { status, body: body.to_owned() })
 }
 
-/// A secured node of its own, which enforces ACLs from its first start.
+/// A single secured node, which enforces ACLs from its first start.
 struct Secured {
     broker: Broker,
     admin: Cli,
@@ -171,7 +171,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn no_address_replaces_a_login() -> Result<()> {
+fn every_source_address_needs_a_login() -> Result<()> {
     let node = Secured::start(&[("console", "write")])?;
     node.admin.done(&["topic", "create", "orders"]);
     let write = json!({"topic": "orders", "records": [{"value": "x"}]});
@@ -224,7 +224,8 @@ fn the_console_acts_with_the_acls_of_its_user() -> Result<()> {
         let admin = cluster.cli().variable("TIDEMARK_SECURITY_DIR", &shown);
         create_user(&admin, "root", &["--admin"]);
         create_user(&admin, "shop", &["--consume", "orders", "--allow", "describe topic prices"]);
-        // A topic is created when its leaders know of it, and so of the users.
+        // A topic's creation completes when its leaders know of it, and by then they also know the
+        // users.
         for (topic, group) in [("orders", "shop-1"), ("prices", "pricing"), ("salaries", "hr")] {
             cluster.create_topic(NewTopic::new(topic).partitions(3).replication_factor(3))?;
             for partition in ["0", "1", "2"] {
@@ -232,7 +233,7 @@ fn the_console_acts_with_the_acls_of_its_user() -> Result<()> {
             }
             admin.done(&["consume", topic, "--group", group, "--offset", "start", "-n", "3"]);
         }
-        let https = Browser::new(cluster.place(1)?.http_listen).https(dir.path());
+        let https = Browser::new(cluster.addresses(1)?.http_listen).https(dir.path());
         let (root, shop) = (https.user("root"), https.user("shop"));
 
         assert_eq!(root.api("records?topic=salaries")?["records"][2]["value"]["text"], "salaries");
@@ -281,7 +282,7 @@ fn every_console_charts_the_whole_cluster() -> Result<()> {
         admin.done(&["consume", "orders", "--group", "billing", "--offset", "start", "-n", "1"]);
         let mut consoles = Vec::new();
         for id in cluster.ids() {
-            let console = Browser::new(cluster.place(id)?.http_listen);
+            let console = Browser::new(cluster.addresses(id)?.http_listen);
             consoles.push((id, console.https(dir.path()).user("ops")));
         }
         let has_traffic =
@@ -368,7 +369,7 @@ fn acls_without_a_security_dir_close_the_console() -> Result<()> {
     assert_eq!(browser.status("/console/api/history")?, 200);
     cli.done(&["user", "grant", "ANONYMOUS", "--admin"]);
     cli.done(&["cluster", "enforce-access", "--anyway", "--yes"]);
-    let Answer { status, body } = browser.send("GET", "/console/api/history", "")?;
+    let Response { status, body } = browser.send("GET", "/console/api/history", "")?;
     ensure!(status == 403 && body.contains("security_dir"), "{status}: {body}");
     assert_eq!(browser.status("/metrics")?, 200);
     Ok(())
@@ -390,8 +391,8 @@ fn host_names_are_checked_only_without_a_login() -> Result<()> {
     for host in ["console.example.com", "CONSOLE.example.com.:443", "broker-1.example.com:9644"] {
         assert_eq!(browser.host(host).status(path)?, 200, "{host}");
     }
-    // Nobody has checked these credentials.
-    let Answer { status, body } =
+    // The broker does not verify these credentials, so they must not bypass the host check.
+    let Response { status, body } =
         browser.user("root").host("x.example.com").send("GET", path, "")?;
     ensure!(status == 403 && body.contains("console_hosts"), "{status}: {body}");
     Ok(())
@@ -408,8 +409,9 @@ async fn only_the_clusters_certificate_may_act_for_a_user() -> Result<()> {
 
     let mut plain = Raw::open(&node.broker)?.introduced()?;
     plain.request(AddedApi::ActFor.number(), &ActForRequest::user("shop", address), &[])?;
-    let answer: Result<ActForResponse, Failure> = plain.read_frame()?.context("EOF")?.message()?;
-    assert_eq!(answer.map_err(|failure| failure.code), Err(ErrorCode::NotAuthorized));
+    let response: Result<ActForResponse, Failure> =
+        plain.read_frame()?.context("EOF")?.message()?;
+    assert_eq!(response.map_err(|failure| failure.code), Err(ErrorCode::NotAuthorized));
     plain.expect_close()?;
 
     let security = Security::administrator(&node.security_dir)?;

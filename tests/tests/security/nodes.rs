@@ -25,19 +25,19 @@ use tidemark_protocol::{
 };
 use tidemark_tests::{
     cli::Cli,
-    cluster::{self, Cluster, ClusterConfig, PATIENCE, view},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT, view},
     conformance::{
+        connection::{CLOSED, Connection},
         schema,
-        talk::{CLOSED, Connection},
     },
-    http::{self, Answer},
-    network::Place,
+    http::{self, Response},
+    network::NodeAddresses,
     process::{Broker, BrokerConfig},
     raw::{Raw, batch},
     tools::{check_script, python},
     workload::{
         Workload, WorkloadConfig,
-        verdict::{demand_clean, verify},
+        verdict::{require_clean, verify},
     },
 };
 
@@ -47,9 +47,9 @@ use crate::{
 };
 
 const PARTITIONS: u32 = 3;
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A secured node of its own, in `dir`.
+/// Configures a single secured node in `dir`.
 fn config(dir: &TempDir) -> Result<BrokerConfig> {
     let secure = dir.path().join("secure");
     let config = BrokerConfig::new(&dir.path().join("data"))?;
@@ -87,7 +87,7 @@ fn a_user_logs_in_with_the_file_that_was_printed_for_it() -> Result<()> {
 }
 
 #[test]
-fn one_setting_secures_a_node_of_its_own() -> Result<()> {
+fn one_setting_secures_a_single_node() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = config(&dir)?.start()?;
     let secret = dir.path().join("secure/cluster.pem");
@@ -97,7 +97,7 @@ fn one_setting_secures_a_node_of_its_own() -> Result<()> {
     cli.pipe(&["produce", "orders"], b"over TLS\n").exits(0);
     let read = &["consume", "orders", "--offset", "start", "--exit-at-end"];
     assert_eq!(cli.done(read).text(), "over TLS\n");
-    // From the first moment on no client may do what no rule allows, and there are no rules yet.
+    // ACLs are enforced from the first start, and there are none yet.
     let ca = secret.display().to_string();
     let anonymous = Cli::new(&broker).run(&["--ca", &ca, "topic", "list"]);
     anonymous.exits(1).says(&["authentication required"]);
@@ -130,7 +130,7 @@ async fn kafkas_clients_connect_with_tls() -> Result<()> {
 }
 
 #[test]
-fn rights_are_given_and_taken_away() -> Result<()> {
+fn permissions_are_granted_and_revoked() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = config(&dir)?.start()?;
     let cli = administrator(&broker, &dir);
@@ -206,7 +206,7 @@ fn a_node_refuses_a_secret_that_is_missing_or_open() -> Result<()> {
         ensure!(output.status.code() == Some(1) && said.contains(words), "no `{words}` in {said}");
         Ok(())
     };
-    // A node that made its own would never find the others.
+    // A node that generated its own secret could never connect to the others.
     refused("tidemark cluster secure")?;
     config(&dir)?.start()?.terminate()?;
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o644))?;
@@ -216,8 +216,9 @@ fn a_node_refuses_a_secret_that_is_missing_or_open() -> Result<()> {
     refused("no private key")
 }
 
-/// Nodes get their certificates one after the other, while clients write and read. Then the cluster refuses nodes without
-/// any, and goes on when each of its own has to connect anew. One of Kafka's clients writes without TLS through all of it.
+/// Nodes get their certificates one after the other, while clients write and read. The cluster then
+/// refuses nodes without a certificate, and keeps working when each of its nodes has to reconnect.
+/// A Kafka client writes without TLS throughout.
 #[test]
 fn a_running_cluster_is_secured_node_by_node() -> Result<()> {
     let mut script = python("kafka/failover.py", PRESENT)?;
@@ -238,9 +239,9 @@ fn a_running_cluster_is_secured_node_by_node() -> Result<()> {
             cluster.terminate(id)?;
             cluster.set_flag(id, "security-dir", &shown)?;
             cluster.start_node(id)?;
-            open.await_progress(PATIENCE).with_context(|| format!("node {id} has certificates"))?;
+            open.await_progress(TIMEOUT).with_context(|| format!("node {id} has certificates"))?;
         }
-        demand_clean(&open.finish(cluster.client_config(), PATIENCE)?)?;
+        require_clean(&open.finish(cluster.client_config(), TIMEOUT)?)?;
 
         cluster.connect_as(administrator.clone());
         let enforced = begin(cluster, "enforced", administrator)?;
@@ -255,25 +256,26 @@ fn a_running_cluster_is_secured_node_by_node() -> Result<()> {
         let plain: Vec<_> = cluster.ids().into_iter().map(plain).collect::<Result<_>>()?;
         cluster.ask(async |admin| Ok(admin.change_access(enforce).await?))?;
         for (id, mut plain) in cluster.ids().into_iter().zip(plain) {
-            // What it remembers counts from its start on, before it has any metadata.
+            // The marker file makes the node enforce ACLs from its next start, before it has any
+            // metadata.
             let marker = cluster.files(id)?.join("enforced");
             await_that(|| marker.exists(), "the node follows the metadata")?;
             refuses_unauthenticated_clients(cluster, id)?;
             plain.request(Api::QuorumMessage.number(), &(), &[])?;
-            plain.expect_close().context("a node's messages are dropped, and it cannot tell")?;
+            plain.expect_close().context("the connection of a plaintext node stays open")?;
             cluster.kill(id)?;
             cluster.start_node(id)?;
             cluster.await_in_sync("enforced")?;
-            enforced.await_progress(PATIENCE).with_context(|| format!("node {id} is back"))?;
+            enforced.await_progress(TIMEOUT).with_context(|| format!("node {id} is back"))?;
         }
         check_script(&producer.wait_with_output()?)?;
         verify(cluster, enforced, "enforced").map(drop)
     })
 }
 
-/// The node that takes over has not heard of the change when the leader dies.
+/// The node that takes over has not received the ACL change when the leader dies.
 #[test]
-fn a_right_that_was_taken_away_stays_so_through_a_failover() -> Result<()> {
+fn a_revoked_permission_stays_revoked_after_a_failover() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let shown = dir.path().display().to_string();
     Cli::at("").done(&["cluster", "secure", &shown]);
@@ -281,7 +283,7 @@ fn a_right_that_was_taken_away_stays_so_through_a_failover() -> Result<()> {
         cluster.create_topic(NewTopic::new("orders").replication_factor(3))?;
         cluster.await_in_sync("orders")?;
         let leader = cluster.await_leader("orders", 0, None)?;
-        let at = |id| anyhow::Ok(cluster.place(id)?.listen);
+        let at = |id| anyhow::Ok(cluster.addresses(id)?.listen);
         let administrator =
             Cli::at(at(leader)?.to_string()).variable("TIDEMARK_SECURITY_DIR", &shown);
         administrator.done(&["user", "grant", "ANONYMOUS", "--produce", "orders"]);
@@ -289,10 +291,10 @@ fn a_right_that_was_taken_away_stays_so_through_a_failover() -> Result<()> {
         let topic = view::find(&metadata, "orders").context("it was created")?;
         let produce = |address| {
             let outcome =
-                Raw::open_at(address, PATIENCE)?.produce((topic.id, 0).into(), &batch(&[b"x"]))?;
+                Raw::open_at(address, TIMEOUT)?.produce((topic.id, 0).into(), &batch(&[b"x"]))?;
             anyhow::Ok(outcome.err().map(|failure| failure.code))
         };
-        ensure!(produce(at(leader)?)?.is_none(), "the right does not count");
+        ensure!(produce(at(leader)?)?.is_none(), "the ACL has no effect");
         let next = topic.partitions[0].replicas.iter().find(|id| **id != leader);
         let next = *next.context("there are followers")?;
         let address = at(next)?;
@@ -306,16 +308,17 @@ fn a_right_that_was_taken_away_stays_so_through_a_failover() -> Result<()> {
         cluster.resume(next)?;
         let is_refused = || match produce(address) {
             Ok(Some(code)) => code == ErrorCode::NotAuthenticated,
-            other => panic!("node {next} answers {other:?}"),
+            other => panic!("node {next} returns {other:?}"),
         };
         await_that(is_refused, "the node knows the rule")
     })
 }
 
-/// A broker starts without any metadata, and a controller with what it had when it died. Neither may decide by that: it would
-/// forward unauthenticated changes to the active controller, or tell a user that its password is wrong.
+/// A broker starts without any metadata, and a controller with what it had when it died. Neither
+/// may authorize with that: it would forward unauthenticated changes to the active controller, or
+/// tell a user that its password is wrong.
 #[test]
-fn a_node_that_starts_serves_no_client_before_it_knows_the_rules() -> Result<()> {
+fn a_starting_node_serves_no_client_before_it_has_the_acls() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let shown = dir.path().display().to_string();
     Cli::at("").done(&["cluster", "secure", &shown]);
@@ -331,26 +334,23 @@ fn a_node_that_starts_serves_no_client_before_it_knows_the_rules() -> Result<()>
         for id in starting {
             cluster.spawn(id)?;
             cluster.await_listening(id)?;
-            puts_clients_off(cluster, id).with_context(|| format!("node {id}"))?;
+            assert_rejects_clients(cluster, id).with_context(|| format!("node {id}"))?;
         }
         others.into_iter().try_for_each(|id| cluster.resume(id))?;
         for id in starting {
             cluster.await_ready(id)?;
-            let code = end_enforcement(cluster.place(id)?.listen)?;
-            ensure!(code == Some(ErrorCode::NotAuthenticated), "node {id} answers {code:?}");
+            let code = end_enforcement(cluster.addresses(id)?.listen)?;
+            ensure!(code == Some(ErrorCode::NotAuthenticated), "node {id} returns {code:?}");
         }
         Ok(())
     })
 }
 
-/// In each protocol, and in a way that has them try again.
-fn puts_clients_off(cluster: &mut Cluster, id: NodeId) -> Result<()> {
-    let Place { listen, http_listen, .. } = *cluster.place(id)?;
+/// Checks that the node rejects clients of each protocol with a retriable error.
+fn assert_rejects_clients(cluster: &mut Cluster, id: NodeId) -> Result<()> {
+    let NodeAddresses { listen, http_listen, .. } = *cluster.addresses(id)?;
     let code = end_enforcement(listen)?;
-    ensure!(
-        code == Some(ErrorCode::NotReady),
-        "an unauthenticated change is answered with {code:?}"
-    );
+    ensure!(code == Some(ErrorCode::NotReady), "an unauthenticated change gets {code:?}");
 
     let config = ClientConfig::new(listen.to_string());
     let login = Client::connect_as(config, Security::default(), "shop", "secret");
@@ -359,22 +359,22 @@ fn puts_clients_off(cluster: &mut Cluster, id: NodeId) -> Result<()> {
     ensure!(error.is_retriable() && error.to_string().contains("is starting"), "{error}");
 
     let apis = schema::load()?;
-    let api = |name| apis.get(name).context("Kafka describes it");
+    let api = |name| apis.get(name).context("the API is in Kafka's schemas");
     let login = json!({"mechanism": "SCRAM-SHA-256"});
     for (name, request) in
         [("SaslHandshake", login), ("DeleteTopics", json!({"topicNames": ["orders"]}))]
     {
         let mut connection = Connection::open(listen)?;
         connection.send(api("ApiVersions")?, 0, &json!({}), true)?;
-        ensure!(connection.receive()?["errorCode"] == 0, "the versions are not told");
+        ensure!(connection.receive()?["errorCode"] == 0, "the API versions are not returned");
         connection.send(api(name)?, 1, &request, true)?;
-        let answer = connection.receive()?;
-        ensure!(answer == CLOSED, "{name} is answered with {answer}");
+        let response = connection.receive()?;
+        ensure!(response == CLOSED, "{name} gets {response}");
     }
 
-    // Otherwise each caller comes from this machine, and needs no login.
-    if cluster.network().tells_pairs_apart() {
-        let Answer { status, body } = http::get(http_listen, "/")?;
+    // Without namespaces every caller is local, and needs no login.
+    if cluster.network().supports_pairwise_cuts() {
+        let Response { status, body } = http::get(http_listen, "/")?;
         ensure!(status == 503 && body.contains("waiting for metadata"), "{status}: {body}");
     } else {
         tidemark_tests::skip_without_root("call from another network namespace");
@@ -382,18 +382,19 @@ fn puts_clients_off(cluster: &mut Cluster, id: NodeId) -> Result<()> {
     Ok(())
 }
 
-/// Asks for it without a login. Returns the code of the refusal.
+/// Tries to turn off ACL enforcement without a login, and returns the error code.
 fn end_enforcement(address: SocketAddr) -> Result<Option<ErrorCode>> {
     let request = ChangeAccessRequest {
         enforced: Some(false),
         timeout_ms: 1_000,
         ..ChangeAccessRequest::default()
     };
-    let (answer, _) = Raw::open_at(address, PATIENCE)?.call(&request, &[])?;
-    Ok(answer.err().map(|failure| failure.code))
+    let (response, _) = Raw::open_at(address, TIMEOUT)?.call(&request, &[])?;
+    Ok(response.err().map(|failure| failure.code))
 }
 
-/// In the steps that the manual has for it. Each node is killed meanwhile, and has to connect to the others anew.
+/// Follows the steps in the manual. Each node is killed meanwhile, and has to reconnect to the
+/// others.
 #[test]
 fn the_secret_of_a_cluster_is_replaced_while_kafkas_client_writes() -> Result<()> {
     let mut script = python("kafka/failover.py", PRESENT)?;
@@ -434,7 +435,7 @@ fn the_secret_of_a_cluster_is_replaced_while_kafkas_client_writes() -> Result<()
 
         replace(cluster, &file, &new, 3)?;
         cluster.connect_as(former);
-        ensure!(cluster.voters().is_err(), "the old secret still counts");
+        ensure!(cluster.voters().is_err(), "the old secret is still accepted");
         cluster.connect_as(Security::administrator(&secure)?);
         cluster.kill(1)?;
         cluster.start_node(1)?;
@@ -442,9 +443,9 @@ fn the_secret_of_a_cluster_is_replaced_while_kafkas_client_writes() -> Result<()
     })
 }
 
-/// Replaces the secret of all nodes, and waits until each has noticed it that often.
+/// Replaces the secret of all nodes, and waits until each has logged a replacement `times` times.
 fn replace(cluster: &Cluster, file: &Path, secret: &str, times: usize) -> Result<()> {
-    // A node must not read half of it.
+    // The file is renamed into place, so that no node reads half of it.
     let written = file.with_extension("new");
     fs::write(&written, secret)?;
     fs::set_permissions(&written, fs::Permissions::from_mode(0o600))?;
@@ -459,15 +460,16 @@ fn replace(cluster: &Cluster, file: &Path, secret: &str, times: usize) -> Result
     Ok(())
 }
 
-/// A connection as a node has it that came before its certificates, or before those of node `id`.
+/// Opens a plaintext connection as a node, like one that was opened before either end had a
+/// certificate.
 fn connect_as_plain_node(cluster: &Cluster, id: NodeId) -> Result<Raw> {
-    let mut raw = Raw::open_at(cluster.place(id)?.listen, PATIENCE)?.introduced()?;
-    // The introduction has no answer.
+    let mut raw = Raw::open_at(cluster.addresses(id)?.listen, TIMEOUT)?.introduced()?;
+    // The introduction has no response, so another request shows that it was processed.
     raw.call(&MetadataRequest::default(), &[])?.0?;
     Ok(raw)
 }
 
-/// Without a certificate one cannot ask what only nodes may ask.
+/// Checks that a client without a certificate cannot send the requests that only nodes may send.
 fn refuses_unauthenticated_clients(cluster: &Cluster, id: NodeId) -> Result<()> {
     let hello = QuorumHelloRequest {
         node: id,
@@ -475,9 +477,9 @@ fn refuses_unauthenticated_clients(cluster: &Cluster, id: NodeId) -> Result<()> 
         cluster_id: String::new(),
         controllers: Vec::new(),
     };
-    let (answer, _) = Raw::open_at(cluster.place(id)?.listen, PATIENCE)?.call(&hello, &[])?;
-    let code = answer.err().map(|failure| failure.code);
-    ensure!(code == Some(ErrorCode::NotAuthorized), "answered with {code:?}");
+    let (response, _) = Raw::open_at(cluster.addresses(id)?.listen, TIMEOUT)?.call(&hello, &[])?;
+    let code = response.err().map(|failure| failure.code);
+    ensure!(code == Some(ErrorCode::NotAuthorized), "the response is {code:?}");
     Ok(())
 }
 
@@ -488,12 +490,12 @@ fn begin(cluster: &Cluster, topic: &str, security: Security) -> Result<Workload>
     Workload::start(cluster.client_config(), config)
 }
 
-/// Files and logs of a process have no event to wait for.
+/// Waits for a condition by polling, because a process's files and logs have no event to wait for.
 fn await_that(mut holds: impl FnMut() -> bool, what: &str) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
-        ensure!(Instant::now() < deadline, "not in time: {what}");
-        thread::sleep(LOOK_AGAIN_AFTER);
+        ensure!(Instant::now() < deadline, "timed out: {what}");
+        thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }

@@ -32,17 +32,19 @@ use crate::{
     security::nodes::await_log,
 };
 
-/// It repeats its nonce, and checks nothing that newer ones check.
+/// This client repeats its SCRAM nonce, and skips checks that newer ones make.
 const DOUBLES_ITS_NONCE: &[&str] = &["confluent-kafka==2.6.0"];
-/// It begins with version 0 of `SaslHandshake`, and sends the messages of its login bare.
+/// This client uses version 0 of `SaslHandshake`, and sends its SASL messages without request
+/// headers.
 const LOGS_IN_BARE: &[&str] = &["kafka-python==2.0.6"];
 const PASSWORD: &str = "secret of the shop";
 
-/// Beside a busy processor. A client that is told nothing waits longer.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The time in which a client must report an error on a busy machine. A client that gets no error
+/// waits longer.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A broker that knows the user `shop`. It may write and read the topic `logins` in groups and transactions of its own name,
-/// and nothing with the topic `hidden`.
+/// Starts a broker with the user `shop`, which may write and read the topic `logins` with groups
+/// and transactional ids that begin with its name. It has no access to the topic `hidden`.
 async fn with_user(dir: &tempfile::TempDir) -> Result<Broker> {
     with_user_at(dir, Ipv4Addr::LOCALHOST.into()).await
 }
@@ -68,7 +70,7 @@ async fn with_user_at(dir: &tempfile::TempDir, host: IpAddr) -> Result<Broker> {
         allow("shop", Operation::Create, (ResourceKind::Topic, "shop")),
         allow("shop", Operation::Read, (ResourceKind::Group, "shop")),
         allow("shop", Operation::Write, (ResourceKind::TransactionalId, "shop")),
-        // Kafka's tools make users without being one.
+        // Kafka's tools create users without logging in.
         allow("ANONYMOUS", Operation::Alter, (ResourceKind::Cluster, "kafka-cluster")),
         allow("ANONYMOUS", Operation::Describe, (ResourceKind::Cluster, "kafka-cluster")),
     ];
@@ -80,7 +82,7 @@ async fn with_user_at(dir: &tempfile::TempDir, host: IpAddr) -> Result<Broker> {
     Ok(broker)
 }
 
-/// Allows it for all names that begin so.
+/// Builds an ACL that allows the operation on all names with this prefix.
 pub(crate) fn allow(
     user: &str,
     operation: Operation,
@@ -98,7 +100,7 @@ pub(crate) fn allow(
     }
 }
 
-/// Each client has a broker of its own: refusals take longer with each one of an address.
+/// Each client gets its own broker, because each failed login from an address is delayed more.
 async fn log_in(packages: &[&str], client: &str) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = with_user(&dir).await?;
@@ -120,7 +122,8 @@ fn administrator(broker: &Broker, dir: &tempfile::TempDir) -> Cli {
     Cli::new(broker).variable("TIDEMARK_SECURITY_DIR", &secure)
 }
 
-/// Fails if what others may see of a broker has the password with which clients have logged in, or its key.
+/// Fails if anything that others can see of a broker contains the clients' password or the broker's
+/// private key.
 fn keeps_secrets(broker: &Broker, administrator: &Cli) -> Result<()> {
     let process = |file: &str| fs::read(format!("/proc/{}/{file}", broker.pid()));
     let metrics = http::get(broker.http_address(), "/metrics")?.body;
@@ -136,7 +139,8 @@ fn keeps_secrets(broker: &Broker, administrator: &Cli) -> Result<()> {
     }
     let bytes = format!("{:?}", PASSWORD.as_bytes());
     let key = "PRIVATE KEY";
-    // As text, as a list of bytes, and in Base64 behind the name of the user.
+    // The password is searched for as text, as a list of bytes, and in Base64 after the user's
+    // name.
     for secret in [PASSWORD, bytes.trim_matches(['[', ']']), &to_text(PASSWORD.as_bytes()), key] {
         for (what, text) in [
             ("log", broker.log().into_bytes()),
@@ -204,7 +208,7 @@ async fn greedy_clients_get_their_quota_and_stay_in_their_groups() -> Result<()>
     let broker = with_user(&dir).await?;
     let security = Security::administrator(&dir.path().join("secure"))?;
     let root = Client::connect_with(ClientConfig::new(broker.address()), security).await?;
-    // One by one, since a consumer gets whole batches.
+    // The records are sent in separate batches, because a consumer gets whole batches.
     for _ in 0..100 {
         root.send(ProducerRecord::to("logins").value(vec![0; 10_000])).await?;
     }
@@ -238,7 +242,7 @@ async fn users_made_by_java_log_in() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn our_client_logs_in_again_after_a_restart() -> Result<()> {
+async fn the_native_client_logs_in_again_after_a_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = with_user(&dir).await?;
     let config = ClientConfig::new(broker.address());
@@ -262,7 +266,7 @@ async fn our_client_logs_in_again_after_a_restart() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn our_client_says_what_it_may_not_do_and_goes_on() -> Result<()> {
+async fn the_native_client_reports_denials_and_keeps_working() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = with_user(&dir).await?;
     let config = ClientConfig::new(broker.address());
@@ -289,21 +293,22 @@ async fn our_client_says_what_it_may_not_do_and_goes_on() -> Result<()> {
         ("other", "logins", ErrorCode::GroupNotAuthorized),
     ] {
         let mut member = client.group_consumer(GroupConfig::new(group).topic(topic));
-        told(member.poll(PATIENCE), GroupError::code, code).await?;
+        told(member.poll(TIMEOUT), GroupError::code, code).await?;
     }
     let mut member = client.group_consumer(GroupConfig::new("shop-reader").topic("logins"));
-    ensure!(!member.poll(PATIENCE).await?.is_empty(), "nothing to read");
+    ensure!(!member.poll(TIMEOUT).await?.is_empty(), "nothing to read");
     let refused = client.transactional_producer(TransactionalConfig::new("other"));
     told(refused, TransactionError::code, ErrorCode::TransactionNotAuthorized).await
 }
 
-/// The call is refused for this, and soon.
+/// Checks that a call fails promptly with the expected error code.
 async fn told<T: Debug, E: Debug>(
     call: impl Future<Output = Result<T, E>>,
     code: impl Fn(&E) -> Option<ErrorCode>,
     expected: ErrorCode,
 ) -> Result<()> {
-    let outcome = tokio::time::timeout(PATIENCE, call).await.context("nothing is said")?;
+    let outcome =
+        tokio::time::timeout(TIMEOUT, call).await.context("the call gets no error in time")?;
     let told = outcome.as_ref().err().and_then(code);
     ensure!(told == Some(expected), "{outcome:?} instead of {expected:?}");
     Ok(())

@@ -21,15 +21,15 @@ use tidemark_tests::{
 
 use crate::{kafka::clients::PRESENT, tour};
 
-/// Most commands from nothing to clients that can connect.
+/// The limit on the commands that are needed from nothing to a cluster that clients can connect to.
 const COMMANDS_MAX: usize = 5;
 
-/// A command that goes on; told to stop when dropped.
+/// A background command, which gets SIGTERM when dropped.
 struct Job(Child);
 
 impl Drop for Job {
     fn drop(&mut self) {
-        // Told, it stops its nodes in order.
+        // On SIGTERM it shuts its nodes down gracefully.
         let _told = signal("TERM", &self.0.id().to_string());
         let _reaped = self.0.wait();
     }
@@ -45,10 +45,11 @@ fn the_manuals_commands_make_a_cluster_that_clients_can_use() -> Result<()> {
     ensure!(commands.len() <= COMMANDS_MAX, "{} commands", commands.len());
     let (first, others) = commands.split_first().context("commands")?;
     let dir = tempfile::tempdir()?;
-    // Before there is a network of its own, from which there is no way to the packages.
+    // The packages are installed first, because the test's network namespace has no route to the
+    // package indexes.
     let (mut in_java, mut in_python) = (java("settings")?, python("kafka/settings.py", PRESENT)?);
     let path = tour::path()?;
-    // The manual's ports are free there.
+    // The ports that the manual uses are free in a new network namespace.
     let _network = Network::new(Kind::Best)?;
     let shell = |script: &str| {
         let mut shell = isolated("bash");
@@ -99,7 +100,7 @@ fn succeeded(output: &Output) -> Result<()> {
 fn collect(mut stream: impl Read + Send + 'static) -> thread::JoinHandle<String> {
     thread::spawn(move || {
         let mut text = String::new();
-        // What is no text is of no use to a reader.
+        // Output that is not text is dropped, because it is only collected for error messages.
         stream.read_to_string(&mut text).ok();
         text
     })

@@ -18,7 +18,7 @@ use tidemark_tests::{
 
 use crate::{kafka::clients::PRESENT, security::nodes::await_log};
 
-/// An issuer's public key, and two tokens until the year 2100. The private key is gone.
+/// An issuer's public key, and two tokens that are valid until 2100. The private key was discarded.
 const TOKENS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/tokens");
 
 #[test]

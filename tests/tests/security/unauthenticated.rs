@@ -20,7 +20,7 @@ use tidemark_tests::{process::Broker, raw::Raw};
 use tokio::task::block_in_place;
 
 use crate::{
-    hostile::{kafka_answer, kafka_request, peak_bytes, resident_bytes},
+    hostile::{kafka_request, kafka_response, peak_bytes, resident_bytes},
     security::{
         access_changes::{PASSWORD, TOPIC, log_in, with_users},
         nodes::await_log,
@@ -75,9 +75,10 @@ impl Fixture {
     }
 }
 
-/// More than the broker takes, from the address of the client that logs in. Some leave requests unfinished.
+/// Opens more connections than the broker accepts, from the same address as the client that logs
+/// in. Some leave requests unfinished.
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_cost_bounded_memory_and_stop_no_user() -> Result<()> {
+async fn ten_thousand_connections_use_bounded_memory_and_block_no_user() -> Result<()> {
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
     let fixture = Fixture::start().await?;
@@ -114,7 +115,7 @@ impl Read for Trickle {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_handshake_is_taken_byte_by_byte_and_not_without_end() -> Result<()> {
+async fn a_tls_handshake_may_be_fragmented_but_is_bounded() -> Result<()> {
     let fixture = Fixture::start().await?;
     let mut slow = fixture.encrypted(Trickle(fixture.connect()?))?;
     for byte in Preface::OURS.encode() {
@@ -124,10 +125,12 @@ async fn a_handshake_is_taken_byte_by_byte_and_not_without_end() -> Result<()> {
     slow.read_exact(&mut theirs)?;
     Preface::decode(&theirs)?;
 
-    // The longest hello that TLS has room for, in a million records of one byte each.
+    // This is the longest `ClientHello` that TLS allows, split into a million records of one byte
+    // each.
     let hello = [1, 0, 255, 0].into_iter().chain(std::iter::repeat(0)).take(1_000_000);
     let records: Vec<u8> = hello.flat_map(|byte| [22, 3, 1, 0, 1, byte]).collect();
-    // The kernel may take all of it before the broker closes.
+    // The write may succeed, because the kernel can buffer all of it before the broker closes the
+    // connection.
     let mut endless = fixture.connect()?;
     let _cut_off = endless.write_all(&records);
     await_log(&fixture.broker, "connection refused")?;
@@ -135,32 +138,32 @@ async fn a_handshake_is_taken_byte_by_byte_and_not_without_end() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_login_out_of_order_or_without_end_is_refused() -> Result<()> {
+async fn an_out_of_order_or_oversized_login_is_refused() -> Result<()> {
     let fixture = Fixture::start().await?;
     let token = format!("\0shop\0{PASSWORD}");
     let token = [&u32::try_from(token.len())?.to_be_bytes(), token.as_bytes()].concat();
     let authenticate = kafka_request(SASL_AUTHENTICATE, 0, &token);
     let choose = |version| kafka_request(SASL_HANDSHAKE, version, b"\0\x05PLAIN");
-    // Before a mechanism was chosen, and after the login has ended.
+    // The request is out of order before a mechanism was chosen, and after the login has ended.
     for in_order in [&[][..], &[choose(1), authenticate.clone()]] {
         let mut client = fixture.encrypted(fixture.connect()?)?;
         for request in in_order {
-            assert_eq!(kafka_answer(&mut client, request)?[4..6], [0, 0]);
+            assert_eq!(kafka_response(&mut client, request)?[4..6], [0, 0]);
         }
         assert_eq!(
-            kafka_answer(&mut client, &authenticate)?[4..6],
+            kafka_response(&mut client, &authenticate)?[4..6],
             ILLEGAL_SASL_STATE.to_be_bytes()
         );
-        ensure!(kafka_answer(&mut client, &choose(1)).is_err(), "it may try again");
+        ensure!(kafka_response(&mut client, &choose(1)).is_err(), "it may try again");
     }
-    // Bare after version 0, and as a request after version 1.
+    // After handshake version 0 the message has no request header, and after version 1 it has one.
     for (version, megabytes) in [(0, 50_u32), (1, 51)] {
         let mut client = fixture.encrypted(fixture.connect()?)?;
-        kafka_answer(&mut client, &choose(version))?;
+        kafka_response(&mut client, &choose(version))?;
         let claimed = megabytes * 1_000_000;
         client.write_all(&claimed.to_be_bytes())?;
         let sent = io::copy(&mut io::repeat(b'x').take(claimed.into()), &mut client);
-        ensure!(sent.is_err(), "the broker has taken all of it");
+        ensure!(sent.is_err(), "the broker accepted the whole message");
         await_log(&fixture.broker, &format!("of {claimed} bytes"))?;
     }
     fixture.check(FEW_BYTES_MAX).await

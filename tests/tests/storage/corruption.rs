@@ -15,13 +15,13 @@ use tidemark_protocol::{
     batch::{BatchHeader, batches},
 };
 use tidemark_tests::{
-    cluster::PATIENCE,
+    cluster::TIMEOUT,
     process::{Broker, BrokerConfig},
     raw::{Raw, batch},
 };
 
 const SEGMENT_BYTES: &str = "1MiB";
-/// Batches of one record each, 60 KB each: several segments of them.
+/// The batches have one record of 60 KB each, and fill several segments.
 const BATCHES: u64 = 60;
 const VALUE_BYTES: usize = 60_000;
 
@@ -32,7 +32,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// A killed broker's directory, with several sealed segments in one partition.
+    /// Builds the directory of a killed broker, with several sealed segments in one partition.
     fn build() -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let broker = BrokerConfig::new(dir.path())?.start()?;
@@ -48,7 +48,7 @@ impl Fixture {
         self.dir.path().join("topics/log/0")
     }
 
-    /// The partition's files with this ending, in order of offset.
+    /// The partition's files with this extension, in offset order.
     fn files(&self, ending: &str) -> Result<Vec<PathBuf>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(self.partition_dir())? {
@@ -61,7 +61,7 @@ impl Fixture {
         Ok(files)
     }
 
-    /// Reads from `offset` on; the record there, or the error's code.
+    /// Fetches from `offset`, and returns the record there or the error code.
     fn read(&self, broker: &Broker, offset: u64) -> Result<Result<String, ErrorCode>> {
         let (_, payload) = match Raw::open(broker)?.fetch(self.partition, offset)? {
             Ok(fetched) => fetched,
@@ -74,7 +74,7 @@ impl Fixture {
                 return Ok(Ok(String::from_utf8(record.value.context("a value")?.to_vec())?));
             }
         }
-        anyhow::bail!("offset {offset} is not in the answer")
+        anyhow::bail!("offset {offset} is not in the response")
     }
 
     fn check_all(&self, broker: &Broker) -> Result<()> {
@@ -91,7 +91,7 @@ fn value(number: u64) -> String {
     format!("{number:>VALUE_BYTES$}")
 }
 
-/// Position of the first byte behind the last batch of a segment file.
+/// The position of the first byte after the last batch of a segment file.
 fn end_of_data(segment: &Path) -> Result<u64> {
     let mut bytes = bytes::Bytes::from(fs::read(segment)?);
     let whole = bytes.len();
@@ -119,7 +119,7 @@ fn a_flipped_bit_in_a_sealed_segment_is_reported_and_the_rest_is_served() -> Res
     flip_a_bit(&segments[0])?;
     let damaged = fs::read(&segments[0])?;
 
-    // The second start knows of the damage from what the first one wrote down.
+    // The second start knows of the damage from what the first one recorded.
     for _ in 0..2 {
         let broker = config.start()?;
         for offset in 0..BATCHES {
@@ -143,11 +143,11 @@ fn a_flipped_bit_in_a_sealed_segment_is_reported_and_the_rest_is_served() -> Res
 }
 
 #[test]
-fn damage_is_found_before_a_consumer_meets_it() -> Result<()> {
+fn scrubbing_finds_corruption_before_a_consumer_reads_it() -> Result<()> {
     let fixture = Fixture::build()?;
     let broker = fixture.config.clone().flag("scrub-interval", "100ms").start()?;
     flip_a_bit(&fixture.files("log")?[0])?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while broker.metric("tidemark_checksum_failures_total")? != Some(1.0) {
         ensure!(Instant::now() < deadline, "the damage is not found");
         sleep(Duration::from_millis(20));
@@ -178,7 +178,7 @@ fn a_torn_tail_is_cut_off_and_everything_acknowledged_stays() -> Result<()> {
     let fixture = Fixture::build()?;
     let active = fixture.files("log")?.pop().context("an active segment")?;
     let end = end_of_data(&active)?;
-    // The front half of a batch, as a crash in the middle of an append leaves it.
+    // This writes the first half of a batch, as a crash in the middle of an append would.
     let mut torn = batch(&[value(99).as_bytes()]).to_vec();
     torn[..8].copy_from_slice(&BATCHES.to_be_bytes());
     let file = fs::File::options().write(true).open(&active)?;

@@ -24,7 +24,7 @@ pub(super) fn unpack(name: impl Display, dir: &Path) -> Result<BrokerConfig> {
     BrokerConfig::new(&dir.join("data"))
 }
 
-/// `numbers` as lines of text, each after `before`.
+/// Formats `numbers` as lines, each with the prefix `before`.
 pub(super) fn lines(before: &str, numbers: impl Iterator<Item = u32>) -> Vec<String> {
     numbers.map(|number| format!("{before}{number}")).collect()
 }
@@ -33,7 +33,7 @@ pub(super) fn lines(before: &str, numbers: impl Iterator<Item = u32>) -> Vec<Str
 fn data_directory_1_opens_with_all_that_it_holds() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let config = unpack(1, dir.path())?;
-    // Twice: the second start reads what the first one wrote.
+    // The broker starts twice, so that the second start reads what the first one wrote.
     for start in 0..2 {
         let broker = config.start()?;
         let cli = Cli::new(&broker);
@@ -54,7 +54,8 @@ fn data_directory_1_opens_with_all_that_it_holds() -> Result<()> {
             ensure!(last == Some(&format!("user-{user}=state {state}")), "user {user}: {last:?}");
         }
 
-        // Five compressions, a committed transaction, and a record that no checkpoint covered. No aborted record.
+        // The topic has five codecs, a committed transaction, and a record that no checkpoint
+        // covered. No aborted record may be visible.
         let ledger = read(&["ledger", "-f", "%v\n", "--read-committed"]);
         for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
             let count = ledger.iter().filter(|line| line.starts_with(&format!("{codec} "))).count();
@@ -74,7 +75,7 @@ fn data_directory_1_opens_with_all_that_it_holds() -> Result<()> {
         let transaction = cli.done(&["txn", "describe", "till", "-o", "json"]).json();
         ensure!(transaction.to_string().contains("aborted"), "{transaction}");
 
-        // And it goes on from there.
+        // The broker also accepts new records.
         cli.pipe(&["produce", "ledger"], b"one more\n").exits(0);
         broker.terminate()?;
     }
@@ -173,7 +174,7 @@ fn check_access(admin: &Cli, shop: &Cli, shop_acls: u32) -> Result<()> {
     let listed = users["users"].as_array().context("users")?;
     let acls: Vec<_> = listed.iter().map(|user| [&user["name"], &user["rules"]]).collect();
     ensure!(json!(acls) == json!([["anna", 4], ["shop", shop_acls]]), "{users}");
-    // A wildcard allows the one, and an ACL for this host denies the other.
+    // A wildcard ACL allows the first topic, and an ACL for this host denies the second.
     check_orders(shop)?;
     ensure!(!shop.run(&["consume", "stamped", "-e"]).is_done(), "the denial is gone");
 
@@ -193,14 +194,14 @@ fn check_access(admin: &Cli, shop: &Cli, shop_acls: u32) -> Result<()> {
 fn opens_whole(level: u32, shop_acls: u32, format_version: u8) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let config = unpack(level, dir.path())?;
-    // Twice: the second start reads what the first one wrote.
+    // The broker starts twice, so that the second start reads what the first one wrote.
     for start in 0..2 {
         let broker = config.start()?;
         let admin = logged_in(&broker, dir.path(), "anna")?;
         check_access(&admin, &logged_in(&broker, dir.path(), "shop")?, shop_acls)?;
         check_groups_and_transactions(&admin)?;
         if level >= 3 {
-            // Kafka's -2 is no position, and so the whole partition is unread.
+            // Kafka's offset -2 is not a position, so the whole partition is unread.
             let group = admin.done(&["group", "describe", "reset", "-o", "json"]).json();
             let (lag, first) = (&group["lag"], &group["lag"]["partitions"][0]);
             ensure!(first["committed"].is_null() && lag["records"] == 193, "{group}");

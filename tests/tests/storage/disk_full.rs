@@ -22,7 +22,7 @@ use tidemark_tests::{
     raw::{Raw, TIMEOUT_MS, batch},
 };
 
-/// How long the broker may take to notice that space returned; it looks every second.
+/// How long the broker may take to notice that there is free space again. It checks every second.
 const RECOVERY: Duration = Duration::from_secs(20);
 
 fn start() -> Result<(Broker, tempfile::TempDir)> {
@@ -32,7 +32,7 @@ fn start() -> Result<(Broker, tempfile::TempDir)> {
     Ok((config.start()?, dir))
 }
 
-/// Produces until refused and returns the first offset that was not taken.
+/// Produces until a batch is refused, and returns the first offset that was not written.
 fn fill(raw: &mut Raw, partition: tidemark_protocol::TopicPartition) -> Result<u64> {
     let value = vec![b'x'; 500_000];
     for offset in 0..200 {
@@ -48,7 +48,7 @@ fn fill(raw: &mut Raw, partition: tidemark_protocol::TopicPartition) -> Result<u
     anyhow::bail!("100 MB fit on a 48 MiB disk")
 }
 
-/// Produces until it is taken again.
+/// Retries a write until the broker accepts it again.
 fn produce_again(raw: &mut Raw, partition: tidemark_protocol::TopicPartition) -> Result<u64> {
     let deadline = Instant::now() + RECOVERY;
     loop {
@@ -56,12 +56,12 @@ fn produce_again(raw: &mut Raw, partition: tidemark_protocol::TopicPartition) ->
             Ok(receipt) => return Ok(receipt.base_offset),
             Err(failure) => assert_eq!(failure.code, ErrorCode::DiskFull, "{failure}"),
         }
-        anyhow::ensure!(Instant::now() < deadline, "space returned, and produce did not");
+        anyhow::ensure!(Instant::now() < deadline, "produce still fails after space was freed");
     }
 }
 
 #[test]
-fn reading_and_administration_go_on_and_deleting_brings_the_broker_back() -> Result<()> {
+fn a_full_disk_allows_reads_and_administration_and_recovers_after_a_deletion() -> Result<()> {
     let (broker, _dir) = start()?;
     let mut raw = Raw::open(&broker)?;
     let filler = raw.create_topic("filler", 1, &[])?[0];
@@ -83,7 +83,7 @@ fn reading_and_administration_go_on_and_deleting_brings_the_broker_back() -> Res
 }
 
 #[test]
-fn a_disk_filled_by_somebody_else_recovers_when_the_space_returns() -> Result<()> {
+fn a_disk_filled_by_another_program_recovers_when_space_is_freed() -> Result<()> {
     let (broker, _dir) = start()?;
     let mut raw = Raw::open(&broker)?;
     let partition = raw.create_topic("mine", 1, &[])?[0];
@@ -91,7 +91,8 @@ fn a_disk_filled_by_somebody_else_recovers_when_the_space_returns() -> Result<()
 
     let hog = broker.data_dir().join("hog");
     let mut file = fs::File::create(&hog)?;
-    // To the last byte: the next allocation of ours meets ENOSPC itself, not only the reserve.
+    // The disk is filled to the last byte, so the broker's next allocation gets ENOSPC instead of
+    // only hitting the reserve.
     while file.write_all(&[1; 4096]).is_ok() {}
     let end = fill(&mut raw, partition)?;
     assert_eq!(raw.fetch(partition, 0)??.0.high_watermark, end.max(1));
@@ -105,7 +106,7 @@ fn a_disk_filled_by_somebody_else_recovers_when_the_space_returns() -> Result<()
 fn topics_can_be_deleted_when_not_a_byte_is_left() -> Result<()> {
     let (broker, _dir) = start()?;
     let mut raw = Raw::open(&broker)?;
-    // More deletions than the metadata log has room for as it is.
+    // These are more deletions than fit into the metadata log's allocated space.
     let names: Vec<_> = (0..150).map(|number| format!("topic-{number}")).collect();
     for name in &names {
         raw.create_topic(name, 1, &[])?;
@@ -118,7 +119,8 @@ fn topics_can_be_deleted_when_not_a_byte_is_left() -> Result<()> {
         let delete = DeleteTopicRequest { name, id: None, timeout_ms: TIMEOUT_MS };
         raw.call(&delete, &[])?.0?;
     }
-    // Removing it would not do: a process that another test is starting may still have it open.
+    // The file is truncated rather than removed, because a process that another test is starting
+    // may still have it open.
     file.set_len(0)?;
     broker.stop()
 }
@@ -135,7 +137,7 @@ async fn share(members: &mut [&mut GroupConsumer]) -> Result<usize> {
     Ok(records)
 }
 
-/// Coordinators write what they decide. The reserve is there for that, too.
+/// Coordinators have to persist their decisions, and may use the disk reserve for that.
 #[test]
 fn groups_form_and_transactions_end_while_records_are_refused() -> Result<()> {
     let dir = tempfile::tempdir()?;

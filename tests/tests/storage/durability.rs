@@ -18,7 +18,7 @@ use tidemark_tests::{
     raw::{Raw, batch},
 };
 
-/// Kills in the ordinary run; `TIDEMARK_TEST_KILLS` asks for more.
+/// The default number of kills, which `TIDEMARK_TEST_KILLS` overrides.
 const KILLS: u64 = 8;
 const PARTITIONS: u32 = 3;
 /// A broker killed with this little unflushed data must be back at once; the bound leaves room for a debug build and a
@@ -30,7 +30,7 @@ fn every_acknowledged_record_survives_every_kill_once_and_in_order() -> Result<(
     let kills = std::env::var("TIDEMARK_TEST_KILLS").map_or(Ok(KILLS), |text| text.parse())?;
     let dir = tempfile::tempdir()?;
     let mut broker = BrokerConfig::new(dir.path())?.start()?;
-    // Small segments, so that kills meet rolls.
+    // Segments are small so that some kills coincide with a segment roll.
     let settings = [("segment_bytes", "1MiB"), ("durability", "disk")];
     let partitions = Raw::open(&broker)?.create_topic("ledger", PARTITIONS, &settings)?;
     let mut ledgers: Vec<Ledger> = partitions.into_iter().map(Ledger::new).collect();
@@ -65,9 +65,9 @@ fn every_acknowledged_record_survives_every_kill_once_and_in_order() -> Result<(
 }
 
 #[test]
-fn what_a_start_has_recovered_the_next_start_need_not_read() -> Result<()> {
+fn a_start_checkpoints_the_logs_that_it_has_recovered() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    // No checkpoint but those that a start writes.
+    // With this interval, only a start writes a checkpoint.
     let config = BrokerConfig::new(dir.path())?.flag("checkpoint-interval", "1h");
     let broker = config.start()?;
     let mut raw = Raw::open(&broker)?;
@@ -78,7 +78,7 @@ fn what_a_start_has_recovered_the_next_start_need_not_read() -> Result<()> {
     let before = fs::read(&checkpoint).ok();
     let _broker = config.start()?;
     let deadline = Instant::now() + READY_WITHIN;
-    // Written after the broker is ready, without a signal to wait for.
+    // The checkpoint is written after the broker is ready, and there is no signal to wait for.
     while fs::read(&checkpoint).ok() == before {
         ensure!(Instant::now() < deadline, "the checkpoint is as it was before the crash");
         thread::yield_now();
@@ -86,13 +86,13 @@ fn what_a_start_has_recovered_the_next_start_need_not_read() -> Result<()> {
     Ok(())
 }
 
-/// What one writer knows of its partition. Values are numbers; a value is sent once, by one request, and never again.
+/// One writer's record of its partition. Values are numbers, and each is sent only once.
 struct Ledger {
     partition: TopicPartition,
     next_value: u64,
-    /// Values acknowledged, by offset, in order.
+    /// The acknowledged offsets and values, in order.
     acknowledged: Vec<(u64, u64)>,
-    /// Values sent and never answered: they may be there, once, or not.
+    /// The values whose request got no response. Each may be in the log once, or not at all.
     open: Vec<u64>,
 }
 
@@ -115,7 +115,7 @@ impl Ledger {
                     self.acknowledged.extend((base..).zip(sent));
                     count.fetch_add(1, Ordering::AcqRel);
                 }
-                // Cut off: the outcome is not known.
+                // The connection broke, so the outcome is unknown.
                 Err(_closed) => {
                     self.open.extend(sent);
                     return Ok(());
@@ -124,7 +124,7 @@ impl Ledger {
         }
     }
 
-    /// Reads everything and compares.
+    /// Reads the whole partition, and compares it with the acknowledged and unknown values.
     fn check(&mut self, broker: &Broker) -> Result<()> {
         let mut raw = Raw::open(broker)?;
         let mut found: Vec<(u64, u64)> = Vec::new();
@@ -154,7 +154,7 @@ impl Ledger {
             let known = self.acknowledged.binary_search_by_key(value, |(_, known)| *known).is_ok();
             ensure!(known || self.open.contains(value), "{value} was never sent");
         }
-        // What was found is settled now.
+        // Unknown values that are not in the log now must never appear.
         self.open.retain(|value| found.iter().any(|(_, found)| found == value));
         Ok(())
     }

@@ -11,7 +11,7 @@ use tidemark_tests::{
     repository::read,
 };
 
-/// Long enough to be sent from the file, and to make it grow.
+/// The value is long enough to be sent directly from the file, and to make the file grow.
 const VALUE: &[u8] = &[b'x'; 100_000];
 const RECORDS: usize = 10;
 
@@ -40,10 +40,11 @@ fn without_fallocate_files_are_extended() -> Result<()> {
     Ok(())
 }
 
-/// There `cachestat` succeeds and finds no page.
+/// On overlayfs, `cachestat` succeeds but finds no pages.
 #[test]
 fn on_overlayfs_new_records_are_read_without_verification() -> Result<()> {
-    // In memory, since the temporary directory may be on overlayfs, which cannot be an upper layer.
+    // The layers are in memory, because the temporary directory may itself be on overlayfs, which
+    // cannot be an upper layer.
     let dir = tempfile::tempdir_in("/dev/shm")?;
     let [lower, upper, work, data] =
         ["lower", "upper", "work", "data"].map(|it| dir.path().join(it));

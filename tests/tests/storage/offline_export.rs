@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use tidemark_tests::{
-    cli::{Cli, Ran},
+    cli::{Cli, CommandResult},
     process::{Broker, BrokerConfig},
     raw::{Raw, batch},
 };
@@ -53,7 +53,7 @@ impl Rig {
     }
 
     /// Exports into a file with the topic's name, and checks that the directory is unchanged.
-    fn export(&self, topic: &str, flags: &[&str]) -> Result<Ran> {
+    fn export(&self, topic: &str, flags: &[&str]) -> Result<CommandResult> {
         let (data, file) = (self.path("data"), self.path(topic));
         let before = contents(Path::new(&data))?;
         let ran = self
@@ -69,7 +69,7 @@ impl Rig {
         read(&self.cli, &[topic, "-p", partition])
     }
 
-    /// A stopped broker with five batches in each partition of `log`.
+    /// Creates the directory of a stopped broker, with five batches in each partition of `log`.
     fn with_log(partitions: u32) -> Result<Self> {
         let rig = Self::new()?;
         let broker = BrokerConfig::new(Path::new(&rig.path("data")))?.start()?;
@@ -144,7 +144,7 @@ fn the_segments_are_exported_if_the_journal_is_lost() -> Result<()> {
 }
 
 #[test]
-fn what_is_corrupt_or_missing_is_named_and_the_rest_is_exported() -> Result<()> {
+fn corrupt_or_missing_records_are_reported_and_the_rest_is_exported() -> Result<()> {
     let rig = Rig::with_log(3)?;
     rig.corrupt("topics/log/0/00000000000000000000.log", b"value 2")?;
     rig.corrupt("topics/log/1/partition.meta", b"TDMK")?;

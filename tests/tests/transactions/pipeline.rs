@@ -20,7 +20,7 @@ use tidemark_client::{
 };
 use tidemark_protocol::{Offset, PartitionIndex, messages::CoordinatorKind};
 use tidemark_tests::{
-    cluster::{self, Cluster, ClusterConfig, PATIENCE},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT},
     effort,
     random::Random,
 };
@@ -31,14 +31,14 @@ use super::{
     rig::{read_all, runtime},
 };
 
-/// Faults in the ordinary run; `TIDEMARK_TEST_KILLS` asks for more.
+/// The default number of faults, which `TIDEMARK_TEST_KILLS` overrides.
 const FAULTS: u64 = 6;
 const PARTITIONS: u32 = 4;
 const WORKERS: usize = 3;
 const GROUP: &str = "copy";
-/// How long a paused process stands still: longer than sessions and transactions last.
+/// The range of a pause's duration. The longer pauses exceed the session and transaction timeouts.
 const STOPPED_MS: (u64, u64) = (500, 6_000);
-/// Between two records of the source.
+/// The delay between two input records.
 const WRITE_PAUSE: Duration = Duration::from_millis(4);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,7 +52,7 @@ enum Fault {
     ReplaceWorker,
 }
 
-/// Every kind, in the order in which the first faults come; then they come at random.
+/// Every kind of fault. The first faults come in this order, and later ones are random.
 const KINDS: [Fault; 7] = [
     Fault::KillWorker,
     Fault::KillCoordinatorOfTransactions,
@@ -66,7 +66,7 @@ const KINDS: [Fault; 7] = [
 #[test]
 fn read_process_write_is_exactly_once_whoever_is_killed() -> Result<()> {
     let (faults, seed) = (effort::kills(FAULTS)?, effort::seed(1)?);
-    // Broken on purpose, to see this test fail.
+    // This variable breaks the workers on purpose, to show that the test can fail.
     let offsets_apart = std::env::var_os("TIDEMARK_TEST_OFFSETS_APART").is_some();
     let config = ClusterConfig::nodes(3).flag("group-session-timeout", "2s");
     cluster::with(config.flag("group-heartbeat-interval", "500ms"), |cluster| {
@@ -83,7 +83,7 @@ fn read_process_write_is_exactly_once_whoever_is_killed() -> Result<()> {
         let writer = run("writer", write_source(cluster.client_config(), is_over.clone()))?;
         let watching = Arc::<AtomicBool>::default();
         let watcher = run("watcher", watch(cluster.client_config(), watching.clone()))?;
-        let done = mistreat(cluster, &mut fleet, faults, &mut random);
+        let done = inject_faults(cluster, &mut fleet, faults, &mut random);
         is_over.store(true, Ordering::Release);
         let healed = cluster.heal();
         joined(writer)?;
@@ -91,7 +91,7 @@ fn read_process_write_is_exactly_once_whoever_is_killed() -> Result<()> {
         healed?;
         let source = read(cluster, "source", Isolation::ReadCommitted)?;
         await_copied(cluster, &source).with_context(|| errors(&fleet))?;
-        let said = fleet.finish()?;
+        let reports = fleet.finish()?;
         watching.store(true, Ordering::Release);
         let watched = joined(watcher)?;
         let target = read(cluster, "target", Isolation::ReadCommitted)?;
@@ -101,10 +101,10 @@ fn read_process_write_is_exactly_once_whoever_is_killed() -> Result<()> {
             took: began.elapsed(),
             records: count(&source),
             uncommitted: count(&everything) - count(&target),
-            commits: said.commits.load(Ordering::Acquire),
-            aborts: said.aborts.load(Ordering::Acquire),
-            fenced: said.fenced.load(Ordering::Acquire),
-            errors: said.errors.lock().map(|it| it.len()).unwrap_or_default(),
+            commits: reports.commits.load(Ordering::Acquire),
+            aborts: reports.aborts.load(Ordering::Acquire),
+            fenced: reports.fenced.load(Ordering::Acquire),
+            errors: reports.errors.lock().map(|it| it.len()).unwrap_or_default(),
         };
         tell(&figures);
         compare(&source, &target).with_context(|| format!("seed {seed}"))?;
@@ -112,7 +112,7 @@ fn read_process_write_is_exactly_once_whoever_is_killed() -> Result<()> {
             let values = &target[&partition];
             ensure!(
                 seen.len() <= values.len() && seen.iter().zip(values).all(|(a, b)| a == b),
-                "seed {seed}: of partition {partition} something else was read meanwhile than afterwards"
+                "seed {seed}: the live read of partition {partition} differs from the final read"
             );
         }
         Ok(())
@@ -125,13 +125,13 @@ fn count(values: &Values) -> usize {
     values.values().map(Vec::len).sum()
 }
 
-/// What a run came to.
+/// The statistics of a run.
 #[derive(Debug)]
 struct Figures {
     faults: BTreeMap<Fault, u64>,
     took: Duration,
     records: usize,
-    /// Records in the target of aborted transactions.
+    /// The number of output records that belong to aborted transactions.
     uncommitted: usize,
     commits: u64,
     aborts: u64,
@@ -164,12 +164,12 @@ fn tell(figures: &Figures) {
 }
 
 fn errors(fleet: &Fleet) -> String {
-    let errors = fleet.said().errors.lock().map(|errors| errors.clone()).unwrap_or_default();
+    let errors = fleet.reports().errors.lock().map(|errors| errors.clone()).unwrap_or_default();
     let last = errors.iter().rev().take(10).cloned().collect::<Vec<_>>();
     format!("the last errors of workers: {last:#?}")
 }
 
-/// Runs on a thread of its own.
+/// Runs a future on a new thread.
 fn run<T: Send + 'static>(
     name: &str,
     work: impl Future<Output = Result<T>> + Send + 'static,
@@ -183,8 +183,8 @@ fn joined<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
     thread.join().map_err(|_panic| anyhow!("a thread has panicked"))?
 }
 
-/// One fault after the other, with commits during and after each.
-fn mistreat(
+/// Injects faults one at a time, and waits for commits during and after each.
+fn inject_faults(
     cluster: &mut Cluster,
     fleet: &mut Fleet,
     faults: u64,
@@ -209,17 +209,17 @@ fn inflict(
     fleet: &mut Fleet,
     random: &mut Random,
 ) -> Result<()> {
-    let place = usize::try_from(random.between(0, fleet.len() as u64))?;
+    let slot = usize::try_from(random.between(0, fleet.len() as u64))?;
     let time = Duration::from_millis(random.between(STOPPED_MS.0, STOPPED_MS.1));
     let any = *random.pick(&cluster.ids());
     match fault {
-        Fault::KillWorker => fleet.kill(place)?,
-        Fault::StopWorker => fleet.pause(place, time)?,
-        Fault::ReplaceWorker => fleet.replace(place)?,
+        Fault::KillWorker => fleet.kill(slot)?,
+        Fault::StopWorker => fleet.pause(slot, time)?,
+        Fault::ReplaceWorker => fleet.replace(slot)?,
         Fault::StopBroker => {
             cluster.pause(any)?;
             thread::sleep(time);
-            fleet.await_commits(5).context("while a broker stands still")?;
+            fleet.await_commits(5).context("while a broker is paused")?;
         }
         Fault::KillBroker => kill(cluster, fleet, any)?,
         Fault::KillCoordinatorOfGroup => {
@@ -227,7 +227,7 @@ fn inflict(
             kill(cluster, fleet, found.broker)?;
         }
         Fault::KillCoordinatorOfTransactions => {
-            let id = Fleet::transactional_id(place);
+            let id = Fleet::transactional_id(slot);
             let found = cluster.await_coordinator(CoordinatorKind::Transaction, &id)?;
             kill(cluster, fleet, found.broker)?;
         }
@@ -268,7 +268,7 @@ async fn write_source(settings: ClientConfig, is_over: Arc<AtomicBool>) -> Resul
     Ok(producer.close().await?)
 }
 
-/// Reads the committed records of the target all the time, like an application that acts on them.
+/// Continuously reads the committed output, like an application that acts on it.
 async fn watch(settings: ClientConfig, is_over: Arc<AtomicBool>) -> Result<Values> {
     let client = connect(&settings).await;
     let isolated =
@@ -294,14 +294,14 @@ fn read(cluster: &Cluster, topic: &str, isolation: Isolation) -> Result<Values> 
 
 /// Waits until the group has committed everything that is in the source.
 fn await_copied(cluster: &Cluster, source: &Values) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let runtime = runtime()?;
     runtime.block_on(async {
         let client = Client::connect(cluster.client_config()).await?;
         let admin = client.admin();
         let mut ends: BTreeMap<PartitionIndex, Offset> = BTreeMap::new();
         for (partition, values) in source {
-            // Nothing but records is in the source: offsets are counts.
+            // The source has no markers, so its end offsets equal its record counts.
             ends.insert(*partition, values.len() as Offset);
         }
         loop {
@@ -320,7 +320,7 @@ fn await_copied(cluster: &Cluster, source: &Values) -> Result<()> {
     })
 }
 
-/// Record by record: what the target has is what the source has.
+/// Checks record by record that the target equals the source.
 fn compare(source: &Values, target: &Values) -> Result<()> {
     ensure!(count(source) > 0, "nothing was written");
     for partition in 0..PARTITIONS {

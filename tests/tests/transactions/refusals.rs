@@ -21,15 +21,15 @@ use tidemark_protocol::{
     },
 };
 use tidemark_tests::{
-    cluster::{self, Cluster, ClusterConfig, PATIENCE},
+    cluster::{self, Cluster, ClusterConfig, TIMEOUT},
     raw::{Raw, TIMESTAMP_MS},
 };
 
 const ID: &str = "bank";
 const GROUP: &str = "tellers";
 const TIMEOUT_MS: u32 = 15_000;
-/// Pause between two questions, where no event tells of a change.
-const AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// The delay between two polls for a change that has no event.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 struct Rig {
     raw: Raw,
@@ -37,7 +37,8 @@ struct Rig {
 }
 
 impl Rig {
-    /// A connection to the one broker, a topic with two partitions, and both coordinators found.
+    /// Connects to the only broker, creates a topic with two partitions, and finds both
+    /// coordinators.
     fn new(cluster: &Cluster) -> Result<Self> {
         let mut raw = Raw::open(cluster.broker(1)?)?;
         let partition = raw.create_topic("accounts", 2, &[])?[0];
@@ -53,15 +54,15 @@ impl Rig {
         Ok(self.raw.call(request, &[])?.0)
     }
 
-    /// Repeats the request until its answer is final: the coordinator has read its log, has
+    /// Retries the request until its response is final: the coordinator has read its log and has
     /// producer ids, and earlier decisions have taken effect everywhere.
     fn ask_until<R: Request>(&mut self, request: &R) -> Result<Result<R::Response, Failure>> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.ask(request)? {
                 Err(failure) if failure.code.is_retriable() => {
                     ensure!(Instant::now() < deadline, "{failure}");
-                    thread::sleep(AGAIN_AFTER);
+                    thread::sleep(POLL_INTERVAL);
                 }
                 settled => return Ok(settled),
             }
@@ -78,7 +79,7 @@ impl Rig {
         }
     }
 
-    /// Sends one record under this sequence, and says what became of it.
+    /// Sends one record with this sequence number, and returns the error code, if any.
     fn write(
         &mut self,
         id: Option<&str>,
@@ -98,8 +99,8 @@ impl Rig {
             partitions: vec![ProducePartition { partition, leader_epoch: None, batch_bytes }],
             transactional_id: id.map(str::to_owned),
         };
-        let answer = self.raw.call(&request, batches)?.0?;
-        let outcome = answer.partitions.into_iter().next().context("an outcome")?;
+        let response = self.raw.call(&request, batches)?.0?;
+        let outcome = response.partitions.into_iter().next().context("an outcome")?;
         Ok(outcome.err().map(|failure| failure.code))
     }
 
@@ -120,13 +121,13 @@ impl Rig {
         }
     }
 
-    /// The code for the only partition of a commit.
+    /// The error code for the only partition of a commit.
     fn commit_code(
         &mut self,
         request: &CommitTransactionalOffsetsRequest,
     ) -> Result<Option<ErrorCode>> {
-        let answer = self.ask(request)??;
-        Ok(answer.partitions[0].as_ref().err().map(|failure| failure.code))
+        let response = self.ask(request)??;
+        Ok(response.partitions[0].as_ref().err().map(|failure| failure.code))
     }
 }
 
@@ -154,13 +155,13 @@ fn end(producer: ProducerIdentity, commit: bool) -> EndTransactionRequest {
     }
 }
 
-/// The same producer, so many epochs later.
+/// The same producer, `epochs` epochs later.
 fn later(producer: ProducerIdentity, epochs: i16) -> ProducerIdentity {
     ProducerIdentity { epoch: producer.epoch + epochs, ..producer }
 }
 
 #[test]
-fn a_coordinator_refuses_what_it_has_not_given() -> Result<()> {
+fn a_coordinator_refuses_unknown_and_fenced_producers() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         let mut rig = Rig::new(cluster)?;
         rig.refused(&init(ID, 0), ErrorCode::InvalidTransactionTimeout)?;
@@ -180,7 +181,7 @@ fn a_coordinator_refuses_what_it_has_not_given() -> Result<()> {
         rig.refused(&end(other, true), ErrorCode::InvalidProducerId)?;
         let next = rig.ask_until(&end(me, true))??.producer;
         ensure!(next == later(me, 1), "{next:?} after {me:?}");
-        // The same once more is the same; the opposite is refused, whenever it comes.
+        // Repeating the commit gives the same result, and an abort is refused whenever it comes.
         ensure!(rig.ask_until(&end(me, true))??.producer == next);
         rig.refused(&end(me, false), ErrorCode::InvalidTransactionState)?;
         let owner = rig.ask_until(&init(ID, 60_000))??.producer;
@@ -191,7 +192,7 @@ fn a_coordinator_refuses_what_it_has_not_given() -> Result<()> {
 }
 
 #[test]
-fn a_partition_refuses_what_is_out_of_turn() -> Result<()> {
+fn a_partition_refuses_out_of_order_and_fenced_batches() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         let mut rig = Rig::new(cluster)?;
         let me = rig.ask_until(&init(ID, 60_000))??.producer;
@@ -210,8 +211,9 @@ fn a_partition_refuses_what_is_out_of_turn() -> Result<()> {
         ensure!(rig.write(Some(ID), me, 0)?.is_none(), "and may repeat it");
         refused(rig.write(Some(ID), me, 2)?, ErrorCode::OutOfOrderSequence)?;
         let next = rig.ask_until(&end(me, true))??.producer;
-        // Until the end of a transaction reaches the partition, a late batch is still part of it. The coordinator lets the next
-        // transaction have the partition, which this batch waits for, when the end is there.
+        // Until a transaction's marker reaches the partition, a late batch is still part of it.
+        // This first batch waits for the marker, because the coordinator adds the partition to the
+        // next transaction only afterwards.
         refused(rig.write(Some(ID), next, 1)?, ErrorCode::OutOfOrderSequence)?;
         refused(rig.write(Some(ID), me, 1)?, ErrorCode::ProducerFenced)?;
         ensure!(rig.write(Some(ID), next, 0)?.is_none(), "the next transaction begins at 0");
@@ -220,7 +222,7 @@ fn a_partition_refuses_what_is_out_of_turn() -> Result<()> {
 }
 
 #[test]
-fn a_group_refuses_offsets_of_whoever_may_not_commit_them() -> Result<()> {
+fn a_group_refuses_invalid_transactional_offset_commits() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         let mut rig = Rig::new(cluster)?;
         let me = rig.ask_until(&init(ID, 60_000))??.producer;
@@ -257,11 +259,12 @@ fn a_group_refuses_offsets_of_whoever_may_not_commit_them() -> Result<()> {
         let code = pending.as_ref().err().map(|failure| failure.code);
         ensure!(code == Some(ErrorCode::UnstableOffset), "{pending:?}");
         let next = rig.ask_until(&end(me, true))??.producer;
-        // The answer to the commit says that it is decided: the group hears of it a moment later.
+        // The commit's response means only that the outcome is decided. The group's coordinator
+        // learns it a moment later.
         let committed = loop {
             match rig.ask(&fetch)??.partitions.remove(0).outcome {
                 Err(failure) if failure.code == ErrorCode::UnstableOffset => {
-                    thread::sleep(AGAIN_AFTER);
+                    thread::sleep(POLL_INTERVAL);
                 }
                 settled => break settled?,
             }

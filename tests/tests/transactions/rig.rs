@@ -7,14 +7,14 @@ use tidemark_client::{Client, ConsumerConfig, Isolation, Position};
 use tidemark_protocol::PartitionIndex;
 use tokio::runtime::Runtime;
 
-/// How long a poll for what is left waits before it counts as the end.
+/// A poll that returns nothing for this long counts as the end of the topic.
 const QUIET: Duration = Duration::from_secs(2);
 
 pub(crate) fn runtime() -> Result<Runtime> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }
 
-/// Everything that can be read of a topic, by partition, until nothing has come for a while.
+/// Reads a topic by partition, until no record has arrived for a while.
 pub(crate) async fn read_all(
     client: &Client,
     topic: &str,

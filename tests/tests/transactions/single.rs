@@ -10,21 +10,21 @@ use tidemark_client::{
     Client, ConsumerConfig, ErrorCode, GroupConfig, Isolation, NewTopic, Position, ProducerConfig,
     ProducerRecord, TransactionError, TransactionalConfig, TransactionalProducer,
 };
-use tidemark_tests::cluster::{self, ClusterConfig, PATIENCE};
+use tidemark_tests::cluster::{self, ClusterConfig, TIMEOUT};
 
 use super::rig::{read_all, runtime};
 
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn config(id: &str) -> TransactionalConfig {
-    TransactionalConfig { timeout: PATIENCE, ..TransactionalConfig::new(id) }
+    TransactionalConfig { timeout: TIMEOUT, ..TransactionalConfig::new(id) }
 }
 
 async fn flat(client: &Client, topic: &str, isolation: Isolation) -> Result<Vec<String>> {
     Ok(read_all(client, topic, isolation).await?.into_values().flatten().collect())
 }
 
-/// Writes a record, and waits until it is there.
+/// Writes a record, and waits until it is acknowledged.
 async fn send(producer: &mut TransactionalProducer, topic: &str, value: &str) -> Result<()> {
     let record = ProducerRecord::to(topic).partition(0).value(value.to_owned());
     producer.send(record).await?.await?;
@@ -32,7 +32,7 @@ async fn send(producer: &mut TransactionalProducer, topic: &str, value: &str) ->
 }
 
 #[test]
-fn what_is_committed_is_read_and_what_is_aborted_is_not() -> Result<()> {
+fn read_committed_returns_only_committed_records() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         cluster.create_topic(NewTopic::new("t").partitions(1))?;
         runtime()?.block_on(async {
@@ -66,7 +66,7 @@ fn what_is_committed_is_read_and_what_is_aborted_is_not() -> Result<()> {
 }
 
 #[test]
-fn of_two_processes_with_one_id_the_first_is_over() -> Result<()> {
+fn a_second_producer_with_the_same_id_fences_the_first() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         cluster.create_topic(NewTopic::new("t").partitions(1))?;
         runtime()?.block_on(async {
@@ -93,7 +93,7 @@ fn of_two_processes_with_one_id_the_first_is_over() -> Result<()> {
 }
 
 #[test]
-fn a_transaction_that_is_open_for_too_long_is_aborted_and_its_producer_goes_on() -> Result<()> {
+fn a_timed_out_transaction_is_aborted_and_its_producer_continues() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         cluster.create_topic(NewTopic::new("t").partitions(1))?;
         runtime()?.block_on(async {
@@ -107,12 +107,12 @@ fn a_transaction_that_is_open_for_too_long_is_aborted_and_its_producer_goes_on()
             send(&mut producer, "t", "late").await?;
             let other = client.producer(ProducerConfig::default());
             other.send(ProducerRecord::to("t").partition(0).value("next")).await?.await?;
-            // It is read as soon as the transaction in front of it is over.
+            // The later record becomes readable as soon as the transaction before it has ended.
             let isolated =
                 ConsumerConfig { isolation: Isolation::ReadCommitted, ..ConsumerConfig::default() };
             let mut consumer = client.consumer(isolated);
             consumer.assign_topic("t", Position::Earliest).await?;
-            let records = consumer.poll(PATIENCE).await?;
+            let records = consumer.poll(TIMEOUT).await?;
             let values: Vec<_> = records.iter().filter_map(|it| it.value.as_deref()).collect();
             ensure!(values == [b"next"], "{records:?}");
             let error = producer.commit().await.err().context("it is over")?;
@@ -158,7 +158,7 @@ fn the_command_line_shows_transactions_and_aborts_one() -> Result<()> {
 }
 
 #[test]
-fn what_no_coordinator_knows_of_any_more_is_found_and_ended() -> Result<()> {
+fn hanging_transactions_are_found_and_aborted() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         cluster.create_topic(NewTopic::new("t").partitions(1))?;
         runtime()?.block_on(async {
@@ -184,15 +184,15 @@ fn what_no_coordinator_knows_of_any_more_is_found_and_ended() -> Result<()> {
         ensure!(by_default.text().is_empty(), "it has not been open for long");
         let hanging = ["txn", "hanging", "--open-for", "1ms"];
         let named = [&hanging[..], &["-o", "name"]].concat();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let found = loop {
-            // Until all coordinators have read their logs.
+            // The command fails until all coordinators have read their logs.
             let found = cli.run(&named);
             if found.is_done() {
                 break found;
             }
-            ensure!(Instant::now() < deadline, "not every coordinator comes back");
-            thread::sleep(LOOK_AGAIN_AFTER);
+            ensure!(Instant::now() < deadline, "not all coordinators have loaded their logs");
+            thread::sleep(POLL_INTERVAL);
         };
         let text = found.text();
         ensure!(text.lines().count() == 2 && text.contains("t/0\n"), "{text}");
@@ -208,7 +208,7 @@ fn what_no_coordinator_knows_of_any_more_is_found_and_ended() -> Result<()> {
 }
 
 #[test]
-fn without_its_offsets_a_transaction_does_not_count() -> Result<()> {
+fn a_transaction_whose_offsets_were_refused_cannot_commit() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {
         cluster.create_topic(NewTopic::new("from").partitions(1))?;
         cluster.create_topic(NewTopic::new("to").partitions(1))?;
@@ -219,7 +219,7 @@ fn without_its_offsets_a_transaction_does_not_count() -> Result<()> {
             let mut settings = GroupConfig::new("copy").topic("from");
             settings.auto_commit = None;
             let mut member = client.group_consumer(settings);
-            ensure!(member.poll(PATIENCE).await?.len() == 1, "it is read");
+            ensure!(member.poll(TIMEOUT).await?.len() == 1, "it is read");
             let mut producer = client.transactional_producer(config("one")).await?;
 
             producer.begin()?;
@@ -231,7 +231,7 @@ fn without_its_offsets_a_transaction_does_not_count() -> Result<()> {
             ensure!(matches!(error, TransactionError::State(_)), "{error}");
             producer.abort().await?;
 
-            // Put out: what it has read goes to others.
+            // The member is removed from the group, so the records that it has read go to others.
             client.admin().remove_member("copy", member.member_id(), false).await?;
             producer.begin()?;
             send(&mut producer, "to", "put out").await?;
@@ -242,9 +242,9 @@ fn without_its_offsets_a_transaction_does_not_count() -> Result<()> {
             ensure!(producer.commit().await.is_err(), "its offsets are missing");
             producer.abort().await?;
 
-            // It comes back by itself, and nothing was committed.
+            // The member rejoins by itself, and nothing was committed.
             let before = member.member().epoch;
-            while member.poll(PATIENCE).await?.is_empty() {}
+            while member.poll(TIMEOUT).await?.is_empty() {}
             ensure!(member.member().epoch > before, "another epoch");
             producer.begin()?;
             send(&mut producer, "to", "once").await?;

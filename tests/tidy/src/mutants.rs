@@ -1,13 +1,14 @@
-//! The patches in `tests/mutants/`, which put known bugs back into a copy of the source.
+//! The patches in `tests/mutants/`, which inject bugs into a copy of the source for mutation
+//! testing.
 
 use std::{collections::BTreeSet, io, path::Path, process::Command};
 
 use crate::repository::{read, root, tracked};
 
-/// Where the patches are.
+/// The directory of the patches.
 const PATCHES: &str = "tests/mutants/";
 
-/// The names of all known bugs: what the patches ask for.
+/// The names of all mutants, which the patches pass to `is_put_back`.
 pub fn names() -> BTreeSet<String> {
     let patches = patches().into_iter().map(|path| read(&path));
     let asked = patches.flat_map(|patch| {
@@ -36,7 +37,7 @@ pub fn apply_patches(copy: &Path) -> io::Result<()> {
             .args(["apply", "--whitespace=nowarn"])
             .arg(root().canonicalize()?.join(&patch))
             .current_dir(copy)
-            // The copy may lie inside a repository, which is not what is patched.
+            // The copy may be inside a repository, and git must not patch that instead.
             .env("GIT_CEILING_DIRECTORIES", copy.parent().unwrap_or(copy))
             .output()?;
         if !output.status.success() {

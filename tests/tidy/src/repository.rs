@@ -2,12 +2,12 @@
 
 use std::{fs, path::PathBuf, process::Command};
 
-/// Its folder.
+/// The repository's root directory.
 pub fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// A file of it, as text.
+/// Reads a text file of the repository.
 ///
 /// # Panics
 /// When it is not there or no text: then the test that wants it fails.
@@ -15,7 +15,8 @@ pub fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Paths of the files that belong to it, committed or not, whose names end like this.
+/// The paths of the repository's files with this suffix, including files that are not committed
+/// yet.
 ///
 /// # Panics
 /// Without git.

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_for_uncommitted_records_may_read_them_and_others_what_was_committed() {
+    fn only_read_uncommitted_may_return_aborted_records() {
         let scenario = Scenario::default().acknowledged(1, in_transaction(10), 0);
         let records = vec![(partition(), reads(&[(0, 10)]))];
         let poll = Poll { records, uncommitted: true, ..Poll::default() };

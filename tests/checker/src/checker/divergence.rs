@@ -37,7 +37,7 @@ pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
     }
 }
 
-/// Offsets that this replica lacks and another one has.
+/// Reports the offsets that this replica lacks and another one has.
 fn holes(log: &ReplicaLog, union: &BTreeMap<Offset, (NodeId, Read)>, findings: &mut Findings) {
     let held = by_offset(log);
     let ours = union.range(log.start..log.end.max(log.start));
@@ -49,12 +49,12 @@ fn holes(log: &ReplicaLog, union: &BTreeMap<Offset, (NodeId, Read)>, findings: &
     }
 }
 
-/// Records that clients saw and this replica lacks.
+/// Reports the records that clients saw and this replica lacks.
 fn against_clients(index: &Index<'_>, log: &ReplicaLog, findings: &mut Findings) {
     let Some(versions) = index.partitions.get(&log.partition) else { return };
     let held = by_offset(log);
-    for sighting in versions.sightings.iter().filter(|sighting| sighting.firm) {
-        let seen = sighting.read;
+    for observation in versions.observations.iter().filter(|observation| observation.durable) {
+        let seen = observation.read;
         if seen.offset < log.start.max(versions.log_start) {
             continue;
         }
@@ -62,7 +62,7 @@ fn against_clients(index: &Index<'_>, log: &ReplicaLog, findings: &mut Findings)
         let expected = log.complete || seen.offset < log.end;
         if expected && here.is_none_or(|here| here.value != seen.value) {
             findings.add(Kind::Divergence, || {
-                let (partition, node, op) = (&log.partition, log.node, sighting.by);
+                let (partition, node, op) = (&log.partition, log.node, observation.by);
                 format!(
                     "{partition} at {}: {here:?} on node {node}, {} for operation {op}",
                     seen.offset, seen.value
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_agree_may_lack_what_was_acknowledged() {
+    fn an_acknowledged_record_that_all_replicas_lack_is_reported() {
         let scenario = scenario([log(1, 1, &[(0, 10)]), log(2, 1, &[(0, 10)])]);
         scenario.finds(&[Kind::Divergence]);
     }

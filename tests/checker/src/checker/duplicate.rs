@@ -4,17 +4,18 @@
 use std::collections::HashMap;
 
 use super::{Findings, Kind, index::Index};
-use crate::history::Repeats;
+use crate::history::Retries;
 
 pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
-    // Looked up, never iterated.
+    // This map is never iterated, so its order cannot affect the result.
     let mut places = HashMap::new();
     for (partition, versions) in &index.partitions {
-        for sighting in &versions.sightings {
-            let (value, offset) = (sighting.read.value, sighting.read.offset);
+        for observation in &versions.observations {
+            let (value, offset) = (observation.read.value, observation.read.offset);
             let first = *places.entry(value).or_insert((partition, offset));
-            let may_repeat =
-                index.writer(value).is_some_and(|(_, _, send)| send.repeats == Repeats::Blindly);
+            let may_repeat = index
+                .writer(value)
+                .is_some_and(|(_, _, send)| send.retries == Retries::NonIdempotent);
             if first != (partition, offset) && !may_repeat {
                 findings.add(Kind::Duplicate, || {
                     format!("{value} at {partition} {offset} and at {} {}", first.0, first.1)
@@ -28,7 +29,7 @@ pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
 mod tests {
     use crate::{
         checker::{Kind, scenario::*},
-        history::{Repeats, Send},
+        history::{Retries, Send},
     };
 
     #[test]
@@ -44,13 +45,13 @@ mod tests {
     }
 
     #[test]
-    fn two_readers_of_one_record_are_no_duplicate() {
+    fn two_reads_of_one_record_are_not_a_duplicate() {
         Scenario::default().ok(1, 10, 0).poll(2, &[(0, 10)]).poll(3, &[(0, 10)]).is_clean();
     }
 
     #[test]
-    fn who_repeats_blindly_may_write_twice() {
-        let blind = Send { repeats: Repeats::Blindly, ..sent(10) };
+    fn a_retry_without_idempotence_may_write_twice() {
+        let blind = Send { retries: Retries::NonIdempotent, ..sent(10) };
         let scenario = Scenario::default().acknowledged(1, blind, 1);
         scenario.poll(2, &[(0, 10), (1, 10)]).is_clean();
     }

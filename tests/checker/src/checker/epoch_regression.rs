@@ -5,7 +5,7 @@ use super::{Findings, Kind, index::Index};
 
 pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
     for (partition, versions) in &index.partitions {
-        let mut read = versions.sightings.iter().filter(|sighting| !sighting.acknowledged);
+        let mut read = versions.observations.iter().filter(|observation| !observation.acknowledged);
         let Some(mut before) = read.next() else { continue };
         for next in read {
             let same_offset = before.read.offset == next.read.offset;
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn epochs_that_grow_or_stay_are_as_they_should_be() {
+    fn nondecreasing_epochs_are_valid() {
         let scenario = scenario().did(2, poll(&[(0, 1), (1, 1), (2, 4)]), Outcome::Ok);
         scenario.did(3, poll(&[(1, 1)]), Outcome::Ok).is_clean();
     }

@@ -6,7 +6,7 @@ use super::{Findings, Kind, index::Index};
 
 pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
     for (partition, versions) in &index.partitions {
-        for same in versions.sightings.chunk_by(|a, b| a.read.offset == b.read.offset) {
+        for same in versions.observations.chunk_by(|a, b| a.read.offset == b.read.offset) {
             let first = same[0];
             if let Some(other) = same.iter().find(|other| other.read.value != first.read.value) {
                 findings.add(Kind::InconsistentOffsets, || {
@@ -31,7 +31,7 @@ pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
 mod tests {
     use crate::{
         checker::{Kind, scenario::*},
-        history::{Action, Outcome, Partition, Repeats, Send},
+        history::{Action, Outcome, Partition, Retries, Send},
     };
 
     #[test]
@@ -47,15 +47,15 @@ mod tests {
     }
 
     #[test]
-    fn the_same_offset_of_two_partitions_is_not_the_same() {
-        let mut send = Send::durable(Partition::new("t", 1), 11, Repeats::Never);
+    fn equal_offsets_in_different_partitions_do_not_conflict() {
+        let mut send = Send::durable(Partition::new("t", 1), 11, Retries::Never);
         send.acknowledged = Some((0, 1));
         let scenario = Scenario::default().ok(1, 10, 0).did(1, Action::Send(send), Outcome::Ok);
         scenario.poll(2, &[(0, 10)]).is_clean();
     }
 
     #[test]
-    fn what_was_acknowledged_weakly_may_be_replaced() {
+    fn a_value_without_a_durable_acknowledgement_may_be_replaced() {
         let weak = Send { survives: false, ..sent(10) };
         let scenario = Scenario::default().acknowledged(1, weak, 0).ok(1, 11, 0);
         scenario.poll(2, &[(0, 11)]).is_clean();

@@ -11,22 +11,22 @@ use crate::history::{
 
 /// A value that is known to be at an offset, and how that is known.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sighting {
+pub(super) struct Observation {
     pub(super) read: Read,
     pub(super) by: OpId,
     /// Whether a leader acknowledged it; otherwise it was read.
     pub(super) acknowledged: bool,
-    /// Whether it must stay: acknowledged durably, or read as committed.
-    pub(super) firm: bool,
+    /// Whether the value must stay there, because it was acknowledged durably or read as committed.
+    pub(super) durable: bool,
 }
 
-/// The knowledge of one partition.
+/// Everything that is known about the records of one partition.
 #[derive(Debug, Default)]
 pub(super) struct Versions {
-    /// In order of offset, those of one offset in order of the history.
-    pub(super) sightings: Vec<Sighting>,
-    /// Offsets of firm sightings, each once, in order.
-    pub(super) firm: Vec<Offset>,
+    /// Sorted by offset, and within one offset by the order of the history.
+    pub(super) observations: Vec<Observation>,
+    /// The distinct offsets of the durable observations, in ascending order.
+    pub(super) durable: Vec<Offset>,
     /// Records below this may have been deleted.
     pub(super) log_start: Offset,
     /// The largest offset that was read.
@@ -34,11 +34,11 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    /// The first firm offset from `from` (included) up to `to` (excluded).
-    pub(super) fn firm_between(&self, from: Offset, to: Offset) -> Option<Offset> {
+    /// The first durable offset in `from..to` that has not been deleted.
+    pub(super) fn durable_between(&self, from: Offset, to: Offset) -> Option<Offset> {
         let from = from.max(self.log_start);
-        let first = self.firm.partition_point(|offset| *offset < from);
-        self.firm.get(first).copied().filter(|offset| *offset < to)
+        let first = self.durable.partition_point(|offset| *offset < from);
+        self.durable.get(first).copied().filter(|offset| *offset < to)
     }
 }
 
@@ -62,11 +62,11 @@ pub(super) struct Missing<'a> {
 pub(super) struct Index<'a> {
     pub(super) history: &'a History,
     pub(super) partitions: BTreeMap<&'a Partition, Versions>,
-    /// Looked up, never iterated.
+    /// The operation that sent each value. The map is never iterated, so its order cannot matter.
     writers: HashMap<Value, OpId>,
-    /// The first committed read of each value. Looked up, never iterated.
+    /// The first committed read of each value. The map is never iterated.
     reads: HashMap<Value, ReadAt<'a>>,
-    /// Values that were read by consumers of uncommitted records. Looked up, never iterated.
+    /// The values that `read_uncommitted` consumers have read. The set is never iterated.
     uncommitted_reads: HashSet<Value>,
     /// How transactions ended, according to their producers.
     pub(super) ends: BTreeMap<&'a TransactionId, (bool, Outcome)>,
@@ -95,10 +95,12 @@ impl<'a> Index<'a> {
         let log_starts = history.log_starts();
         for (partition, versions) in &mut index.partitions {
             versions.log_start = log_starts.get(partition).copied().unwrap_or(0);
-            versions.sightings.sort_by_key(|sighting| (sighting.read.offset, sighting.by));
-            let firm = versions.sightings.iter().filter(|sighting| sighting.firm);
-            versions.firm = firm.map(|sighting| sighting.read.offset).collect();
-            versions.firm.dedup();
+            versions
+                .observations
+                .sort_by_key(|observation| (observation.read.offset, observation.by));
+            let durable = versions.observations.iter().filter(|observation| observation.durable);
+            versions.durable = durable.map(|observation| observation.read.offset).collect();
+            versions.durable.dedup();
         }
         index
     }
@@ -109,8 +111,8 @@ impl<'a> Index<'a> {
             let before = self.writers.insert(*value, op);
             assert!(before.is_none(), "{value} was sent twice: values are unique by contract");
         }
-        // Records of a transaction do not exist until it is decided, and an unsafe acknowledgement
-        // promises nothing.
+        // Records of a transaction do not count until it is decided, and an acknowledgement that is
+        // not durable guarantees nothing.
         if let Some((base, epoch)) = send.acknowledged
             && operation.outcome == Outcome::Ok
             && send.survives
@@ -118,8 +120,8 @@ impl<'a> Index<'a> {
         {
             for (offset, value) in (base..).zip(&send.values) {
                 let read = Read { offset, value: *value, epoch };
-                let sighting = Sighting { read, by: op, acknowledged: true, firm: true };
-                versions.sightings.push(sighting);
+                let observation = Observation { read, by: op, acknowledged: true, durable: true };
+                versions.observations.push(observation);
             }
         }
     }
@@ -128,15 +130,15 @@ impl<'a> Index<'a> {
         for (partition, reads) in &poll.records {
             let versions = self.partitions.entry(partition).or_default();
             for read in reads {
-                let firm = !poll.uncommitted;
-                versions.sightings.push(Sighting {
+                let durable = !poll.uncommitted;
+                versions.observations.push(Observation {
                     read: *read,
                     by: op,
                     acknowledged: false,
-                    firm,
+                    durable,
                 });
                 versions.read_max = versions.read_max.max(Some(read.offset));
-                if firm {
+                if durable {
                     let at = ReadAt { partition, offset: read.offset };
                     self.reads.entry(read.value).or_insert(at);
                 } else {
@@ -187,9 +189,8 @@ impl<'a> Index<'a> {
 
     /// Values that must exist but were never read, with their offsets if known.
     pub(super) fn missing(&self) -> impl Iterator<Item = Missing<'a>> {
-        let promised =
-            self.sends().filter(|(_, operation, send)| self.is_promised(operation, send));
-        promised.flat_map(|(op, _, send)| {
+        let required = self.sends().filter(|(_, operation, send)| self.must_exist(operation, send));
+        required.flat_map(|(op, _, send)| {
             let base = self.base_of(send);
             let missing = move |(place, value): (usize, &Value)| {
                 let offset = base.map(|base| base + place as u64);
@@ -223,7 +224,7 @@ impl<'a> Index<'a> {
     }
 
     /// Whether the values of a send must exist: it was acknowledged, or one of them was read.
-    fn is_promised(&self, operation: &Operation, send: &Send) -> bool {
+    fn must_exist(&self, operation: &Operation, send: &Send) -> bool {
         let decided = match &send.transaction {
             None => send.survives && operation.outcome == Outcome::Ok,
             Some(transaction) => self.ends.get(transaction) == Some(&(true, Outcome::Ok)),

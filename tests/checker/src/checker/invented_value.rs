@@ -25,23 +25,23 @@ pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
 mod tests {
     use crate::{
         checker::{Kind, scenario::*},
-        history::{Action, Outcome, Partition, Repeats, Send},
+        history::{Action, Outcome, Partition, Retries, Send},
     };
 
     #[test]
-    fn nobody_sent_it() {
+    fn a_value_that_was_never_sent_is_reported() {
         Scenario::default().ok(1, 10, 0).poll(2, &[(0, 10), (1, 99)]).finds(&[Kind::InventedValue]);
     }
 
     #[test]
-    fn it_was_sent_to_another_partition() {
-        let send = Send::durable(Partition::new("t", 1), 10, Repeats::Never);
+    fn a_value_in_the_wrong_partition_is_reported() {
+        let send = Send::durable(Partition::new("t", 1), 10, Retries::Never);
         let scenario = Scenario::default().did(1, Action::Send(send), Outcome::Info);
         scenario.poll(2, &[(0, 10)]).finds(&[Kind::InventedValue]);
     }
 
     #[test]
-    fn a_value_may_be_read_before_its_sender_hears_of_it() {
+    fn a_value_may_be_read_before_it_is_acknowledged() {
         let mut scenario = Scenario::default();
         let op = scenario.history.invoke(1, 1, Action::Send(sent(10)));
         let mut scenario = scenario.poll(2, &[(0, 10)]);

@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_acknowledged_for_good_may_be_missing() {
+    fn a_value_without_a_durable_acknowledgement_may_be_missing() {
         let weak = Send { survives: false, ..sent(11) };
         let scenario =
             Scenario::default().ok(1, 10, 0).acknowledged(1, weak, 1).info(1, 12).ok(1, 13, 2);

@@ -14,11 +14,11 @@ use tidemark_protocol::{LeaderEpoch, Offset};
 use super::{Findings, Kind, index::Index};
 use crate::history::{Action, OpId, Outcome, Partition, TimeNs};
 
-/// A report of how far the partition goes, at least.
-struct Told {
+/// A lower bound on a partition's end offset that some operation has reported.
+struct ReportedEnd {
     op: OpId,
     epoch: LeaderEpoch,
-    /// Exclusive.
+    /// The offset after the last record.
     end: Offset,
     invoked_ns: TimeNs,
     completed_ns: TimeNs,
@@ -44,8 +44,8 @@ pub(super) fn find(index: &Index<'_>, findings: &mut Findings) {
     out_of_range(index, findings);
 }
 
-fn ends<'a>(index: &Index<'a>) -> BTreeMap<&'a Partition, Vec<Told>> {
-    let mut ends: BTreeMap<&Partition, Vec<Told>> = BTreeMap::new();
+fn ends<'a>(index: &Index<'a>) -> BTreeMap<&'a Partition, Vec<ReportedEnd>> {
+    let mut ends: BTreeMap<&Partition, Vec<ReportedEnd>> = BTreeMap::new();
     for (op, operation) in index.history.operations.iter().enumerate() {
         let (partition, end, epoch, exact) = match &operation.action {
             Action::ReadEnd { partition, end: Some((end, epoch)) } => {
@@ -63,19 +63,19 @@ fn ends<'a>(index: &Index<'a>) -> BTreeMap<&'a Partition, Vec<Told>> {
             && let Some(completed_ns) = operation.completed_ns
         {
             let invoked_ns = operation.invoked_ns;
-            let told = Told { op, epoch, end, invoked_ns, completed_ns, exact };
+            let told = ReportedEnd { op, epoch, end, invoked_ns, completed_ns, exact };
             ends.entry(partition).or_default().push(told);
         }
     }
     ends
 }
 
-/// `epoch` in order of completion.
-fn within_epoch(partition: &Partition, epoch: &[Told], findings: &mut Findings) {
+/// Checks the reports of one leader epoch, which must be sorted by their time of completion.
+fn within_epoch(partition: &Partition, epoch: &[ReportedEnd], findings: &mut Findings) {
     let mut by_invocation: Vec<_> = epoch.iter().collect();
     by_invocation.sort_by_key(|told| told.invoked_ns);
     let mut over = epoch.iter().peekable();
-    let mut furthest: Option<&Told> = None;
+    let mut furthest: Option<&ReportedEnd> = None;
     for told in by_invocation {
         while let Some(done) = over.next_if(|done| done.completed_ns < told.invoked_ns) {
             furthest = furthest.filter(|furthest| furthest.end >= done.end).or(Some(done));
@@ -86,10 +86,15 @@ fn within_epoch(partition: &Partition, epoch: &[Told], findings: &mut Findings) 
     }
 }
 
-fn report(partition: &Partition, (op, end): (OpId, Offset), told: &Told, findings: &mut Findings) {
+fn report(
+    partition: &Partition,
+    (op, end): (OpId, Offset),
+    told: &ReportedEnd,
+    findings: &mut Findings,
+) {
     findings.add(Kind::OffsetRegression, || {
         format!(
-            "{partition}: operation {op} was told it goes up to {end}, operation {} that it ends at {} (epoch {})",
+            "{partition}: operation {op} saw an end offset of at least {end}, but operation {} saw {} (epoch {})",
             told.op, told.end, told.epoch,
         )
     });
@@ -141,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_leader_ends_before_an_earlier_one_whoever_was_asked_first() {
+    fn a_lower_end_offset_in_a_later_epoch_is_a_regression() {
         let scenario =
             Scenario::default().did(2, end(4, 2), Outcome::Ok).did(3, end(5, 1), Outcome::Ok);
         scenario.finds(&[Kind::OffsetRegression]);
@@ -154,14 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_leader_may_still_tell_its_old_end() {
+    fn a_replaced_leader_may_report_its_old_end_offset() {
         let scenario =
             Scenario::default().did(2, end(5, 2), Outcome::Ok).did(3, end(4, 1), Outcome::Ok);
         scenario.is_clean();
     }
 
     #[test]
-    fn answers_that_overlap_may_come_in_any_order() {
+    fn concurrent_end_offset_queries_may_complete_in_any_order() {
         let mut scenario = Scenario::default();
         let ops = [end(5, 1), end(4, 1)].map(|action| scenario.history.invoke(2, 1, action));
         for op in ops {

@@ -40,11 +40,13 @@ fn follow<'a>(
             let next = positions.insert(partition, at + 1).unwrap_or(at);
             if at < next {
                 findings.add(Kind::NonmonotonicPoll, || {
-                    format!("{partition}: operation {op} read {at} again, having been at {next}")
+                    format!("{partition}: operation {op} read {at} again after reaching {next}")
                 });
-            } else if let Some(skipped) = index.partitions[partition].firm_between(next, at) {
+            } else if let Some(skipped) = index.partitions[partition].durable_between(next, at) {
                 findings.add(Kind::PollSkip, || {
-                    format!("{partition}: operation {op} went from {next} to {at}, over {skipped}")
+                    format!(
+                        "{partition}: operation {op} went from {next} to {at}, skipping {skipped}"
+                    )
                 });
             }
         }
@@ -63,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_poll_skips_or_an_assignment_does() {
+    fn a_skip_between_polls_or_after_an_assignment_is_reported() {
         let scenario = || {
             Scenario::default().ok(1, 10, 0).ok(1, 11, 1).ok(1, 12, 2).poll(2, &[(0, 10), (1, 11)])
         };
@@ -72,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn offsets_where_nobody_saw_anything_may_be_skipped() {
+    fn offsets_without_a_known_record_may_be_skipped() {
         let scenario = Scenario::default().ok(1, 10, 0).ok(1, 12, 2);
         scenario.assign(2, 0).poll(2, &[(0, 10), (2, 12)]).is_clean();
     }
@@ -88,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn who_seeks_may_read_again_and_leave_out() {
+    fn a_seek_may_repeat_or_skip_records() {
         let scenario = Scenario::default().ok(1, 10, 0).ok(1, 11, 1).ok(1, 12, 2);
         let scenario = scenario.assign(2, 0).poll(2, &[(0, 10), (1, 11)]).assign(2, 0);
         scenario.poll(2, &[(0, 10)]).assign(2, 2).poll(2, &[(2, 12)]).is_clean();

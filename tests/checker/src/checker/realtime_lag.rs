@@ -10,7 +10,7 @@ use tidemark_protocol::Offset;
 use super::index::Index;
 use crate::history::{Action, Outcome, Partition, ProcessId, TimeNs};
 
-/// Over all polls of assigned consumers that began before the faults ended.
+/// The lag over all polls of the consumers that were assigned before the faults ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lag {
     pub polls: usize,
@@ -27,7 +27,8 @@ impl fmt::Display for Lag {
     }
 }
 
-/// Of one partition: acknowledged offsets in order, and the earliest acknowledgement of that offset or a later one.
+/// One partition's acknowledged offsets in ascending order, each with the earliest acknowledgement
+/// of that offset or a later one.
 type Acknowledged = Vec<(Offset, TimeNs)>;
 
 pub(super) fn measure(index: &Index<'_>) -> Lag {
@@ -39,7 +40,8 @@ pub(super) fn measure(index: &Index<'_>) -> Lag {
         let position = positions.entry(operation.process).or_default();
         match &operation.action {
             Action::Assign(assigned) if operation.outcome == Outcome::Ok => {
-                // Consumers that start late are behind for a good reason.
+                // Consumers that start after the faults are left out, because they are expected to
+                // be behind.
                 let assigned = assigned.iter().filter(|_| operation.invoked_ns < healed_ns);
                 *position = assigned.map(|(partition, at)| (partition, *at)).collect();
             }

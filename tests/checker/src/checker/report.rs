@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use super::{Lag, index::Index};
 use crate::history::{Action, Outcome};
 
-/// Examples kept of each kind. All are counted.
+/// How many examples of each kind are kept. All occurrences are counted.
 const EVIDENCE_MAX: usize = 8;
 
 /// A kind of anomaly.
@@ -48,7 +48,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The name in documents.
+    /// The name that reports and documents use.
     pub fn name(self) -> &'static str {
         match self {
             Self::InconsistentOffsets => "inconsistent-offsets",
@@ -72,11 +72,11 @@ impl Kind {
     }
 }
 
-/// One kind that was found.
+/// The occurrences of one kind of anomaly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Anomaly {
     pub count: usize,
-    /// The first few, each a sentence.
+    /// A description of each of the first few occurrences.
     pub evidence: Vec<String>,
 }
 
@@ -87,7 +87,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Counts one more; the sentence is only made for the first few.
+    /// Counts an occurrence. `evidence` is called only for the first few.
     pub fn add(&mut self, kind: Kind, evidence: impl FnOnce() -> String) {
         let anomaly = self.anomalies.entry(kind).or_default();
         anomaly.count += 1;
@@ -100,7 +100,7 @@ impl Findings {
 /// The size of the history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// By name of the action: ok, fail, info.
+    /// For each kind of action, how many operations had the outcomes `Ok`, `Fail` and `Info`.
     pub operations: BTreeMap<&'static str, [usize; 3]>,
     pub values_sent: usize,
     pub values_acknowledged: usize,

@@ -2,10 +2,10 @@
 
 use super::{Kind, check};
 use crate::history::{
-    Action, History, Outcome, Partition, Poll, ProcessId, Read, Repeats, Send, Value,
+    Action, History, Outcome, Partition, Poll, ProcessId, Read, Retries, Send, Value,
 };
 
-/// A history in which every operation is over before the next one begins.
+/// A history in which every operation completes before the next one begins.
 #[derive(Default)]
 pub(super) struct Scenario {
     pub(super) history: History,
@@ -17,18 +17,18 @@ pub(super) fn partition() -> Partition {
 }
 
 pub(super) fn sent(value: Value) -> Send {
-    Send::durable(partition(), value, Repeats::Never)
+    Send::durable(partition(), value, Retries::Never)
 }
 
 impl Scenario {
-    /// Anything, over before the next begins.
+    /// Adds an operation with any action and outcome.
     pub(super) fn did(mut self, process: ProcessId, action: Action, outcome: Outcome) -> Self {
         self.now_ns += 10;
         self.history.record(process, (self.now_ns, self.now_ns + 5), action, outcome);
         self
     }
 
-    /// Sent in epoch 1 and acknowledged at this offset.
+    /// Adds a send that was acknowledged at this offset in epoch 1.
     pub(super) fn ok(self, process: ProcessId, value: Value, offset: u64) -> Self {
         self.acknowledged(process, sent(value), offset)
     }
@@ -46,7 +46,7 @@ impl Scenario {
         self.did(process, Action::Send(sent(value)), Outcome::Info)
     }
 
-    /// Reads offsets and values, written in epoch 1, in one poll.
+    /// Adds a poll that returns these offsets and values, all written in epoch 1.
     pub(super) fn poll(self, process: ProcessId, records: &[(u64, Value)]) -> Self {
         let poll = Poll { records: vec![(partition(), reads(records))], ..Poll::default() };
         self.did(process, Action::Poll(poll), Outcome::Ok)
@@ -56,13 +56,13 @@ impl Scenario {
         self.did(process, Action::Assign(vec![(partition(), offset)]), Outcome::Ok)
     }
 
-    /// Faults are over from here on.
+    /// Marks the end of the faults.
     pub(super) fn healed(mut self) -> Self {
         self.history.healed_ns = Some(self.now_ns + 7);
         self
     }
 
-    /// Exactly these kinds are found.
+    /// Asserts that the checker finds exactly these kinds of anomalies.
     #[track_caller]
     pub(super) fn finds(&self, kinds: &[Kind]) {
         let report = check(&self.history);
@@ -70,7 +70,7 @@ impl Scenario {
         assert_eq!(found, kinds, "{report}");
     }
 
-    /// This kind is found, whatever else is.
+    /// Asserts that the checker finds this kind of anomaly, and possibly others.
     #[track_caller]
     pub(super) fn finds_among_others(&self, kind: Kind) {
         let report = check(&self.history);

@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 use tidemark_protocol::Offset;
 
 use super::{Findings, Kind, index::Index};
-use crate::history::{OpId, Operation, Outcome, Partition, ProcessId, Repeats, Send};
+use crate::history::{OpId, Operation, Outcome, Partition, ProcessId, Retries, Send};
 
 /// A send with a known offset.
 struct Landed {
     op: OpId,
     process: ProcessId,
     invoked_ns: u64,
-    /// Only of what was acknowledged.
+    /// Set only if the send was acknowledged.
     completed_ns: Option<u64>,
     first: Offset,
     last: Offset,
@@ -51,11 +51,12 @@ fn landed(index: &Index<'_>, op: OpId, operation: &Operation, send: &Send) -> Op
         completed_ns: operation.completed_ns.filter(|_| acknowledged),
         first,
         last: first + (send.values.len() as u64).saturating_sub(1),
-        ordered: acknowledged || send.repeats == Repeats::Numbered,
+        ordered: acknowledged || send.retries == Retries::Idempotent,
     })
 }
 
-/// In the order in which each process sent, however they overlapped.
+/// Checks that each process's values are in the order in which it sent them, even if the sends
+/// overlapped.
 fn within_processes(partition: &Partition, landed: &[Landed], findings: &mut Findings) {
     let mut furthest: BTreeMap<ProcessId, &Landed> = BTreeMap::new();
     for send in landed {
@@ -69,7 +70,7 @@ fn within_processes(partition: &Partition, landed: &[Landed], findings: &mut Fin
     }
 }
 
-/// Over processes, of what did not overlap in time.
+/// Checks the order of sends that did not overlap in time, across all processes.
 fn across_processes(partition: &Partition, landed: &[Landed], findings: &mut Findings) {
     let mut acknowledged: Vec<_> =
         landed.iter().filter_map(|send| Some((send.completed_ns?, send))).collect();
@@ -107,11 +108,11 @@ fn report(partition: &Partition, before: &Landed, after: &Landed, findings: &mut
 mod tests {
     use crate::{
         checker::{Kind, scenario::*},
-        history::{Action, Outcome, Repeats, Send},
+        history::{Action, Outcome, Retries, Send},
     };
 
     #[test]
-    fn the_second_of_a_process_lands_first() {
+    fn reordered_sends_of_one_process_are_reported() {
         Scenario::default().ok(1, 10, 1).ok(1, 11, 0).finds(&[Kind::NonmonotonicSend]);
     }
 
@@ -139,18 +140,18 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_acknowledged_may_land_late_unless_it_has_a_number() {
-        let scenario = |repeats| {
-            let late = Send { repeats, ..sent(10) };
+    fn an_unacknowledged_send_may_be_written_late_unless_it_is_idempotent() {
+        let scenario = |retries| {
+            let late = Send { retries, ..sent(10) };
             let scenario = Scenario::default().did(1, Action::Send(late), Outcome::Info);
             scenario.ok(1, 11, 0).poll(2, &[(0, 11), (1, 10)])
         };
-        scenario(Repeats::Never).is_clean();
-        scenario(Repeats::Numbered).finds(&[Kind::NonmonotonicSend]);
+        scenario(Retries::Never).is_clean();
+        scenario(Retries::Idempotent).finds(&[Kind::NonmonotonicSend]);
     }
 
     #[test]
-    fn what_was_not_acknowledged_may_not_land_before_what_was() {
+    fn an_unacknowledged_send_may_not_precede_an_earlier_acknowledged_one() {
         let scenario = Scenario::default().ok(1, 10, 1).info(1, 11);
         scenario.poll(2, &[(0, 11), (1, 10)]).finds(&[Kind::NonmonotonicSend]);
     }

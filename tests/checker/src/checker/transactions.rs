@@ -64,8 +64,8 @@ struct Parts {
 pub(super) fn find_zombies(index: &Index<'_>, findings: &mut Findings) {
     for (partition, versions) in &index.partitions {
         let mut epochs = BTreeMap::new();
-        for sighting in &versions.sightings {
-            let read = sighting.read;
+        for observation in &versions.observations {
+            let read = observation.read;
             let Some((_, _, send)) = index.writer(read.value) else { continue };
             let Some(producer) = &send.producer else { continue };
             let epoch = epochs.entry(&producer.producer).or_insert(producer.epoch);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_reads_its_own() {
+    fn a_transaction_that_reads_its_own_records_is_reported() {
         let records = vec![(partition(), reads(&[(0, 10)]))];
         let poll = |transaction| {
             Action::Poll(Poll { records: records.clone(), transaction, ..Poll::default() })
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn an_aborted_transaction_is_read_by_nobody_and_not_torn() {
+    fn an_unread_aborted_transaction_is_not_torn() {
         let scenario = Scenario::default().acknowledged(1, in_transaction(10), 0).ok(3, 12, 5);
         scenario.poll(2, &[(5, 12)]).is_clean();
     }

@@ -34,12 +34,12 @@ mod tests {
     }
 
     #[test]
-    fn without_a_final_read_nobody_need_have_seen_them() {
+    fn unread_values_are_not_reported_without_a_final_read() {
         Scenario::default().ok(1, 10, 0).ok(1, 11, 1).poll(2, &[(0, 10)]).is_clean();
     }
 
     #[test]
-    fn what_failed_or_is_open_need_not_be_seen() {
+    fn failed_and_unknown_sends_need_not_be_read() {
         let scenario = Scenario::default().ok(1, 10, 0).fail(1, 11).info(1, 12).healed();
         scenario.poll(2, &[(0, 10)]).is_clean();
     }

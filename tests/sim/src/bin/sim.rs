@@ -11,14 +11,14 @@ use clap::Parser;
 use tidemark_sim::sim::{
     batch::Batch,
     bucket::has_bucket,
-    bugs::{self, BuggyBuild},
     figures::Figures,
+    mutants::{self, MutantBuild},
     run::{Failed, Options, Outcome, explain, keep_panics, replay, run},
     shape::has_damage,
     trace::Verbosity,
 };
 
-/// Runs whole clusters in one thread each, from seeds, while everything that can go wrong does.
+/// Simulates whole clusters with injected faults. Each seed runs in one thread.
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo sim")]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -29,13 +29,13 @@ struct Args {
     /// Run seeds from A to B (exclusive).
     #[arg(long, value_parser = parse_range, value_name = "A..B")]
     seeds: Option<(u64, u64)>,
-    /// Run seeds for so long, from a random one on unless --seeds says where to begin.
+    /// Run seeds for this many minutes, starting from a random seed unless --seeds gives the first.
     #[arg(long)]
     minutes: Option<f64>,
-    /// Run only the seeds that have a bucket, which every third one has.
+    /// Run only the seeds that have a bucket (every third seed).
     #[arg(long, conflicts_with = "seed")]
     bucket: bool,
-    /// Run only the seeds that damage files of every kind, which about four in ten do.
+    /// Run only the seeds that damage files of every kind (about four in ten seeds).
     #[arg(long, conflicts_with_all = ["seed", "mirror", "queues"])]
     damage: bool,
     /// Run two clusters, of which one mirrors the other and takes over.
@@ -44,26 +44,26 @@ struct Args {
     /// Run share groups.
     #[arg(long, conflicts_with = "mirror")]
     queues: bool,
-    /// Simulated seconds with faults in each run, before everything is healed.
+    /// How many simulated seconds each run injects faults before it heals them.
     #[arg(long, default_value_t = 60)]
     sim_seconds: u64,
-    /// Print everything that happens. With --seed.
+    /// Print every event. Requires --seed.
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Run seeds until one fails, and say how many that took.
+    /// Run seeds until one fails, and print how many that took. Succeeds only if a seed fails.
     #[arg(long)]
     hunt: bool,
-    /// Build a copy of the source with the known bugs of `tests/mutants/` in it, and hunt them one after the other: all, or
-    /// those named.
+    /// Mutation testing: build a copy of the source with the mutants in `tests/mutants/`, and run
+    /// seeds until each is detected. Tests the named mutants, or all of them.
     #[arg(long, value_name = "NAME", num_args = 0.., conflicts_with_all = ["seed", "hunt"])]
     bugs: Option<Vec<String>>,
-    /// Go on after a failure, and list all seeds that fail.
+    /// Continue after a failure, and list all seeds that fail.
     #[arg(long)]
     keep_going: bool,
-    /// Seeds run at the same time; by default, one per processor.
+    /// How many seeds run in parallel. The default is one per processor.
     #[arg(long)]
     threads: Option<NonZero<usize>>,
-    /// Real seconds after which a seed that has not ended fails. Most take two.
+    /// Fail a seed that runs for more than this many seconds of real time. Most seeds take two.
     #[arg(long, default_value_t = 120)]
     timeout_seconds: u32,
 }
@@ -78,7 +78,7 @@ fn parse_range(text: &str) -> Result<(u64, u64), String> {
     Ok((from, to))
 }
 
-/// What all seeds together have come to.
+/// The combined results of all seeds.
 #[derive(Default)]
 struct Total {
     seeds: u64,
@@ -103,14 +103,14 @@ impl Total {
 fn main() -> ExitCode {
     let args = Args::parse();
     if let Some(named) = &args.bugs {
-        return hunt_bugs(&args, named);
+        return test_mutants(&args, named);
     }
     let verbosity = if args.trace { Verbosity::Print } else { Verbosity::Hash };
     let options =
         Options { seconds: args.sim_seconds, verbosity, mirror: args.mirror, queues: args.queues };
     keep_panics();
     if args.trace {
-        // What the cluster itself has to say, between the lines of the trace.
+        // The brokers' own log lines are interleaved with the trace.
         let level = tracing_subscriber::filter::LevelFilter::DEBUG;
         tracing_subscriber::fmt().with_max_level(level).without_time().with_ansi(false).init();
     }
@@ -145,18 +145,18 @@ fn main() -> ExitCode {
     conclude(&args, &options, &total, began.elapsed())
 }
 
-#[expect(clippy::print_stderr, reason = "a progress line is for people")]
+#[expect(clippy::print_stderr, reason = "progress goes to standard error")]
 fn say_over(line: &str) {
     eprint!("\r{line}\x1b[K");
     std::io::stderr().flush().ok();
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a figure for people")]
+#[expect(clippy::cast_precision_loss, reason = "the value is only displayed")]
 fn hours(us: u64) -> f64 {
     us as f64 / 3.6e9
 }
 
-#[expect(clippy::print_stdout, reason = "the report is what the program is for")]
+#[expect(clippy::print_stdout, reason = "the report is this program's output")]
 fn conclude(args: &Args, options: &Options, total: &Total, took: Duration) -> ExitCode {
     say_over("");
     if args.hunt {
@@ -213,15 +213,15 @@ fn summary(total: &Total, took: Duration) -> String {
     format!("{text}{messages} messages; {unknown} of 1000 produce requests with an unknown outcome")
 }
 
-/// Hunts each bug in a process of its own, from the same seeds.
-#[expect(clippy::print_stdout, reason = "the table is what the program is for")]
-fn hunt_bugs(args: &Args, named: &[String]) -> ExitCode {
-    let known = bugs::names();
+/// Tests each mutant in a separate process, starting from the same seed.
+#[expect(clippy::print_stdout, reason = "the results are this program's output")]
+fn test_mutants(args: &Args, named: &[String]) -> ExitCode {
+    let known = mutants::names();
     if let Some(unknown) = named.iter().find(|name| !known.contains(*name)) {
-        println!("there is no known bug {unknown:?}; tests/mutants/ has all of them");
+        println!("there is no mutant {unknown:?}; see tests/mutants/ for the names");
         return ExitCode::FAILURE;
     }
-    let build = match BuggyBuild::make() {
+    let build = match MutantBuild::make() {
         Ok(build) => build,
         Err(error) => {
             println!("{error}");
@@ -239,25 +239,25 @@ fn hunt_bugs(args: &Args, named: &[String]) -> ExitCode {
     arguments.extend(args.threads.map(|threads| format!("--threads={threads}")));
     arguments.extend(args.bucket.then(|| "--bucket".to_owned()));
     arguments.extend(args.damage.then(|| "--damage".to_owned()));
-    let hunted: Vec<_> =
+    let tested: Vec<_> =
         known.iter().filter(|name| named.is_empty() || named.contains(name)).collect();
     let mut found = 0;
-    for name in &hunted {
+    for name in &tested {
         let scenarios = [("mirror-", "--mirror"), ("queue-", "--queues")];
         let scenario = scenarios.iter().find(|it| name.starts_with(it.0)).map(|it| it.1.to_owned());
-        match build.hunt(name, &arguments.iter().cloned().chain(scenario).collect::<Vec<_>>()) {
-            Ok(hunted) => {
-                found += usize::from(hunted.outcome.starts_with("found"));
-                println!("{name}: {} ({:.0} s)", hunted.outcome, hunted.took.as_secs_f64());
+        match build.test(name, &arguments.iter().cloned().chain(scenario).collect::<Vec<_>>()) {
+            Ok(tested) => {
+                found += usize::from(tested.outcome.starts_with("found"));
+                println!("{name}: {} ({:.0} s)", tested.outcome, tested.took.as_secs_f64());
             }
             Err(error) => println!("{name}: {error}"),
         }
     }
-    println!("{found} of {} found", hunted.len());
+    println!("{found} of {} found", tested.len());
     ExitCode::SUCCESS
 }
 
-/// Where an endless run begins: somewhere else every time.
+/// A random first seed, so that successive runs explore different seeds.
 fn first_seed() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(0) >> 16

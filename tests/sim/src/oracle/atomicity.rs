@@ -18,7 +18,7 @@ pub(super) fn check_decision(
 ) -> Verdict {
     let before = coordinated.decisions.get(&epoch);
     require(before.is_none(), "S18", || {
-        format!("{id} is decided in {epoch:?} (commit: {commit}), where {before:?} was decided")
+        format!("{id} is decided again in {epoch:?} (commit: {commit}), after {before:?}")
     })
 }
 
@@ -36,10 +36,13 @@ pub(super) fn check_marker(
         decision.commit == marker.commit && decision.partitions.contains(&partition)
     });
     require(is_decided, "S18", || {
-        format!("{partition}: {marker:?} of {epoch:?} at {at}, and {decision:?} was decided")
+        format!(
+            "{partition}: {marker:?} of {epoch:?} at {at} contradicts the decision {decision:?}"
+        )
     })?;
-    // If retention or offloading has removed the first marker and every trace of it, a coordinator
-    // that missed its answer writes it again. No transaction is open there that it could end.
+    // If retention or offloading has removed the first marker and all state of its producer, a
+    // coordinator that missed the response writes the marker again. That is harmless, because the
+    // producer has no open transaction in the partition.
     let before =
         committed.markers.get(&epoch).filter(|before| !forgets || **before != marker.commit);
     require(before.is_none(), "S18", || {
@@ -51,27 +54,28 @@ pub(super) fn check_complete(
     scan: &Scan,
     id: &str,
     epoch: Epoch,
-    true_end: &impl Fn(TopicPartition) -> Option<Offset>,
+    committed_end: &impl Fn(TopicPartition) -> Option<Offset>,
 ) -> Verdict {
     let Some(decision) = scan.coordinated.decisions.get(&epoch) else { return Ok(()) };
     let has_marker = |partition: &TopicPartition| {
         let committed = scan.partitions.get(partition);
         committed.is_some_and(|committed| committed.markers.contains_key(&epoch))
     };
-    // A partition that was not read to its end may still have the marker.
-    let is_read = |id: TopicPartition| true_end(id).is_some_and(|end| scan.end(id) >= end);
+    // A partition that has not been scanned to its end may still have the marker.
+    let is_read = |id: TopicPartition| committed_end(id).is_some_and(|end| scan.end(id) >= end);
     let mut partitions = decision.partitions.iter();
     let missing = partitions.find(|partition| !has_marker(partition) && is_read(**partition));
     require(missing.is_none(), "S18", || {
-        format!("{id} in {epoch:?} is complete, and {missing:?} has no marker")
+        format!("{id} in {epoch:?} is complete, but {missing:?} has no marker")
     })
 }
 
-/// `producer` has the transaction's epoch. Markers have the next one.
+/// Checks the outcome that a producer was given. `producer` has the transaction's epoch, and its
+/// markers have the next one.
 pub(super) fn check_told(coordinated: &Coordinated, producer: Epoch, commit: bool) -> Verdict {
     let (id, epoch) = producer;
     let decision = coordinated.decisions.get(&(id, epoch + 1));
     require(decision.is_some_and(|it| it.commit == commit), "S18", || {
-        format!("{producer:?} was told commit: {commit}; decided was {decision:?}")
+        format!("{producer:?} was told commit: {commit}, but the decision was {decision:?}")
     })
 }

@@ -1,5 +1,6 @@
-//! B1 to B20, the bucket. `chains` looks at the store alone, and `tiers` compares it, and what readers
-//! get, with the committed records in `archive`. `restores` checks times against the `timeline`.
+//! B1 to B20, the properties of the bucket. `chains` checks the store alone. `tiers` compares the
+//! store and the results of fetches with the committed records in `archive`. `restores` checks
+//! restores by time against the `timeline`.
 
 mod archive;
 mod chains;
@@ -26,7 +27,7 @@ pub use self::{
 use super::{Verdict, Violation, require, violation};
 use crate::sim::bucket::store::Objects;
 
-/// A longer retention never ends within a run.
+/// No run lasts this long, so a longer retention never deletes a record.
 const RUN_MS_MAX: u64 = 3_600_000;
 
 pub fn has_retention(config: &TopicConfig) -> bool {
@@ -37,7 +38,8 @@ fn expires(config: &TopicConfig) -> bool {
     config.retention_ms.is_some_and(|ms| ms < RUN_MS_MAX)
 }
 
-/// The records in `offsets` that a consumer gets of these batches, and the offset after the batches.
+/// Returns the records in `offsets` that a consumer would deliver from these batches, and the
+/// offset after the last batch.
 pub fn delivered(
     bytes: &Bytes,
     aborted: &[AbortedRecords],

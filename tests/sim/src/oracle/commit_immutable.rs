@@ -1,23 +1,23 @@
 //! S1, committed records never change: once a leader's high watermark has passed a record, it stays
 //! the same under every later leader.
 
-use super::{Ghost, Observed, ReplicaKey, Verdict, violation};
+use super::{Model, Observed, ReplicaKey, Verdict, violation};
 
-/// Records what a leader's high watermark has newly passed as committed.
-pub(super) fn advance(ghost: &mut Ghost, key: ReplicaKey, seen: &Observed) -> Verdict {
+/// Records everything that a leader's high watermark has newly passed as committed.
+pub(super) fn advance(model: &mut Model, key: ReplicaKey, seen: &Observed) -> Verdict {
     let (node, partition) = key;
-    let shadow = &ghost.replicas[&key];
-    let truth = ghost.truths.entry(partition).or_default();
-    while truth.end() < seen.high_watermark {
-        let at = truth.end();
-        if at >= shadow.end() {
+    let replica = &model.replicas[&key];
+    let committed_log = model.committed_logs.entry(partition).or_default();
+    while committed_log.end() < seen.high_watermark {
+        let at = committed_log.end();
+        if at >= replica.end() {
             let text = format!(
-                "node {node} commits {partition} to {} and has no {at}",
+                "node {node} commits {partition} to {} but has no record at {at}",
                 seen.high_watermark
             );
             return Err(violation("S1", text));
         }
-        truth.push(shadow.mark(at));
+        committed_log.push(replica.mark(at));
     }
     Ok(())
 }

@@ -14,11 +14,11 @@ use crate::sim::core::Micros;
 struct Commit {
     offset: Offset,
     sent_us: Micros,
-    /// `None`: the answer was lost.
+    /// `None` if the response was lost.
     acknowledged_us: Option<Micros>,
 }
 
-/// The commits of one partition of a group.
+/// The offset commits of every group, by partition.
 #[derive(Debug, Default)]
 pub struct CommittedOffsets {
     commits: BTreeMap<OfGroup, Vec<Commit>>,
@@ -35,8 +35,8 @@ impl CommittedOffsets {
         self.commits.entry(of).or_default().push(Commit { offset, sent_us, acknowledged_us });
     }
 
-    /// Checks the answer to a fetch that was sent at `sent_us`. `pending` has the commits in
-    /// progress.
+    /// Checks the response to an offset fetch that was sent at `sent_us`. `pending` has the commits
+    /// in progress.
     pub fn fetched(
         &self,
         of: &OfGroup,
@@ -46,7 +46,8 @@ impl CommittedOffsets {
     ) -> Verdict {
         let empty = Vec::new();
         let commits = self.commits.get(of).unwrap_or(&empty);
-        // Acknowledged before the fetch was sent, and followed by no later commit.
+        // A commit is superseded if it was acknowledged before another one was sent, and that other
+        // one was acknowledged before the fetch.
         let is_before = |commit: &&Commit| commit.acknowledged_us.is_some_and(|at| at <= sent_us);
         let superseded_before_us =
             commits.iter().filter(is_before).map(|commit| commit.sent_us).max();
@@ -63,7 +64,7 @@ impl CommittedOffsets {
         };
         require(holds, "S23", || {
             let last: Vec<_> = commits.iter().rev().take(4).collect();
-            format!("{of:?} is at {offset:?} for a question of {sent_us}; committed: {last:?}")
+            format!("{of:?} is at {offset:?} for a fetch sent at {sent_us}; committed: {last:?}")
         })
     }
 }

@@ -24,13 +24,13 @@ const SKEW_US: Micros = 6 * SECOND;
 #[derive(Clone, Copy, Debug)]
 struct Last {
     at: Offset,
-    /// For a tombstone: when its commit was seen.
+    /// For a tombstone, the time at which the oracle saw it committed.
     removed_us: Option<Micros>,
 }
 
-/// The committed records of one partition of a compacted topic.
+/// All committed records of one partition of a compacted topic, as if it had never been compacted.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Whole {
+pub(super) struct FullHistory {
     end: Offset,
     records: BTreeMap<Offset, u64>,
     last: BTreeMap<Vec<u8>, Last>,
@@ -40,7 +40,7 @@ pub(super) struct Whole {
     pub(super) has_gap: bool,
 }
 
-/// What the records of a log mean.
+/// The kind of records in a log, which determines how they are replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Groups,
@@ -49,8 +49,8 @@ pub enum Kind {
     Users,
 }
 
-impl Whole {
-    /// The next record that was committed.
+impl FullHistory {
+    /// Adds the next committed record.
     pub(super) fn take(&mut self, at: Offset, record: &Record, kind: Kind, now_us: Micros) {
         self.records.insert(at, hash(record));
         let removed_us = record.value.is_none().then_some(now_us);
@@ -63,7 +63,7 @@ impl Whole {
         }
     }
 
-    /// Everything below is taken in.
+    /// Notes that all records below `end` have been added.
     pub(super) fn ends_at(&mut self, end: Offset) {
         self.end = end;
     }
@@ -72,7 +72,7 @@ impl Whole {
         self.end
     }
 
-    /// Compares a log with the committed records, from its start to the last of them.
+    /// Compares a compacted log with the full list of committed records.
     pub(super) fn compare(
         &self,
         (partition, kind): (TopicPartition, Kind),
@@ -97,7 +97,7 @@ impl Whole {
                 let key = record.key.map(|key| key.to_vec()).unwrap_or_default();
                 let record = Record { key, value: record.value.map(|value| value.to_vec()) };
                 require(self.records.get(&at) == Some(&hash(&record)), "S24", || {
-                    format!("{partition} has another record at {at} than was committed there")
+                    format!("{partition} has a record at {at} that differs from the committed one")
                 })?;
                 held.insert(record.key.clone(), at);
                 match kind {
@@ -123,7 +123,7 @@ impl Whole {
         };
         require(is_same, "S22", || {
             format!(
-                "what is left of {partition} says something else than all of it, up to {}",
+                "replaying the compacted {partition} up to {} gives another state than the full log",
                 self.end
             )
         })

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use tidemark_protocol::Offset;
 
-use super::{Ghost, ReplicaKey, Verdict, marks::Held, require};
+use super::{Model, ReplicaKey, Verdict, marks::Held, require};
 
 /// A log as recovery finds it on a copy of a disk that has lost power.
 #[derive(Debug, Default)]
@@ -18,10 +18,10 @@ pub struct Recovered {
     pub cut: Option<Offset>,
 }
 
-impl Ghost {
+impl Model {
     /// Whether anything is promised about a replica's log.
     pub fn expects_intact(&self, key: ReplicaKey) -> bool {
-        self.is_owed(key) && !self.damaged.contains(&key) && self.replicas[&key].damaged == 0
+        self.is_required(key) && !self.damaged.contains(&key) && self.replicas[&key].damaged == 0
     }
 
     /// `is_interrupted`: the copy is from the middle of a step, whose effects no oracle has seen.
@@ -31,7 +31,7 @@ impl Ghost {
         Recovered { offsets, batches, cut }: Recovered,
         is_interrupted: bool,
     ) -> Verdict {
-        let ((node, partition), shadow) = (key, &self.replicas[&key]);
+        let ((node, partition), replica) = (key, &self.replicas[&key]);
         let what =
             || format!("after a power loss, node {node} would have {offsets:?} of {partition}");
         let mut held = Held::read(batches, (offsets.start, offsets.end));
@@ -40,12 +40,12 @@ impl Ghost {
         if is_interrupted {
             return Ok(());
         }
-        let owed = cut.map_or(shadow.flushed, |cut| cut.min(shadow.flushed));
+        let owed = cut.map_or(replica.flushed, |cut| cut.min(replica.flushed));
         require(offsets.end >= owed, "S33", || format!("{}, but has flushed {owed}", what()))?;
-        let mut kept = held.marks.iter().zip(offsets.clone()).filter(|it| it.1 >= shadow.start);
-        let foreign = kept.find(|(mark, offset)| **mark != shadow.mark(*offset));
+        let mut kept = held.marks.iter().zip(offsets.clone()).filter(|it| it.1 >= replica.start);
+        let foreign = kept.find(|(mark, offset)| **mark != replica.mark(*offset));
         require(foreign.is_none(), "S33", || {
-            format!("{} with {foreign:?}, which its log of {} records lacks", what(), shadow.end())
+            format!("{} with {foreign:?}, which its log of {} records lacks", what(), replica.end())
         })
     }
 }

@@ -4,20 +4,23 @@
 
 use std::collections::BTreeMap;
 
-use super::{Ghost, Verdict, require};
+use super::{Model, Verdict, require};
 use crate::{
     history::{Action, History},
     sim::client::named,
 };
 
-/// `history` must not have polls of partitions that are beyond their promise.
-pub fn check(ghost: &Ghost, history: &History) -> Verdict {
-    let truths: BTreeMap<_, _> = ghost.truths.iter().map(|(id, it)| (named(*id), it)).collect();
+/// `history` must not have polls of partitions that are allowed to lose data.
+pub fn check(model: &Model, history: &History) -> Verdict {
+    let committed_logs: BTreeMap<_, _> =
+        model.committed_logs.iter().map(|(id, it)| (named(*id), it)).collect();
     for operation in &history.operations {
         let Action::Poll(poll) = &operation.action else { continue };
         for (partition, reads) in &poll.records {
             for read in reads {
-                let committed = truths.get(partition).and_then(|truth| truth.mark(read.offset));
+                let committed = committed_logs
+                    .get(partition)
+                    .and_then(|committed_log| committed_log.mark(read.offset));
                 require(committed.is_none_or(|mark| mark.epoch == read.epoch), "S25", || {
                     format!(
                         "{partition}: a consumer received {read:?}; {committed:?} was committed"

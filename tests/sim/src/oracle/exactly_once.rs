@@ -13,17 +13,17 @@ use tidemark_protocol::{
 
 use super::{Verdict, group_log::Settled, require, scan::Coordinated, scan::Epoch, violation};
 
-/// The input record that a copy names.
+/// Identifies the input record from which an output record was copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Copied {
     pub pair: u8,
-    /// In the ledger topic.
+    /// A partition of the ledger topic.
     pub partition: PartitionIndex,
     pub offset: Offset,
 }
 
 impl Copied {
-    /// The value of the copy's record.
+    /// Encodes this as the value of the output record.
     pub fn value(self) -> u64 {
         u64::from(self.pair) << 56 | u64::from(self.partition) << 48 | self.offset
     }
@@ -46,31 +46,30 @@ impl Copied {
     }
 }
 
-/// The progress of a pair's group in one partition of the ledger, with the transactions that moved
-/// it.
+/// The progress of a pair's group in one partition of the ledger.
 #[derive(Debug, Default)]
 struct Progress {
     offset: Offset,
-    /// The offset to which each transaction moved the group.
+    /// Each committed offset of the group, with the transaction that committed it.
     moved: BTreeMap<Offset, Epoch>,
 }
 
 /// Input and output of all copiers.
 #[derive(Debug, Default)]
 pub struct ExactlyOnce {
-    /// Data may have been lost, so nothing is checked any more.
+    /// Set when data may have been lost, which disables the checks.
     pub is_off: bool,
-    /// The writer of each record of the ledger.
+    /// The producer of each record of the ledger.
     input: BTreeMap<(PartitionIndex, Offset), Epoch>,
-    /// Copies in open transactions, by their partition.
+    /// The output records of open transactions, by partition and producer.
     open: BTreeMap<(TopicPartition, Epoch), Vec<(Copied, Offset)>>,
-    /// Committed copies, with their transaction and place.
+    /// The committed output records, each with its transaction, partition and offset.
     copies: BTreeMap<Copied, (Epoch, TopicPartition, Offset)>,
     progress: BTreeMap<(u8, PartitionIndex), Progress>,
 }
 
 impl ExactlyOnce {
-    /// A batch of the ledger.
+    /// Adds a committed batch of the input topic.
     pub(super) fn entered(&mut self, partition: TopicPartition, header: &BatchHeader) {
         let epoch = (header.producer_id, header.producer_epoch);
         for offset in header.base_offset..header.next_offset() {
@@ -78,11 +77,16 @@ impl ExactlyOnce {
         }
     }
 
-    /// A batch of copies.
+    /// Adds a committed batch of the output topic.
     pub(super) fn written(&mut self, partition: TopicPartition, batch: &Batch) -> Verdict {
         let header = &batch.header;
         let epoch = (header.producer_id, header.producer_epoch);
-        let broken = || violation("S25", format!("{partition}: {} is no copy", header.base_offset));
+        let broken = || {
+            violation(
+                "S25",
+                format!("{partition}: {} is not a copier's record", header.base_offset),
+            )
+        };
         for record in batch.records().map_err(|_| broken())? {
             let value = record.value.as_deref().and_then(|value| value.first_chunk().copied());
             let copied = value.map(|value| Copied::of(u64::from_be_bytes(value)));
@@ -92,7 +96,8 @@ impl ExactlyOnce {
         Ok(())
     }
 
-    /// A transaction has ended in a partition of copies, in the epoch of its marker.
+    /// Handles a marker in the output topic. The epoch is the marker's, which is one above the
+    /// transaction's.
     pub(super) fn ended(
         &mut self,
         partition: TopicPartition,
@@ -113,7 +118,7 @@ impl ExactlyOnce {
         Ok(())
     }
 
-    /// A group's offset has come out of a transaction.
+    /// Handles a group offset that a transaction has committed.
     pub(super) fn settled(&mut self, settled: &Settled) -> Verdict {
         let Settled { of: (group, partition), producer, offset } = settled;
         let Some(pair) = Copied::pair_of(group) else { return Ok(()) };
@@ -127,7 +132,7 @@ impl ExactlyOnce {
         Ok(())
     }
 
-    /// How far a pair's group is, as it has committed.
+    /// The committed offset of a pair's group.
     pub fn position(&self, pair: u8, partition: PartitionIndex) -> Offset {
         self.progress.get(&(pair, partition)).map_or(0, |progress| progress.offset)
     }
@@ -159,13 +164,17 @@ impl ExactlyOnce {
                 let copy = self.copies.get(&copied);
                 let is_same = copy.is_some_and(|(epoch, ..)| Some(*epoch) == moved);
                 require(is_same, "exactly once", || {
-                    format!("{copied:?}: its copy is {copy:?}, its offset came with {moved:?}")
+                    format!(
+                        "{copied:?}: its copy is {copy:?}, but its offset was committed by {moved:?}"
+                    )
                 })?;
                 due.insert(copied);
             }
         }
         let mut others = self.copies.iter().filter(|(copied, _)| !due.contains(copied));
         let other = others.next();
-        require(other.is_none(), "exactly once", || format!("{other:?} is a copy of nothing due"))
+        require(other.is_none(), "exactly once", || {
+            format!("{other:?} was copied without its offset being committed")
+        })
     }
 }

@@ -11,7 +11,7 @@ use crate::sim::core::Micros;
 
 #[derive(Debug)]
 struct Generation {
-    /// When the first member was told.
+    /// When the first member received its assignment.
     told_us: Micros,
     shares: BTreeMap<String, BTreeSet<TopicPartition>>,
 }

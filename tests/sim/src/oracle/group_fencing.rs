@@ -30,7 +30,8 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// Records an assigned partition, valid until `until_us` if no other answer arrives.
+    /// Records that a member owns a partition until `until_us`, unless a later response extends
+    /// that time.
     pub fn claimed(
         &mut self,
         of: &OfGroup,
@@ -52,7 +53,8 @@ impl Claims {
         Ok(())
     }
 
-    /// Records that a member dropped a partition. `member` may be the start of several names.
+    /// Records that a member gave up a partition. `member` is a prefix, which may match several
+    /// member names.
     pub fn dropped(&mut self, of: &OfGroup, member: &str, now_us: Micros) {
         let claims = self.claims.get_mut(of).into_iter().flatten();
         for claim in claims.filter(|claim| claim.member.starts_with(member)) {
@@ -60,7 +62,8 @@ impl Claims {
         }
     }
 
-    /// A member of a classic group has assigned the partition: from now on its generation counts.
+    /// Stops tracking a partition that a classic group's leader has assigned. The checks of
+    /// generations apply to it instead.
     pub fn forget(&mut self, of: &OfGroup) {
         self.claims.remove(of);
     }

@@ -17,8 +17,8 @@ use super::{
     scan::Epoch, violation,
 };
 
-/// The place of a record, and its context.
-pub(super) struct Around<'a> {
+/// The position of a record, and the coordinators' decisions against which it is checked.
+pub(super) struct RecordContext<'a> {
     pub(super) partition: TopicPartition,
     pub(super) at: Offset,
     pub(super) coordinated: &'a Coordinated,
@@ -26,9 +26,9 @@ pub(super) struct Around<'a> {
 
 /// The effect of a record.
 #[derive(Debug)]
-pub(super) enum Said {
+pub(super) enum Effect {
     Settled(Settled),
-    /// The offsets of a transaction were decided, in the epoch of its markers.
+    /// A transaction has ended. `epoch` is the epoch of its markers.
     Ended {
         epoch: Epoch,
         commit: bool,
@@ -40,15 +40,15 @@ pub(super) enum Said {
 #[derive(Clone, Debug)]
 pub(super) struct Settled {
     pub(super) of: OfGroup,
-    /// In the epoch of the transaction.
+    /// The producer, with the transaction's epoch.
     pub(super) producer: Epoch,
     pub(super) offset: Offset,
 }
 
-/// An offset in a transaction.
+/// An offset commit in an open transaction.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
-    /// Where the transaction committed it.
+    /// The position of the commit's record in the log.
     at: Offset,
     offset: Offset,
 }
@@ -60,33 +60,33 @@ struct Leaving {
     offsets: Vec<(OfGroup, Pending, bool)>,
 }
 
-/// One partition of the groups' topic.
+/// One partition of the offsets topic.
 #[derive(Debug, Default)]
 pub(super) struct GroupLog {
-    /// The place of the last record about each offset.
+    /// The position of the latest record for each group and partition.
     last: BTreeMap<OfGroup, Offset>,
     pending: BTreeMap<(i64, OfGroup), Pending>,
     fences: BTreeMap<i64, ProducerFence>,
     leaving: Leaving,
-    /// Whether some records could not be read, so that checks say too little.
+    /// Whether some records could not be read, which makes the checks unreliable.
     pub(super) has_gap: bool,
 }
 
 impl GroupLog {
-    /// Whether something waits for the end of a transaction.
+    /// Whether a transaction is open or has pending offsets.
     pub(super) fn is_open(&self) -> bool {
         let is_open = self.fences.values().any(|fence| fence.is_open);
         !self.has_gap && (is_open || !self.pending.is_empty())
     }
 
-    /// Takes in the next record of the log.
+    /// Processes the next record of the log.
     pub(super) fn take(
         &mut self,
-        around: &Around<'_>,
+        context: &RecordContext<'_>,
         record: &Record,
-    ) -> Result<Option<Said>, Violation> {
+    ) -> Result<Option<Effect>, Violation> {
         let broken = |error: &dyn std::fmt::Display| {
-            violation("S22", format!("{} at {}: {error}", around.partition, around.at))
+            violation("S22", format!("{} at {}: {error}", context.partition, context.at))
         };
         if record.is_opening() {
             return Ok(None);
@@ -97,19 +97,19 @@ impl GroupLog {
             Key::Offset { group, topic_id, partition } => {
                 let of = (group, TopicPartition { topic_id, partition });
                 let value = value.map(OffsetValue::from_bytes).transpose();
-                self.offset(around, of, value.map_err(|error| broken(&error))?.as_ref())
+                self.offset(context, of, value.map_err(|error| broken(&error))?.as_ref())
             }
             Key::Pending { group, producer_id, topic_id, partition } => {
                 let of = (group, TopicPartition { topic_id, partition });
                 let value = value.map(OffsetValue::from_bytes).transpose();
-                self.pending(around, producer_id, of, value.map_err(|error| broken(&error))?)?;
+                self.pending(context, producer_id, of, value.map_err(|error| broken(&error))?)?;
                 Ok(None)
             }
             Key::Producer { producer_id } => {
                 let value = value.map(ProducerFence::from_bytes).transpose();
                 let leaving = std::mem::take(&mut self.leaving);
                 let fence = value.map_err(|error| broken(&error))?;
-                self.producer(around, producer_id, fence, &leaving)
+                self.producer(context, producer_id, fence, &leaving)
             }
             _ => {
                 self.leaving.offsets.clear();
@@ -120,11 +120,11 @@ impl GroupLog {
 
     fn offset(
         &mut self,
-        around: &Around<'_>,
+        context: &RecordContext<'_>,
         of: OfGroup,
         value: Option<&OffsetValue>,
-    ) -> Result<Option<Said>, Violation> {
-        let at = around.at;
+    ) -> Result<Option<Effect>, Violation> {
+        let at = context.at;
         let said = value.and_then(|value| Some((value.position?, value.offset)));
         let Some((position, offset)) = said else {
             self.leaving.offsets.clear();
@@ -138,21 +138,21 @@ impl GroupLog {
         let found = self.leaving.offsets.iter_mut().find(is_it);
         let whence = || format!("{of:?} is {offset} at {at}, from {position}");
         let found = found.ok_or_else(|| {
-            violation("S18", format!("{}, where no transaction has it", whence()))
+            violation("S18", format!("{}, but no transaction has that offset", whence()))
         })?;
         found.2 = true;
         let last = self.last.get(&of).copied();
         require(last.is_none_or(|last| last < position), "S22", || {
-            format!("{}, behind which the last word on it is: {last:?}", whence())
+            format!("{}, and overwrites the later record at {last:?}", whence())
         })?;
         self.last.insert(of.clone(), position);
         let epoch = self.fences.get(&producer_id).map_or(-1, |fence| fence.epoch);
-        Ok(Some(Said::Settled(Settled { of, producer: (producer_id, epoch), offset })))
+        Ok(Some(Effect::Settled(Settled { of, producer: (producer_id, epoch), offset })))
     }
 
     fn pending(
         &mut self,
-        around: &Around<'_>,
+        context: &RecordContext<'_>,
         producer_id: i64,
         of: OfGroup,
         value: Option<OffsetValue>,
@@ -169,25 +169,25 @@ impl GroupLog {
         self.leaving.offsets.clear();
         let fence = self.fences.get(&producer_id);
         require(fence.is_some_and(|fence| fence.is_open), "S18", || {
-            format!("{of:?} at {} is in no open transaction: {fence:?}", around.at)
+            format!("{of:?} at {} is in no open transaction: {fence:?}", context.at)
         })?;
-        let pending = Pending { at: around.at, offset: value.offset };
+        let pending = Pending { at: context.at, offset: value.offset };
         self.pending.insert((producer_id, of), pending);
         Ok(())
     }
 
     fn producer(
         &mut self,
-        around: &Around<'_>,
+        context: &RecordContext<'_>,
         producer_id: i64,
         fence: Option<ProducerFence>,
         leaving: &Leaving,
-    ) -> Result<Option<Said>, Violation> {
+    ) -> Result<Option<Effect>, Violation> {
         let Some(fence) = fence else {
             self.fences.remove(&producer_id);
             return Ok(None);
         };
-        let (partition, at) = (around.partition, around.at);
+        let (partition, at) = (context.partition, context.at);
         let before = self.fences.insert(producer_id, fence);
         let epoch = (producer_id, fence.epoch);
         require(before.is_none_or(|it| it.epoch <= fence.epoch), "S17", || {
@@ -196,20 +196,20 @@ impl GroupLog {
         require(
             before.is_none_or(|it| it.coordinator_epoch <= fence.coordinator_epoch),
             "S17",
-            || format!("{partition}: a coordinator that was replaced has ended {epoch:?} at {at}"),
+            || format!("{partition}: a replaced coordinator has ended {epoch:?} at {at}"),
         )?;
         if fence.is_open {
-            let is_known = around.coordinated.joined.contains(&(epoch, partition));
+            let is_known = context.coordinated.joined.contains(&(epoch, partition));
             require(is_known, "S19", || {
                 format!(
-                    "{partition}: {epoch:?} has begun at {at}, and its coordinator does not know"
+                    "{partition}: {epoch:?} has begun at {at} without its coordinator's knowledge"
                 )
             })?;
             return Ok(None);
         }
         let is_again = before.is_some_and(|it| it.epoch == fence.epoch && !it.is_open);
         require(!is_again, "S18", || format!("{partition}: a second end of {epoch:?} at {at}"))?;
-        let decision = around.coordinated.decisions.get(&epoch);
+        let decision = context.coordinated.decisions.get(&epoch);
         let commit = decision.filter(|it| it.partitions.contains(&partition)).map(|it| it.commit);
         let commit = commit.ok_or_else(|| {
             violation("S18", format!("{partition}: {epoch:?} ends at {at}; decided: {decision:?}"))
@@ -224,12 +224,13 @@ impl GroupLog {
             format!("{partition}: {epoch:?} has ended at {at} without {left:?}")
         })?;
         let coordinator_epoch = fence.coordinator_epoch;
-        Ok(Some(Said::Ended { epoch, commit, coordinator_epoch }))
+        Ok(Some(Effect::Ended { epoch, commit, coordinator_epoch }))
     }
 
-    /// Only copiers commit for their groups and never delete offsets, so there each offset must
-    /// count. Elsewhere it may have been deleted just before, without a record if there was no
-    /// other offset.
+    /// An offset may take effect only if its transaction committed. In the copiers' groups it then
+    /// must take effect, because nobody else commits or deletes their offsets. In other groups it
+    /// may have been deleted just before, which leaves no record if the partition had no other
+    /// offset.
     fn check_outcome(
         &self,
         of: &OfGroup,
@@ -242,7 +243,7 @@ impl GroupLog {
         require(holds, "S18", || {
             let last = self.last.get(of);
             format!(
-                "{of:?}: {pending:?} counts: {is_settled}; decided was commit: {commit}; last {last:?}"
+                "{of:?}: {pending:?} took effect: {is_settled}; committed: {commit}; last record: {last:?}"
             )
         })
     }

@@ -18,15 +18,15 @@ const REPORT_US: Micros = 2 * SECOND;
 #[derive(Debug, Default)]
 pub struct Unreported(BTreeMap<ReplicaKey, Micros>);
 
-/// Called at intervals that are shorter than the delay.
+/// Must be called at intervals that are shorter than `REPORT_US`.
 pub fn check(world: &mut World) -> Verdict {
-    let (now_us, before) = (world.core.now_us(), std::mem::take(&mut world.ghost.unreported));
-    for key @ (id, partition) in world.ghost.damaged.clone() {
+    let (now_us, before) = (world.core.now_us(), std::mem::take(&mut world.model.unreported));
+    for key @ (id, partition) in world.model.damaged.clone() {
         let Some(is_reported) = is_reported(world, key) else { continue };
         world.core.figures.check("health of damaged brokers");
         if !is_reported {
             let since_us = before.0.get(&key).copied().unwrap_or(now_us);
-            world.ghost.unreported.0.insert(key, since_us);
+            world.model.unreported.0.insert(key, since_us);
             require(now_us - since_us < REPORT_US, "S40", || {
                 format!("node {id} has detected damage in {partition}, and reports none")
             })?;
@@ -35,15 +35,16 @@ pub fn check(world: &mut World) -> Verdict {
     Ok(())
 }
 
-/// `None` unless the replica is in sync, and its broker has quarantined offsets or has been given a
-/// read error by one of its segments.
+/// Whether the broker reports its damage. Returns `None` unless the replica is in sync, and its
+/// broker has quarantined offsets or has had a read error on one of its segments.
 fn is_reported(world: &World, (id, partition): ReplicaKey) -> Option<bool> {
     let node = &world.nodes[&id];
     let broker = &node.process().filter(|_| !node.is_paused())?.broker;
-    world.ghost.metadata.partition(partition).filter(|it| it.isr.contains(&id))?;
+    world.model.metadata.partition(partition).filter(|it| it.isr.contains(&id))?;
     let dir = world.log_dir(partition)?;
     let mut files = node.disk.list(&dir).ok()?.into_iter().map(|entry| dir.join(entry.name));
-    // Only such runs notice a repair, which may leave the bad sectors below the log start.
+    // Only runs with damage scripts track repairs, and a repair may leave the bad sectors below the
+    // log start.
     let has_failed_read = world.shape.survives_damage
         && files.any(|it| {
             it.extension().is_some_and(|it| it == "log") && node.disk.has_failed_read(&it)

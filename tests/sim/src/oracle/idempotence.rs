@@ -18,7 +18,7 @@ pub(super) fn check(
     partition: TopicPartition,
     header: &BatchHeader,
 ) -> Verdict {
-    // A gap may have later batches of the producer.
+    // A range that could not be scanned may contain later batches of the producer.
     let read_from = committed.gaps.last().map_or(0, |gap| gap.end);
     let known = committed.known(header.producer_id).filter(|it| it.last_offset >= read_from);
     let next = known.map_or(header.base_sequence, |producer| {
@@ -27,7 +27,7 @@ pub(super) fn check(
     });
     require(header.base_sequence == next, "S16", || {
         format!(
-            "{partition}: producer {} in epoch {} has sequence {} at {}, after which {next} was next",
+            "{partition}: producer {} in epoch {} has sequence {} at {}, but {next} was expected",
             header.producer_id, header.producer_epoch, header.base_sequence, header.base_offset
         )
     })

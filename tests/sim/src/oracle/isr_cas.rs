@@ -12,8 +12,8 @@ use tidemark_protocol::TopicPartition;
 use super::{Verdict, Violation, require};
 use crate::sim::figures::Figures;
 
-/// Looks at one entry, and gives the partitions it has changed. Those in `unclean` may get any
-/// leader.
+/// Checks one metadata entry, and returns the partitions that it changes. Those in `unclean` may
+/// get any leader.
 pub(super) fn check(
     (before, after): (&Image, &Image),
     records: &[MetadataRecord],
@@ -29,7 +29,8 @@ pub(super) fn check(
                     let was = before.partition(id);
                     let config = after.topic_by_id(*topic_id).map(|topic| topic.config);
                     if let (Some(was), Some(config)) = (was, config) {
-                        // S2 checks that the leader of a topic in memory is complete if it can be.
+                        // For a topic with `durability=memory`, S2 checks that the new leader is
+                        // complete whenever that is possible.
                         let is_unclean = config.unclean_leader_election
                             || unclean.contains(&id)
                             || change.is_unclean && config.durability == TopicDurability::Memory;
@@ -56,12 +57,12 @@ pub(super) fn check(
     Ok(changed)
 }
 
-/// A new partition has a leader, and only live brokers in sync.
+/// Checks that a new partition has a leader, and only live brokers in its ISR.
 fn check_new(id: TopicPartition, after: &Image, figures: &mut Figures) -> Verdict {
     let new = after.partition(id).expect("it was just added");
     let is_served = new.leader.is_some() && new.isr.iter().all(|node| after.is_eligible(*node));
     if new.isr.len() < new.replicas.len() {
-        figures.happened("partitions made while replicas are away");
+        figures.happened("partitions created while replicas are down");
     }
     require(is_served, "S13", || format!("{id} begins with {new:?}"))
 }
@@ -91,7 +92,7 @@ fn check_change(
     require(now.leader.is_none_or(|leader| now.isr.contains(&leader)), "S13", || {
         format!("{id} is led by a broker that is not in sync: {now:?}")
     })?;
-    // The new epoch ends the streams from and to a replica that is gone.
+    // Removing a replica needs a new leader epoch, which closes that replica's replication streams.
     let keeps_replicas = was.replicas.iter().all(|node| now.replicas.contains(node));
     require(keeps_replicas || is_new_epoch, "S13", || {
         format!("{id} loses a replica within leader epoch {}", now.leader_epoch)
@@ -100,7 +101,7 @@ fn check_change(
         && !now.is_reassigning()
         && now.replicas.iter().copied().eq(was.target_replicas());
     require(!is_moved || now.isr.len() == now.replicas.len(), "S13", || {
-        format!("{id} ends its move before its replicas are in sync: {now:?}")
+        format!("{id} completes its reassignment before its replicas are in sync: {now:?}")
     })?;
     // A writable replica that was only in the ELR can lose a comparison of logs to a read-only one.
     let could_lead = || now.elr.iter().any(|it| was.isr.contains(it) && image.is_eligible(*it));
@@ -111,11 +112,11 @@ fn check_change(
     let joined = now.isr.iter().filter(|node| !was.isr.contains(node));
     let stray = joined.clone().find(|node| !is_eligible(node));
     require(stray.is_none(), "S13", || {
-        format!("{stray:?} joins those in sync for {id}, and is fenced")
+        format!("{stray:?} joins the ISR of {id} while it is fenced")
     })?;
     if let Some(leader) = elected {
         require(is_eligible(&leader), "S13", || {
-            format!("{leader} is elected for {id}, and is fenced")
+            format!("{leader} is elected for {id} while it is fenced")
         })?;
         let is_clean = was.isr.contains(&leader)
             || was.elr.contains(&leader)
@@ -128,7 +129,7 @@ fn check_change(
         let has_arrived =
             (was.is_reassigning() && !now.is_reassigning()) || was.leader.is_some_and(is_read_only);
         require(is_clean || is_last || has_arrived || is_unclean, "S13", || {
-            format!("{leader} is elected for {id} without having everything: {was:?}")
+            format!("{leader} is elected for {id} although it may be incomplete: {was:?}")
         })?;
     }
     Ok(())

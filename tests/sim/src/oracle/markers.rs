@@ -19,12 +19,13 @@ use super::{
 /// A committed marker.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ended {
-    /// Of its transaction in this partition. `None`: it has no records here.
+    /// The first offset of the marker's transaction in this partition, or `None` if it has no
+    /// records here.
     pub(super) first_offset: Option<Offset>,
     pub(super) commit: bool,
 }
 
-/// What a replica holds, all of it committed.
+/// The committed part of a replica's log.
 #[derive(Debug)]
 pub struct Replica {
     pub key: ReplicaKey,
@@ -34,8 +35,9 @@ pub struct Replica {
     pub stable: StablePart,
 }
 
-/// The records that a Kafka consumer skips. It is told only the producer and the first offset of an
-/// aborted transaction, and skips that producer's batches up to the next abort marker.
+/// The records that a Kafka consumer skips. A fetch response gives it only the producer and the
+/// first offset of each aborted transaction, and it skips that producer's batches up to the next
+/// abort marker.
 pub fn skipped_by_kafka_consumer(
     listed: impl Iterator<Item = (i64, Offset)>,
     bytes: &Bytes,

@@ -28,7 +28,7 @@ impl Held {
             let batch = match batch {
                 Ok(batch) => batch,
                 Err(error) => {
-                    held.note(format!("a log holds no batches: {error}"));
+                    held.note(format!("a log has an invalid batch: {error}"));
                     break;
                 }
             };
@@ -59,12 +59,16 @@ impl Held {
         held
     }
 
-    /// Fills in records that compaction removed or merged with those known from `truth`, which
+    /// Fills in records that compaction removed or merged with those known from `committed_log`, which
     /// starts at offset 0, while these marks start at `from`. A record of another leader epoch
     /// stays, because compaction keeps epochs.
-    pub(super) fn trust(&mut self, from: Offset, truth: impl Iterator<Item = Option<Mark>>) {
-        let from = usize::try_from(from).expect("a log in memory");
-        for (mark, known) in self.marks.iter_mut().zip(truth.skip(from)) {
+    pub(super) fn trust(
+        &mut self,
+        from: Offset,
+        committed_log: impl Iterator<Item = Option<Mark>>,
+    ) {
+        let from = usize::try_from(from).expect("the log fits in memory");
+        for (mark, known) in self.marks.iter_mut().zip(committed_log.skip(from)) {
             let is_anew = |held: Mark| known.is_some_and(|known| known.epoch == held.epoch);
             if mark.is_none_or(is_anew) {
                 *mark = known;
@@ -92,6 +96,6 @@ impl Held {
     }
 
     fn resize(&mut self, count: u64) {
-        self.marks.resize(usize::try_from(count).expect("a log in memory"), None);
+        self.marks.resize(usize::try_from(count).expect("the log fits in memory"), None);
     }
 }

@@ -8,7 +8,7 @@ use tidemark_controller::{Image, MetadataRecord, Partition, quorum::Committed};
 use tidemark_protocol::{NodeId, TopicPartition};
 
 use super::{
-    Ghost, Verdict, candidate_completeness, isr_cas, require, unclean_election, violation,
+    Model, Verdict, candidate_completeness, isr_cas, require, unclean_election, violation,
 };
 use crate::sim::figures::Figures;
 
@@ -23,12 +23,13 @@ pub struct Entry {
 #[derive(Debug, Default)]
 pub struct Metadata {
     pub(super) entries: Vec<Entry>,
-    /// By metadata index: the image with so many entries applied.
+    /// The image after each committed entry, by metadata index.
     pub(super) images: BTreeMap<u64, Arc<Image>>,
     pub image: Arc<Image>,
-    /// Next entry each process expects, by node.
+    /// For each node, its incarnation and the index of the next entry that it must receive.
     pub(super) delivered: BTreeMap<NodeId, (u64, u64)>,
-    /// The last process that started with damaged metadata. It may discard it and begin again.
+    /// The last node and incarnation that started with damaged metadata. That process may discard
+    /// its log and replay from the start.
     pub damaged: Option<(NodeId, u64)>,
 }
 
@@ -37,7 +38,7 @@ impl Metadata {
         self.image.partition(partition)
     }
 
-    /// Registered, and not fenced.
+    /// Whether a broker is registered and not fenced.
     pub fn is_live(&self, node: NodeId) -> bool {
         self.image.broker(node).is_some_and(|broker| !broker.fenced)
     }
@@ -47,22 +48,22 @@ impl Metadata {
         Some(self.entries.get(usize::try_from(index).ok()?)?.term)
     }
 
-    /// Exclusive end of what is committed.
+    /// The index after the last committed entry.
     pub fn end(&self) -> u64 {
         self.entries.len() as u64
     }
 }
 
-impl Ghost {
-    /// A controller delivers a committed entry.
+impl Model {
+    /// Records and checks a committed entry that a controller delivers.
     pub fn committed(
         &mut self,
         node: NodeId,
-        life: u64,
+        incarnation: u64,
         entry: &Committed,
         figures: &mut Figures,
     ) -> Verdict {
-        self.metadata.check_delivered(node, life, entry)?;
+        self.metadata.check_delivered(node, incarnation, entry)?;
         if entry.index < self.metadata.end() {
             return Ok(());
         }
@@ -97,11 +98,11 @@ impl Ghost {
                     if self.loss.is_running(*broker_id, *incarnation) =>
                 {
                     let has_new_disk = self.replaced.contains(broker_id);
-                    self.heard_of_disk(*broker_id, before);
+                    self.note_new_disk(*broker_id, before);
                     self.loss.registered(*broker_id, entry.index, after, has_new_disk)?;
                 }
                 MetadataRecord::TopicDeleted { topic_id } => {
-                    self.truths.retain(|id, _| id.topic_id != *topic_id);
+                    self.committed_logs.retain(|id, _| id.topic_id != *topic_id);
                 }
                 _ => {}
             }
@@ -111,25 +112,26 @@ impl Ghost {
             let joined = now.map_or(&[][..], |now| &now.isr);
             let was = before.partition(*partition).map_or(&[][..], |was| &was.isr);
             for node in joined.iter().filter(|node| !was.contains(node)) {
-                // Admitted for what it reported before it crashed, so it has not caught up.
-                if !self.loss.is_unheard(*node) {
-                    self.loss.forgive(*node, *partition);
+                // A replica that is admitted because of its progress before a crash has not really
+                // caught up.
+                if !self.loss.has_unreported_crash(*node) {
+                    self.loss.clear_loss(*node, *partition);
                 }
-                if let Some(shadow) = self.replicas.get_mut(&(*node, *partition)) {
-                    shadow.may_be_gone = false;
+                if let Some(replica) = self.replicas.get_mut(&(*node, *partition)) {
+                    replica.may_be_gone = false;
                 }
             }
             let replicas = now.map_or(&[][..], |now| &now.replicas);
             let were = before.partition(*partition).map_or(&[][..], |was| &was.replicas);
             for node in were.iter().filter(|node| !replicas.contains(node)) {
-                if let Some(shadow) = self.replicas.get_mut(&(*node, *partition)) {
-                    shadow.may_be_gone = true;
+                if let Some(replica) = self.replicas.get_mut(&(*node, *partition)) {
+                    replica.may_be_gone = true;
                 }
             }
             unclean_election::check(self, *partition, before)?;
             candidate_completeness::check_partition(self, *partition)?;
         }
-        // A readmitted broker can be elected from now on.
+        // A broker that is no longer fenced can be elected from now on.
         let let_in = after.eligible_brokers().filter(|broker| !before.is_eligible(broker.id));
         for broker in let_in {
             for partition in self.held_by(broker.id) {
@@ -139,9 +141,9 @@ impl Ghost {
         Ok(())
     }
 
-    /// The controller learns that a broker has a new disk. Partitions that it assigned to that
-    /// broker meanwhile were not on the old disk either.
-    fn heard_of_disk(&mut self, node: NodeId, before: &Image) {
+    /// Called when the controller learns that a broker has a new disk. Partitions that were
+    /// assigned to the broker since the replacement count as wiped too.
+    fn note_new_disk(&mut self, node: NodeId, before: &Image) {
         if !self.replaced.remove(&node) {
             return;
         }
@@ -154,16 +156,18 @@ impl Ghost {
         }
     }
 
-    /// A controller's image was replaced by its leader's snapshot.
-    pub fn restored(&mut self, node: NodeId, life: u64, image: &Image) -> Verdict {
+    /// Checks an image that a controller has installed from its leader's snapshot.
+    pub fn restored(&mut self, node: NodeId, incarnation: u64, image: &Image) -> Verdict {
         let index = image.metadata_index();
         if index == 0 {
             return Ok(());
         }
-        self.metadata.delivered.insert(node, (life, index));
+        self.metadata.delivered.insert(node, (incarnation, index));
         let known = self.metadata.images.get(&index);
         require(known.is_some_and(|known| **known == *image), "S15", || {
-            format!("node {node} is given a snapshot at {index} that is not what was committed")
+            format!(
+                "node {node} is given a snapshot at {index} that differs from the committed one"
+            )
         })
     }
 }

@@ -7,17 +7,18 @@ use tidemark_protocol::NodeId;
 use super::{Verdict, metadata::Metadata, require, violation};
 
 impl Metadata {
-    /// A controller delivers an entry: the next one for its process, and the one that all others have there.
+    /// Checks that a delivered entry is the next one for this process, and equals the entry that
+    /// all other nodes have at that index.
     pub(super) fn check_delivered(
         &mut self,
         node: NodeId,
-        life: u64,
+        incarnation: u64,
         entry: &Committed,
     ) -> Verdict {
         let Committed { index, term, records } = entry;
-        let known = self.delivered.insert(node, (life, index + 1));
-        let is_next = known.is_none_or(|(of, next)| of != life || next == *index)
-            || *index == 0 && self.damaged == Some((node, life));
+        let known = self.delivered.insert(node, (incarnation, index + 1));
+        let is_next = known.is_none_or(|(of, next)| of != incarnation || next == *index)
+            || *index == 0 && self.damaged == Some((node, incarnation));
         require(is_next, "S14", || format!("node {node} is given entry {index} after {known:?}"))?;
         let end = self.end();
         require(*index <= end, "S14", || {
@@ -34,7 +35,7 @@ impl Metadata {
         }
     }
 
-    /// A broker follows to this image.
+    /// Checks that a broker's image equals the committed image at the same index.
     pub(super) fn check_followed(&self, node: NodeId, image: &Image) -> Verdict {
         let index = image.metadata_index();
         if index == 0 {
@@ -42,7 +43,7 @@ impl Metadata {
         }
         let known = self.images.get(&index);
         require(known.is_some_and(|known| **known == *image), "S14", || {
-            format!("node {node} follows an image at {index} that is not what was committed")
+            format!("node {node} follows an image at {index} that differs from the committed one")
         })
     }
 }

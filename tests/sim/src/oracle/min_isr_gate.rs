@@ -3,7 +3,7 @@
 
 use tidemark_protocol::Offset;
 
-use super::{Observed, ReplicaKey, Verdict, ghost::Led, require};
+use super::{Observed, ReplicaKey, Verdict, model::Led, require};
 
 pub(super) fn check(
     (node, partition): ReplicaKey,
@@ -15,10 +15,11 @@ pub(super) fn check(
     if before.epoch != now.epoch || seen.high_watermark <= watermark_before {
         return Ok(());
     }
-    // Before or after the step: within it the set may have grown first, or the high watermark may
-    // have moved first.
+    // The ISR must be large enough either before or after the step, because it may change within
+    // the step, before or after the high watermark moves.
     let had_enough = |led: &Led| led.isr.len() >= led.min_insync_replicas;
-    // Deletion moves the high watermark, too: everything below the log start was committed.
+    // A deletion also moves the high watermark, because everything below the log start was
+    // committed.
     let by_deletion = seen.high_watermark == seen.log_start_offset;
     require(had_enough(before) || had_enough(now) || by_deletion, "S12", || {
         format!(

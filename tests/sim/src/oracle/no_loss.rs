@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use tidemark_controller::Image;
 use tidemark_protocol::{NodeId, Offset, TopicPartition};
 
-use super::{Ghost, ReplicaKey, Verdict, require};
+use super::{Model, ReplicaKey, Verdict, require};
 use crate::sim::figures::Figures;
 
 /// The acknowledged end of each partition.
@@ -18,11 +18,11 @@ pub struct Acknowledged {
     ends: BTreeMap<TopicPartition, Offset>,
 }
 
-impl Ghost {
-    /// A produce request with acks=all was answered: everything below `end` is acknowledged.
+impl Model {
+    /// Records that a produce request with acks=all was acknowledged up to `end`.
     pub fn acknowledged(&mut self, partition: TopicPartition, end: Offset) -> Verdict {
         if self.metadata.partition(partition).is_none() {
-            // The partition was deleted while the answer was in transit.
+            // The partition was deleted while the response was in transit.
             return Ok(());
         }
         let known = self.acknowledged.ends.entry(partition).or_insert(0);
@@ -30,16 +30,15 @@ impl Ghost {
         if self.lossy.contains(&partition) {
             return Ok(());
         }
-        let committed = self.true_end(partition);
+        let committed = self.committed_end(partition);
         require(committed >= end, "S6", || {
             format!("{partition} is acknowledged up to {end} and committed up to {committed}")
         })
     }
 
-    /// Handles an in-sync set whose members have all lost their data without the controller knowing
-    /// it. This happens when a partition with one replica moves and the new replica's disk is
-    /// replaced just as its leader proposes it. Losing the disks of all in-sync replicas is beyond
-    /// any promise.
+    /// Detects an ISR whose members have all lost their data without the controller knowing it.
+    /// This happens when a partition with one replica is reassigned, and the new replica's disk is
+    /// replaced just as its leader proposes it. No guarantee covers the loss of all in-sync disks.
     pub(super) fn check_isr(
         &mut self,
         image: &Image,
@@ -50,7 +49,7 @@ impl Ghost {
             let isr = image.partition(*partition).map_or(&[][..], |assigned| &assigned.isr);
             let has_lost = |id: &NodeId| {
                 self.damaged.contains(&(*id, *partition))
-                    || self.loss.is_unheard(*id) && self.loss.is_flagged(*id, *partition)
+                    || self.loss.has_unreported_crash(*id) && self.loss.is_flagged(*id, *partition)
             };
             let is_lost = !self.keeps_a_copy && !isr.is_empty() && isr.iter().all(has_lost);
             if is_lost && self.lost.insert(*partition) {
@@ -72,13 +71,13 @@ impl Ghost {
             let mut best = 0;
             for key in &holders {
                 self.agree(*key);
-                let shadow = &self.replicas[key];
+                let replica = &self.replicas[key];
                 // A replica with holes is checked record by record.
-                if shadow.damaged == 0 && !self.spoiled.contains_key(key) {
-                    best = best.max(shadow.agrees_to);
+                if replica.damaged == 0 && !self.corrupt_ranges.contains_key(key) {
+                    best = best.max(replica.agrees_to);
                 }
             }
-            let end = end.min(self.true_end(partition));
+            let end = end.min(self.committed_end(partition));
             let lost = (best..end).find(|offset| !self.is_held(*offset, partition, &holders));
             require(lost.is_none(), "S6", || {
                 format!(
@@ -91,13 +90,19 @@ impl Ghost {
 
     /// Whether one of these replicas has an intact copy of the committed record, or trimmed it.
     fn is_held(&self, offset: Offset, partition: TopicPartition, holders: &[ReplicaKey]) -> bool {
-        let committed = self.truths.get(&partition).and_then(|truth| truth.mark(offset));
+        let committed = self
+            .committed_logs
+            .get(&partition)
+            .and_then(|committed_log| committed_log.mark(offset));
         holders.iter().any(|key| {
-            let shadow = &self.replicas[key];
-            offset < shadow.start
-                || shadow.mark(offset).is_some()
-                    && !self.spoiled.get(key).is_some_and(|spoiled| spoiled.contains(&offset))
-                    && (committed.is_none() || shadow.mark(offset) == committed)
+            let replica = &self.replicas[key];
+            offset < replica.start
+                || replica.mark(offset).is_some()
+                    && !self
+                        .corrupt_ranges
+                        .get(key)
+                        .is_some_and(|corrupt_ranges| corrupt_ranges.contains(&offset))
+                    && (committed.is_none() || replica.mark(offset) == committed)
         })
     }
 }

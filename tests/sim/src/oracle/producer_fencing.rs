@@ -14,7 +14,8 @@ use super::{
     scan::{Committed, Scan},
 };
 
-/// The processes that have had one transactional id: the highest epoch of each producer id.
+/// The highest epoch of each producer id that has used one transactional id, for the current
+/// process and for those that it has replaced.
 #[derive(Debug, Default)]
 pub(super) struct Processes {
     present: BTreeMap<i64, i16>,
@@ -22,7 +23,8 @@ pub(super) struct Processes {
 }
 
 impl Processes {
-    /// Reads the next record of the id, which may have been forgotten in between.
+    /// Processes the next record of the transactional id, which may have expired since the previous
+    /// one.
     pub(super) fn take(&mut self, id: &str, transaction: &Transaction) -> Verdict {
         match transaction.last {
             Some((producer_id, epoch)) => {
@@ -56,7 +58,8 @@ pub(super) fn check(
     })
 }
 
-/// The partition's leader knew everything that was committed before the coordinator's request.
+/// Checks that a marker was not accepted from a replaced coordinator. The partition's leader knew
+/// every marker that was committed before the request arrived.
 pub(super) fn check_coordinator(scan: &Scan, told: &ToldEnded) -> Verdict {
     let committed = scan.partitions.get(&told.partition);
     let known = committed.and_then(|it| it.coordinators.get(&told.producer_id)).copied();
@@ -64,6 +67,6 @@ pub(super) fn check_coordinator(scan: &Scan, told: &ToldEnded) -> Verdict {
         told.coordinator_epoch < epoch && noted_us < told.arrived_us
     });
     require(!is_replaced, "S17", || {
-        format!("{told:?}, although a later coordinator had ended something: {known:?}")
+        format!("{told:?}, although a later coordinator had written a marker: {known:?}")
     })
 }

@@ -2,11 +2,11 @@
 //! leader's maximal ISR contains the controller's ISR and eligible replicas, as long as it is large
 //! enough to commit. The leader admits only replicas that follow it.
 
-use super::{Ghost, ReplicaKey, Verdict, ghost::Led, require};
+use super::{Model, ReplicaKey, Verdict, model::Led, require};
 
-pub(super) fn check(ghost: &Ghost, key: ReplicaKey, led: &Led) -> Verdict {
+pub(super) fn check(model: &Model, key: ReplicaKey, led: &Led) -> Verdict {
     let (node, partition) = key;
-    let Some(assigned) = ghost.metadata.partition(partition) else { return Ok(()) };
+    let Some(assigned) = model.metadata.partition(partition) else { return Ok(()) };
     if assigned.leader_epoch != led.epoch || led.isr.len() < led.min_insync_replicas {
         return Ok(());
     }
@@ -19,11 +19,11 @@ pub(super) fn check(ghost: &Ghost, key: ReplicaKey, led: &Led) -> Verdict {
     })
 }
 
-/// A leader proposes only replicas that have followed it in its present epoch. They may have
-/// truncated what they reported before.
-pub(super) fn check_newcomers(ghost: &Ghost, (node, partition): ReplicaKey, led: &Led) -> Verdict {
-    let mut newcomers = led.maximal_isr.iter().filter(|id| !led.isr.contains(id));
-    let unheard = newcomers.find(|id| !ghost.followed.contains(&((**id, partition), led.epoch)));
+/// Checks that a leader proposes only replicas that have followed it in its current epoch. Others
+/// may have truncated the records that they reported earlier.
+pub(super) fn check_joiners(model: &Model, (node, partition): ReplicaKey, led: &Led) -> Verdict {
+    let mut joiners = led.maximal_isr.iter().filter(|id| !led.isr.contains(id));
+    let unheard = joiners.find(|id| !model.followed.contains(&((**id, partition), led.epoch)));
     require(unheard.is_none(), "S4", || {
         format!("node {node} proposes {unheard:?} for {partition}, which has not followed: {led:?}")
     })

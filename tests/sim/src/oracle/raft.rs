@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use tidemark_controller::QuorumStatus;
 use tidemark_protocol::{NodeId, messages::VoterId};
 
-use super::{Ghost, Verdict, require};
+use super::{Model, Verdict, require};
 
 /// The observed state of the quorum.
 #[derive(Debug, Default)]
@@ -18,12 +18,12 @@ pub struct Raft {
     seen: BTreeMap<VoterId, Seen>,
 }
 
-/// The last status of one disk.
+/// The last observed status of one voter, which is identified by its disk.
 #[derive(Debug)]
 struct Seen {
     term: u64,
     commit: u64,
-    /// The commit index is at least this, also after a loss of power.
+    /// A lower bound on the commit index that holds even after a power loss.
     durable_commit: u64,
     voters: Vec<VoterId>,
 }
@@ -34,14 +34,16 @@ impl Raft {
         self.seen.get(&status.me).is_some_and(|seen| seen.term < status.term)
     }
 
-    /// A node may lose its commit index, which it syncs only when voters change.
+    /// Allows a node's commit index to fall back after a power loss. The index is synced only when
+    /// the voters change.
     pub fn loses_unsynced(&mut self, node: NodeId) {
         for (_, seen) in self.seen.iter_mut().filter(|(voter, _)| voter.node == node) {
             seen.commit = seen.durable_commit;
         }
     }
 
-    /// A node's metadata was damaged or rolled back, so it may have lost its term as well.
+    /// Forgets a node's status, because its metadata was damaged or rolled back and it may have
+    /// lost its term as well.
     pub fn loses_all(&mut self, node: NodeId) {
         self.seen.retain(|voter, _| voter.node != node);
     }
@@ -64,8 +66,8 @@ impl Raft {
     }
 }
 
-impl Ghost {
-    /// A node considers itself the leader in this term.
+impl Model {
+    /// Records that a node leads this term, and checks that no other node does.
     fn quorum_led(&mut self, node: NodeId, term: u64) -> Verdict {
         let leader = *self.raft.leaders.entry(term).or_insert(node);
         require(leader == node, "S15", || {
@@ -76,7 +78,8 @@ impl Ghost {
     /// Checks the status of a node's quorum after a step.
     pub fn quorum_seen(&mut self, node: NodeId, status: &QuorumStatus) -> Verdict {
         if status.has_failed {
-            // It could not store its last step, and has told no other node of it.
+            // The node could not persist its last step, and has not sent its effects to any other
+            // node.
             return Ok(());
         }
         let now = (status.term, status.committed_index);

@@ -6,12 +6,14 @@ use std::collections::VecDeque;
 
 use tidemark_protocol::Offset;
 
-use super::{Mark, Observed, ReplicaKey, Verdict, ghost::Shadow, require, single_leader::Leaders};
+use super::{
+    Mark, Observed, ReplicaKey, Verdict, model::ReplicaState, require, single_leader::Leaders,
+};
 
 pub(super) fn check(
     leaders: &Leaders,
     (node, partition): ReplicaKey,
-    before: &Shadow,
+    before: &ReplicaState,
     seen: &Observed,
     marks: &VecDeque<Option<Mark>>,
 ) -> Verdict {
@@ -34,7 +36,7 @@ pub(super) fn check(
 
 /// Whether all durable, committed records are still there. Uncommitted records may have been about
 /// to be truncated; S5 checks whether a truncation was allowed.
-pub(super) fn is_whole(before: &Shadow, seen: &Observed, committed: Offset) -> bool {
+pub(super) fn is_whole(before: &ReplicaState, seen: &Observed, committed: Offset) -> bool {
     let owed = before.flushed.min(before.agrees_to).min(committed);
     seen.log_end_offset >= before.cut.map_or(owed, |cut| cut.min(owed))
 }

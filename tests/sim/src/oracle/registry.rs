@@ -10,7 +10,7 @@ use tidemark_protocol::{
 
 use super::{Verdict, require};
 
-/// A version of a subject that a client was told about.
+/// A version of a subject whose registration was acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registration {
     pub subject: String,

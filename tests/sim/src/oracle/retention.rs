@@ -5,23 +5,27 @@
 
 use tidemark_protocol::Offset;
 
-use super::{Ghost, ReplicaKey, Verdict, require};
+use super::{Model, ReplicaKey, Verdict, require};
 
-pub fn check(ghost: &Ghost, (node, partition): ReplicaKey, start: Offset) -> Verdict {
-    // The committed records of a deleted topic are forgotten.
-    if ghost.is_beyond_promise(partition) || ghost.metadata.partition(partition).is_none() {
+pub fn check(model: &Model, (node, partition): ReplicaKey, start: Offset) -> Verdict {
+    // The model has no committed records of a deleted topic.
+    if model.may_have_lost_data(partition) || model.metadata.partition(partition).is_none() {
         return Ok(());
     }
-    let committed = ghost.true_end(partition);
+    let committed = model.committed_end(partition);
     require(start <= committed, "S24", || {
-        format!("node {node} begins {partition} at {start}; {committed} are committed")
+        format!(
+            "node {node} has moved the start of {partition} to {start}; {committed} are committed"
+        )
     })?;
-    if ghost.scan.end(partition) < committed {
-        // Records that were not read yet may have ended the transaction.
+    if model.scan.end(partition) < committed {
+        // Records that have not been scanned yet may have ended the transaction.
         return Ok(());
     }
-    let decided = ghost.scan.decided_end(partition);
+    let decided = model.scan.decided_end(partition);
     require(decided.is_none_or(|decided| start <= decided), "S24", || {
-        format!("node {node} begins {partition} at {start}; {decided:?} are decided")
+        format!(
+            "node {node} has moved the start of {partition} to {start}; {decided:?} are decided"
+        )
     })
 }

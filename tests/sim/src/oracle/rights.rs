@@ -16,13 +16,13 @@ use tidemark_protocol::{
 use super::{Verdict, metadata::Metadata, require};
 use crate::sim::client::{ClientId, user_name};
 
-/// What a broker has decided about a client's request.
+/// A broker's authorization decision on a client's request.
 #[derive(Clone, Debug)]
 pub struct Decision {
     pub client: ClientId,
     pub operation: Operation,
     pub partition: TopicPartition,
-    /// The broker's metadata index when the request came, and when it was answered.
+    /// The broker's metadata indexes from the arrival of the request to its response.
     pub metadata: RangeInclusive<u64>,
     pub granted: Granted,
 }
@@ -43,12 +43,12 @@ pub fn check(metadata: &Metadata, node: NodeId, decision: &Decision) -> Verdict 
     };
     let mut images = metadata.images.range(decision.metadata.clone());
     require(images.any(|(_, image)| explains(image)), "S28", || {
-        format!("node {node} has decided against the rules of its metadata: {decision:?}")
+        format!("node {node} has made a decision that contradicts its ACLs: {decision:?}")
     })
 }
 
-/// Looks at every rule, without the shipped decision. The simulator's rules have no prefixes and
-/// no hosts.
+/// Evaluates the ACLs independently of the production authorizer. The simulator's ACLs use neither
+/// prefixes nor hosts.
 fn allows(image: &Image, decision: &Decision) -> bool {
     let access = image.access();
     let topic = image.topic_by_id(decision.partition.topic_id);

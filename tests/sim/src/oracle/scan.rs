@@ -21,9 +21,9 @@ use tidemark_protocol::{
 
 use super::{
     Verdict, Violation, atomicity,
-    compaction::{Kind, Whole},
+    compaction::{FullHistory, Kind},
     exactly_once::ExactlyOnce,
-    group_log::{Around, GroupLog, Said},
+    group_log::{Effect, GroupLog, RecordContext},
     idempotence,
     markers::{self, Ended, Replica},
     producer_fencing, stable_offset, verified, violation,
@@ -37,25 +37,26 @@ pub(super) type Epoch = (i64, i16);
 #[derive(Debug)]
 pub(super) struct Producer {
     pub(super) epoch: i16,
-    /// The sequence of its next record, in that epoch; `None`: it has written none.
+    /// The sequence number of its next record in that epoch, or `None` if it has written none.
     pub(super) next_sequence: Option<i32>,
     pub(super) last_offset: Offset,
 }
 
-/// What is committed of one partition.
+/// The state derived from the committed records of one partition.
 #[derive(Debug, Default)]
 pub(super) struct Committed {
     pub(super) end: Offset,
-    /// The latest start of any replica's log. A replica that was new then knows nothing older.
+    /// The highest log start offset of any replica. A replica that was added after that deletion
+    /// knows no older producers.
     start: Offset,
     pub(super) producers: BTreeMap<i64, Producer>,
-    /// The place of each batch with a sequence.
+    /// The offset of each batch, by producer and sequence number.
     pub(super) numbers: BTreeMap<(Epoch, i32), Offset>,
     /// First offsets of transactions that have not ended, by producer.
     pub(super) open: BTreeMap<i64, Offset>,
-    /// Ends of transactions, with the decision.
+    /// The outcome of each ended transaction, by the epoch of its marker. True means committed.
     pub(super) markers: BTreeMap<Epoch, bool>,
-    /// The same by producer and offset.
+    /// The markers, by producer id and offset.
     pub(super) ended: BTreeMap<(i64, Offset), Ended>,
     /// The offsets that could not be read.
     pub(super) gaps: Vec<Range<Offset>>,
@@ -74,24 +75,24 @@ pub(super) struct Decision {
 /// The committed decisions of the transaction coordinators.
 #[derive(Debug, Default)]
 pub(super) struct Coordinated {
-    /// Partitions that were part of any transaction.
+    /// Every partition that was ever added to a transaction, with that transaction's producer.
     pub(super) joined: BTreeSet<(Epoch, TopicPartition)>,
-    /// By the epoch of the markers.
+    /// The decisions, by the epoch of their markers.
     pub(super) decisions: BTreeMap<Epoch, Decision>,
     pub(super) last: BTreeMap<String, (Epoch, TransactionState)>,
     processes: BTreeMap<String, producer_fencing::Processes>,
 }
 
-/// Everything that was committed.
+/// The state derived from all committed records.
 #[derive(Debug, Default)]
 pub struct Scan {
     pub(super) partitions: BTreeMap<TopicPartition, Committed>,
     pub(super) coordinated: Coordinated,
-    /// The topics with a special meaning, as far as they exist.
+    /// The ids of the topics that the oracles decode, if they exist.
     pub topics: Roles,
     groups: BTreeMap<TopicPartition, GroupLog>,
-    /// Partitions of compacted topics.
-    whole: BTreeMap<TopicPartition, Whole>,
+    /// The full history of each partition of a compacted topic.
+    whole: BTreeMap<TopicPartition, FullHistory>,
     /// Whether a decision of a transaction coordinator could not be read.
     pub is_blind: bool,
     pub exactly_once: ExactlyOnce,
@@ -108,18 +109,18 @@ pub struct Roles {
 }
 
 impl Scan {
-    /// A replica's log begins there.
+    /// Records a replica's new log start offset.
     pub fn begins(&mut self, partition: TopicPartition, start: Offset) {
         let committed = self.partitions.entry(partition).or_default();
         committed.start = committed.start.max(start);
     }
 
-    /// The offset up to which a partition was read.
+    /// The offset up to which a partition has been scanned.
     pub fn end(&self, partition: TopicPartition) -> Offset {
         self.partitions.get(&partition).map_or(0, |committed| committed.end)
     }
 
-    /// Last stable offset of a partition that was read.
+    /// The last stable offset of the scanned part of a partition.
     pub(super) fn decided_end(&self, partition: TopicPartition) -> Option<Offset> {
         self.partitions.get(&partition).map(Committed::last_stable_offset)
     }
@@ -154,7 +155,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Some records were damaged, or deleted before they were read.
+    /// Disables the checks that depend on records that were damaged or deleted before the scan
+    /// could read them.
     fn missed(&mut self, partition: TopicPartition) {
         let Roles { groups, ledger, copies, keyed } = self.topics;
         if [groups, ledger, copies].contains(&Some(partition.topic_id)) {
@@ -199,10 +201,10 @@ impl Scan {
             let value = record.value.map(|value| value.to_vec());
             let (at, record) = (record.offset, Record { key, value });
             whole.take(at, &record, Kind::Groups, self.now_us);
-            let around = Around { partition, at, coordinated: &self.coordinated };
-            match log.take(&around, &record)? {
-                Some(Said::Settled(settled)) => self.exactly_once.settled(&settled)?,
-                Some(Said::Ended { epoch, commit, coordinator_epoch }) => {
+            let context = RecordContext { partition, at, coordinated: &self.coordinated };
+            match log.take(&context, &record)? {
+                Some(Effect::Settled(settled)) => self.exactly_once.settled(&settled)?,
+                Some(Effect::Ended { epoch, commit, coordinator_epoch }) => {
                     let committed = self.partitions.entry(partition).or_default();
                     committed.markers.insert(epoch, commit);
                     committed.coordinators.insert(epoch.0, (coordinator_epoch, self.now_us));
@@ -219,7 +221,7 @@ impl Scan {
         producer_fencing::check(committed, partition, header)?;
         if header.is_control() {
             let marker = marker(batch).ok_or_else(|| {
-                violation("S18", format!("{partition}: {} is no marker", header.base_offset))
+                violation("S18", format!("{partition}: {} is not a marker", header.base_offset))
             })?;
             let forgets = Some(partition.topic_id) == self.topics.copies
                 || committed.known(header.producer_id).is_none();
@@ -248,14 +250,14 @@ impl Scan {
         Ok(())
     }
 
-    /// Processes the records of a transaction coordinator. `true_end`: the committed end of a
-    /// partition that still exists.
+    /// Processes the records of a transaction coordinator. `committed_end` returns the committed
+    /// end offset of a partition that still exists.
     pub fn take_coordinated(
         &mut self,
         partition: TopicPartition,
         bytes: &Bytes,
         end: Offset,
-        true_end: impl Fn(TopicPartition) -> Option<Offset>,
+        committed_end: impl Fn(TopicPartition) -> Option<Offset>,
     ) -> Verdict {
         for batch in batches(bytes.clone()) {
             let batch = batch.map_err(|error| violation("S25", format!("{partition}: {error}")))?;
@@ -278,7 +280,7 @@ impl Scan {
                 let (at, record) = (record.offset, Record { key, value });
                 let whole = self.whole.entry(partition).or_default();
                 whole.take(at, &record, Kind::Transactions, self.now_us);
-                self.coordinated(&record, &true_end)?;
+                self.coordinated(&record, &committed_end)?;
             }
         }
         Ok(())
@@ -287,17 +289,17 @@ impl Scan {
     fn coordinated(
         &mut self,
         record: &Record,
-        true_end: &impl Fn(TopicPartition) -> Option<Offset>,
+        committed_end: &impl Fn(TopicPartition) -> Option<Offset>,
     ) -> Verdict {
         if record.is_opening() {
             return Ok(());
         }
-        // A log of one record gives the state that the record holds.
+        // Replaying this record alone decodes the state that it contains.
         let mut loader = TransactionLoader::new();
         let said = loader.replay(0, record).and_then(|()| loader.state());
         let said = said.map_err(|error| violation("S22", error.to_string()))?;
         for (id, transaction) in said {
-            self.decided(&id, &transaction, true_end)?;
+            self.decided(&id, &transaction, committed_end)?;
         }
         Ok(())
     }
@@ -306,7 +308,7 @@ impl Scan {
         &mut self,
         id: &str,
         transaction: &Transaction,
-        true_end: &impl Fn(TopicPartition) -> Option<Offset>,
+        committed_end: &impl Fn(TopicPartition) -> Option<Offset>,
     ) -> Verdict {
         let epoch = (transaction.producer_id, transaction.producer_epoch);
         let processes = self.coordinated.processes.entry(id.to_owned()).or_default();
@@ -329,7 +331,7 @@ impl Scan {
             && is_complete
             && state.decision().is_some()
         {
-            atomicity::check_complete(self, id, of, true_end)?;
+            atomicity::check_complete(self, id, of, committed_end)?;
         }
         Ok(())
     }
@@ -344,12 +346,12 @@ impl Scan {
         atomicity::check_told(&self.coordinated, producer, commit)
     }
 
-    /// The end of a coordinator's log, if all of it was read.
+    /// The end offset of a compacted partition, if all of its records were scanned.
     pub fn whole_end(&self, partition: TopicPartition) -> Option<Offset> {
-        self.whole.get(&partition).filter(|whole| !whole.has_gap).map(Whole::end)
+        self.whole.get(&partition).filter(|whole| !whole.has_gap).map(FullHistory::end)
     }
 
-    /// Compares a replica of a coordinator's log with all committed records.
+    /// Compares a replica of a compacted partition with all committed records.
     pub fn compare_whole(
         &self,
         partition: TopicPartition,
@@ -376,7 +378,7 @@ impl Scan {
         Ok(markers::count_removed(committed, replica))
     }
 
-    /// Checks the answer of a partition's leader that a transaction has ended there.
+    /// Checks a partition leader's response that it has written a transaction's marker.
     pub fn told_ended(&self, told: &ToldEnded) -> Verdict {
         producer_fencing::check_coordinator(self, told)
     }
@@ -391,12 +393,12 @@ impl Scan {
         stable_offset::check_read(&self.coordinated, partition, header)
     }
 
-    /// Compares the copies with their input, when all transactions are decided.
+    /// Compares the copiers' output with their input. Call it when all transactions are decided.
     pub fn compare_copies(&self) -> Verdict {
         self.exactly_once.compare(&self.coordinated)
     }
 
-    /// Open transactions, according to coordinators and partitions.
+    /// Describes a transaction that is still open in a partition or at its coordinator.
     pub fn unended(&self) -> Option<String> {
         let open = self.partitions.iter().find(|(_, committed)| !committed.open.is_empty());
         if let Some((partition, committed)) = open {
@@ -416,19 +418,20 @@ impl Scan {
 }
 
 impl Committed {
-    /// A producer that every replica has to know.
+    /// The state of a producer that every replica must know, because its last batch has not been
+    /// deleted.
     pub(super) fn known(&self, producer_id: i64) -> Option<&Producer> {
         self.producers.get(&producer_id).filter(|producer| producer.last_offset >= self.start)
     }
 
-    /// Last stable offset.
+    /// The first offset of the oldest open transaction, or else the end offset.
     pub(super) fn last_stable_offset(&self) -> Offset {
         self.open.values().copied().fold(self.end, Offset::min)
     }
 
     fn written(&mut self, header: &BatchHeader) {
         let epoch = (header.producer_id, header.producer_epoch);
-        let records = i32::try_from(header.last_offset_delta).expect("a few") + 1;
+        let records = i32::try_from(header.last_offset_delta).expect("the number is small") + 1;
         let next_sequence = Some(header.base_sequence + records);
         let last_offset = header.last_offset();
         let producer = Producer { epoch: header.producer_epoch, next_sequence, last_offset };

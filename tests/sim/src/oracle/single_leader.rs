@@ -15,7 +15,8 @@ pub(super) struct Leaders {
 }
 
 impl Leaders {
-    /// Whether a leader is known to have appended this record.
+    /// Whether this is the record that was appended at this offset and epoch, or `None` if none is
+    /// known.
     pub(super) fn knows(
         &self,
         partition: TopicPartition,
@@ -49,7 +50,7 @@ pub(super) fn check(
             Entry::Occupied(entry) if *entry.get() == mark.hash => {}
             Entry::Occupied(_) => {
                 let text = format!(
-                    "node {node} has something else at {offset} of {partition} in epoch {} than another",
+                    "node {node} differs from another replica at {offset} of {partition} in epoch {}",
                     mark.epoch
                 );
                 return Err(violation("S7", text));

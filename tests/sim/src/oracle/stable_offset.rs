@@ -12,7 +12,7 @@ pub(super) fn check(scan: &Scan, partition: TopicPartition, shown: Offset) -> Ve
     let Some(committed) = scan.partitions.get(&partition) else { return Ok(()) };
     let stable = committed.last_stable_offset();
     require(shown <= stable, "S20", || {
-        format!("{partition}: readers are shown {shown}, decided is up to {stable}")
+        format!("{partition}: the reported last stable offset {shown} is above {stable}")
     })
 }
 
@@ -27,7 +27,7 @@ pub(super) fn check_read(
     let decision = coordinated.decisions.get(&(header.producer_id, header.producer_epoch + 1));
     require(decision.is_some_and(|decision| decision.commit), "S20", || {
         format!(
-            "{partition}: a reader was given {} of producer {} in epoch {}; decided was {decision:?}",
+            "{partition}: a reader was given {} of producer {} in epoch {}, but the decision was {decision:?}",
             header.base_offset, header.producer_id, header.producer_epoch
         )
     })

@@ -19,7 +19,7 @@ pub(super) fn check((before, after): (&Image, &Image), figures: &mut Figures) ->
     } else if defaults.is_empty() {
         return Ok(());
     }
-    // A mirror's copy has the values of its source.
+    // A mirrored topic has the settings of its source, so it is skipped.
     for topic in after.topics().filter(|topic| after.mirrored(topic.id).is_none()) {
         let config = topic.config;
         let effective = [

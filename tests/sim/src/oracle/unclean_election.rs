@@ -4,19 +4,20 @@
 use tidemark_controller::Image;
 use tidemark_protocol::{NodeId, TopicPartition};
 
-use super::{Ghost, Verdict, require};
+use super::{Model, Verdict, require};
 
-/// A partition has changed. Without a leader its logs stood still, so they can be compared now.
-pub(super) fn check(ghost: &mut Ghost, partition: TopicPartition, before: &Image) -> Verdict {
-    let Some(leader) = ghost.metadata.partition(partition).and_then(|it| it.leader) else {
+/// Called after a partition has changed. Its logs could not change while it had no leader, so they
+/// can still be compared.
+pub(super) fn check(model: &mut Model, partition: TopicPartition, before: &Image) -> Verdict {
+    let Some(leader) = model.metadata.partition(partition).and_then(|it| it.leader) else {
         return Ok(());
     };
-    let Some(was) = before.partition(partition).filter(|_| ghost.unclean.remove(&partition)) else {
+    let Some(was) = before.partition(partition).filter(|_| model.unclean.remove(&partition)) else {
         return Ok(());
     };
     let position = |node: NodeId| {
-        let shadow = ghost.replicas.get(&(node, partition)).filter(|it| it.is_running)?;
-        Some((shadow.marks.iter().flatten().next_back()?.epoch, shadow.end()))
+        let replica = model.replicas.get(&(node, partition)).filter(|it| it.is_running)?;
+        Some((replica.marks.iter().flatten().next_back()?.epoch, replica.end()))
     };
     let live = was.replicas.iter().copied().filter(|node| before.is_eligible(*node));
     let Some(best) = live.max_by_key(|node| position(*node)) else { return Ok(()) };

@@ -14,52 +14,53 @@ use super::{Verdict, require};
 /// The brokers that may have lost data.
 #[derive(Clone, Debug, Default)]
 pub struct Loss {
-    /// Crashed and not registered since, so the controller may not know.
+    /// Nodes that have crashed and not registered since, so the controller may not know of the
+    /// crash.
     unheard: BTreeSet<NodeId>,
     /// The process that runs on each node. A registration of a dead process may still be committed,
     /// which says nothing about how it ended.
     running: BTreeMap<NodeId, IncarnationId>,
-    /// Replicas that may lack an unknown part.
+    /// Replicas that may have lost records.
     flagged: BTreeSet<(NodeId, TopicPartition)>,
-    /// Epoch with which a broker that had crashed registered.
+    /// The epoch with which each broker registered after its last crash.
     unclean_epochs: BTreeMap<NodeId, BrokerEpoch>,
 }
 
 impl Loss {
-    /// A process runs.
+    /// Records the start of a process.
     pub fn started(&mut self, node: NodeId, incarnation: IncarnationId) {
         self.running.insert(node, incarnation);
     }
 
-    /// The process ended without a clean shutdown.
+    /// Records that a process ended without a clean shutdown.
     pub fn crashed(&mut self, node: NodeId) {
         self.running.remove(&node);
         self.unheard.insert(node);
     }
 
-    /// The page cache, or the whole disk, may be lost.
+    /// Records a crash that may have lost the page cache or the whole disk.
     pub fn lost(&mut self, node: NodeId, partitions: impl IntoIterator<Item = TopicPartition>) {
         self.crashed(node);
         self.flagged.extend(partitions.into_iter().map(|partition| (node, partition)));
     }
 
-    /// One replica may lack records although its process continues.
+    /// Records that one replica may have lost records although its process continues.
     pub fn lost_replica(&mut self, node: NodeId, partition: TopicPartition) {
         self.flagged.insert((node, partition));
     }
 
-    /// Whether this replica may lack something.
+    /// Whether this replica may have lost records.
     pub fn is_flagged(&self, node: NodeId, partition: TopicPartition) -> bool {
         self.flagged.contains(&(node, partition))
     }
 
     /// Whether the node crashed and has not registered since.
-    pub fn is_unheard(&self, node: NodeId) -> bool {
+    pub fn has_unreported_crash(&self, node: NodeId) -> bool {
         self.unheard.contains(&node)
     }
 
-    /// The replica has caught up, or was removed.
-    pub fn forgive(&mut self, node: NodeId, partition: TopicPartition) {
+    /// Records that a replica has caught up or was removed.
+    pub fn clear_loss(&mut self, node: NodeId, partition: TopicPartition) {
         self.flagged.remove(&(node, partition));
     }
 
@@ -68,7 +69,8 @@ impl Loss {
         self.running.get(&node) == Some(&incarnation)
     }
 
-    /// The running broker has registered, so the controller knows of the crash.
+    /// Called when a running broker registers. If it had crashed, checks that the controller has
+    /// removed it from all ISRs.
     pub(super) fn registered(
         &mut self,
         node: NodeId,

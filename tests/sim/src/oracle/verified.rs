@@ -13,7 +13,7 @@ pub(super) fn check(
     let epoch = (header.producer_id, header.producer_epoch);
     require(coordinated.joined.contains(&(epoch, partition)), "S19", || {
         format!(
-            "{partition}: {epoch:?} has written at {}, and its coordinator does not know",
+            "{partition}: {epoch:?} has written at {} without its coordinator's knowledge",
             header.base_offset
         )
     })

@@ -24,7 +24,7 @@ pub fn check(
     let end = broker.readable_end(partition, fetch.leader_epoch, fetch.isolation, fetch.has_rack);
     let may_wait = end.is_some_and(|end| end <= fetch.offset)
         || broker.has_acknowledged_early(partition)
-        // It reads no more requests.
+        // A broker that is shutting down reads no more requests.
         || broker.is_terminated();
     require(may_wait, "S30", || match end {
         Some(end) => format!("node {node} can read {partition} to {end}, but {fetch:?} waits"),

@@ -3,7 +3,7 @@
 
 use tidemark_protocol::Offset;
 
-use super::{Observed, ReplicaKey, Verdict, ghost::Led, require};
+use super::{Observed, ReplicaKey, Verdict, model::Led, require};
 
 pub(super) fn check(
     (node, partition): ReplicaKey,
@@ -13,13 +13,13 @@ pub(super) fn check(
 ) -> Verdict {
     let shown = seen.shown_watermark <= seen.high_watermark;
     require(shown, "S9", || {
-        format!("node {node} shows more of {partition} than is committed: {seen:?}")
+        format!("node {node} exposes uncommitted records of {partition}: {seen:?}")
     })?;
     let epoch = |led: &Option<Led>| led.as_ref().map(|led| led.epoch);
     let is_same = seen.led.is_some() && epoch(led_before) == epoch(&seen.led);
     require(!is_same || seen.high_watermark >= watermark_before, "S9", || {
         format!(
-            "node {node} leads {partition} and takes its watermark back from {watermark_before} to {}",
+            "node {node} leads {partition} and lowers its high watermark from {watermark_before} to {}",
             seen.high_watermark
         )
     })

@@ -10,22 +10,22 @@ use std::{
 
 use super::run::{Failed, Outcome};
 
-/// Seeds that run on threads of their own. Yields their outcomes as they end.
+/// Runs seeds, each on its own thread, and yields their outcomes as they finish.
 pub struct Batch<S> {
     seeds: S,
     threads: usize,
     timeout: Duration,
     run: Arc<dyn Fn(u64) -> Outcome + Send + Sync>,
-    /// The deadline of each seed that runs.
+    /// The deadline of each running seed.
     running: BTreeMap<u64, Instant>,
     ended: (mpsc::Sender<Outcome>, mpsc::Receiver<Outcome>),
 }
 
 impl<S: Iterator<Item = u64>> Batch<S> {
-    /// A seed that takes longer than `timeout` of real time fails as [`Failed::Hung`]. Nothing can
-    /// stop its thread, so that goes on until the process ends.
+    /// A seed that takes longer than `timeout` of real time fails as [`Failed::Hung`]. Its thread
+    /// cannot be stopped, so it runs until the process exits.
     ///
-    /// `threads`: by default, one for each processor.
+    /// `threads` defaults to one per processor.
     pub fn new(
         seeds: S,
         threads: Option<NonZero<usize>>,
@@ -54,7 +54,7 @@ impl<S: Iterator<Item = u64>> Iterator for Batch<S> {
             let left = deadline.saturating_duration_since(Instant::now());
             let hung = |_| Outcome::unfinished(oldest, Failed::Hung(self.timeout));
             let outcome = self.ended.1.recv_timeout(left).unwrap_or_else(hung);
-            // A seed that was given up may still end.
+            // A seed that has already been reported as hung may still finish.
             if self.running.remove(&outcome.seed).is_some() {
                 return Some(outcome);
             }

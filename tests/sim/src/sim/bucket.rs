@@ -1,7 +1,8 @@
-//! Runs with a bucket: its settings, and what the oracles are told of it.
+//! The bucket of a run: its settings, and the events that its oracles receive.
 //!
-//! Such a run also has an auditor, who reads old records while the faults last. After the cluster has
-//! recovered, the backup must catch up. Then all disks are lost, and a new cluster is restored.
+//! A run with a bucket also has an auditor, which reads old records while faults are injected.
+//! After the cluster has recovered, the backup must catch up. Then all disks are lost, and a new
+//! cluster is restored.
 
 mod audit;
 mod faults;
@@ -53,15 +54,16 @@ pub struct BucketShape {
     has_faults: bool,
     /// The value of `bucket_offload_when_full`.
     pub offload_when_full: &'static str,
-    /// The bytes that a node can upload in a second while the faults last.
+    /// The upload bandwidth of each node in bytes per second, while faults are injected.
     bandwidth: Option<u64>,
     damages_objects: bool,
-    /// Whether nodes start with a store of their own.
+    /// Whether a node is sometimes restarted with a private, empty store.
     has_strays: bool,
 }
 
 impl BucketShape {
-    /// Draws one, and gives the topics of `shape` their local retention.
+    /// Draws the bucket's settings at random, and sets the local retention of the topics in
+    /// `shape`.
     pub(super) fn draw(shape: &mut Shape, random: &mut Random) -> Self {
         if shape.kept.is_empty() && !random.one_in(3) {
             shape.keep(random);
@@ -102,7 +104,8 @@ impl BucketShape {
         (self.lag_ms * 12).max(10_000)
     }
 
-    /// The bucket of a node's next process. Each of its downloads holds a clone of `downloads`.
+    /// Opens the bucket for a node's next process. Each of its downloads holds a clone of
+    /// `downloads`.
     pub(super) fn open(&self, node: &Node, seed: u64, downloads: Arc<()>) -> Option<Bucket> {
         let (store, disk) = (node.store.clone()?, node.disk.clone());
         let random = Mutex::new(Random::new(seed));
@@ -112,19 +115,19 @@ impl BucketShape {
     }
 }
 
-/// The bucket of a run, and what the oracles know of it.
+/// The object store of a run, and the state of its oracles.
 pub struct Backup {
     shape: BucketShape,
     pub(super) store: SimStore,
     pub(super) chains: Chains,
     pub(super) tiers: Tiers,
     uploads: Uploads,
-    /// The node that has a store of its own, which no oracle looks at.
+    /// The node that currently runs with a private store, which no oracle checks.
     stray: Option<(NodeId, SimStore)>,
-    /// When the weather changes next, and when objects are next damaged or put back.
-    weather_us: Micros,
+    /// When the store's condition changes next, and when objects are next damaged or put back.
+    condition_us: Micros,
     damage_us: Micros,
-    /// The bucket at some moment, to restore from.
+    /// A snapshot of the bucket from which the new cluster is restored.
     snapshot: Option<(Objects, Source)>,
     snapshot_us: Micros,
 }
@@ -136,7 +139,7 @@ struct Source {
 }
 
 impl Backup {
-    /// For a run with faults for so many `seconds`.
+    /// Creates the store for a run that injects faults for `seconds`.
     pub(super) fn new(
         (shape, skews_ms): (BucketShape, &[i64]),
         random: &mut Random,
@@ -155,7 +158,7 @@ impl Backup {
             uploads: Uploads::default(),
             stray: None,
             damage_us: if shape.damages_objects { 0 } else { Micros::MAX },
-            weather_us: if shape.has_faults { 0 } else { Micros::MAX },
+            condition_us: if shape.has_faults { 0 } else { Micros::MAX },
             snapshot: None,
             snapshot_us: if is_sudden { snapshot_us } else { Micros::MAX },
         }
@@ -173,20 +176,20 @@ impl World {
     }
 
     /// Applies the writes that are due. Called before each step.
-    pub(super) fn tend_store(&mut self) -> Verdict {
+    pub(super) fn apply_store_writes(&mut self) -> Verdict {
         let Some(backup) = &mut self.backup else { return Ok(()) };
         let (store, now_us) = (backup.store.clone(), self.core.now_us());
         backup.tiers.set_time(now_us);
-        backup.tend_stray();
+        backup.apply_stray_writes();
         if now_us >= backup.snapshot_us {
             backup.snapshot_us = Micros::MAX;
             backup.take_snapshot(now_us);
         }
-        if now_us >= backup.weather_us {
-            self.change_weather();
+        if now_us >= backup.condition_us {
+            self.change_store_condition();
         }
         if now_us >= self.backup().damage_us {
-            self.tend_objects();
+            self.damage_objects();
         }
         let mut state = store.lock();
         if !self.are_faults_on {
@@ -201,8 +204,8 @@ impl World {
     fn apply(&mut self, write: Write, state: &mut State) -> Verdict {
         let (Write { node, change, sent_ms, done }, now_ms) = (write, state.now_ms());
         let State { objects, damaged, confirmed, failures, .. } = state;
-        let has_ghost = self.quorum_leaders.is_none();
-        let Self { backup, core, ghost, .. } = self;
+        let has_model = self.quorum_leaders.is_none();
+        let Self { backup, core, model, .. } = self;
         let Backup { chains, tiers, uploads, .. } = backup.as_mut().expect("the run has a bucket");
         let mut is_new = true;
         match change {
@@ -214,19 +217,19 @@ impl World {
                 if let Some(commit) = chains.created(&name, objects, now_ms)? {
                     core.figures.check("manifests");
                     core.note(Who::Node(node), "manifest", [0, 0], || commit.to_string());
-                    if has_ghost {
+                    if has_model {
                         uploads.committed(&commit, now_ms);
-                        tiers.committed(ghost, &commit, objects)?;
+                        tiers.committed(model, &commit, objects)?;
                     }
                 } else if let Some(cut) = chains.cut_created(&name, objects) {
                     core.figures.check("cuts");
                     core.note(Who::Node(node), "cut", [0, 0], || format!("{cut:?}"));
-                    if has_ghost {
-                        tiers.cut(ghost, chains, &cut)?;
+                    if has_model {
+                        tiers.cut(model, chains, &cut)?;
                     }
-                } else if has_ghost {
+                } else if has_model {
                     let failures = failures.get(&node).copied().unwrap_or(0);
-                    uploads.created(ghost, (node, failures), (&name, sent_ms))?;
+                    uploads.created(model, (node, failures), (&name, sent_ms))?;
                 }
             }
             Change::Delete(names) => {
@@ -240,35 +243,36 @@ impl World {
                     }
                 }
             }
-            Change::Refused(name) if has_ghost => tiers.refused(ghost, chains, node, &name)?,
+            Change::Refused(name) if has_model => tiers.refused(model, chains, node, &name)?,
             Change::Refused(_) => {}
         }
-        // An error means that its process has ended.
+        // An error means that the writer's process has ended.
         done.send(is_new).ok();
         Ok(())
     }
 
-    /// Tells the bucket's oracles what a node's step has changed. Called before the scan.
+    /// Passes the changes of a node's step to the bucket's oracles. Called before the scan.
     pub(super) fn observe_tiers(&mut self, id: NodeId) -> Verdict {
-        let Self { backup: Some(backup), ghost, core, nodes, unscanned, .. } = self else {
+        let Self { backup: Some(backup), model, core, nodes, unscanned, .. } = self else {
             return Ok(());
         };
         let Some(broker) = nodes[&id].process().map(|process| &process.broker) else {
             return Ok(());
         };
-        if backup.chains.follow(&ghost.metadata.image, backup.store.lock().now_ms()) {
+        if backup.chains.follow(&model.metadata.image, backup.store.lock().now_ms()) {
             let store = backup.store.lock();
             let stored = (&backup.chains, |name: &str| store.is_lost_unread(name));
-            backup.tiers.follow(&ghost.metadata.image, stored, &mut core.figures)?;
+            backup.tiers.follow(&model.metadata.image, stored, &mut core.figures)?;
         }
         for partition in unscanned.iter() {
-            backup.tiers.archive(ghost, broker, (id, *partition));
+            backup.tiers.archive(model, broker, (id, *partition));
         }
-        let mut begun = ghost.begun.iter();
-        begun.try_for_each(|(key, start)| backup.tiers.begun(ghost, broker, *key, *start))
+        let mut begun = model.begun.iter();
+        begun.try_for_each(|(key, start)| backup.tiers.begun(model, broker, *key, *start))
     }
 
-    /// In an epilogue, the oracles have the newest metadata of any node.
+    /// Gives the bucket's oracles a node's metadata. In an epilogue the model is no longer updated,
+    /// so they use the newest metadata of any node.
     pub(super) fn observe_metadata(&mut self, id: NodeId) {
         if let (Some(backup), Some(process)) = (&mut self.backup, self.nodes[&id].process()) {
             backup.chains.follow(&process.broker.image(), backup.store.lock().now_ms());

@@ -19,20 +19,22 @@ use crate::{
         client::ClientId,
         core::{MS, Micros},
         message::all_frames,
-        network::{Address, ConnectionId, Delivery, Parcel},
+        network::{Address, ConnectionId, Delivery, Packet},
         world::World,
     },
 };
 
-/// May do anything.
+/// The client id of the operator, which has all permissions.
 pub(super) const OPERATOR: ClientId = 201;
-/// An ordinary user, whose fetches go through the oracles of all clients.
+/// The client id of the auditor. It is an ordinary user, whose fetches are checked like those of
+/// all other clients.
 pub(super) const AUDITOR: ClientId = 202;
-/// How long a broker may work on a request, or on a step of a restore, which reads many tiny objects.
+/// How long a broker may work on a step of a restore, which reads many tiny objects, and on any
+/// other request.
 pub(super) const RESTORE_TIMEOUT_MS: u32 = 30_000;
 pub(super) const TIMEOUT_MS: u32 = 4_000;
 
-/// The response, unless an oracle has ended the run meanwhile.
+/// The response to a call, or the violation that an oracle found while the call was waiting.
 pub(super) type Called<T> = Result<Result<T, Failure>, Violation>;
 
 pub(super) struct Call {
@@ -65,7 +67,7 @@ impl World {
         Ok(frame.and_then(|frame| decode(&frame)))
     }
 
-    /// With a rack, a follower may serve it.
+    /// Fetches as the auditor. If a rack is given, a follower may serve the fetch.
     pub(super) fn fetch(
         &mut self,
         (node, rack): (NodeId, Option<String>),
@@ -124,19 +126,19 @@ impl World {
     }
 
     pub(super) fn deliver_to_script(&mut self, delivery: Delivery) {
-        let Delivery { connection, to, parcel, .. } = delivery;
+        let Delivery { connection, to, packet, .. } = delivery;
         let call = self.call.as_mut().filter(|call| call.connection == connection);
         let Some(call) = call else { return };
-        match parcel {
-            Parcel::Accepted => {
+        match packet {
+            Packet::Accepted => {
                 for message in
                     [Bytes::copy_from_slice(&Preface::OURS.encode()), call.request.clone()]
                 {
                     self.net.send(&mut self.core, connection, to, message);
                 }
             }
-            Parcel::Message(message) => call.response = all_frames(&message).next().map(Ok),
-            Parcel::Closed | Parcel::Open => call.response = Some(unanswered()),
+            Packet::Message(message) => call.response = all_frames(&message).next().map(Ok),
+            Packet::Closed | Packet::Open => call.response = Some(unanswered()),
         }
     }
 }

@@ -35,44 +35,46 @@ use self::{
 use super::{
     core::{Core, Event, MS, Micros},
     message::{Message, all_frames},
-    network::{Address, ConnectionId, Delivery, Network, Parcel},
+    network::{Address, ConnectionId, Delivery, Network, Packet},
     shape::is_plain,
 };
 use crate::history::Partition;
 
-/// Names a client; in a history, its process.
+/// Identifies a client. It is also the client's process id in the history.
 pub type ClientId = u32;
 
-/// How long an answer is waited for.
-const ANSWER_US: Micros = 1_500 * MS;
-/// How long a coordinator or the controller may take: longer than its client waits.
+/// How long a client waits for a response.
+const RESPONSE_TIMEOUT_US: Micros = 1_500 * MS;
+/// The timeout that requests pass to a coordinator or the controller. It is longer than the client
+/// itself waits.
 const BROKER_TIMEOUT_MS: u32 = 3_000;
-/// How old a client lets its knowledge of topics become.
+/// The age at which a client refreshes its metadata.
 const METADATA_AGE_US: Micros = 1_000 * MS;
-/// How long a client waits before it looks for leaders again.
+/// How long a client backs off before it refreshes its metadata after an error.
 pub const REFRESH_US: Micros = 80 * MS;
 
-/// So many of a thousand clients produce and fetch in Kafka's protocol.
+/// This many of a thousand clients produce and fetch over the Kafka protocol.
 const KAFKA_PER_MILLE: u64 = 400;
-/// So many of a thousand fetches of consumers and readers wait for records, and for how long at most.
+/// How many of a thousand fetches use long polling, and the limit on their wait.
 const WAITS_PER_MILLE: u64 = 400;
 const WAIT_MS_MAX: u64 = 500;
 
-/// How a question ended.
+/// The outcome of a request.
 #[derive(Debug)]
-pub enum Answer {
+pub enum Reply {
     Response(Response),
     Refused(Failure),
-    /// It is unknown whether it was carried out.
+    /// No response arrived, so it is unknown whether the request took effect.
     Lost,
 }
 
-impl Answer {
+impl Reply {
     fn of(outcome: Result<Response, Failure>) -> Self {
         outcome.map_or_else(Self::Refused, Self::Response)
     }
 
-    /// Whether the broker may have acted on the request although it did not say so: the shipped rule.
+    /// Whether the request may have taken effect although it did not succeed. This uses the real
+    /// client's rule.
     pub fn is_indeterminate(&self) -> bool {
         match self {
             Self::Response(_) => false,
@@ -98,36 +100,37 @@ fn refused(failure: &Failure) -> RequestError {
 struct Link {
     connection: ConnectionId,
     is_open: bool,
-    /// What is sent once it is open.
+    /// The messages to send when the connection has opened.
     waiting: Vec<(Correlation, Message)>,
 }
 
-/// A request without an answer.
+/// A request that awaits its response.
 #[derive(Debug)]
-struct Question {
+struct PendingRequest {
     request: Request,
     connection: ConnectionId,
     deadline_us: Micros,
 }
 
-/// A client's connections, its questions, and what it knows of the cluster.
+/// A client's connections, its outstanding requests, and its cached metadata.
 #[derive(Debug)]
 pub struct Caller {
     pub id: ClientId,
     links: BTreeMap<(NodeId, Protocol), Link>,
     next: Correlation,
-    asked: BTreeMap<Correlation, Question>,
+    asked: BTreeMap<Correlation, PendingRequest>,
     pub topics: Vec<TopicView>,
     learned_us: Micros,
     learned_index: u64,
     nodes: Vec<NodeId>,
-    /// Whether it produces and fetches in Kafka's protocol. Drawn with its first request.
+    /// Whether the client produces and fetches over the Kafka protocol. This is drawn at its first
+    /// request.
     speaks_kafka: Option<bool>,
     rack: Rack,
 }
 
-/// What a client acts through.
-pub struct Reach<'a> {
+/// The parts of the simulation that a client uses.
+pub struct ClientIo<'a> {
     pub core: &'a mut Core,
     pub net: &'a mut Network,
 }
@@ -148,28 +151,29 @@ impl Caller {
         }
     }
 
-    /// A consumer that may name a rack in its fetches.
+    /// Creates the caller of a consumer, which may have a rack.
     fn in_any_rack(id: ClientId, nodes: Vec<NodeId>, core: &mut Core) -> Self {
         Self { rack: Rack::draw(&nodes, core), ..Self::new(id, nodes) }
     }
 
-    /// Asks a node. The answer, or that there is none, comes under the number given back.
-    pub fn ask(&mut self, to: NodeId, request: Request, reach: &mut Reach<'_>) -> Correlation {
-        self.ask_within(ANSWER_US, to, request, reach)
+    /// Sends a request to a node, and returns the correlation id under which its outcome is
+    /// reported.
+    pub fn ask(&mut self, to: NodeId, request: Request, io: &mut ClientIo<'_>) -> Correlation {
+        self.ask_within(RESPONSE_TIMEOUT_US, to, request, io)
     }
 
-    /// Asks a node, and waits so long for the answer.
+    /// Like [`Self::ask`], with another timeout.
     pub fn ask_within(
         &mut self,
-        patience_us: Micros,
+        timeout_us: Micros,
         to: NodeId,
         request: Request,
-        reach: &mut Reach<'_>,
+        io: &mut ClientIo<'_>,
     ) -> Correlation {
         let correlation = self.next;
         self.next += 1;
         let from = Address::Client(self.id);
-        let Reach { core, net } = reach;
+        let ClientIo { core, net } = io;
         let speaks_kafka = *self.speaks_kafka.get_or_insert_with(|| core.chance(KAFKA_PER_MILLE));
         let translated = speaks_kafka
             .then(|| kafka::records::translate(&request, &self.topics, self.rack.name(), core));
@@ -183,102 +187,105 @@ impl Caller {
             Request::Kafka(request) => kafka::encode(self.id, correlation, request),
             request => native::encode(correlation, request, self.rack.name()),
         };
-        let (connection, deadline_us) = (link.connection, core.now_us() + patience_us);
-        self.asked.insert(correlation, Question { request, connection, deadline_us });
+        let (connection, deadline_us) = (link.connection, core.now_us() + timeout_us);
+        self.asked.insert(correlation, PendingRequest { request, connection, deadline_us });
         if link.is_open {
             net.send(core, connection, from, message);
         } else {
             link.waiting.push((correlation, message));
         }
-        core.after(patience_us, Event::Client { client: self.id, timer: 0 });
+        core.after(timeout_us, Event::Client { client: self.id, timer: 0 });
         correlation
     }
 
-    /// Asks any node where the leaders are.
-    pub fn refresh(&mut self, reach: &mut Reach<'_>) -> Correlation {
-        self.ask_anybody(Request::Metadata, reach)
+    /// Requests metadata from a random node.
+    pub fn refresh(&mut self, io: &mut ClientIo<'_>) -> Correlation {
+        self.ask_any_node(Request::Metadata, io)
     }
 
-    /// Asks any node.
-    pub fn ask_anybody(&mut self, request: Request, reach: &mut Reach<'_>) -> Correlation {
-        let node = *reach.core.random.pick(&self.nodes);
-        self.ask(node, request, reach)
+    /// Sends a request to a random node.
+    pub fn ask_any_node(&mut self, request: Request, io: &mut ClientIo<'_>) -> Correlation {
+        let node = *io.core.random.pick(&self.nodes);
+        self.ask(node, request, io)
     }
 
-    /// Gives up the connection that a question went over, as the shipped client does when no answer comes.
+    /// Closes a request's connection, as the real client does on a timeout. Returns the outcomes of
+    /// all requests on it.
     pub fn give_up(
         &mut self,
         correlation: Correlation,
-        reach: &mut Reach<'_>,
-    ) -> Vec<(Correlation, Answer)> {
-        let Some(&Question { connection, .. }) = self.asked.get(&correlation) else {
+        io: &mut ClientIo<'_>,
+    ) -> Vec<(Correlation, Reply)> {
+        let Some(&PendingRequest { connection, .. }) = self.asked.get(&correlation) else {
             return Vec::new();
         };
-        reach.net.close(reach.core, connection, Address::Client(self.id));
+        io.net.close(io.core, connection, Address::Client(self.id));
         self.lost(connection)
     }
 
-    /// The connection that a question went over breaks: what was sent may arrive all the same, and late.
-    pub fn break_off(&mut self, correlation: Correlation, reach: &mut Reach<'_>) {
-        if let Some(Question { connection, .. }) = self.asked.get(&correlation) {
-            reach.net.reset(reach.core, *connection);
+    /// Breaks a request's connection. Data that was already sent may still arrive, possibly late.
+    pub fn break_off(&mut self, correlation: Correlation, io: &mut ClientIo<'_>) {
+        if let Some(PendingRequest { connection, .. }) = self.asked.get(&correlation) {
+            io.net.reset(io.core, *connection);
         }
     }
 
-    /// The connection that a question went over breaks, and the question arrives `late_us` from now.
-    pub fn abandon(&mut self, correlation: Correlation, late_us: Micros, reach: &mut Reach<'_>) {
-        if let Some(Question { connection, .. }) = self.asked.get(&correlation) {
-            reach.net.abandon(reach.core, *connection, late_us);
+    /// Breaks a request's connection, and delivers the request `late_us` from now.
+    pub fn abandon(&mut self, correlation: Correlation, late_us: Micros, io: &mut ClientIo<'_>) {
+        if let Some(PendingRequest { connection, .. }) = self.asked.get(&correlation) {
+            io.net.abandon(io.core, *connection, late_us);
         }
     }
 
-    /// Takes in what a connection brings, and gives the answers that are in it.
-    pub fn take_in(
+    /// Handles a delivery from the network, and returns the outcomes of the requests that it
+    /// completes.
+    pub fn receive(
         &mut self,
         delivery: Delivery,
-        reach: &mut Reach<'_>,
-    ) -> Vec<(Correlation, Answer)> {
+        io: &mut ClientIo<'_>,
+    ) -> Vec<(Correlation, Reply)> {
         let (connection, from) = (delivery.connection, Address::Client(self.id));
         let found = self.links.iter_mut().find(|(_, link)| link.connection == connection);
         let Some((&(_, protocol), link)) = found else { return Vec::new() };
-        match (delivery.parcel, protocol) {
-            (Parcel::Accepted, _) => {
+        match (delivery.packet, protocol) {
+            (Packet::Accepted, _) => {
                 link.is_open = true;
                 let preface = Message::copy_from_slice(&Preface::OURS.encode());
                 let preface = (protocol == Protocol::Native).then_some(preface);
                 let waiting = link.waiting.drain(..).map(|(_, message)| message);
                 for message in preface.into_iter().chain(waiting) {
-                    reach.net.send(reach.core, connection, from, message);
+                    io.net.send(io.core, connection, from, message);
                 }
                 Vec::new()
             }
-            (Parcel::Message(message), Protocol::Native) => {
-                let answers = all_frames(&message).map(|frame| {
+            (Packet::Message(message), Protocol::Native) => {
+                let replies = all_frames(&message).map(|frame| {
                     let correlation = frame.correlation.into();
-                    (correlation, Answer::of(native::decode(&self.answered(correlation), &frame)))
+                    (correlation, Reply::of(native::decode(&self.on_reply(correlation), &frame)))
                 });
-                answers.collect()
+                replies.collect()
             }
-            (Parcel::Message(message), Protocol::Kafka) => {
-                let answers = kafka::responses(message).map(|(correlation, response)| {
-                    let Request::Kafka(request) = self.answered(correlation) else {
-                        panic!("an answer came over another connection than its request");
+            (Packet::Message(message), Protocol::Kafka) => {
+                let replies = kafka::responses(message).map(|(correlation, response)| {
+                    let Request::Kafka(request) = self.on_reply(correlation) else {
+                        panic!("a response arrived on another connection than its request");
                     };
-                    (correlation, Answer::of(kafka::decode(&request, response)))
+                    (correlation, Reply::of(kafka::decode(&request, response)))
                 });
-                answers.collect()
+                replies.collect()
             }
-            (Parcel::Closed, _) => self.lost(connection),
-            (Parcel::Open, _) => unreachable!("clients do not listen"),
+            (Packet::Closed, _) => self.lost(connection),
+            (Packet::Open, _) => unreachable!("clients do not listen"),
         }
     }
 
-    fn answered(&mut self, correlation: Correlation) -> Request {
-        self.asked.remove(&correlation).expect("a broker answers each request once").request
+    fn on_reply(&mut self, correlation: Correlation) -> Request {
+        self.asked.remove(&correlation).expect("a broker responds to each request once").request
     }
 
-    /// The connection is gone, and with it the answers to what was sent. What was not is known not to be carried out.
-    fn lost(&mut self, connection: ConnectionId) -> Vec<(Correlation, Answer)> {
+    /// Fails all requests on a closed connection. Those that were sent have an unknown outcome, and
+    /// the others have certainly failed.
+    fn lost(&mut self, connection: ConnectionId) -> Vec<(Correlation, Reply)> {
         let mut unsent = Vec::new();
         self.links.retain(|_, link| {
             if link.connection == connection {
@@ -289,61 +296,63 @@ impl Caller {
         let lost: Vec<_> = self
             .asked
             .iter()
-            .filter(|(_, question)| question.connection == connection)
+            .filter(|(_, pending)| pending.connection == connection)
             .map(|(correlation, _)| *correlation)
             .collect();
         lost.into_iter()
             .map(|correlation| {
                 self.asked.remove(&correlation);
-                let answer = if unsent.contains(&correlation) {
-                    Answer::Refused(Failure::new(
+                let reply = if unsent.contains(&correlation) {
+                    Reply::Refused(Failure::new(
                         tidemark_protocol::ErrorCode::NotReady,
                         "no connection",
                     ))
                 } else {
-                    Answer::Lost
+                    Reply::Lost
                 };
-                (correlation, answer)
+                (correlation, reply)
             })
             .collect()
     }
 
-    /// Questions that have waited for too long. Their connections are given up, as the shipped client does.
-    pub fn overdue(&mut self, reach: &mut Reach<'_>) -> Vec<(Correlation, Answer)> {
-        let now_us = reach.core.now_us();
-        let late = self.asked.values().filter(|question| question.deadline_us <= now_us);
-        let mut connections: Vec<_> = late.map(|question| question.connection).collect();
+    /// Fails the requests that have timed out, and closes their connections, as the real client
+    /// does.
+    pub fn overdue(&mut self, io: &mut ClientIo<'_>) -> Vec<(Correlation, Reply)> {
+        let now_us = io.core.now_us();
+        let late = self.asked.values().filter(|pending| pending.deadline_us <= now_us);
+        let mut connections: Vec<_> = late.map(|pending| pending.connection).collect();
         connections.dedup();
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         for connection in connections {
-            reach.net.close(reach.core, connection, Address::Client(self.id));
-            answers.extend(self.lost(connection));
+            io.net.close(io.core, connection, Address::Client(self.id));
+            replies.extend(self.lost(connection));
         }
-        answers
+        replies
     }
 
-    /// Remembers where topics are. An answer older than what is known changes nothing, as in the shipped client.
-    pub fn learn(&mut self, index: u64, topics: Vec<TopicView>, reach: &Reach<'_>) {
+    /// Caches the metadata of topics. Like the real client, it ignores metadata that is older than
+    /// the cache.
+    pub fn learn(&mut self, index: u64, topics: Vec<TopicView>, io: &ClientIo<'_>) {
         if index >= self.learned_index {
             self.learned_index = index;
             self.topics = topics;
-            self.learned_us = reach.core.now_us();
+            self.learned_us = io.core.now_us();
         }
     }
 
-    /// Whether what it knows of topics is old, or nothing.
-    pub fn is_stale(&self, reach: &Reach<'_>) -> bool {
-        self.topics.is_empty() || reach.core.now_us() - self.learned_us > METADATA_AGE_US
+    /// Whether the cached metadata is empty or too old.
+    pub fn is_stale(&self, io: &ClientIo<'_>) -> bool {
+        self.topics.is_empty() || io.core.now_us() - self.learned_us > METADATA_AGE_US
     }
 
-    /// Leader and epoch of a partition, as far as is known.
+    /// The leader and leader epoch of a partition, according to the cached metadata.
     pub fn leader(&self, partition: TopicPartition) -> Option<(NodeId, LeaderEpoch)> {
         let topic = self.topics.iter().find(|topic| topic.id == partition.topic_id)?;
         let (leader, epoch) = topic.partitions.get(partition.partition as usize)?;
         Some(((*leader)?, *epoch))
     }
 
-    /// Every partition of every topic known that is for those who know nothing of coordinators.
+    /// All known partitions of the plain topics, which are used without groups or transactions.
     pub fn partitions(&self) -> Vec<TopicPartition> {
         let plain = self.topics.iter().filter(|topic| is_plain(&topic.name));
         plain.flat_map(partitions_of).collect()
@@ -363,7 +372,7 @@ impl Caller {
         *leader
     }
 
-    /// The metadata that it has learned last.
+    /// The index of the cached metadata.
     pub fn metadata_index(&self) -> u64 {
         self.learned_index
     }
@@ -374,7 +383,8 @@ fn partitions_of(topic: &TopicView) -> impl Iterator<Item = TopicPartition> + us
     (0..).take(count).map(move |partition| TopicPartition { topic_id, partition })
 }
 
-/// How long a fetch waits for records. The client must send nothing else to that broker meanwhile.
+/// Draws how long a fetch waits for records. The client must send nothing else to that broker
+/// meanwhile.
 fn draw_wait_ms(core: &mut Core) -> u32 {
     let wait_ms = if core.chance(WAITS_PER_MILLE) { core.draw(1, WAIT_MS_MAX) } else { 0 };
     u32::try_from(wait_ms).expect("less than a second")
@@ -385,7 +395,7 @@ pub fn user_name(id: ClientId) -> String {
     format!("client-{id}")
 }
 
-/// A partition as a history names it: by the topic's id, since names come back.
+/// The name of a partition in the history. It uses the topic's id, because topic names are reused.
 pub fn named(partition: TopicPartition) -> Partition {
     Partition::new(topic_name(partition.topic_id), partition.partition)
 }

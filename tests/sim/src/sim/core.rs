@@ -24,30 +24,30 @@ pub const MS: Micros = 1_000;
 /// One second.
 pub const SECOND: Micros = 1_000_000;
 
-/// Something that is going to happen.
+/// A scheduled event.
 #[derive(Debug)]
 pub enum Event {
-    /// The next parcel of one direction of a connection arrives.
+    /// The next packet in one direction of a connection arrives.
     Arrive { connection: ConnectionId, lane: usize },
-    /// A connection that was dialled has not been accepted for too long.
+    /// A connection attempt times out.
     DialTimeout { connection: ConnectionId },
-    /// What was sent in one direction has been held up for too long.
+    /// The data in one direction has been blocked for so long that the sender's TCP gives up.
     Unacknowledged { connection: ConnectionId, lane: usize, since_us: Micros },
-    /// A node set itself a timer, in one life of its process.
-    Node { node: NodeId, life: u64, timer: NodeTimer },
-    /// A client set itself a timer.
+    /// A timer of one incarnation of a node expires.
+    Node { node: NodeId, incarnation: u64, timer: NodeTimer },
+    /// A client's timer expires.
     Client { client: ClientId, timer: u64 },
-    /// It is time for another fault.
+    /// The next random fault is due.
     Fault,
-    /// A fault of limited duration ends.
-    Mend { mend: Mend },
-    /// The clock of the oracles that look at everything.
-    Look,
+    /// A fault ends, or takes its next step.
+    FaultStep(FaultStep),
+    /// The periodic checks of the whole cluster are due.
+    PeriodicCheck,
 }
 
-/// The end of a fault.
+/// A scheduled step of a fault. Most steps end a fault, and the others continue a targeted one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Mend {
+pub enum FaultStep {
     Start {
         node: NodeId,
     },
@@ -67,24 +67,24 @@ pub enum Mend {
     Dns {
         node: NodeId,
     },
-    /// Not the end of a fault but its next step.
+    /// Leadership moves to `to`, while `from` gets no metadata for a while.
     Transfer {
         partition: TopicPartition,
         from: NodeId,
         to: NodeId,
     },
-    /// Another replica is to lead. All nodes learn it at once.
+    /// Leadership moves to `to`, and all nodes learn of it without delay.
     Lead {
         partition: TopicPartition,
         to: NodeId,
     },
-    /// A leader has got ahead of its followers, and one of them is to lead.
+    /// Leadership moves to a follower that has fallen behind `leader`.
     Replace {
         class: FaultClass,
         leader: NodeId,
     },
     Rejoining(Rejoining),
-    /// A node gets an empty disk, if others have all that is on it.
+    /// A node gets an empty disk, if other replicas have all of its data.
     Wipe {
         node: NodeId,
     },
@@ -95,19 +95,18 @@ pub enum Mend {
         node: NodeId,
         class: FaultClass,
     },
-    /// A broker gets no metadata for so long.
+    /// A broker gets no metadata for `held_us`.
     HoldMetadata {
         node: NodeId,
         held_us: Micros,
     },
-    /// A leader is about to let a replica in.
-    Ambush {
-        ambush: Ambush,
+    /// A leader has proposed `joiner` for the ISR, which triggers this fault.
+    JoinFault {
+        join_fault: JoinFault,
         leader: NodeId,
-        newcomer: NodeId,
+        joiner: NodeId,
     },
-    /// What a leader has asked of a controller is overtaken by what it asks over its next
-    /// connection.
+    /// A leader's ISR change is overtaken by its retry on a new connection.
     Overtake {
         leader: NodeId,
         controller: NodeId,
@@ -115,23 +114,23 @@ pub enum Mend {
     },
 }
 
-/// A cut link that waits for a broker to come back.
+/// A cut link that is restored when a restarted broker has registered again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejoining {
     pub link: (NodeId, NodeId),
-    pub newcomer: NodeId,
-    /// Its epoch before it went.
+    pub joiner: NodeId,
+    /// The broker's epoch before its restart.
     pub epoch: Option<BrokerEpoch>,
-    /// When the cut ends in any case.
+    /// The time at which the link is restored even if the broker has not registered.
     pub until_us: Micros,
 }
 
-/// What happens as soon as some leader is about to let a replica in.
+/// A fault that is triggered when any leader next proposes a replica for the ISR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ambush {
-    /// The replica loses everything.
+pub enum JoinFault {
+    /// The proposed replica loses its disk.
     Wipe,
-    /// That it is to be let in arrives late.
+    /// The ISR change reaches the controller late.
     LateChange,
 }
 
@@ -156,13 +155,13 @@ impl PartialOrd for Due {
 }
 
 impl Ord for Due {
-    /// The earliest is the greatest: that is what a heap gives first.
+    /// The order is reversed, because `BinaryHeap` pops the greatest element first.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at_us, other.order).cmp(&(self.at_us, self.order))
     }
 }
 
-/// Time, queue, randomness, trace.
+/// The clock, the event queue, the source of randomness and the trace.
 pub struct Core {
     now_us: Micros,
     queue: BinaryHeap<Due>,
@@ -201,7 +200,7 @@ impl Core {
         self.queue.push(due);
     }
 
-    /// Goes on to the next event, unless it is later than `until_us`.
+    /// Advances the clock to the next event and returns it, unless it is later than `until_us`.
     pub fn next(&mut self, until_us: Micros) -> Option<Event> {
         self.expire_timers(self.queue.peek().map_or(until_us, |due| due.at_us.min(until_us)));
         if self.queue.peek().is_none_or(|due| due.at_us > until_us) {
@@ -214,34 +213,35 @@ impl Core {
         Some(due.event)
     }
 
-    /// Queues a wake for the processes whose tasks have the first timer, if that expires by `until_us`.
+    /// If the next tokio timer expires by `until_us`, queues a wake-up for the processes that own
+    /// it.
     fn expire_timers(&mut self, until_us: Micros) {
         if until_us / MS <= self.timers.now_ms() {
             return;
         }
-        for (node, life) in self.timers.advance(until_us / MS) {
-            let event = Event::Node { node, life, timer: NodeTimer::Wake };
+        for (node, incarnation) in self.timers.advance(until_us / MS) {
+            let event = Event::Node { node, incarnation, timer: NodeTimer::Wake };
             self.after(self.timers.now_ms() * MS - self.now_us, event);
         }
     }
 
-    /// Events that wait, for the oracle that wants queues to stay short.
+    /// The number of queued events, which L12 limits.
     pub fn queued(&self) -> usize {
         self.queue.len()
     }
 
-    /// Between `low` and `high`, both included.
+    /// Draws a number from `low` to `high`, inclusive.
     pub fn draw(&mut self, low: u64, high: u64) -> u64 {
         self.random.between(low, high + 1)
     }
 
-    /// True in so many of a thousand cases.
+    /// Returns true with a probability of `per_mille` in a thousand.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.random.between(0, 1000) < per_mille
     }
 
-    /// Notes what happened. `figures` go into the hash by which two runs are compared, `text` is
-    /// made only for people.
+    /// Adds an entry to the trace. `label` and `figures` go into the hash by which two runs are
+    /// compared. `text` is called only if the trace is kept as text.
     pub fn note(
         &mut self,
         who: Who,

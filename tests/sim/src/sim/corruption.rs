@@ -17,7 +17,7 @@ use super::{
 /// The byte of a batch that has the lowest bits of its leader epoch.
 const LEADER_EPOCH_LOW_AT: usize = 15;
 
-/// Changes one of the batches in a message. Says whether there are any.
+/// Corrupts one of the batches in a message. Returns false if the message has none.
 pub(super) fn corrupt(message: &mut Message, core: &mut Core) -> bool {
     let frame = push(message).or_else(|| frames(message, FrameKind::Request, Api::Produce).pop());
     let Some(Frame { payload, .. }) = frame else { return false };
@@ -28,7 +28,7 @@ pub(super) fn corrupt(message: &mut Message, core: &mut Core) -> bool {
     has_batches
 }
 
-/// Changes one of the batches that begin at `first`.
+/// Corrupts one of the batches that begin at byte `first`.
 fn flip(piece: &mut Bytes, first: usize, core: &mut Core) {
     let lengths: Vec<_> = batches(piece.slice(first..))
         .map_while(Result::ok)
@@ -39,7 +39,8 @@ fn flip(piece: &mut Bytes, first: usize, core: &mut Core) {
     let mut bytes = BytesMut::from(&piece[..]);
     let batch = &mut bytes[first + begins..][..lengths[which]];
     if core.chance(250) && batch[LEADER_EPOCH_LOW_AT] > 0 {
-        // Still a valid batch, as when a leader that was replaced overwrites what its socket reads.
+        // The batch's CRC stays valid. This models a replaced leader that overwrites a buffer while
+        // its socket still reads from it.
         batch[LEADER_EPOCH_LOW_AT] -= 1;
     } else {
         batch[pick(batch.len(), core)] ^= 1 << pick(8, core);
@@ -47,7 +48,7 @@ fn flip(piece: &mut Bytes, first: usize, core: &mut Core) {
     *piece = bytes.freeze();
 }
 
-/// One of so many.
+/// Draws an index below `count`.
 fn pick(count: usize, core: &mut Core) -> usize {
-    usize::try_from(core.draw(0, count as u64 - 1)).expect("less than what was counted")
+    usize::try_from(core.draw(0, count as u64 - 1)).expect("it is below `count`")
 }

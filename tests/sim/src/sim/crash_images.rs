@@ -16,21 +16,21 @@ use tidemark_storage::{
 use super::{node::root, world::World};
 use crate::oracle::{Recovered, Verdict, violation};
 
-/// So many of a thousand steps that change a replica are followed by a check.
+/// This many of a thousand steps that change a replica are followed by a check.
 const CHECKED_PER_MILLE: u64 = 3;
-/// So many such steps are all checked after a truncation or a failed fsync.
+/// This many such steps are always checked after a truncation or a failed fsync.
 const STEPS_AFTER_RISK: u32 = 6;
-/// Power losses that are tried on an interrupted write, each of which tears it differently.
+/// How many power losses are tried on an interrupted write. Each tears the write differently.
 const TEARS: usize = 4;
 const READ_BYTES: usize = 1 << 20;
 
 impl World {
-    /// Has the next steps of a node checked.
+    /// Makes the node's next few steps be checked.
     pub(super) fn suspect(&mut self, id: NodeId) {
         self.suspects.insert(id, STEPS_AFTER_RISK);
     }
 
-    /// After a step that has changed these replicas.
+    /// Sometimes checks a crash image after a step that has changed these replicas.
     pub(super) fn try_power_loss(
         &mut self,
         id: NodeId,
@@ -47,9 +47,9 @@ impl World {
         self.check_crash_image(id, changed, false)
     }
 
-    /// After the node's disk has stopped in the middle of a step.
+    /// Checks several crash images after the node's disk has stopped in the middle of a step.
     pub(super) fn check_interrupted(&mut self, id: NodeId) -> Verdict {
-        let held = self.ghost.held_by(id);
+        let held = self.model.held_by(id);
         (0..TEARS).try_for_each(|_| self.check_crash_image(id, &held, true))
     }
 
@@ -71,11 +71,11 @@ impl World {
             checkpoints = replay_after_power_loss(&disk, id).map_err(failed)?;
         }
         let mut checkpoints = checkpoints.take_logs();
-        for partition in partitions.iter().filter(|it| self.ghost.expects_intact((id, **it))) {
+        for partition in partitions.iter().filter(|it| self.model.expects_intact((id, **it))) {
             let Some(dir) = self.log_dir(*partition) else { continue };
             let recovered = recover(&disk, &dir, *partition, checkpoints.remove(partition));
             let recovered = recovered.map_err(failed)?;
-            self.ghost.check_crash_image((id, *partition), recovered, is_interrupted)?;
+            self.model.check_crash_image((id, *partition), recovered, is_interrupted)?;
         }
         Ok(())
     }

@@ -3,12 +3,12 @@
 //! replica has all the data.
 
 mod addresses;
-mod ambushes;
+mod guarantees;
 mod levels;
 mod page_cache;
-mod promises;
 mod quorum;
 mod rules;
+mod targeted;
 mod topic_defaults;
 
 use tidemark_controller::{
@@ -20,7 +20,7 @@ use tidemark_storage::disk::{Disk as _, Faults};
 
 pub(super) use self::quorum::QuorumStep;
 use super::{
-    core::{Ambush, Event, MS, Mend, Micros, SECOND},
+    core::{Event, FaultStep, JoinFault, MS, Micros, SECOND},
     network::Address,
     node::{Io, Node, NodeTimer, Process},
     shape::FaultClass,
@@ -30,7 +30,7 @@ use super::{
 use crate::oracle::Verdict;
 
 impl World {
-    /// It is time for a fault.
+    /// Injects a random fault, and schedules the next one.
     pub(super) fn fault(&mut self) -> Verdict {
         if !self.are_faults_on {
             return Ok(());
@@ -70,7 +70,7 @@ impl World {
                     return Ok(());
                 }
                 self.injected(class, id);
-                let sound_syncs = u32::try_from(self.core.draw(0, 3)).expect("a few");
+                let sound_syncs = u32::try_from(self.core.draw(0, 3)).expect("the number is small");
                 let faults = self.disk_faults.entry(id).or_default();
                 (faults.failing_syncs, faults.sound_syncs) = (1, sound_syncs);
                 self.nodes[&id].disk.set_faults(faults.clone());
@@ -82,9 +82,10 @@ impl World {
             FaultClass::FullDisk => self.fill(id),
             FaultClass::SlowDisk => {
                 self.injected(class, id);
-                self.nodes.get_mut(&id).expect("it is there").flush_us = self.core.draw(MS, SECOND);
+                self.nodes.get_mut(&id).expect("the node exists").flush_us =
+                    self.core.draw(MS, SECOND);
                 let until_us = self.core.draw(SECOND, 6 * SECOND);
-                self.core.after(until_us, Event::Mend { mend: Mend::FastDisk { node: id } });
+                self.core.after(until_us, Event::FaultStep(FaultStep::FastDisk { node: id }));
                 Ok(())
             }
             FaultClass::BrokenConnection => self.break_connection(),
@@ -96,20 +97,20 @@ impl World {
             FaultClass::RecreatedTopic => self.recreate(),
             FaultClass::Settings => self.change_settings(),
             FaultClass::Leadership => self.move_leadership(id),
-            FaultClass::ThereAndBack | FaultClass::LateAnswer => self.get_ahead(class),
+            FaultClass::LeadershipReturns | FaultClass::LateResponse => self.get_ahead(class),
             FaultClass::Corruption => {
                 self.injected(class, 0);
                 let messages = self.core.draw(1, 4);
                 self.net.corrupt(messages);
                 Ok(())
             }
-            FaultClass::LateChange => self.fall_behind(Ambush::LateChange),
+            FaultClass::LateChange => self.fall_behind(JoinFault::LateChange),
             FaultClass::Release => self.change_release(id),
             FaultClass::TopicDefaults => self.change_defaults(id),
             FaultClass::Rules => self.change_rules(),
             FaultClass::PowerLossAtVote => self.lose_power_at_vote(),
             FaultClass::PowerLossAtCommit => self.lose_power_at_commit(),
-            FaultClass::Seesaw => self.lead_in_turns(),
+            FaultClass::AlternatingLeaders => self.lead_in_turns(),
             FaultClass::UnseenAbsence => self.hide_absence(),
             FaultClass::LateMarker => self.delay_marker(),
             FaultClass::ForgottenId => self.forget_id(),
@@ -129,7 +130,7 @@ impl World {
         let mut picked = Vec::new();
         while (picked.len() as u64) < count && !nodes.is_empty() {
             let at = self.core.draw(0, nodes.len() as u64 - 1);
-            picked.push(nodes.swap_remove(usize::try_from(at).expect("a few")));
+            picked.push(nodes.swap_remove(usize::try_from(at).expect("the number is small")));
         }
         picked
     }
@@ -144,7 +145,8 @@ impl World {
         if self.nodes[&id].is_up() {
             self.injected(FaultClass::Crash, id);
             self.crash(id);
-            // Now and then so long that the others forget what was removed meanwhile.
+            // Sometimes the node stays down until the other replicas have dropped tombstones that
+            // it has not seen.
             let is_long = self.shape.forgets_removals() && self.core.chance(400);
             self.start_later(id, if is_long { 16 * SECOND } else { 4 * SECOND });
         }
@@ -157,15 +159,15 @@ impl World {
         }
         let in_memory = self.in_memory_on(id);
         self.injected(class, id);
-        let node = self.nodes.get_mut(&id).expect("it is there");
-        // A node that has stopped in order has nothing to lose.
+        let node = self.nodes.get_mut(&id).expect("the node exists");
+        // A node that has shut down cleanly has no unsynced data to lose.
         let had_stopped = node.has_stopped;
         node.lose_power(&mut self.core, &mut self.net);
-        self.ghost.raft.loses_unsynced(id);
+        self.model.raft.loses_unsynced(id);
         if !had_stopped {
-            self.ghost.ended(id);
-            self.ghost.loss.lost(id, in_memory);
-            self.check_promises(id);
+            self.model.ended(id);
+            self.model.loss.lost(id, in_memory);
+            self.mark_lossy_partitions(id);
         }
         self.start_later(id, 5 * SECOND);
         Ok(())
@@ -180,7 +182,7 @@ impl World {
         Ok(())
     }
 
-    /// Has a node's process do something from outside.
+    /// Calls `act` on a node's process, and then wakes the process.
     pub(super) fn with_process(&mut self, id: NodeId, act: impl FnOnce(&mut Process, &mut Io<'_>)) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.act(&mut self.core, &mut self.net, &self.shape, |process, io| {
@@ -197,7 +199,7 @@ impl World {
         faults.capacity_bytes = Some(node.disk.used_bytes() + room);
         node.disk.set_faults(faults.clone());
         let until_us = self.core.draw(SECOND, 8 * SECOND);
-        self.core.after(until_us, Event::Mend { mend: Mend::FreeDisk { node: id } });
+        self.core.after(until_us, Event::FaultStep(FaultStep::FreeDisk { node: id }));
         Ok(())
     }
 
@@ -245,11 +247,12 @@ impl World {
         self.net.block(&pairs);
         let longest_us = if self.core.chance(400) { 400 * MS } else { 8 * SECOND };
         let until_us = self.core.draw(10 * MS, longest_us);
-        self.core.after(until_us, Event::Mend { mend: Mend::Unblock { pairs } });
+        self.core.after(until_us, Event::FaultStep(FaultStep::Unblock { pairs }));
         Ok(())
     }
 
-    /// Clients of any kind as the table of links has them, without the administrator.
+    /// The link ids of the producers, consumers, transactional producers, readers, members of the
+    /// new protocol and copiers.
     pub(super) fn client_links(&self) -> impl Iterator<Item = u32> + use<> {
         let Self { producers, consumers, transactors, readers, members, copiers, .. } = self;
         let plain = producers.keys().chain(consumers.keys());
@@ -259,12 +262,12 @@ impl World {
     }
 
     fn pause(&mut self, id: NodeId) -> Verdict {
-        let node = self.nodes.get_mut(&id).expect("it is there");
+        let node = self.nodes.get_mut(&id).expect("the node exists");
         if node.is_up() && !node.is_paused() {
             node.pause();
             self.injected(FaultClass::Pause, id);
             let until_us = self.core.draw(50 * MS, 5 * SECOND);
-            self.core.after(until_us, Event::Mend { mend: Mend::Resume { node: id } });
+            self.core.after(until_us, Event::FaultStep(FaultStep::Resume { node: id }));
         }
         Ok(())
     }
@@ -278,7 +281,7 @@ impl World {
         if self.core.chance(150) {
             let broker_id = *self.core.random.pick(&self.shape.nodes);
             let draining = self.core.chance(500);
-            self.wish(Command::SetDraining(SetDraining { broker_id, draining }));
+            self.submit(Command::SetDraining(SetDraining { broker_id, draining }));
             return Ok(());
         }
         let partition = *self.core.random.pick(&partitions);
@@ -286,14 +289,14 @@ impl World {
             None
         } else {
             let size = self
-                .ghost
+                .model
                 .metadata
                 .partition(partition)
                 .map_or(1, |it| it.target_replicas().count());
             Some(self.pick_nodes(size as u64))
         };
         let changes = vec![ReassignPartition { partition, replicas }];
-        self.wish(Command::Reassign(Reassign {
+        self.submit(Command::Reassign(Reassign {
             changes,
             throttle_bytes_per_second: None,
             keeps_replica_count: false,
@@ -307,9 +310,9 @@ impl World {
         }
         self.injected(FaultClass::RecreatedTopic, 0);
         let topic = self.core.random.pick(&self.shape.topics).clone();
-        self.wish(Command::DeleteTopic(DeleteTopic::by_name(&topic.name)));
+        self.submit(Command::DeleteTopic(DeleteTopic::by_name(&topic.name)));
         let command = topic.command(&mut self.core);
-        self.wish(Command::CreateTopic(command));
+        self.submit(Command::CreateTopic(command));
         Ok(())
     }
 
@@ -321,7 +324,7 @@ impl World {
         let set = [("min_insync_replicas".to_owned(), min.to_string())].into();
         let (name, unset) = (topic.name, Vec::new());
         let command = AlterTopic { name, set, unset, validate_only: false, given: None };
-        self.wish(Command::AlterTopic(command));
+        self.submit(Command::AlterTopic(command));
         Ok(())
     }
 
@@ -329,7 +332,7 @@ impl World {
         self.injected(FaultClass::Leadership, id);
         if self.core.chance(500) {
             let command = ElectLeaders { election: Election::Preferred, partitions: None };
-            self.wish(Command::ElectLeaders(command));
+            self.submit(Command::ElectLeaders(command));
         } else {
             self.with_process(id, |process, _| process.broker.transfer_leadership());
         }
@@ -339,7 +342,7 @@ impl World {
     fn rot(&mut self, id: NodeId) -> Verdict {
         let held = self.replicas_on(id);
         let may_rot: Vec<_> = held.into_iter().filter(|it| self.may_lose(id, *it)).collect();
-        if may_rot.is_empty() || !self.is_within_model(id) {
+        if may_rot.is_empty() || !self.is_within_fault_model(id) {
             return Ok(());
         }
         let partition = *self.core.random.pick(&may_rot);
@@ -353,32 +356,32 @@ impl World {
         }
         let log = *self.core.random.pick(&logs);
         let written =
-            self.ghost.replicas.get(&(id, partition)).map_or(0, |it| it.marks.len() as u64);
+            self.model.replicas.get(&(id, partition)).map_or(0, |it| it.marks.len() as u64);
         if written == 0 {
             return Ok(());
         }
         self.injected(FaultClass::BitRot, id);
-        self.ghost.damaged.insert((id, partition));
-        self.ghost.loss.lost_replica(id, partition);
+        self.model.damaged.insert((id, partition));
+        self.model.loss.lost_replica(id, partition);
         let offset = self.core.draw(0, log.bytes.min(20_000) - 1);
-        let bit = u8::try_from(self.core.draw(0, 7)).expect("one of eight");
+        let bit = u8::try_from(self.core.draw(0, 7)).expect("a bit index is below 8");
         self.flip_bit(id, &dir.join(&log.name), offset, bit);
         Ok(())
     }
 
     fn wipe(&mut self, id: NodeId) -> Verdict {
         if self.core.chance(300) {
-            return self.fall_behind(Ambush::Wipe);
+            return self.fall_behind(JoinFault::Wipe);
         }
         if self.core.chance(150) {
-            // Perhaps the last one to have something.
+            // This may wipe the last replica that has some records.
             self.wipe_and_start(id, self.replicas_on(id), 3 * SECOND);
         } else if self.nodes[&id].is_up() {
-            // Most nodes lead something, so others have to take over first.
+            // Most nodes lead some partition, so the node is killed first to let others take over.
             self.crash(id);
             let down_us = self.core.draw(100 * MS, SECOND);
-            self.core.after(down_us, Event::Mend { mend: Mend::Wipe { node: id } });
-            self.core.after(down_us + 3 * SECOND, Event::Mend { mend: Mend::Start { node: id } });
+            self.core.after(down_us, Event::FaultStep(FaultStep::Wipe { node: id }));
+            self.core.after(down_us + 3 * SECOND, Event::FaultStep(FaultStep::Start { node: id }));
         }
         Ok(())
     }
@@ -392,7 +395,7 @@ impl World {
     }
 
     fn wipe_and_start(&mut self, id: NodeId, held: Vec<TopicPartition>, within_us: Micros) {
-        if self.may_lose_disk(id) && self.nodes[&id].life > 0 {
+        if self.may_lose_disk(id) && self.nodes[&id].incarnation > 0 {
             self.injected(FaultClass::WipedDisk, id);
             self.crash(id);
             self.replace_disk(id, held);
@@ -402,32 +405,32 @@ impl World {
 
     /// Puts an empty disk into a node that is down.
     pub(super) fn replace_disk(&mut self, id: NodeId, held: Vec<TopicPartition>) {
-        self.ghost.loss.lost(id, held.iter().copied());
-        self.ghost.replaced.insert(id);
-        self.check_promises(id);
+        self.model.loss.lost(id, held.iter().copied());
+        self.model.replaced.insert(id);
+        self.mark_lossy_partitions(id);
         for partition in held {
-            self.ghost.removed((id, partition));
-            self.ghost.wiped.insert(partition);
-            if !self.has_complete_replica(partition) && self.ghost.lost.insert(partition) {
+            self.model.removed((id, partition));
+            self.model.wiped.insert(partition);
+            if !self.has_complete_replica(partition) && self.model.lost.insert(partition) {
                 self.core.figures.happened("partitions whose last replica was wiped");
             }
         }
-        for partition in self.ghost.kept_by(id) {
-            self.ghost.removed((id, partition));
+        for partition in self.model.kept_by(id) {
+            self.model.removed((id, partition));
         }
-        self.ghost.damaged.retain(|(of, _)| *of != id);
+        self.model.damaged.retain(|(of, _)| *of != id);
         if self.shape.controllers.contains(&id) {
             self.wiped.insert(id);
         }
         self.disk_faults.remove(&id);
-        self.nodes.get_mut(&id).expect("it is there").wipe(&mut self.core);
+        self.nodes.get_mut(&id).expect("the node exists").wipe(&mut self.core);
     }
 
-    /// Partitions that the controller has a replica of on this node, or that the node still holds.
+    /// The partitions that are assigned to this node, or that it still has open.
     pub(super) fn replicas_on(&self, id: NodeId) -> Vec<TopicPartition> {
-        let mut held = self.ghost.held_by(id);
+        let mut held = self.model.held_by(id);
         for partition in self.partitions() {
-            let assigned = self.ghost.metadata.partition(partition);
+            let assigned = self.model.metadata.partition(partition);
             if assigned.is_some_and(|it| it.replicas.contains(&id)) && !held.contains(&partition) {
                 held.push(partition);
             }
@@ -436,7 +439,7 @@ impl World {
     }
 
     pub fn partitions(&self) -> Vec<TopicPartition> {
-        let topics = self.ghost.metadata.image.topics();
+        let topics = self.model.metadata.image.topics();
         let of = |topic: &std::sync::Arc<tidemark_controller::Topic>| {
             let (topic_id, count) = (topic.id, topic.partition_count());
             (0..count).map(move |partition| TopicPartition { topic_id, partition })
@@ -444,15 +447,15 @@ impl World {
         topics.flat_map(of).collect()
     }
 
-    /// A majority must keep its disks.
+    /// Whether a node may be wiped. A majority of the controllers must keep their disks.
     fn may_lose_disk(&mut self, id: NodeId) -> bool {
         let lost = self.wiped.len() + usize::from(!self.wiped.contains(&id));
         (!self.shape.controllers.contains(&id) || 2 * lost < self.shape.controllers.len())
-            && self.is_within_model(id)
+            && self.is_within_fault_model(id)
     }
 
-    /// Notes which wiped controllers the quorum has given a vote again.
-    pub(super) fn tend_voters(&mut self) {
+    /// Notes which wiped controllers have become voters again.
+    pub(super) fn note_restored_voters(&mut self) {
         let Some((_, status)) = self.leading_controller() else { return };
         let (nodes, figures) = (&self.nodes, &mut self.core.figures);
         self.wiped.retain(|id| {
@@ -462,81 +465,81 @@ impl World {
         });
     }
 
-    /// The controller that leads the quorum, as far as it knows.
+    /// A controller that considers itself the leader of the quorum.
     pub(super) fn leading_controller(&self) -> Option<(NodeId, QuorumStatus)> {
         let status = |node: &Node| Some((node.id, node.process()?.broker.quorum()?));
         self.nodes.values().filter_map(status).find(|(_, status)| status.is_leader)
     }
 
-    /// A fault ends.
-    pub(super) fn mend(&mut self, mend: Mend) -> Verdict {
-        match mend {
-            Mend::Start { node } => self.start(node),
-            Mend::Resume { node } => self.resume(node),
-            Mend::Unblock { pairs } => {
+    /// Performs a scheduled step of a fault.
+    pub(super) fn run_fault_step(&mut self, fault_step: FaultStep) -> Verdict {
+        match fault_step {
+            FaultStep::Start { node } => self.start(node),
+            FaultStep::Resume { node } => self.resume(node),
+            FaultStep::Unblock { pairs } => {
                 self.core.note(Who::World, "uncut", [pairs.len() as u64, 0], String::new);
                 self.net.unblock(&mut self.core, &pairs);
                 Ok(())
             }
-            Mend::FreeDisk { node } => {
+            FaultStep::FreeDisk { node } => {
                 let faults = self.disk_faults.entry(node).or_default();
                 faults.capacity_bytes = None;
                 self.nodes[&node].disk.set_faults(faults.clone());
                 Ok(())
             }
-            Mend::Transfer { .. }
-            | Mend::Lead { .. }
-            | Mend::Replace { .. }
-            | Mend::Wipe { .. }
-            | Mend::Crash { .. }
-            | Mend::PowerLoss { .. }
-            | Mend::HoldMetadata { .. }
-            | Mend::Ambush { .. }
-            | Mend::Overtake { .. }
+            FaultStep::Transfer { .. }
+            | FaultStep::Lead { .. }
+            | FaultStep::Replace { .. }
+            | FaultStep::Wipe { .. }
+            | FaultStep::Crash { .. }
+            | FaultStep::PowerLoss { .. }
+            | FaultStep::HoldMetadata { .. }
+            | FaultStep::JoinFault { .. }
+            | FaultStep::Overtake { .. }
                 if !self.has_random_faults() =>
             {
                 Ok(())
             }
-            Mend::Ambush { ambush: Ambush::Wipe, leader, newcomer } => {
-                self.wipe_on_joining(leader, newcomer)
+            FaultStep::JoinFault { join_fault: JoinFault::Wipe, leader, joiner } => {
+                self.wipe_on_joining(leader, joiner)
             }
-            Mend::Ambush { ambush: Ambush::LateChange, leader, newcomer } => {
-                self.hold_change(leader, newcomer)
+            FaultStep::JoinFault { join_fault: JoinFault::LateChange, leader, joiner } => {
+                self.hold_change(leader, joiner)
             }
-            Mend::Overtake { leader, controller, late_us } => {
+            FaultStep::Overtake { leader, controller, late_us } => {
                 self.overtake_change((leader, controller), late_us)
             }
-            Mend::Replace { class, leader } => self.replace_leader(class, leader),
-            Mend::Wipe { node } => self.wipe_if_spare(node),
-            Mend::Rejoining(rejoining) => self.await_rejoining(rejoining),
-            Mend::Transfer { partition, from, to } => {
+            FaultStep::Replace { class, leader } => self.replace_leader(class, leader),
+            FaultStep::Wipe { node } => self.wipe_if_spare(node),
+            FaultStep::Rejoining(rejoining) => self.await_rejoining(rejoining),
+            FaultStep::Transfer { partition, from, to } => {
                 let held_us = self.core.draw(SECOND, 4 * SECOND);
                 self.hold_metadata(from, held_us);
                 self.elect(partition, to);
                 Ok(())
             }
-            Mend::Lead { partition, to } => {
+            FaultStep::Lead { partition, to } => {
                 self.elect(partition, to);
                 Ok(())
             }
-            Mend::Crash { node } => {
+            FaultStep::Crash { node } => {
                 if self.nodes[&node].is_up() {
                     self.crash(node);
                     self.start_later(node, 4 * SECOND);
                 }
                 Ok(())
             }
-            Mend::PowerLoss { node, class } => self.power_loss(node, class),
-            Mend::HoldMetadata { node, held_us } => {
+            FaultStep::PowerLoss { node, class } => self.power_loss(node, class),
+            FaultStep::HoldMetadata { node, held_us } => {
                 self.hold_metadata(node, held_us);
                 Ok(())
             }
-            Mend::Dns { node } => {
+            FaultStep::Dns { node } => {
                 self.net.hosts.update_dns(node);
                 Ok(())
             }
-            Mend::FastDisk { node } => {
-                self.nodes.get_mut(&node).expect("it is there").flush_us = self.shape.flush_us;
+            FaultStep::FastDisk { node } => {
+                self.nodes.get_mut(&node).expect("the node exists").flush_us = self.shape.flush_us;
                 Ok(())
             }
         }
@@ -550,17 +553,17 @@ impl World {
     fn elect(&mut self, partition: TopicPartition, to: NodeId) {
         let election = Election::Transfer { to };
         let command = ElectLeaders { election, partitions: Some(vec![partition]) };
-        self.wish(Command::ElectLeaders(command));
+        self.submit(Command::ElectLeaders(command));
     }
 
     pub(super) fn resume(&mut self, id: NodeId) -> Verdict {
-        let node = self.nodes.get_mut(&id).expect("it is there");
+        let node = self.nodes.get_mut(&id).expect("the node exists");
         if !node.is_paused() {
             return Ok(());
         }
-        let life = node.life;
+        let incarnation = node.incarnation;
         for input in node.resume() {
-            if self.nodes[&id].life == life {
+            if self.nodes[&id].incarnation == incarnation {
                 self.give(id, input)?;
             }
         }
@@ -568,9 +571,9 @@ impl World {
     }
 
     /// Ends every fault of a disk.
-    pub(super) fn mend_disk(&mut self, id: NodeId) {
+    pub(super) fn heal_disk(&mut self, id: NodeId) {
         self.disk_faults.remove(&id);
-        let node = self.nodes.get_mut(&id).expect("it is there");
+        let node = self.nodes.get_mut(&id).expect("the node exists");
         node.disk.set_faults(Faults::default());
         node.flush_us = self.shape.flush_us;
     }

@@ -14,7 +14,7 @@ pub struct Figures {
     pub happened: BTreeMap<&'static str, u64>,
     /// Operations of clients, by outcome.
     pub operations: BTreeMap<&'static str, u64>,
-    /// How often each oracle has looked.
+    /// How often each check has run.
     pub checks: BTreeMap<&'static str, u64>,
 }
 
@@ -47,7 +47,7 @@ impl Figures {
         *self.checks.entry(oracle).or_insert(0) += 1;
     }
 
-    /// Adds those of another run.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         self.events += other.events;
         self.messages += other.messages;

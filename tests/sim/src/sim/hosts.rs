@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use tidemark_broker::simulation::FIRST_IP;
 use tidemark_protocol::NodeId;
 
-/// Nothing listens there.
+/// Stands for an address at which no node listens.
 const NO_NODE: NodeId = 0;
-/// Above all node ids.
+/// The first address for renumbered nodes. It is above all node ids.
 const FIRST_FRESH: u32 = 100;
 
-/// An IP address is a number. At first it is the node's id, and DNS has it.
+/// Maps nodes to IP addresses, which are plain numbers. Initially a node's address and its DNS
+/// entry both equal its id.
 #[derive(Debug, Default)]
 pub struct Hosts {
     moved: BTreeMap<NodeId, u32>,
@@ -23,7 +24,7 @@ impl Hosts {
         self.moved.get(&node).copied().unwrap_or(node)
     }
 
-    /// The node that answers at the target of `Output::Dial`.
+    /// The node that listens at the target of `Output::Dial`.
     pub fn resolve(&self, target: u32) -> NodeId {
         let by_name = || self.dns.get(&target).copied().unwrap_or(target);
         let ip = target.checked_sub(FIRST_IP).unwrap_or_else(by_name);

@@ -13,16 +13,16 @@ use tidemark_protocol::{NodeId, Offset, TopicPartition, messages::Isolation};
 
 use super::{
     core::{MS, Micros, SECOND},
-    heal::Wrong,
+    heal::RunError,
     node::{Node, Process, root},
     world::World,
 };
 use crate::oracle::{Verdict, Violation, require, violation};
 
-/// So many of a thousand runs with several controllers end like this.
+/// This many of a thousand runs with several controllers end with this epilogue.
 const LOST_PER_MILLE: u64 = 300;
 const SETTLE_US: Micros = 90 * SECOND;
-const LOOK_US: Micros = 100 * MS;
+const POLL_INTERVAL_US: Micros = 100 * MS;
 /// How many of a partition's last records are compared.
 const COMPARED_RECORDS: Offset = 20;
 
@@ -30,8 +30,9 @@ const COMPARED_RECORDS: Offset = 20;
 type Kept = BTreeMap<TopicPartition, (Offset, Bytes)>;
 
 impl World {
-    /// Returns the partitions that have survived, with their ends, if the run ends like this.
-    pub fn lose_quorum(&mut self) -> Result<Option<Vec<(TopicPartition, Offset)>>, Wrong> {
+    /// Sometimes runs the epilogue. If it does, returns the partitions that have survived, with
+    /// their end offsets.
+    pub fn lose_quorum(&mut self) -> Result<Option<Vec<(TopicPartition, Offset)>>, RunError> {
         if self.shape.controllers.len() < 3 || !self.core.chance(LOST_PER_MILLE) {
             return Ok(None);
         }
@@ -39,21 +40,23 @@ impl World {
         let survivor = *self.core.random.pick(&self.shape.controllers);
         let kept = self.kept_by(survivor);
         self.quorum_leaders = Some(BTreeMap::new());
-        let returning = self.lose_majority(survivor).map_err(Wrong::Safety)?;
-        self.force_recovery(survivor, &returning).map_err(Wrong::Safety)?;
+        let returning = self.lose_majority(survivor).map_err(RunError::Safety)?;
+        self.force_recovery(survivor, &returning).map_err(RunError::Safety)?;
         let began_us = self.core.now_us();
         loop {
-            self.restart_fenced().and_then(|()| self.pass(LOOK_US)).map_err(Wrong::Safety)?;
-            let Some(unmet) = self.unrecovered(&kept).map_err(Wrong::Safety)? else {
+            self.restart_fenced()
+                .and_then(|()| self.pass(POLL_INTERVAL_US))
+                .map_err(RunError::Safety)?;
+            let Some(unmet) = self.unrecovered(&kept).map_err(RunError::Safety)? else {
                 return Ok(Some(kept.into_iter().map(|(id, (end, _))| (id, end)).collect()));
             };
             if self.core.now_us() - began_us > SETTLE_US {
-                return Err(Wrong::Liveness(violation("S32", unmet)));
+                return Err(RunError::Liveness(violation("S32", unmet)));
             }
         }
     }
 
-    /// In place of the oracles, after a step of a node.
+    /// The checks after a node's step in an epilogue. They replace the usual oracles.
     pub(super) fn after_node_in_epilogue(&mut self, id: NodeId) -> Verdict {
         let node = self.nodes.get_mut(&id).expect("it has stepped");
         let Some(process) = node.process() else { return Ok(()) };
@@ -73,23 +76,23 @@ impl World {
     fn kept_by(&self, survivor: NodeId) -> Kept {
         let broker = &self.nodes[&survivor].process().expect("all is healed").broker;
         let is_in_sync = |partition: &TopicPartition| {
-            let images = [&broker.image(), &self.ghost.metadata.image];
+            let images = [&broker.image(), &self.model.metadata.image];
             images
                 .iter()
                 .all(|it| it.partition(*partition).is_some_and(|it| it.isr.contains(&survivor)))
         };
         let topics =
-            self.shape.topics.iter().filter_map(|it| self.ghost.metadata.image.topic(&it.name));
+            self.shape.topics.iter().filter_map(|it| self.model.metadata.image.topic(&it.name));
         let plain: Vec<_> = topics.map(|topic| topic.id).collect();
         let kept = self.partitions().into_iter().filter(|partition| {
             plain.contains(&partition.topic_id)
                 && is_in_sync(partition)
                 && self.is_durable(*partition)
                 && self.is_sound(survivor, *partition)
-                && !self.ghost.lost.contains(partition)
+                && !self.model.lost.contains(partition)
         });
         let kept = kept.map(|partition| {
-            let end = self.ghost.true_end(partition);
+            let end = self.model.committed_end(partition);
             (
                 partition,
                 (end, broker.read_log(partition, end.saturating_sub(COMPARED_RECORDS), end)),
@@ -98,11 +101,12 @@ impl World {
         kept.collect()
     }
 
-    /// All controllers lose power, and all but the survivor are wiped or stay off. Returns the latter.
+    /// Cuts the power of all controllers. Each except the survivor is then wiped or stays off.
+    /// Returns those that stay off.
     fn lose_majority(&mut self, survivor: NodeId) -> Result<Vec<NodeId>, Violation> {
         let mut returning = Vec::new();
         for id in self.shape.controllers.clone() {
-            let node = self.nodes.get_mut(&id).expect("it is there");
+            let node = self.nodes.get_mut(&id).expect("the node exists");
             node.lose_power(&mut self.core, &mut self.net);
             if id != survivor && self.core.chance(500) {
                 returning.push(id);
@@ -121,7 +125,7 @@ impl World {
     }
 
     fn force_recovery(&mut self, survivor: NodeId, returning: &[NodeId]) -> Verdict {
-        let node = self.nodes.get_mut(&survivor).expect("it is there");
+        let node = self.nodes.get_mut(&survivor).expect("the node exists");
         node.crash(&mut self.core, &mut self.net);
         if self.core.chance(500) {
             // The operator repeats a command that a power loss has interrupted.
@@ -161,7 +165,7 @@ impl World {
         Ok(())
     }
 
-    /// What is not in order yet.
+    /// Describes what has not recovered yet.
     fn unrecovered(&self, kept: &Kept) -> Result<Option<String>, Violation> {
         let Some(brokers) = self.nodes.values().map(Node::process).collect::<Option<Vec<_>>>()
         else {
@@ -188,7 +192,7 @@ impl World {
                 let state = brokers[0].broker.image().partition(*partition).cloned();
                 return Ok(Some(format!("{partition} is not served up to {end}: {state:?}")));
             };
-            // Retention may have deleted them.
+            // An empty read is accepted, because retention may have deleted the records.
             let now =
                 leader.broker.read_log(*partition, end.saturating_sub(COMPARED_RECORDS), *end);
             let is_same = now.is_empty() || last.is_empty() || now == last;
@@ -200,7 +204,7 @@ impl World {
     }
 
     fn start_as_it_is(&mut self, id: NodeId) -> Verdict {
-        let node = self.nodes.get_mut(&id).expect("it is there");
+        let node = self.nodes.get_mut(&id).expect("the node exists");
         let started = node.start(&mut self.core, &mut self.net, &self.shape, None);
         started.map_err(|error| violation("start", format!("node {id} does not start: {error}")))
     }

@@ -6,10 +6,10 @@ use tidemark_protocol::{
     message::Api,
 };
 
-/// What one end of a connection has written at once.
+/// The bytes of one write to a connection.
 pub type Message = Bytes;
 
-/// The frames of Tidemark's protocol in a message. A preface has none, nor has Kafka's protocol.
+/// The native protocol's frames in a message. A preface or a Kafka message has none.
 pub fn all_frames(message: &Message) -> impl Iterator<Item = Frame> + use<> {
     let (mut decoder, mut bytes) = (FrameDecoder::new(message.len()), BytesMut::from(&message[..]));
     std::iter::from_fn(move || decoder.decode(&mut bytes).ok()?)
@@ -20,7 +20,7 @@ pub fn frames(message: &Message, kind: FrameKind, api: Api) -> Vec<Frame> {
     all_frames(message).filter(|frame| frame.kind == kind && frame.api == api.number()).collect()
 }
 
-/// The frame in which a leader pushes to a follower, if that is what the message is.
+/// The frame in which a leader pushes records to a follower, if the message has one.
 pub fn push(message: &Message) -> Option<Frame> {
     frames(message, FrameKind::Push, Api::Replicate).pop()
 }

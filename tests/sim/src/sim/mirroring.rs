@@ -6,9 +6,9 @@ pub(super) mod calls;
 mod ledger;
 pub(super) mod pair;
 mod script;
-mod shop;
 mod state;
 mod survivor;
+mod workload;
 
 use self::pair::Pair;
 use super::{

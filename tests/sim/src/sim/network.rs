@@ -13,42 +13,41 @@ use tidemark_protocol::{NodeId, frame::FrameKind, message::Api};
 
 use super::{
     client::ClientId,
-    core::{Core, Event, MS, Mend, Micros, SECOND},
+    core::{Core, Event, FaultStep, MS, Micros, SECOND},
     corruption::corrupt,
     hosts::Hosts,
     message::{self, Message},
 };
 
-/// Names a connection; none is ever used again.
+/// Identifies a connection. Ids are never reused.
 pub type ConnectionId = u64;
 
-/// How long accepting may take.
+/// How long a connection attempt may take.
 const DIAL_TIMEOUT_US: Micros = SECOND;
-/// How long the other side's kernel may fail to acknowledge.
+/// How long data may go unacknowledged before the sender's TCP gives up.
 const UNACKNOWLEDGED_US: Micros = 2 * SECOND;
-/// What comes later than this after a break may have been overtaken by what a new connection
-/// brings.
+/// Data that arrives later than this after a break counts as overtaken by a new connection.
 const LATE_US: Micros = 5 * MS;
-/// So many of a thousand messages with batches are corrupted, while any are.
+/// While corruption is on, this many of a thousand messages with batches are corrupted.
 const CORRUPTED_PER_MILLE: u64 = 300;
-/// How messages are counted that do.
+/// The name under which overtaken messages are counted.
 const OVERTAKEN: &str = "messages overtaken by a new connection";
 /// Client ids in the table of links start here; node ids are below.
 const CLIENT_LINK: u32 = 1_000;
 
-/// Who is at one end of a connection.
+/// One end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Address {
-    /// A node's process, in one of its lives.
+    /// One incarnation of a node.
     Node {
         node: NodeId,
-        life: u64,
+        incarnation: u64,
     },
     Client(ClientId),
 }
 
 impl Address {
-    /// Its place in the table of links.
+    /// Its id in the table of links.
     pub fn link(self) -> u32 {
         match self {
             Self::Node { node, .. } => node,
@@ -62,58 +61,58 @@ impl Address {
 pub enum Ending {
     /// The kernel closes its connections at once.
     Process,
-    /// The host is gone and sends nothing more.
+    /// The host has lost power, and sends nothing more.
     Host,
 }
 
-/// Something that arrives at one end.
+/// Something that arrives at one end of a connection.
 #[derive(Debug)]
-pub enum Parcel {
-    /// For the listener: a new connection.
+pub enum Packet {
+    /// Tells the listener of a new connection.
     Open,
-    /// For the dialler: it was accepted.
+    /// Tells the connecting side that the connection was accepted.
     Accepted,
     Message(Message),
-    /// The connection is gone.
+    /// The connection is closed or broken.
     Closed,
 }
 
-/// A parcel and its receiver.
+/// A packet with its connection, sender and receiver.
 #[derive(Debug)]
 pub struct Delivery {
     pub connection: ConnectionId,
     pub from: Address,
     pub to: Address,
-    pub parcel: Parcel,
+    pub packet: Packet,
 }
 
-/// How slow links are.
+/// The latency of links.
 #[derive(Clone, Copy, Debug)]
 pub struct Delays {
     pub min_us: Micros,
     pub max_us: Micros,
-    /// So many of a thousand messages take up to `spike_us`.
+    /// This many of a thousand messages take up to `spike_us` longer.
     pub spikes_per_mille: u64,
     pub spike_us: Micros,
 }
 
 #[derive(Debug, Default)]
 struct Lane {
-    /// On their way, with the time of arrival, in order.
-    in_flight: VecDeque<(Micros, Parcel)>,
-    /// Held back by a cut, since when.
-    held: VecDeque<Parcel>,
+    /// The packets in transit, in order, each with its time of arrival.
+    in_flight: VecDeque<(Micros, Packet)>,
+    /// The packets that a cut link holds back, and since when it has held any.
+    held: VecDeque<Packet>,
     held_since_us: Micros,
     last_us: Micros,
-    /// Its receiver knows, or will learn, that nothing more comes.
+    /// Whether this direction is closed. Its receiver knows that, or will learn it.
     ended: bool,
 }
 
 #[derive(Debug)]
 struct Connection {
-    /// The dialler and the listener.
+    /// The connecting side and the listener.
     ends: [Address; 2],
-    /// From the dialler, and to the dialler.
+    /// The directions from and to the connecting side.
     lanes: [Lane; 2],
     accepted: bool,
 }
@@ -125,17 +124,17 @@ pub struct Network {
     delays: Delays,
     next: ConnectionId,
     connections: BTreeMap<ConnectionId, Connection>,
-    /// Directed links that are cut, with how many faults cut each.
+    /// The directed links that are cut, each with the number of faults that cut it.
     blocked: BTreeMap<(u32, u32), u32>,
-    /// Hosts that do not answer at all.
+    /// Hosts that do not respond at all, not even by refusing a connection.
     hosts_down: BTreeSet<NodeId>,
-    /// Processes that accept, by node.
+    /// The incarnation that is listening on each node.
     listening: BTreeMap<NodeId, u64>,
-    /// So many messages with batches are still to be corrupted.
+    /// How many more messages with batches are to be corrupted.
     to_corrupt: u64,
-    /// Directed links over which leaders' streams bring nothing before a time.
+    /// The directed links on which replication streams are stalled, and until when.
     stalled: BTreeMap<(u32, u32), Micros>,
-    /// The next request of this API takes so much longer, and its sender is killed.
+    /// The next request of this API is delayed by this much, and its sender is killed.
     to_delay: Option<(Api, Micros)>,
 }
 
@@ -160,27 +159,27 @@ impl Network {
     }
 
     /// A process of this node accepts connections from now on.
-    pub fn listen(&mut self, node: NodeId, life: u64) {
+    pub fn listen(&mut self, node: NodeId, incarnation: u64) {
         self.hosts_down.remove(&node);
-        self.listening.insert(node, life);
+        self.listening.insert(node, incarnation);
     }
 
-    /// Connects. The dialler hears [`Parcel::Accepted`] or [`Parcel::Closed`].
+    /// Opens a connection. The caller later receives [`Packet::Accepted`] or [`Packet::Closed`].
     pub fn dial(&mut self, core: &mut Core, from: Address, to: NodeId) -> ConnectionId {
         let id = self.next;
         self.next += 1;
-        let life = self.listening.get(&to).copied().unwrap_or(0);
-        let ends = [from, Address::Node { node: to, life }];
+        let incarnation = self.listening.get(&to).copied().unwrap_or(0);
+        let ends = [from, Address::Node { node: to, incarnation }];
         let connection = Connection { ends, lanes: Default::default(), accepted: false };
         self.connections.insert(id, connection);
         if !self.hosts_down.contains(&to) {
-            self.push(core, id, 0, Parcel::Open);
+            self.push(core, id, 0, Packet::Open);
         }
         core.after(DIAL_TIMEOUT_US, Event::DialTimeout { connection: id });
         id
     }
 
-    /// Sends, from the end that `from` is. Dropped when the connection is gone.
+    /// Sends a message from one end of a connection. It is dropped if the connection is closed.
     pub fn send(&mut self, core: &mut Core, id: ConnectionId, from: Address, mut message: Message) {
         if let Some(lane) = self.lane_from(id, from) {
             core.figures.messages += 1;
@@ -189,14 +188,14 @@ impl Network {
                 self.to_corrupt -= 1;
                 core.figures.fault("messages corrupted");
             }
-            self.push(core, id, lane, Parcel::Message(message));
+            self.push(core, id, lane, Packet::Message(message));
         }
     }
 
-    /// Closes a connection in order: what was sent before arrives before the end of it.
+    /// Closes a connection gracefully, so that earlier messages arrive before the close.
     pub fn close(&mut self, core: &mut Core, id: ConnectionId, from: Address) {
         let Some(lane) = self.lane_from(id, from) else { return };
-        self.push(core, id, lane, Parcel::Closed);
+        self.push(core, id, lane, Packet::Closed);
         // The side that closes receives nothing more.
         if let Some(connection) = self.connections.get_mut(&id) {
             let back = &mut connection.lanes[1 - lane];
@@ -206,8 +205,8 @@ impl Network {
         }
     }
 
-    /// Breaks a connection: of what is on its way in each direction, the first part arrives,
-    /// perhaps late, and then each end hears that it is gone.
+    /// Breaks a connection. In each direction, a prefix of the data in transit arrives, possibly
+    /// late, and then the receiver sees the close.
     pub fn reset(&mut self, core: &mut Core, id: ConnectionId) {
         for lane in 0..2 {
             let late_us = lateness(core);
@@ -215,7 +214,8 @@ impl Network {
         }
     }
 
-    /// Breaks a connection for its dialler at once. All that it has sent arrives `late_us` from now.
+    /// Breaks a connection immediately for the connecting side. Everything that it has sent arrives
+    /// `late_us` from now.
     pub fn abandon(&mut self, core: &mut Core, id: ConnectionId, late_us: Micros) {
         if self.connections.get(&id).is_some_and(|it| !it.lanes[0].ended) {
             self.break_lane(core, id, 1, 0);
@@ -238,11 +238,11 @@ impl Network {
             core.figures.fault_times(OVERTAKEN, kept);
         }
         let lane_state = &mut connection.lanes[lane];
-        lane_state.in_flight.truncate(usize::try_from(kept).expect("no more than there are"));
+        lane_state.in_flight.truncate(usize::try_from(kept).expect("it is at most a length"));
         self.end_lane(core, id, lane, late_us);
     }
 
-    /// Lets what is on its way arrive `late_us` from now, and then the end of it.
+    /// Delivers the packets in transit `late_us` from now, followed by the close.
     fn end_lane(&mut self, core: &mut Core, id: ConnectionId, lane: usize, late_us: Micros) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let lane_state = &mut connection.lanes[lane];
@@ -251,17 +251,17 @@ impl Network {
             at_us = at_us.max(*arrives_us);
             *arrives_us = at_us;
         }
-        // Their events are queued for the old times; these are for the new ones.
+        // The events that are already queued have the old arrival times, so new ones are needed.
         for _ in 0..=lane_state.in_flight.len() {
             core.after(at_us - core.now_us(), Event::Arrive { connection: id, lane });
         }
-        lane_state.in_flight.push_back((at_us, Parcel::Closed));
+        lane_state.in_flight.push_back((at_us, Packet::Closed));
         lane_state.ended = true;
     }
 
-    /// Breaks the connections that a cut of this link holds something back of that is wanted: the
-    /// sender gives up at once, and all that it has sent arrives `late_us` from now. Says whether
-    /// there are any.
+    /// Breaks each connection on this cut link that holds back a wanted message. The sender sees
+    /// the break immediately, and everything that it has sent arrives `late_us` from now. Returns
+    /// whether there was such a connection.
     pub fn overtake(
         &mut self,
         core: &mut Core,
@@ -274,10 +274,10 @@ impl Network {
             for lane in 0..2 {
                 let pair = (connection.ends[lane].link(), connection.ends[1 - lane].link());
                 let state = &mut connection.lanes[lane];
-                let is_it = |held: &Parcel| matches!(held, Parcel::Message(it) if is_wanted(it));
+                let is_it = |held: &Packet| matches!(held, Packet::Message(it) if is_wanted(it));
                 if pair == link && !state.ended && state.held.iter().any(is_it) {
                     let held = std::mem::take(&mut state.held);
-                    state.in_flight.extend(held.into_iter().map(|parcel| (0, parcel)));
+                    state.in_flight.extend(held.into_iter().map(|packet| (0, packet)));
                     core.figures.fault_times(OVERTAKEN, state.in_flight.len() as u64);
                     lanes.push((*id, lane));
                 }
@@ -290,13 +290,20 @@ impl Network {
         !lanes.is_empty()
     }
 
-    /// A process is gone. What was on its way to it is lost; what it has sent may arrive.
-    pub fn process_ended(&mut self, core: &mut Core, node: NodeId, life: u64, ending: Ending) {
+    /// Handles the end of a process. Data in transit to it is lost, but data that it has sent may
+    /// still arrive.
+    pub fn process_ended(
+        &mut self,
+        core: &mut Core,
+        node: NodeId,
+        incarnation: u64,
+        ending: Ending,
+    ) {
         self.listening.remove(&node);
         if ending == Ending::Host {
             self.hosts_down.insert(node);
         }
-        let gone = Address::Node { node, life };
+        let gone = Address::Node { node, incarnation };
         let touched =
             self.connections.iter().filter(|(_, connection)| connection.ends.contains(&gone));
         let touched: Vec<_> = touched.map(|(id, connection)| (*id, connection.ends)).collect();
@@ -313,12 +320,13 @@ impl Network {
                 let late_us = lateness(core);
                 self.break_lane(core, id, from, late_us);
             } else {
-                // Nothing says so. The other side gives up when it has waited long enough.
+                // A host without power sends no reset, so the other side notices only after a
+                // timeout.
                 let lane = &mut connection.lanes[from];
                 lane.in_flight.clear();
                 lane.held.clear();
                 let notices_us = core.draw(SECOND / 2, 3 * SECOND);
-                lane.in_flight.push_back((core.now_us() + notices_us, Parcel::Closed));
+                lane.in_flight.push_back((core.now_us() + notices_us, Packet::Closed));
                 lane.ended = true;
                 core.after(notices_us, Event::Arrive { connection: id, lane: from });
             }
@@ -326,18 +334,18 @@ impl Network {
         }
     }
 
-    /// Corrupts so many of the messages with batches that are sent from now on.
+    /// Corrupts this many of the future messages with batches.
     pub fn corrupt(&mut self, messages: u64) {
         self.to_corrupt = messages;
     }
 
-    /// Lets nothing that leaders push over this link arrive before `until_us`, while other
-    /// connections go on: a packet of one is lost again and again.
+    /// Stalls the replication streams on this link until `until_us`, as if one of their packets
+    /// were lost repeatedly. Other connections are not affected.
     pub fn stall_streams(&mut self, link: (u32, u32), until_us: Micros) {
         self.stalled.insert(link, until_us);
     }
 
-    /// Holds up the next request of this API between two nodes, and kills its sender.
+    /// Delays the next request of this API between two nodes, and kills its sender.
     pub fn delay_next(&mut self, api: Api, late_us: Micros) {
         self.to_delay = Some((api, late_us));
     }
@@ -349,25 +357,25 @@ impl Network {
         }
     }
 
-    /// Cuts directed links, and holds back what is on its way over them, too.
+    /// Cuts directed links, and also holds back the packets that are already in transit on them.
     pub fn intercept(&mut self, core: &mut Core, pairs: &[(u32, u32)]) {
         self.block(pairs);
         let mut caught = Vec::new();
         for (id, Connection { ends, lanes, .. }) in &mut self.connections {
             for (lane, state) in lanes.iter_mut().enumerate() {
                 if !state.ended && pairs.contains(&(ends[lane].link(), ends[1 - lane].link())) {
-                    let in_flight = state.in_flight.drain(..).map(|(_, parcel)| parcel);
-                    let parcels = in_flight.chain(state.held.drain(..));
-                    caught.extend(parcels.map(|parcel| (*id, lane, parcel)));
+                    let in_flight = state.in_flight.drain(..).map(|(_, packet)| packet);
+                    let packets = in_flight.chain(state.held.drain(..));
+                    caught.extend(packets.map(|packet| (*id, lane, packet)));
                 }
             }
         }
-        for (id, lane, parcel) in caught {
-            self.push(core, id, lane, parcel);
+        for (id, lane, packet) in caught {
+            self.push(core, id, lane, packet);
         }
     }
 
-    /// Ends one cut of these links; what was held back goes on its way.
+    /// Ends one cut of these links, and releases the packets on links that are no longer cut.
     pub fn unblock(&mut self, core: &mut Core, pairs: &[(u32, u32)]) {
         for pair in pairs {
             if let Some(count) = self.blocked.get_mut(pair) {
@@ -399,8 +407,8 @@ impl Network {
                 if self.blocked.contains_key(&pair) || connection.lanes[lane].held.is_empty() {
                     continue;
                 }
-                for parcel in std::mem::take(&mut connection.lanes[lane].held) {
-                    self.push(core, id, lane, parcel);
+                for packet in std::mem::take(&mut connection.lanes[lane].held) {
+                    self.push(core, id, lane, packet);
                 }
             }
         }
@@ -412,11 +420,11 @@ impl Network {
         (!connection.lanes[lane].ended).then_some(lane)
     }
 
-    fn push(&mut self, core: &mut Core, id: ConnectionId, lane: usize, parcel: Parcel) {
+    fn push(&mut self, core: &mut Core, id: ConnectionId, lane: usize, packet: Packet) {
         let delay_us = self.delay(core);
-        let connection = self.connections.get_mut(&id).expect("only connections that are there");
+        let connection = self.connections.get_mut(&id).expect("the connection exists");
         let pair = (connection.ends[lane].link(), connection.ends[1 - lane].link());
-        let ends = matches!(parcel, Parcel::Closed);
+        let ends = matches!(packet, Packet::Closed);
         let state = &mut connection.lanes[lane];
         if state.ended {
             return;
@@ -428,21 +436,21 @@ impl Network {
                 let event = Event::Unacknowledged { connection: id, lane, since_us };
                 core.after(UNACKNOWLEDGED_US, event);
             }
-            state.held.push_back(parcel);
+            state.held.push_back(packet);
             return;
         }
-        let is_push = || matches!(&parcel, Parcel::Message(it) if message::push(it).is_some());
+        let is_push = || matches!(&packet, Packet::Message(it) if message::push(it).is_some());
         let stalled_us = self.stalled.get(&pair).copied();
         let stalled_us = stalled_us.filter(|it| *it > core.now_us() && is_push()).unwrap_or(0);
         let mut at_us = state.last_us.max(core.now_us() + delay_us).max(stalled_us);
-        if let (Some((api, late_us)), Parcel::Message(sent)) = (self.to_delay, &parcel)
+        if let (Some((api, late_us)), Packet::Message(sent)) = (self.to_delay, &packet)
             && !message::frames(sent, FrameKind::Request, api).is_empty()
         {
             (self.to_delay, at_us) = (None, at_us + late_us);
-            core.after(0, Event::Mend { mend: Mend::Crash { node: pair.0 } });
+            core.after(0, Event::FaultStep(FaultStep::Crash { node: pair.0 }));
         }
         state.last_us = at_us;
-        state.in_flight.push_back((at_us, parcel));
+        state.in_flight.push_back((at_us, packet));
         state.ended = ends;
         core.after(at_us - core.now_us(), Event::Arrive { connection: id, lane });
     }
@@ -456,7 +464,8 @@ impl Network {
         core.draw(min_us, max_us)
     }
 
-    /// What arrives now, if anything does: an event may be about what a break has thrown away.
+    /// Returns the packet that arrives now. There may be none, because a break can drop or delay
+    /// the packet of an event.
     pub fn arrive(&mut self, core: &mut Core, id: ConnectionId, lane: usize) -> Option<Delivery> {
         let connection = self.connections.get_mut(&id)?;
         let (from, to) = (connection.ends[lane], connection.ends[1 - lane]);
@@ -464,29 +473,29 @@ impl Network {
         if *at_us > core.now_us() {
             return None;
         }
-        let (_, parcel) = connection.lanes[lane].in_flight.pop_front()?;
-        match parcel {
-            Parcel::Open => {
-                let Address::Node { node, life } = to else { return None };
-                if self.listening.get(&node) != Some(&life) {
+        let (_, packet) = connection.lanes[lane].in_flight.pop_front()?;
+        match packet {
+            Packet::Open => {
+                let Address::Node { node, incarnation } = to else { return None };
+                if self.listening.get(&node) != Some(&incarnation) {
                     self.break_lane(core, id, 0, 0);
                     self.break_lane(core, id, 1, 0);
                     return None;
                 }
                 connection.accepted = true;
-                self.push(core, id, 1, Parcel::Accepted);
+                self.push(core, id, 1, Packet::Accepted);
             }
-            Parcel::Closed => {
-                // The other end may not know yet, and this one does not say it.
+            Packet::Closed => {
+                // This end does not close explicitly, so the other direction is broken for it.
                 self.break_lane(core, id, 1 - lane, 0);
                 self.forget_ended(id);
             }
-            Parcel::Accepted | Parcel::Message(_) => {}
+            Packet::Accepted | Packet::Message(_) => {}
         }
-        Some(Delivery { connection: id, from, to, parcel })
+        Some(Delivery { connection: id, from, to, packet })
     }
 
-    /// Ends a dial that has taken too long. The dialler learns it.
+    /// Fails a connection attempt that has not been accepted in time.
     pub fn dial_timeout(&mut self, core: &mut Core, id: ConnectionId) {
         let Some(connection) = self.connections.get(&id) else { return };
         if !connection.accepted {
@@ -495,7 +504,7 @@ impl Network {
         }
     }
 
-    /// Ends a connection one direction of which has been held up since then.
+    /// Breaks a connection if this direction has been blocked ever since `since_us`.
     pub fn unacknowledged(
         &mut self,
         core: &mut Core,
@@ -506,8 +515,7 @@ impl Network {
         let Some(connection) = self.connections.get(&id) else { return };
         let state = &connection.lanes[lane];
         if !state.held.is_empty() && state.held_since_us == since_us {
-            // The sender has waited long enough. The receiver cannot learn it, and waits for
-            // longer.
+            // The sender times out now. The receiver cannot be told, and notices only later.
             self.break_lane(core, id, 1 - lane, 0);
             let notices_us = core.draw(SECOND / 2, 5 * SECOND);
             self.break_lane(core, id, lane, notices_us);
@@ -521,7 +529,7 @@ impl Network {
         }
     }
 
-    /// Connections that are open at both ends, to break one of them.
+    /// The connections that are open in both directions.
     pub fn open_connections(&self) -> Vec<ConnectionId> {
         let open = |connection: &Connection| connection.lanes.iter().all(|lane| !lane.ended);
         self.connections
@@ -531,14 +539,15 @@ impl Network {
             .collect()
     }
 
-    /// Parcels on their way, for the oracle that wants queues to stay short.
+    /// The number of packets in transit, which L12 limits.
     pub fn in_flight(&self) -> usize {
         let lanes = self.connections.values().flat_map(|connection| &connection.lanes);
         lanes.map(|lane| lane.in_flight.len() + lane.held.len()).sum()
     }
 }
 
-/// How long after a break its last parcels arrive: sometimes after what a newer connection brings.
+/// Draws how long after a break the last packets arrive. Sometimes that is after the packets of a
+/// newer connection.
 fn lateness(core: &mut Core) -> Micros {
     if core.chance(300) { core.draw(0, 3 * SECOND) } else { core.draw(0, LATE_US) }
 }

@@ -21,30 +21,30 @@ use super::{
     shape::Shape,
 };
 
-/// Where a node keeps everything.
+/// The data directory of every node.
 pub const ROOT: &str = "/data";
 
-/// Something a process reminds itself of.
+/// A timer that a process sets.
 #[derive(Debug)]
 pub enum NodeTimer {
-    /// Tasks, shards or the controller have something to do.
+    /// Tasks, shards or the controller have work that is due.
     Wake,
-    /// A flush of a log has come so far that it can be run.
+    /// The latency of a log's flush has elapsed, so the flush is performed.
     Flush(FlushId),
-    /// The same for the controller's log.
+    /// The latency of a flush of the metadata log has elapsed.
     FlushMetadata,
-    /// The newest image has arrived at the broker.
+    /// The newest metadata image reaches the broker.
     Image,
 }
 
-/// Something that comes to a process from outside.
+/// An input to a process.
 #[derive(Debug)]
 pub enum Input {
     Delivery(Delivery),
     Timer(NodeTimer),
 }
 
-/// One node.
+/// A node, which keeps its disk across restarts.
 #[derive(Debug)]
 pub struct Node {
     pub id: NodeId,
@@ -53,24 +53,24 @@ pub struct Node {
     /// The object store, in a run that has one.
     pub store: Option<SimStore>,
     pub directory: DirectoryId,
-    /// How many processes there have been: the number of the present or the last one.
-    pub life: u64,
-    /// Its last process ended with a clean shutdown.
+    /// The number of the current or last process, counting from 1.
+    pub incarnation: u64,
+    /// Whether its last process ended with a clean shutdown.
     pub has_stopped: bool,
-    /// Milliseconds its wall clock is ahead of simulated time.
+    /// How far its wall clock is ahead of simulated time.
     pub wall_skew_ms: i64,
     /// The feature level that its next process supports.
     pub level: FeatureLevel,
     process: Option<Box<Process>>,
     paused: bool,
     backlog: VecDeque<Input>,
-    /// How long a flush takes, at most.
+    /// The longest time that a flush takes.
     pub flush_us: Micros,
-    /// Those of its disk that are counted already.
+    /// The disk faults that have already been added to the statistics.
     fault_counts: FaultCounts,
 }
 
-/// What a process acts through.
+/// The parts of the simulation that a process uses.
 pub struct Io<'a> {
     pub core: &'a mut Core,
     pub net: &'a mut Network,
@@ -82,13 +82,13 @@ pub struct Io<'a> {
 
 impl Io<'_> {
     pub fn timer(&mut self, delay_us: Micros, timer: NodeTimer) {
-        let Address::Node { node, life } = self.address else {
-            unreachable!("a process is a node's")
+        let Address::Node { node, incarnation } = self.address else {
+            unreachable!("a process has a node's address")
         };
-        self.core.after(delay_us, Event::Node { node, life, timer });
+        self.core.after(delay_us, Event::Node { node, incarnation, timer });
     }
 
-    /// How long a flush takes this time.
+    /// Draws the latency of a flush.
     pub fn flush_takes_us(&mut self) -> Micros {
         self.core.draw(20, self.flush_us.max(21))
     }
@@ -103,7 +103,7 @@ impl Node {
             disk,
             store: None,
             directory: DirectoryId(draw_id(core)),
-            life: 0,
+            incarnation: 0,
             has_stopped: false,
             wall_skew_ms: 0,
             level: FeatureLevel::LATEST,
@@ -119,7 +119,8 @@ impl Node {
         VoterId { node: self.id, directory: self.directory }
     }
 
-    /// Whether its controller is one of these voters. One that has lost metadata has a new id.
+    /// Whether its controller is one of these voters. A controller that has lost its metadata has a
+    /// new voter id.
     pub fn is_among(&self, status: &QuorumStatus) -> bool {
         let own = self.process().and_then(|process| process.broker.quorum());
         own.is_some_and(|own| status.voters.iter().any(|voter| voter.id == own.me))
@@ -141,8 +142,8 @@ impl Node {
         self.process.as_deref_mut()
     }
 
-    /// Starts a process. One that cannot start (a damaged disk, one that stops) leaves the node
-    /// down.
+    /// Starts a process. If the start fails, for example on a damaged or stopped disk, the node
+    /// stays down.
     pub fn start(
         &mut self,
         core: &mut Core,
@@ -151,14 +152,14 @@ impl Node {
         voters: Option<Vec<VoterId>>,
     ) -> Result<(), ServerError> {
         assert!(!self.is_up(), "a node runs one process at a time");
-        self.life += 1;
+        self.incarnation += 1;
         self.has_stopped = false;
         if core.chance(300) {
-            // Between two processes much may be read into memory that is not a log.
+            // Other programs may have evicted the logs from the page cache between two processes.
             self.disk.evict();
         }
-        let address = Address::Node { node: self.id, life: self.life };
-        net.listen(self.id, self.life);
+        let address = Address::Node { node: self.id, incarnation: self.incarnation };
+        net.listen(self.id, self.incarnation);
         let flush_us = self.flush_us;
         let mut io = Io { core, net, shape, address, disk: &self.disk, flush_us };
         match Process::start(self, voters, &mut io) {
@@ -168,14 +169,14 @@ impl Node {
                 Ok(())
             }
             Err(error) => {
-                net.process_ended(core, self.id, self.life, Ending::Process);
+                net.process_ended(core, self.id, self.incarnation, Ending::Process);
                 Err(error)
             }
         }
     }
 
-    /// Takes something in, now or when the node goes on.
-    pub fn take_in(&mut self, input: Input, core: &mut Core, net: &mut Network, shape: &Shape) {
+    /// Passes an input to the process, or queues it while the node is paused.
+    pub fn receive(&mut self, input: Input, core: &mut Core, net: &mut Network, shape: &Shape) {
         if self.paused {
             self.backlog.push_back(input);
             return;
@@ -183,7 +184,7 @@ impl Node {
         self.act(core, net, shape, |process, io| process.handle(input, io));
     }
 
-    /// Has the process do something from outside.
+    /// Calls `act` on the process, if there is one.
     pub fn act(
         &mut self,
         core: &mut Core,
@@ -192,12 +193,12 @@ impl Node {
         act: impl FnOnce(&mut Process, &mut Io<'_>),
     ) {
         let Some(process) = &mut self.process else { return };
-        let address = Address::Node { node: self.id, life: self.life };
+        let address = Address::Node { node: self.id, incarnation: self.incarnation };
         let mut io = Io { core, net, shape, address, disk: &self.disk, flush_us: self.flush_us };
         act(process, &mut io);
     }
 
-    /// Kills the process. What the page cache holds stays.
+    /// Kills the process. The page cache survives.
     pub fn crash(&mut self, core: &mut Core, net: &mut Network) {
         self.end(core, net, Ending::Process);
         self.disk.crash();
@@ -209,7 +210,8 @@ impl Node {
         self.disk.power_loss();
     }
 
-    /// Counts what has gone wrong on its disk since the last time. Says whether a flush has failed.
+    /// Adds the disk's faults since the last call to the statistics. Returns whether a flush has
+    /// failed.
     pub fn count_faults(&mut self, core: &mut Core) -> bool {
         let (before, now) = (self.fault_counts, self.disk.fault_counts());
         if before == now {
@@ -241,24 +243,24 @@ impl Node {
         (self.disk, self.directory, self.has_stopped) = (disk, directory, false);
     }
 
-    /// Takes away a process that has ended by itself.
+    /// Removes a process that has exited by itself.
     pub fn reap(&mut self, core: &mut Core, net: &mut Network) {
         let epoch = self.process().and_then(|process| process.broker.broker_epoch());
         self.crash(core, net);
-        // The mark of a clean shutdown is written when every log is closed, and counts as soon as
-        // it is there: that its own flush fails takes nothing back.
+        // The clean shutdown marker is written after every log is closed. It counts as soon as it
+        // exists, even if its own flush fails.
         let is_marked = self.disk.exists(&root().join("clean")).unwrap_or(false);
         self.has_stopped = epoch.is_some() && is_marked;
     }
 
     fn end(&mut self, core: &mut Core, net: &mut Network, ending: Ending) {
         let was_up = self.is_up();
-        // Before the disk forgets its handles.
+        // The process must be dropped before the disk invalidates its file handles.
         self.process = None;
         self.paused = false;
         self.backlog.clear();
         if was_up {
-            net.process_ended(core, self.id, self.life, ending);
+            net.process_ended(core, self.id, self.incarnation, ending);
         }
     }
 
@@ -266,7 +268,7 @@ impl Node {
         self.paused = true;
     }
 
-    /// Goes on. What has come meanwhile is given back, to be taken in now.
+    /// Resumes the node, and returns the queued inputs for the caller to deliver.
     pub fn resume(&mut self) -> VecDeque<Input> {
         self.paused = false;
         std::mem::take(&mut self.backlog)
@@ -275,10 +277,10 @@ impl Node {
 
 fn draw_id(core: &mut Core) -> [u8; 16] {
     let halves = [core.random.next_u64().to_be_bytes(), core.random.next_u64().to_be_bytes()];
-    halves.concat().try_into().expect("twice eight bytes")
+    halves.concat().try_into().expect("two u64s have 16 bytes")
 }
 
-/// Where everything of a node is.
+/// The data directory of every node.
 pub fn root() -> &'static Path {
     Path::new(ROOT)
 }

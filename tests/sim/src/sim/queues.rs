@@ -12,14 +12,14 @@ mod workers;
 use self::{history::History, operator::Operator, setup::Producer, workers::Workers};
 use super::{
     core::{MS, SECOND},
-    heal::Wrong,
+    heal::RunError,
     mirroring::pair::Pair,
     run::{Options, Outcome, caught},
     timers::Timers,
     trace::Trace,
 };
 
-/// Everything in a run.
+/// The state of a run with queues.
 struct Run<'a> {
     pair: &'a mut Pair,
     history: History,
@@ -45,7 +45,7 @@ pub(super) fn run(seed: u64, options: &Options, timers: Timers) -> Outcome {
 }
 
 impl Run<'_> {
-    fn work(&mut self, seconds: u64) -> Result<(), Wrong> {
+    fn work(&mut self, seconds: u64) -> Result<(), RunError> {
         let until_us = self.pair.core.now_us() + seconds * SECOND;
         self.pair.are_faults_on = true;
         while self.pair.core.now_us() < until_us {
@@ -61,11 +61,11 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Lets some time pass, and the workers act.
-    fn tick(&mut self) -> Result<(), Wrong> {
+    /// Advances time a little, and then lets the workers act.
+    fn tick(&mut self) -> Result<(), RunError> {
         let pause_us = self.pair.core.draw(MS, 30 * MS);
-        self.pair.wait(pause_us).map_err(Wrong::Safety)?;
-        self.history.read_letters(self.pair).map_err(Wrong::Safety)?;
-        self.workers.step(self.pair, &mut self.history).map_err(Wrong::Safety)
+        self.pair.wait(pause_us).map_err(RunError::Safety)?;
+        self.history.read_letters(self.pair).map_err(RunError::Safety)?;
+        self.workers.step(self.pair, &mut self.history).map_err(RunError::Safety)
     }
 }

@@ -4,8 +4,8 @@ use tidemark_controller::Command;
 use tidemark_protocol::ids::REGISTRY_TOPIC;
 
 use super::{
-    client::{Reach, registrar::Registrar},
-    core::{Event, Mend, SECOND},
+    client::{ClientIo, registrar::Registrar},
+    core::{Event, FaultStep, SECOND},
     node::Node,
     shape::GROUPS,
     world::{REGISTRAR, World},
@@ -21,15 +21,16 @@ impl World {
         if self.core.chance(700) {
             (topic.name, topic.partitions) = (REGISTRY_TOPIC.to_owned(), 1);
             let command = Command::CreateTopic(topic.command(&mut self.core));
-            self.wish(command);
+            self.submit(command);
         }
         self.registrar = Some(Registrar::new(REGISTRAR, self.shape.nodes.clone(), &mut self.core));
     }
 
-    /// Now and then cuts the registry's coordinator off from the other nodes, but not from its client.
-    /// It does not learn that it was replaced, and is asked for what its successor has registered.
+    /// Sometimes cuts the registry's coordinator off from the other nodes, but not from its client.
+    /// It does not learn that it was replaced, and is asked for schemas that its successor has
+    /// registered.
     pub(super) fn depose_registry(&mut self) {
-        let topic = self.ghost.metadata.image.topic(REGISTRY_TOPIC);
+        let topic = self.model.metadata.image.topic(REGISTRY_TOPIC);
         let partition = topic.and_then(|it| it.partition(0)).filter(|it| it.isr.len() > 2);
         let Some(leader) = partition.and_then(|it| it.leader) else { return };
         if !self.has_random_faults()
@@ -45,23 +46,23 @@ impl World {
         self.net.block(&pairs);
         let cut_us = self.core.draw(4 * SECOND, 8 * SECOND);
         registrar.read_only_from(leader, self.core.now_us() + cut_us);
-        self.core.after(cut_us, Event::Mend { mend: Mend::Unblock { pairs } });
+        self.core.after(cut_us, Event::FaultStep(FaultStep::Unblock { pairs }));
     }
 
     pub(super) fn with_registrar(
         &mut self,
-        step: impl FnOnce(&mut Registrar, &mut Reach<'_>) -> Verdict,
+        step: impl FnOnce(&mut Registrar, &mut ClientIo<'_>) -> Verdict,
     ) -> Verdict {
         let registrar = self.registrar.as_mut().expect("it has set the timer, or connected");
-        let verdict = step(registrar, &mut Reach { core: &mut self.core, net: &mut self.net });
-        if self.is_given_up(REGISTRY_TOPIC) { Ok(()) } else { verdict }
+        let verdict = step(registrar, &mut ClientIo { core: &mut self.core, net: &mut self.net });
+        if self.topic_may_have_lost_data(REGISTRY_TOPIC) { Ok(()) } else { verdict }
     }
 
     /// Whether a node has yet to list the schemas of a registry that is intact.
     pub fn awaits_registry(&self) -> bool {
-        let topic = self.ghost.metadata.image.topic(REGISTRY_TOPIC);
+        let topic = self.model.metadata.image.topic(REGISTRY_TOPIC);
         self.registrar.as_ref().is_some_and(|it| !it.is_audited())
-            && !self.is_given_up(REGISTRY_TOPIC)
+            && !self.topic_may_have_lost_data(REGISTRY_TOPIC)
             && topic
                 .is_none_or(|topic| liveness::served(self).iter().any(|it| it.topic_id == topic.id))
     }

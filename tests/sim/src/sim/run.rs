@@ -10,23 +10,24 @@ use std::{
 
 use super::{
     bucket::has_bucket,
-    bugs::replay_prefix,
     core::SECOND,
     figures::Figures,
-    heal::Wrong,
+    heal::RunError,
+    mutants::replay_prefix,
     shape::Shape,
     timers::Timers,
     trace::{Trace, Verbosity},
     world::World,
 };
 
-/// Lines of the trace that a failure shows.
+/// How many lines of the trace a failure shows.
 const LINES_MAX: usize = 400;
 
-/// What a run is to be like.
+/// The options of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Simulated seconds with faults, before everything is healed. Below 60 the faults come faster.
+    /// How many simulated seconds faults are injected before they are healed. In runs below 60 s,
+    /// faults come at a higher rate.
     pub seconds: u64,
     pub verbosity: Verbosity,
     /// Two clusters, of which one mirrors the other.
@@ -44,46 +45,53 @@ impl Default for Options {
 /// How a run failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failed {
-    Wrong(Wrong),
+    RunError(RunError),
     /// Something in the cluster, or in the simulator, panicked.
     Panic {
         text: String,
         backtrace: String,
     },
-    /// It had not ended after so much real time.
+    /// The run had not ended after this much real time.
     Hung(Duration),
 }
 
 impl fmt::Display for Failed {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Wrong(Wrong::Safety(violation)) => write!(out, "SAFETY VIOLATION {violation}"),
-            Self::Wrong(Wrong::Liveness(violation)) => write!(out, "LIVENESS FAILURE {violation}"),
+            Self::RunError(RunError::Safety(violation)) => {
+                write!(out, "SAFETY VIOLATION {violation}")
+            }
+            Self::RunError(RunError::Liveness(violation)) => {
+                write!(out, "LIVENESS FAILURE {violation}")
+            }
             Self::Panic { text, .. } => write!(out, "PANIC {text}"),
             Self::Hung(after) => {
-                write!(out, "HANG no end after {after:?}: a loop never waits, or time stands still")
+                write!(
+                    out,
+                    "HANG still running after {after:?}: a loop never waits, or time does not advance"
+                )
             }
         }
     }
 }
 
-/// What became of a seed.
+/// The result of a seed.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub seed: u64,
     pub failed: Option<Failed>,
     pub figures: Figures,
-    /// Simulated time.
+    /// The simulated duration of the run.
     pub simulated_us: u64,
-    /// Equal for equal runs.
+    /// The hash of the trace, which is equal for identical runs.
     pub trace_hash: u64,
     pub shape: Option<Shape>,
-    /// The latest of what happened, if it was asked for.
+    /// The last lines of the trace, if the verbosity keeps them.
     pub lines: Vec<String>,
 }
 
 impl Outcome {
-    /// The outcome of a seed that has left no world to look at.
+    /// The outcome of a seed that hung, or panicked before its world was created.
     pub(super) fn unfinished(seed: u64, failed: Failed) -> Self {
         let (failed, figures, lines) = (Some(failed), Figures::default(), Vec::new());
         Self { seed, failed, figures, simulated_us: 0, trace_hash: 0, shape: None, lines }
@@ -91,13 +99,14 @@ impl Outcome {
 }
 
 thread_local! {
-    /// Where the last panic of this thread was, and how it came to be there, if `RUST_BACKTRACE`
-    /// asks for it.
+    /// The message and backtrace of this thread's last panic. The backtrace is captured only if
+    /// `RUST_BACKTRACE` is set.
     static LAST_PANIC: RefCell<(String, String)> =
         const { RefCell::new((String::new(), String::new())) };
 }
 
-/// From now on panics are not printed where they happen: they are reported with their seed.
+/// Installs a panic hook that stores panics instead of printing them, so that they are reported
+/// with their seed.
 pub fn keep_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let told = (panic.to_string().replace('\n', " "), Backtrace::capture().to_string());
@@ -105,11 +114,11 @@ pub fn keep_panics() {
     }));
 }
 
-/// How a run has failed, if it has.
-pub(super) fn caught(live: impl FnOnce() -> Result<(), Wrong>) -> Option<Failed> {
+/// Calls `live`, and returns its violation or panic, if any.
+pub(super) fn caught(live: impl FnOnce() -> Result<(), RunError>) -> Option<Failed> {
     match catch_unwind(AssertUnwindSafe(live)) {
         Ok(Ok(())) => None,
-        Ok(Err(wrong)) => Some(Failed::Wrong(wrong)),
+        Ok(Err(wrong)) => Some(Failed::RunError(wrong)),
         Err(_panic) => {
             let (text, backtrace) = LAST_PANIC.with(RefCell::take);
             Some(Failed::Panic { text, backtrace })
@@ -158,9 +167,8 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     }
 }
 
-/// Runs a seed that has failed once more, and tells what led to it: the failure, the last of what
-/// happened on each node, and the command that replays it.
-/// A seed that hung is not run again.
+/// Runs a failed seed again, and returns a report with the end of its trace, the failure, and the
+/// command that replays it. A seed that hung is not run again.
 pub fn explain(seed: u64, failed: &Failed, options: &Options) -> String {
     if matches!(failed, Failed::Hung(_)) {
         return format!("{failed}\nreplay: {} --trace", replay(seed, options));

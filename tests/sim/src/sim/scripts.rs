@@ -17,23 +17,24 @@ use tidemark_protocol::NodeId;
 use self::model::Damaged;
 use super::{
     core::{MS, Micros, SECOND},
-    heal::Wrong,
+    heal::RunError,
     shape::FaultClass,
     trace::Who,
     world::World,
 };
 use crate::oracle::Violation;
 
-const LOOK_US: Micros = 100 * MS;
-/// How long a script waits for a state that it needs but that nothing promises.
-const PATIENCE_US: Micros = 15 * SECOND;
+const POLL_INTERVAL_US: Micros = 100 * MS;
+/// How long a script waits for a precondition that the cluster does not guarantee. It gives up
+/// afterwards without a violation.
+const TIMEOUT_US: Micros = 15 * SECOND;
 
-type Scripted<T = ()> = Result<T, Wrong>;
+type Scripted<T = ()> = Result<T, RunError>;
 
 /// The state that scripts share with the rest of the world.
 #[derive(Debug, Default)]
 pub(super) struct Scripts {
-    /// Nodes that nothing may start.
+    /// Nodes that must stay down until the script starts them.
     pub(super) held_down: BTreeSet<NodeId>,
     damaged: Option<Damaged>,
     /// While the random faults are suspended: the shape's `push_bytes` and `stalls_per_mille`.
@@ -48,7 +49,7 @@ enum Stop {
     PowerLoss,
 }
 
-impl From<Violation> for Wrong {
+impl From<Violation> for RunError {
     fn from(violation: Violation) -> Self {
         Self::Safety(violation)
     }
@@ -109,17 +110,18 @@ impl World {
         Ok(())
     }
 
-    /// Suspends the random faults. Returns whether every replica is then intact and in sync.
+    /// Suspends the random faults, and waits until every replica is intact and in sync. Returns
+    /// false on a timeout.
     fn settle(&mut self) -> Scripted<bool> {
         self.suspend_faults()?;
-        self.wait_until(PATIENCE_US, |world| {
-            let image = &world.ghost.metadata.image;
+        self.wait_until(TIMEOUT_US, |world| {
+            let image = &world.model.metadata.image;
             let is_active = |id: &NodeId| {
                 let broker = world.nodes[id].process().map(|process| &process.broker);
                 broker.is_some_and(|it| {
                     it.is_active() && !it.is_terminated() && !it.has_disk_failed()
                 }) && image.is_eligible(*id)
-                    && !world.ghost.loss.is_unheard(*id)
+                    && !world.model.loss.has_unreported_crash(*id)
             };
             let mut partitions = image.topics().flat_map(|topic| topic.partitions.iter());
             world.admin.is_idle()
@@ -140,7 +142,7 @@ impl World {
             if self.core.now_us() >= deadline_us {
                 return Ok(false);
             }
-            self.wait(LOOK_US)?;
+            self.wait(POLL_INTERVAL_US)?;
         }
         Ok(true)
     }
@@ -152,7 +154,7 @@ impl World {
         mut unmet: impl FnMut(&mut Self) -> Option<Violation>,
     ) -> Scripted {
         self.wait_until(within_us, |world| unmet(world).is_none())?;
-        unmet(self).map_or(Ok(()), |unmet| Err(Wrong::Liveness(unmet)))
+        unmet(self).map_or(Ok(()), |unmet| Err(RunError::Liveness(unmet)))
     }
 
     fn wait_up_to(&mut self, most_us: Micros) -> Scripted {
@@ -170,7 +172,7 @@ impl World {
         match stop {
             Stop::Clean => {
                 self.with_process(id, |process, _| process.broker.terminate());
-                self.wait_until(PATIENCE_US, |world| !world.nodes[&id].is_up())?;
+                self.wait_until(TIMEOUT_US, |world| !world.nodes[&id].is_up())?;
             }
             Stop::Kill => {}
             Stop::PowerLoss => self.power_loss(id, FaultClass::PowerLoss)?,

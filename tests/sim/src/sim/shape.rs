@@ -1,6 +1,6 @@
 //! The parameters drawn from a seed before the run starts: cluster size, limits, client workloads
-//! and enabled faults. As in swarm testing, each fault class is enabled in half of all seeds, so
-//! every pair occurs together in a quarter, and each occurs alone in some.
+//! and enabled faults. As in swarm testing, each basic fault class is enabled in half of all seeds,
+//! so every pair occurs together in a quarter.
 
 use tidemark_controller::{CreateTopic, FeatureLevel, settings};
 use tidemark_protocol::{NodeId, messages::TopicSettings};
@@ -12,18 +12,19 @@ use super::{
 };
 use crate::random::Random;
 
-/// Where transactions write.
+/// The topic that transactional producers write to, and that groups read.
 pub const LEDGER: &str = "ledger";
-/// What copiers make of the ledger.
+/// The topic to which copiers copy the ledger.
 pub const COPIES: &str = "copies";
-/// What users keep by key.
+/// A compacted user topic.
 pub const KEYED: &str = "keyed";
-/// What users keep for a while, or as much as fits.
+/// A user topic with trims, and usually with retention by time or size.
 pub const TRIMMED: &str = "trimmed";
 pub const TRANSACTIONS: &str = "__transactions";
 pub const GROUPS: &str = "__groups";
 
-/// Whether a topic is for those who know nothing of coordinators.
+/// Whether this is a plain topic, which is used without groups, transactions, compaction or
+/// retention.
 pub fn is_plain(topic: &str) -> bool {
     topic.starts_with("topic-")
 }
@@ -38,9 +39,9 @@ pub fn has_damage(seed: u64) -> bool {
 /// A class of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultClass {
-    /// kill -9: the page cache stays.
+    /// The process is killed, and the page cache survives.
     Crash,
-    /// In the middle of an operation on the disk.
+    /// The process is killed in the middle of a disk operation.
     CrashMidway,
     PowerLoss,
     /// Several nodes lose power at once.
@@ -63,14 +64,15 @@ pub enum FaultClass {
     Settings,
     Leadership,
     /// A leader is replaced and leads again, so quickly that nothing is written meanwhile.
-    ThereAndBack,
-    /// Bits of record batches flip on the way, and TCP does not notice.
+    LeadershipReturns,
+    /// Bits of record batches flip in transit, and TCP does not notice.
     Corruption,
-    /// A leader's change of an in-sync set arrives when the leader has long gone on.
+    /// A leader's ISR change reaches the controller long after its retry.
     LateChange,
-    /// A leader's answer arrives when another one has led meanwhile, and it leads again.
-    LateAnswer,
-    /// Rules of access change, often together with a leader.
+    /// A leader's response to a follower arrives only after that follower has led in between, and
+    /// the leader leads again.
+    LateResponse,
+    /// ACLs change, often together with a leader.
     Rules,
     /// A node is upgraded or downgraded, and a broker asks for a higher feature level.
     Release,
@@ -78,13 +80,13 @@ pub enum FaultClass {
     PowerLossAtVote,
     /// All controllers lose power just after a commit.
     PowerLossAtCommit,
-    /// Two replicas lead in turns, and neither hears from the other.
-    Seesaw,
+    /// Two replicas alternate as leader, and neither receives the other's records.
+    AlternatingLeaders,
     /// A follower is fenced and comes back while its leader gets no metadata.
     UnseenAbsence,
     /// A coordinator is killed, and its markers arrive after those of its successor.
     LateMarker,
-    /// A transactional producer sleeps until its id was taken over and forgotten.
+    /// A transactional producer is paused until its id has been taken over and has expired.
     ForgottenId,
     /// The page cache is evicted under a running broker, often with corruption on a leader's disk.
     Eviction,
@@ -97,7 +99,8 @@ pub enum FaultClass {
 }
 
 impl FaultClass {
-    /// Those that a seed draws one by one. The others came later, and are drawn apart.
+    /// The basic classes, each of which is enabled in half of all seeds. The others are drawn from
+    /// a separate random source, so that adding one does not change existing seeds.
     pub const ALL: &[Self] = &[
         Self::Crash,
         Self::CrashMidway,
@@ -141,16 +144,16 @@ impl FaultClass {
             Self::RecreatedTopic => "recreated topic",
             Self::Settings => "settings changed",
             Self::Leadership => "leadership moved",
-            Self::ThereAndBack => "leadership there and back",
-            Self::Corruption => "corruption on the way",
-            Self::LateChange => "late change of an in-sync set",
-            Self::LateAnswer => "late answer of a leader",
+            Self::LeadershipReturns => "leadership there and back",
+            Self::Corruption => "corruption in transit",
+            Self::LateChange => "late ISR change",
+            Self::LateResponse => "late response of a leader",
             Self::Release => "release changed",
-            Self::Rules => "rules changed",
+            Self::Rules => "ACLs changed",
             Self::TopicDefaults => "topic defaults",
             Self::PowerLossAtVote => "power loss at a vote",
             Self::PowerLossAtCommit => "power loss at a commit",
-            Self::Seesaw => "leaders in turns",
+            Self::AlternatingLeaders => "leaders in turns",
             Self::UnseenAbsence => "absence that the leader does not see",
             Self::LateMarker => "late marker",
             Self::ForgottenId => "forgotten id",
@@ -161,32 +164,32 @@ impl FaultClass {
     }
 }
 
-/// A topic as it is created.
+/// The settings with which a topic is created.
 #[derive(Clone, Debug)]
 pub struct TopicShape {
     pub name: String,
     pub partitions: u32,
     pub replication_factor: u16,
     pub min_insync_replicas: u16,
-    /// Acknowledged only when on stable storage.
+    /// Whether the topic has `durability=disk`.
     pub durable: bool,
-    /// How old a segment becomes before the next one is begun.
+    /// The age at which a segment is rolled.
     pub segment_ms: u64,
-    /// How old a record becomes before it may be deleted; `None`: older than any run.
+    /// The age at which a record may be deleted, or `None` for longer than any run.
     pub retention_ms: Option<u64>,
-    /// How much of a partition is kept; `None`: everything.
+    /// The size limit of a partition, or `None` for no limit.
     pub retention_bytes: Option<u64>,
-    /// Compacted; and how long the marks of removals are kept.
+    /// If set, the topic is compacted, and keeps tombstones for this long.
     pub delete_retention_ms: Option<u64>,
     /// With tiered storage: the setting that limits what disks keep, and its value.
     pub local_retention: Option<(&'static str, u64)>,
 }
 
-/// Everything that is drawn beforehand.
+/// The configuration of a run, which is drawn from its seed before it starts.
 #[derive(Clone, Debug)]
 pub struct Shape {
     pub controllers: Vec<NodeId>,
-    /// After which the replicas of a fenced broker are moved; 0: never.
+    /// The time after which the replicas of a fenced broker are moved. Zero disables that.
     pub dead_broker_ms: u64,
     /// The feature level at which the cluster starts.
     pub initial_level: FeatureLevel,
@@ -197,52 +200,52 @@ pub struct Shape {
     pub topics: Vec<TopicShape>,
     pub producers: u32,
     pub consumers: u32,
-    /// Longest pause between two operations of a producer.
+    /// The longest delay between two operations of a producer.
     pub think_us: Micros,
     pub delays: Delays,
     pub replica_lag_ms: u64,
     pub session_timeout_ms: u64,
-    /// Most bytes of one partition in a leader's answer.
+    /// The size limit of one partition's records in a push to a follower.
     pub push_bytes: usize,
     pub fetch_bytes: usize,
     pub snapshot_every: u64,
     pub faults: Vec<FaultClass>,
-    /// Longest time between two faults.
+    /// The longest time between two faults.
     pub fault_pause_us: Micros,
-    /// How long metadata may take from the controller's mouth to the broker's ear.
+    /// The longest delay of metadata from the controller to a broker.
     pub metadata_lag_us: Micros,
     pub flush_us: Micros,
-    /// So many of a thousand flushes of metadata keep the controller waiting for long.
+    /// This many of a thousand flushes of metadata stall the controller.
     pub stalls_per_mille: u64,
-    /// Topics of users that lose what is old, by key, age or size; none in most runs.
+    /// The user topics with compaction or retention. Most runs have none.
     pub kept: Vec<TopicShape>,
-    /// Producers that write there and nowhere else.
+    /// The number of producers that write only to those topics.
     pub keepers: u32,
-    /// What coordinators need; none in half of all runs.
+    /// The topics of groups and transactions. Half of all runs have none.
     pub coordinated: Vec<TopicShape>,
-    /// Producers with transactions; two of them share an id.
+    /// The number of transactional producers. Each pair shares a transactional id.
     pub transactors: u32,
-    /// Members of groups; at least two in each group.
+    /// The number of members that use the new group protocol, with up to three in a group.
     pub members: u32,
-    /// Members of groups whose members assign; three in a group.
+    /// The number of members that use the classic protocol, with up to three in a group.
     pub classics: u32,
-    /// Members of both protocols are in the same groups.
+    /// Whether members of both protocols share the same groups.
     pub mixes_protocols: bool,
-    /// Producers with transactions that copy the ledger, offsets included; two of them share an id
-    /// and a group.
+    /// The number of copiers, which copy the ledger in transactions. Each pair shares a
+    /// transactional id and a group.
     pub copiers: u32,
-    /// Transactional producers also commit offsets that no member uses, and others change and
-    /// remove them beside.
+    /// Whether transactional producers also commit offsets for a group without members, and
+    /// concurrently change or delete them outside their transactions.
     pub has_loose_offsets: bool,
-    /// Members of groups come and go all the time, and their connections break while they have sent
-    /// something.
-    pub has_restless_members: bool,
-    /// How far the wall clock of each node is off, in the order of the nodes.
+    /// Whether group members restart frequently, and break their connections with requests in
+    /// flight.
+    pub members_restart_often: bool,
+    /// The skew of each node's wall clock, in the order of `nodes`.
     pub skews_ms: Vec<i64>,
-    /// After so many epochs a transactional producer gets another id.
+    /// After this many epochs, a transactional producer gets a new producer id.
     pub epoch_max: i16,
-    /// A coordinator with more transactional ids forgets idle ones. If there is such a limit, some
-    /// producers take another id now and then.
+    /// A coordinator with more transactional ids than this expires idle ones. If there is such a
+    /// limit, some producers switch to another id now and then.
     pub transactional_ids_max: usize,
     pub bucket: Option<BucketShape>,
     /// Every topic and the quorum must survive any damage to one node, and scripts inflict it.
@@ -250,14 +253,18 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Draws one. The order of the draws is the meaning of a seed: add new ones at the end.
+    /// Draws a configuration. The order of the draws determines what each seed does, so add new
+    /// ones at the end.
     pub fn draw(random: &mut Random) -> Self {
         let controllers = *random.pick(&[1, 3, 3, 3, 3, 3, 5]);
         let extra = random.between(0, 3);
         let nodes: Vec<NodeId> = (1..=controllers)
-            .chain((0..).map(|at| controllers + 1 + at).take(
-                usize::try_from(if controllers == 1 { extra + 2 } else { extra }).expect("a few"),
-            ))
+            .chain(
+                (0..).map(|at| controllers + 1 + at).take(
+                    usize::try_from(if controllers == 1 { extra + 2 } else { extra })
+                        .expect("the number is small"),
+                ),
+            )
             .collect();
         let topics =
             (0..random.between(1, 4)).map(|at| draw_topic(random, at, nodes.len())).collect();
@@ -268,11 +275,11 @@ impl Shape {
             dead_broker_ms: 0,
             initial_level: FeatureLevel::LATEST,
             nodes,
-            shards: usize::try_from(random.between(1, 3)).expect("a few"),
-            queue_max: usize::try_from(random.between(2, 64)).expect("a few"),
+            shards: usize::try_from(random.between(1, 3)).expect("the number is small"),
+            queue_max: usize::try_from(random.between(2, 64)).expect("the number is small"),
             topics,
-            producers: u32::try_from(random.between(1, 5)).expect("a few"),
-            consumers: u32::try_from(random.between(1, 3)).expect("a few"),
+            producers: u32::try_from(random.between(1, 5)).expect("the number is small"),
+            consumers: u32::try_from(random.between(1, 3)).expect("the number is small"),
             think_us: random.between(20 * MS, 400 * MS),
             delays: Delays {
                 min_us: 50,
@@ -282,8 +289,8 @@ impl Shape {
             },
             replica_lag_ms: random.between(300, 3_000),
             session_timeout_ms: random.between(300, 2_000),
-            push_bytes: usize::try_from(random.between(100, 8_000)).expect("a few"),
-            fetch_bytes: usize::try_from(random.between(100, 8_000)).expect("a few"),
+            push_bytes: usize::try_from(random.between(100, 8_000)).expect("the number is small"),
+            fetch_bytes: usize::try_from(random.between(100, 8_000)).expect("the number is small"),
             snapshot_every: random.between(3, 100),
             faults,
             fault_pause_us: random.between(500 * MS, 8 * SECOND),
@@ -299,7 +306,7 @@ impl Shape {
             mixes_protocols: false,
             copiers: 0,
             has_loose_offsets: false,
-            has_restless_members: false,
+            members_restart_often: false,
             skews_ms: Vec::new(),
             epoch_max: i16::MAX,
             transactional_ids_max: usize::MAX,
@@ -314,18 +321,20 @@ impl Shape {
         shape
     }
 
-    /// Draws from a source of its own, so that an addition here leaves the rest of a seed as it is.
+    /// Draws from a separate random source, so that an addition here does not change the rest of a
+    /// seed.
     fn draw_extras(&mut self, apart: &mut Random) {
         if apart.one_in(4) {
-            self.faults.push(FaultClass::ThereAndBack);
+            self.faults.push(FaultClass::LeadershipReturns);
         }
-        for class in [FaultClass::Corruption, FaultClass::LateAnswer] {
+        for class in [FaultClass::Corruption, FaultClass::LateResponse] {
             if apart.one_in(3) {
                 self.faults.push(class);
             }
         }
         if apart.one_in(2) {
-            // Twice as often as others: it takes many steps, and other faults spoil most.
+            // This class is listed twice, because it takes many steps and other faults disrupt most
+            // attempts.
             self.faults.extend([FaultClass::LateChange; 2]);
         }
         if apart.one_in(3) {
@@ -333,9 +342,10 @@ impl Shape {
         }
         self.mixes_protocols = apart.one_in(2);
         if apart.one_in(3) {
-            // As many as are in use at the same time, or their users would drive each other out.
+            // The limit allows as many ids as are in use at once. With fewer, the producers would
+            // keep expiring each other's ids.
             let users = (self.transactors + self.copiers).max(1);
-            self.transactional_ids_max = usize::try_from(users).expect("a few");
+            self.transactional_ids_max = usize::try_from(users).expect("the number is small");
         }
         if apart.one_in(2) {
             self.faults.push(FaultClass::Rules);
@@ -344,7 +354,7 @@ impl Shape {
         for class in [
             FaultClass::PowerLossAtVote,
             FaultClass::PowerLossAtCommit,
-            FaultClass::Seesaw,
+            FaultClass::AlternatingLeaders,
             FaultClass::UnseenAbsence,
         ] {
             if apart.one_in(3) {
@@ -360,16 +370,18 @@ impl Shape {
         if let Some(copies) = self.coordinated.iter_mut().find(|topic| topic.name == COPIES)
             && !apart.one_in(3)
         {
-            // Markers are removed while a replica is away for a few seconds.
+            // These times are so short that markers are removed while a replica is down for a few
+            // seconds.
             copies.delete_retention_ms = Some(apart.between(0, 500));
             (copies.segment_ms, copies.retention_ms) = (apart.between(1_000, 2_000), None);
         }
         if apart.one_in(3) {
-            // Twice as often as others: consumers must be behind at that moment.
+            // This class is listed twice, because it has an effect only if a consumer is behind.
             self.faults.extend([FaultClass::Eviction; 2]);
         }
         if apart.one_in(3) {
-            // Twice as often as others: a level rises only after a downgrade and an upgrade.
+            // This class is listed twice, because a level rises only after a downgrade and an
+            // upgrade.
             self.faults.extend([FaultClass::Release; 2]);
         }
         if apart.one_in(3) {
@@ -379,7 +391,7 @@ impl Shape {
             self.dead_broker_ms = apart.between(500, 4_000);
         }
         if apart.one_in(3) {
-            // Twice as often as others: few writes are torn where it matters.
+            // This class is listed twice, because few writes are torn where it matters.
             self.faults.extend([FaultClass::TornFlush; 2]);
         }
         // A cluster that starts at the latest level can neither be downgraded nor raised.
@@ -416,7 +428,7 @@ impl Shape {
         }
     }
 
-    /// Draws topics that lose what is old, and who writes there.
+    /// Draws the topics with compaction and retention, and the number of their producers.
     pub(super) fn keep(&mut self, random: &mut Random) {
         let mut topic = |name: &str| TopicShape {
             name: name.to_owned(),
@@ -433,12 +445,13 @@ impl Shape {
             trimmed.retention_ms = Some(random.between(1_000, 6_000));
         }
         self.kept = vec![keyed, trimmed];
-        self.keepers = u32::try_from(random.between(1, 4)).expect("a few");
+        self.keepers = u32::try_from(random.between(1, 4)).expect("the number is small");
     }
 
-    /// Draws what coordinators and their clients are like.
+    /// Draws the topics and clients of groups and transactions.
     fn coordinate(&mut self, random: &mut Random) {
-        let replication_factor = u16::try_from(self.nodes.len().min(3)).expect("a few");
+        let replication_factor =
+            u16::try_from(self.nodes.len().min(3)).expect("the number is small");
         let topic = |name: &str, partitions| TopicShape {
             name: name.to_owned(),
             partitions,
@@ -452,11 +465,10 @@ impl Shape {
             local_retention: None,
         };
         self.coordinated = vec![topic(TRANSACTIONS, 2), topic(GROUPS, 2), topic(LEDGER, 3)];
-        self.transactors = u32::try_from(random.between(0, 5)).expect("a few");
-        self.members = u32::try_from(random.between(0, 5)).expect("a few");
+        self.transactors = u32::try_from(random.between(0, 5)).expect("the number is small");
+        self.members = u32::try_from(random.between(0, 5)).expect("the number is small");
         self.epoch_max = *random.pick(&[3, 10, i16::MAX]);
-        // Apart from what was drawn before there was any of this: half of these seeds mean what
-        // they meant.
+        // A separate random source keeps these draws from changing the rest of a seed.
         let mut apart = random.clone().fork();
         if apart.one_in(2) {
             self.commit_in_transactions(&mut apart);
@@ -464,7 +476,8 @@ impl Shape {
             let segment_ms = if short { apart.between(1_000, 4_000) } else { 20_000 };
             let retention_ms = short.then(|| apart.between(1_000, 6_000));
             let is_compacted = apart.one_in(2);
-            // Often so short that a replica that is away for a second misses a tombstone.
+            // The time is often so short that a replica that is down for a second misses a
+            // tombstone.
             let most_ms = *apart.pick(&[500, 500, 20_000]);
             let delete_retention_ms = apart.between(0, most_ms);
             for log in self.coordinated.iter_mut().take(2).filter(|_| is_compacted) {
@@ -473,16 +486,16 @@ impl Shape {
             }
             let copies = TopicShape { segment_ms, retention_ms, ..topic(COPIES, 2) };
             self.coordinated.extend((self.copiers > 0).then_some(copies));
-            self.has_restless_members = apart.one_in(2);
+            self.members_restart_often = apart.one_in(2);
         }
         if apart.one_in(2) {
-            self.classics = u32::try_from(apart.between(2, 6)).expect("a few");
+            self.classics = u32::try_from(apart.between(2, 6)).expect("the number is small");
         }
     }
 
-    /// Draws who commits offsets in transactions.
+    /// Draws the clients that commit offsets in transactions, and the clock skews.
     fn commit_in_transactions(&mut self, random: &mut Random) {
-        self.copiers = u32::try_from(random.between(0, 5)).expect("a few");
+        self.copiers = u32::try_from(random.between(0, 5)).expect("the number is small");
         self.has_loose_offsets = self.copiers == 0 || random.one_in(2);
         self.transactors = self.transactors.max(2);
         let most = *random.pick(&[1, 50, 5_000]);
@@ -490,12 +503,13 @@ impl Shape {
         self.skews_ms = self.nodes.iter().map(&mut skew).collect();
     }
 
-    /// Gives a run of less than a minute as many faults as that of a minute.
+    /// Raises the fault rate of a run that is shorter than a minute, so that it has as many faults
+    /// as a full one.
     pub fn condense(&mut self, seconds: u64) {
         self.fault_pause_us = (self.fault_pause_us * seconds.min(60) / 60).max(100 * MS);
     }
 
-    /// Whether tombstones go while a replica may be away.
+    /// Whether some topic drops tombstones so early that a replica that is down may miss them.
     pub fn forgets_removals(&self) -> bool {
         self.coordinated
             .iter()
@@ -510,7 +524,7 @@ impl Shape {
 }
 
 fn draw_topic(random: &mut Random, at: u64, nodes: usize) -> TopicShape {
-    let nodes = u64::try_from(nodes).expect("a few");
+    let nodes = u64::try_from(nodes).expect("the number is small");
     let replication_factor = *random.pick(&[1, 2, 3, 3, 3, 3, 4]);
     let replication_factor = replication_factor.min(nodes);
     let min_insync_replicas = match replication_factor {
@@ -520,9 +534,9 @@ fn draw_topic(random: &mut Random, at: u64, nodes: usize) -> TopicShape {
     };
     TopicShape {
         name: format!("topic-{at}"),
-        partitions: u32::try_from(random.between(1, 4)).expect("a few"),
-        replication_factor: u16::try_from(replication_factor).expect("a few"),
-        min_insync_replicas: u16::try_from(min_insync_replicas).expect("a few"),
+        partitions: u32::try_from(random.between(1, 4)).expect("the number is small"),
+        replication_factor: u16::try_from(replication_factor).expect("the number is small"),
+        min_insync_replicas: u16::try_from(min_insync_replicas).expect("the number is small"),
         durable: !random.one_in(5),
         segment_ms: random.between(1_000, 20_000),
         retention_ms: None,
@@ -533,7 +547,7 @@ fn draw_topic(random: &mut Random, at: u64, nodes: usize) -> TopicShape {
 }
 
 impl TopicShape {
-    /// The command that creates it, under an id that no topic has had.
+    /// Builds the command that creates the topic, with a new random id.
     pub fn command(&self, core: &mut Core) -> CreateTopic {
         let mut settings = TopicSettings::default();
         let mut set = |name: &str, value: String| {
@@ -547,7 +561,8 @@ impl TopicShape {
         if let Some(delete_retention_ms) = self.delete_retention_ms {
             set("cleanup_policy", "compact".to_owned());
             set("delete_retention_ms", delete_retention_ms.to_string());
-            // Some logs are compacted for their age, however little has changed, others at once.
+            // Some logs are compacted when they reach an age, however little has changed, and the
+            // others as soon as they are dirty.
             if delete_retention_ms % 2 == 0 {
                 set("max_compaction_lag_ms", (1_000 + delete_retention_ms).to_string());
             } else {

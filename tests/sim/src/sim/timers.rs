@@ -18,8 +18,8 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// A process: its node, and which of the node's lives it is.
-type Life = (NodeId, u64);
+/// Identifies a process by its node and incarnation.
+type ProcessKey = (NodeId, u64);
 
 pub struct Timers {
     runtime: Runtime,
@@ -28,12 +28,12 @@ pub struct Timers {
     woken: Arc<Woken>,
 }
 
-/// The processes whose timers have expired, and what waits for them. `None` while the clock
-/// stands: then only a process itself wakes its tasks.
+/// The processes whose timers have expired, and the waker of [`Timers::advance`]. It is `None`
+/// while the clock is not advancing, because then only a process itself wakes its tasks.
 #[derive(Default)]
-struct Woken(Mutex<Option<(BTreeSet<Life>, Waker)>>);
+struct Woken(Mutex<Option<(BTreeSet<ProcessKey>, Waker)>>);
 
-struct Alarm(Life, Arc<Woken>);
+struct Alarm(ProcessKey, Arc<Woken>);
 
 impl Wake for Alarm {
     fn wake(self: Arc<Self>) {
@@ -45,7 +45,7 @@ impl Wake for Alarm {
 }
 
 impl Woken {
-    fn lock(&self) -> MutexGuard<'_, Option<(BTreeSet<Life>, Waker)>> {
+    fn lock(&self) -> MutexGuard<'_, Option<(BTreeSet<ProcessKey>, Waker)>> {
         self.0.lock().expect("nothing panics under this lock")
     }
 }
@@ -65,34 +65,34 @@ impl Timers {
         self.runtime.handle().clone()
     }
 
-    /// What a process wakes with each of its tasks.
-    pub fn alarm(&self, life: Life) -> Waker {
-        Arc::new(Alarm(life, Arc::clone(&self.woken))).into()
+    /// A waker that a process calls whenever one of its tasks is woken.
+    pub fn alarm(&self, process: ProcessKey) -> Waker {
+        Arc::new(Alarm(process, Arc::clone(&self.woken))).into()
     }
 
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// Lets the clock go to `until_ms`, or to the first timer before. Returns the processes whose
-    /// timers have expired.
-    pub fn advance(&mut self, until_ms: u64) -> BTreeSet<Life> {
+    /// Advances the clock to `until_ms`, or to the first timer if that is earlier. Returns the
+    /// processes whose timers have expired.
+    pub fn advance(&mut self, until_ms: u64) -> BTreeSet<ProcessKey> {
         let Self { runtime, began, now_ms, woken } = self;
         runtime.block_on(async {
             let mut until = pin!(sleep_until(*began + Duration::from_millis(until_ms)));
             let expired = poll_fn(|context| {
                 let is_there = until.as_mut().poll(context).is_ready();
                 let mut woken = woken.lock();
-                let lives = woken.take().map(|(lives, _)| lives).unwrap_or_default();
-                if is_there || !lives.is_empty() {
-                    return Poll::Ready(lives);
+                let processes = woken.take().map(|(processes, _)| processes).unwrap_or_default();
+                if is_there || !processes.is_empty() {
+                    return Poll::Ready(processes);
                 }
-                *woken = Some((lives, context.waker().clone()));
+                *woken = Some((processes, context.waker().clone()));
                 Poll::Pending
             });
-            let lives = expired.await;
+            let processes = expired.await;
             *now_ms = u64::try_from(began.elapsed().as_millis()).expect("a run is short");
-            lives
+            processes
         })
     }
 }

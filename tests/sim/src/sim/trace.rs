@@ -7,7 +7,7 @@ use tidemark_protocol::NodeId;
 
 use super::{client::ClientId, core::Micros};
 
-/// Whom an entry is about.
+/// The subject of a trace entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Who {
     World,
@@ -35,14 +35,14 @@ impl fmt::Display for Who {
     }
 }
 
-/// How much of it is kept as text.
+/// How much of the trace is kept as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verbosity {
     /// Only the hash.
     Hash,
     /// The latest lines, for the report of a failure.
     Latest(usize),
-    /// Printed as it happens.
+    /// Every line is printed immediately.
     Print,
 }
 
@@ -93,7 +93,7 @@ impl Trace {
         }
     }
 
-    /// Equal for equal runs.
+    /// The hash of the trace, which is equal for identical runs.
     pub fn hash(&self) -> u64 {
         self.hash ^ self.entries
     }
@@ -103,13 +103,14 @@ impl Trace {
         self.latest.iter().map(String::as_str)
     }
 
-    /// FNV-1a over the bytes of a number: order matters, and that is all that is asked of it.
+    /// Mixes a number into the hash with a variant of FNV-1a. The hash only has to depend on the
+    /// values and their order.
     fn mix(&mut self, part: u64) {
         self.hash = (self.hash ^ part).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23);
     }
 }
 
-#[expect(clippy::print_stdout, reason = "it is asked for, to be read")]
+#[expect(clippy::print_stdout, reason = "`--trace` prints the trace")]
 fn print_line(line: &str) {
     println!("{line}");
 }

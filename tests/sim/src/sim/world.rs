@@ -1,6 +1,5 @@
-//! The world: nodes, network, clients and oracles, and the one loop that takes an event and lets
-//! all parts concerned do something about it. What goes wrong in it is decided in `faults`, how it
-//! ends in `heal`.
+//! The simulated world: nodes, network, clients and oracles, and the loop that dispatches each
+//! event to them. `faults` decides which faults are injected, and `heal` ends the run.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,10 +15,11 @@ use super::{
     bucket::{Backup, BucketShape, has_bucket},
     calls::{AUDITOR, Call, OPERATOR},
     client::{
-        Reach, admin::Admin, classic::Classic, consumer::Consumer, copier::Copier, member::Member,
-        producer::Producer, reader::Reader, registrar::Registrar, transactor::Transactor,
+        ClientIo, admin::Admin, classic::Classic, consumer::Consumer, copier::Copier,
+        member::Member, producer::Producer, reader::Reader, registrar::Registrar,
+        transactor::Transactor,
     },
-    core::{Ambush, Core, Event, MS, Mend, Micros},
+    core::{Core, Event, FaultStep, JoinFault, MS, Micros},
     faults::QuorumStep,
     network::{Address, Delivery, Network},
     node::{Input, Node, NodeTimer, root},
@@ -30,14 +30,14 @@ use super::{
 };
 use crate::{
     history::History,
-    oracle::{Ghost, Observed, Verdict, deletions, health, rights, violation, waiting},
+    oracle::{Model, Observed, Verdict, deletions, health, rights, violation, waiting},
     random::Random,
 };
 
 /// Wall time at the beginning of every simulation.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
-/// How often the oracles that look at everything look.
-const LOOK_US: Micros = 500 * MS;
+/// How often the periodic checks of the whole cluster run.
+const CHECK_INTERVAL_US: Micros = 500 * MS;
 /// Ids of the first client of each kind.
 pub const FIRST_PRODUCER: u32 = 1;
 pub const FIRST_KEEPER: u32 = 50;
@@ -50,7 +50,7 @@ pub const FIRST_MEMBER: u32 = 500;
 pub const FIRST_COPIER: u32 = 600;
 pub const FIRST_CLASSIC: u32 = 700;
 
-/// Everything there is.
+/// The whole state of a run.
 pub struct World {
     pub core: Core,
     pub net: Network,
@@ -66,7 +66,7 @@ pub struct World {
     pub registrar: Option<Registrar>,
     pub admin: Admin,
     pub history: History,
-    pub ghost: Ghost,
+    pub model: Model,
     /// The voters that the cluster began with.
     pub founders: Vec<VoterId>,
     pub disk_faults: BTreeMap<NodeId, Faults>,
@@ -83,16 +83,16 @@ pub struct World {
     pub(super) scripts: Scripts,
     /// Set in an epilogue, which has no clients and its own checks: the leader of each term.
     pub(super) quorum_leaders: Option<BTreeMap<u64, NodeId>>,
-    /// What waits for the next replica that some leader lets in.
-    pub ambush: Option<Ambush>,
-    /// The next step of a controller after which the power goes.
+    /// The fault to inject when any leader next proposes a replica for the ISR.
+    pub join_fault: Option<JoinFault>,
+    /// The next step of a controller after which the power is cut.
     pub(super) fatal_step: Option<QuorumStep>,
-    /// Partitions of which more may be committed since they were read.
+    /// Partitions that may have committed more records since their last scan.
     pub unscanned: Vec<TopicPartition>,
 }
 
 impl World {
-    /// A cluster that is about to start, and will have faults for so many `seconds`.
+    /// Creates a cluster that is about to start, and that gets faults for `seconds`.
     pub fn new(seed: u64, seconds: u64, trace: Trace, timers: Timers) -> Self {
         let mut random = Random::new(seed);
         let mut shape = Shape::draw(&mut random);
@@ -144,7 +144,7 @@ impl World {
             registrar: None,
             admin,
             history: History::default(),
-            ghost: Ghost::new(shape.survives_damage),
+            model: Model::new(shape.survives_damage),
             founders,
             disk_faults: BTreeMap::new(),
             wiped: BTreeSet::new(),
@@ -155,7 +155,7 @@ impl World {
             scripts: Scripts::default(),
             quorum_leaders: None,
             are_faults_on: true,
-            ambush: None,
+            join_fault: None,
             fatal_step: None,
             unscanned: Vec::new(),
             shape,
@@ -169,24 +169,24 @@ impl World {
     fn begin(&mut self) {
         for id in self.shape.nodes.clone() {
             let delay_us = self.core.draw(0, 50 * MS);
-            self.core.after(delay_us, Event::Mend { mend: Mend::Start { node: id } });
+            self.core.after(delay_us, Event::FaultStep(FaultStep::Start { node: id }));
         }
         for topic in [self.shape.topics.clone(), self.shape.kept.clone()].concat() {
             let command = Command::CreateTopic(topic.command(&mut self.core));
-            self.wish(command);
+            self.submit(command);
         }
-        self.core.after(LOOK_US, Event::Look);
+        self.core.after(CHECK_INTERVAL_US, Event::PeriodicCheck);
         let pause_us = self.core.draw(500 * MS, self.shape.fault_pause_us + 500 * MS);
         self.core.after(pause_us, Event::Fault);
     }
 
-    /// Puts a command on the administrator's list.
-    pub fn wish(&mut self, command: Command) {
-        let mut reach = Reach { core: &mut self.core, net: &mut self.net };
-        self.admin.wish(command, &mut reach);
+    /// Queues a command for the administrator.
+    pub fn submit(&mut self, command: Command) {
+        let mut io = ClientIo { core: &mut self.core, net: &mut self.net };
+        self.admin.submit(command, &mut io);
     }
 
-    /// Lives until `until_us`, or until something is wrong.
+    /// Processes events until `until_us`, or until an oracle finds a violation.
     pub fn run(&mut self, until_us: Micros) -> Verdict {
         while let Some(event) = self.core.next(until_us) {
             self.step(event)?;
@@ -195,9 +195,9 @@ impl World {
     }
 
     pub(super) fn step(&mut self, event: Event) -> Verdict {
-        self.tend_store()?;
+        self.apply_store_writes()?;
         match event {
-            Event::Client { .. } | Event::Fault | Event::Mend { .. } | Event::Look
+            Event::Client { .. } | Event::Fault | Event::FaultStep(_) | Event::PeriodicCheck
                 if self.quorum_leaders.is_some() =>
             {
                 Ok(())
@@ -216,24 +216,24 @@ impl World {
                 self.net.unacknowledged(&mut self.core, connection, lane, since_us);
                 Ok(())
             }
-            Event::Node { node, life, timer } => self.timer(node, life, timer),
+            Event::Node { node, incarnation, timer } => self.timer(node, incarnation, timer),
             Event::Client { client: REGISTRAR, timer } => {
-                self.with_registrar(|it, reach| it.timer(timer, reach))
+                self.with_registrar(|it, io| it.timer(timer, io))
             }
             Event::Client { client, timer } => self.client_timer(client, timer),
             Event::Fault => self.fault(),
-            Event::Mend { mend } => self.mend(mend),
-            Event::Look => {
-                self.core.after(LOOK_US, Event::Look);
-                self.look()
+            Event::FaultStep(fault_step) => self.run_fault_step(fault_step),
+            Event::PeriodicCheck => {
+                self.core.after(CHECK_INTERVAL_US, Event::PeriodicCheck);
+                self.check_periodically()
             }
         }
     }
 
     fn deliver(&mut self, delivery: Delivery) -> Verdict {
         match delivery.to {
-            Address::Node { node, life } => {
-                if self.nodes.get(&node).is_some_and(|it| it.life == life) {
+            Address::Node { node, incarnation } => {
+                if self.nodes.get(&node).is_some_and(|it| it.incarnation == incarnation) {
                     return self.give(node, Input::Delivery(delivery));
                 }
                 Ok(())
@@ -243,27 +243,25 @@ impl World {
                 Ok(())
             }
             Address::Client(_) if self.quorum_leaders.is_some() => Ok(()),
-            Address::Client(REGISTRAR) => {
-                self.with_registrar(|it, reach| it.deliver(delivery, reach))
-            }
+            Address::Client(REGISTRAR) => self.with_registrar(|it, io| it.deliver(delivery, io)),
             Address::Client(client) => {
-                let mut reach = Reach { core: &mut self.core, net: &mut self.net };
+                let mut io = ClientIo { core: &mut self.core, net: &mut self.net };
                 if let Some(producer) = self.producers.get_mut(&client) {
-                    producer.deliver(delivery, &mut self.history, &mut reach);
+                    producer.deliver(delivery, &mut self.history, &mut io);
                 } else if let Some(consumer) = self.consumers.get_mut(&client) {
-                    consumer.deliver(delivery, &mut self.history, &mut reach)?;
+                    consumer.deliver(delivery, &mut self.history, &mut io)?;
                 } else if let Some(transactor) = self.transactors.get_mut(&client) {
-                    transactor.deliver(delivery, &mut reach);
+                    transactor.deliver(delivery, &mut io);
                 } else if let Some(reader) = self.readers.get_mut(&client) {
-                    reader.deliver(delivery, &mut reach)?;
+                    reader.deliver(delivery, &mut io)?;
                 } else if let Some(member) = self.members.get_mut(&client) {
-                    member.deliver(delivery, &mut reach);
+                    member.deliver(delivery, &mut io);
                 } else if let Some(classic) = self.classics.get_mut(&client) {
-                    classic.deliver(delivery, &mut reach);
+                    classic.deliver(delivery, &mut io);
                 } else if let Some(copier) = self.copiers.get_mut(&client) {
-                    copier.deliver(delivery, &mut reach)?;
+                    copier.deliver(delivery, &mut io)?;
                 } else {
-                    self.admin.deliver(delivery, &mut reach);
+                    self.admin.deliver(delivery, &mut io);
                 }
                 self.after_client(client)
             }
@@ -271,29 +269,29 @@ impl World {
     }
 
     fn client_timer(&mut self, client: u32, timer: u64) -> Verdict {
-        let mut reach = Reach { core: &mut self.core, net: &mut self.net };
+        let mut io = ClientIo { core: &mut self.core, net: &mut self.net };
         if let Some(producer) = self.producers.get_mut(&client) {
-            producer.timer(timer, &mut self.history, &mut reach);
+            producer.timer(timer, &mut self.history, &mut io);
         } else if let Some(consumer) = self.consumers.get_mut(&client) {
-            consumer.timer(timer, &mut self.history, &mut reach)?;
+            consumer.timer(timer, &mut self.history, &mut io)?;
         } else if let Some(transactor) = self.transactors.get_mut(&client) {
-            transactor.timer(timer, &mut reach);
+            transactor.timer(timer, &mut io);
         } else if let Some(reader) = self.readers.get_mut(&client) {
-            reader.timer(timer, &mut reach)?;
+            reader.timer(timer, &mut io)?;
         } else if let Some(member) = self.members.get_mut(&client) {
-            member.timer(timer, &mut reach);
+            member.timer(timer, &mut io);
         } else if let Some(classic) = self.classics.get_mut(&client) {
-            classic.timer(timer, &mut reach);
+            classic.timer(timer, &mut io);
         } else if let Some(copier) = self.copiers.get_mut(&client) {
-            copier.timer(timer, &mut reach)?;
+            copier.timer(timer, &mut io)?;
         } else {
-            self.admin.timer(timer, &mut reach);
+            self.admin.timer(timer, &mut io);
         }
         self.after_client(client)
     }
 
-    fn timer(&mut self, node: NodeId, life: u64, timer: NodeTimer) -> Verdict {
-        if self.nodes.get(&node).is_some_and(|it| it.life == life && it.is_up()) {
+    fn timer(&mut self, node: NodeId, incarnation: u64, timer: NodeTimer) -> Verdict {
+        if self.nodes.get(&node).is_some_and(|it| it.incarnation == incarnation && it.is_up()) {
             let is_flush = self.has_random_faults() && matches!(timer, NodeTimer::Flush(_));
             if is_flush && self.torn_flush.take_if(|id| *id == node).is_some() {
                 // A journal commit is a write and an fsync.
@@ -305,20 +303,21 @@ impl World {
         Ok(())
     }
 
-    /// Lets a node take something in, and looks at what has come of it.
+    /// Passes an input to a node, and checks the result.
     pub fn give(&mut self, id: NodeId, input: Input) -> Verdict {
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        node.take_in(input, &mut self.core, &mut self.net, &self.shape);
+        node.receive(input, &mut self.core, &mut self.net, &self.shape);
         self.after_node(id)
     }
 
-    /// Where a partition's log is on every node that holds it.
+    /// The directory of a partition's log, which is the same on every node.
     pub fn log_dir(&self, partition: TopicPartition) -> Option<PathBuf> {
-        let topic = self.ghost.metadata.image.topic_by_id(partition.topic_id)?;
+        let topic = self.model.metadata.image.topic_by_id(partition.topic_id)?;
         Some(root().join("topics").join(&*topic.name).join(partition.partition.to_string()))
     }
 
-    /// Looks at what a step has made of a node: deaths, commits, logs.
+    /// Checks the effects of a node's step: the end of its process, committed metadata, its logs
+    /// and its responses.
     pub fn after_node(&mut self, id: NodeId) -> Verdict {
         if self.quorum_leaders.is_some() {
             self.observe_metadata(id);
@@ -330,21 +329,21 @@ impl World {
             self.suspect(id);
         }
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        let (life, is_dead) = (node.life, node.disk.is_stopped());
+        let (incarnation, is_dead) = (node.incarnation, node.disk.is_stopped());
         let Some(process) = node.process_mut() else { return Ok(()) };
         for what in process.broker.reports().happened.drain(..) {
             if what == "corrupt journals found" && !self.scripts.has_damaged(id) {
                 let message =
-                    format!("node {id} takes a torn or recycled journal frame for corruption");
+                    format!("node {id} mistakes a torn or recycled journal frame for corruption");
                 return Err(violation("start", message));
             }
             self.core.figures.happened(what);
         }
-        let committed_before = self.ghost.metadata.end();
+        let committed_before = self.model.metadata.end();
         for applied in process.broker.reports().metadata.drain(..) {
             match applied {
                 Applied::Entry(entry) => {
-                    if entry.index >= self.ghost.metadata.end() {
+                    if entry.index >= self.model.metadata.end() {
                         let figures = [entry.index, entry.term];
                         self.core.note(Who::Node(id), "commits", figures, || {
                             format!(
@@ -353,9 +352,9 @@ impl World {
                             )
                         });
                     }
-                    self.ghost.committed(id, life, &entry, &mut self.core.figures)?;
+                    self.model.committed(id, incarnation, &entry, &mut self.core.figures)?;
                 }
-                Applied::Snapshot(image) => self.ghost.restored(id, life, &image)?,
+                Applied::Snapshot(image) => self.model.restored(id, incarnation, &image)?,
             }
         }
         if process.broker.has_ended() {
@@ -366,34 +365,34 @@ impl World {
             return self.crashed_midway(id);
         }
         if let Some(status) = process.broker.quorum() {
-            if self.ghost.raft.is_new_term(&status) {
+            if self.model.raft.is_new_term(&status) {
                 self.quorum_stepped(id, QuorumStep::Vote);
             }
-            if self.ghost.metadata.end() > committed_before {
+            if self.model.metadata.end() > committed_before {
                 self.quorum_stepped(id, QuorumStep::Commit);
             }
-            self.ghost.quorum_seen(id, &status)?;
+            self.model.quorum_seen(id, &status)?;
         }
-        self.check_replicas(id, life)?;
+        self.check_replicas(id, incarnation)?;
         self.observe_tiers(id)?;
         self.scan(id)?;
-        self.check_answers(id)
+        self.check_responses(id)
     }
 
     /// Checks what a step has changed of a node's replicas.
-    fn check_replicas(&mut self, id: NodeId, life: u64) -> Verdict {
+    fn check_replicas(&mut self, id: NodeId, incarnation: u64) -> Verdict {
         let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) else {
             return Ok(());
         };
         let followed = process.newly_followed();
         if let Some(image) = &followed {
-            self.ghost.followed(id, life, image)?;
+            self.model.followed(id, incarnation, image)?;
         }
         let (mut changed, mut has_truncated, mut is_first_flush) = (Vec::new(), false, false);
         for (replica, followers) in process.broker.observe() {
             let observed = Observed::of(id, &replica, &followers);
             let partition = observed.partition;
-            let before = self.ghost.replicas.get(&(id, partition));
+            let before = self.model.replicas.get(&(id, partition));
             has_truncated |= before.is_some_and(|it| observed.log_end_offset < it.end());
             // The journal may still have entries of a deleted log with this name.
             is_first_flush |=
@@ -402,22 +401,22 @@ impl World {
             if observed.led.is_some() {
                 self.unscanned.push(partition);
             }
-            if let Some(newcomer) = observed.newcomer()
-                && let Some(ambush) = self.ambush.take()
+            if let Some(joiner) = observed.joiner()
+                && let Some(join_fault) = self.join_fault.take()
             {
-                let mend = Mend::Ambush { ambush, leader: id, newcomer };
-                self.core.after(0, Event::Mend { mend });
+                let fault_step = FaultStep::JoinFault { join_fault, leader: id, joiner };
+                self.core.after(0, Event::FaultStep(fault_step));
             }
             let figures = [observed.log_end_offset, observed.high_watermark];
             self.core.note(Who::Node(id), "replica", figures, || observed.to_string());
             let broker = &process.broker;
             let read = |from: Offset, to: Offset| broker.read_log(partition, from, to);
-            self.ghost.observe(id, life, &observed, read, &mut self.core.figures)?;
+            self.model.observe(id, incarnation, &observed, read, &mut self.core.figures)?;
         }
         if followed.is_some() {
-            for partition in self.ghost.held_by(id) {
+            for partition in self.model.held_by(id) {
                 if !process.broker.holds(partition) {
-                    self.ghost.removed((id, partition));
+                    self.model.removed((id, partition));
                 }
             }
         }
@@ -427,18 +426,22 @@ impl World {
         self.try_power_loss(id, &changed, is_first_flush)
     }
 
-    /// Checks what a node has answered its clients.
-    fn check_answers(&mut self, id: NodeId) -> Verdict {
+    /// Checks the responses that a node has sent to its clients.
+    fn check_responses(&mut self, id: NodeId) -> Verdict {
         let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) else {
             return Ok(());
         };
         for (partition, end) in process.served.acknowledged.drain(..) {
-            self.ghost.acknowledged(partition, end)?;
+            self.model.acknowledged(partition, end)?;
         }
         for decision in process.served.decisions.drain(..) {
             let is_refused = decision.granted == rights::Granted::No;
-            self.core.figures.check(if is_refused { "rights refused" } else { "rights granted" });
-            rights::check(&self.ghost.metadata, id, &decision)?;
+            self.core.figures.check(if is_refused {
+                "requests denied"
+            } else {
+                "requests allowed"
+            });
+            rights::check(&self.model.metadata, id, &decision)?;
         }
         for (partition, fetch) in process.served.waiting(&process.broker) {
             self.core.figures.check("waiting fetches");
@@ -449,22 +452,22 @@ impl World {
         Ok(())
     }
 
-    /// Looks at everything.
-    fn look(&mut self) -> Verdict {
-        self.tend_damage();
+    /// Runs the periodic checks, and the periodic actions of faults and the operator.
+    fn check_periodically(&mut self) -> Verdict {
+        self.note_repairs();
         health::check(self)?;
         deletions::check_refusals(self)?;
-        self.ghost.check_no_loss()?;
-        self.tend_voters();
-        self.tend_rules();
-        self.tend_levels();
+        self.model.check_no_loss()?;
+        self.note_restored_voters();
+        self.remove_denials();
+        self.upgrade_refused_nodes();
         self.miss_marker();
         self.depose_registry();
-        self.tend_failed()
+        self.restart_failed_nodes()
     }
 
-    /// A node whose disk has failed is restarted.
-    fn tend_failed(&mut self) -> Verdict {
+    /// Sometimes restarts a node whose disk has failed.
+    fn restart_failed_nodes(&mut self) -> Verdict {
         for id in self.shape.nodes.clone() {
             let process = self.nodes.get(&id).and_then(Node::process);
             let has_failed = process.is_some_and(|process| process.broker.has_disk_failed());
@@ -476,9 +479,9 @@ impl World {
         Ok(())
     }
 
-    /// Names a topic's id, fresh and random.
+    /// Draws a random topic id.
     pub fn draw_topic_id(core: &mut Core) -> TopicId {
         let halves = [core.random.next_u64(), core.random.next_u64()];
-        TopicId(halves.map(u64::to_be_bytes).concat().try_into().expect("twice eight bytes"))
+        TopicId(halves.map(u64::to_be_bytes).concat().try_into().expect("two u64s have 16 bytes"))
     }
 }

@@ -14,11 +14,11 @@ use tidemark_tests::{
     process::{Broker, BrokerConfig, Log},
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits until the broker has logged these words `times` times.
 fn await_log(broker: &Broker, words: &str, times: usize) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while broker.log().matches(words).count() < times {
         ensure!(Instant::now() < deadline, "no {words:?} in the log:\n{}", broker.log());
         thread::sleep(Duration::from_millis(20));

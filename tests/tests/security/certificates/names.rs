@@ -27,7 +27,8 @@ fn openssl_and_kafka_spellings_and_long_subjects_match() -> Result<()> {
         let name = of_kafka.unwrap_or(printed.trim().trim_start_matches("subject="));
         admin.done(&["user", "grant", name, "--produce", "orders"]);
         assert!(company.produces(&broker)?, "{name}");
-        // Under another spelling, with the transactional ids that came with the right.
+        // The revocation uses another spelling of the name, and also removes the transactional ids
+        // that came with the grant.
         let file = company.path("client.crt");
         admin.done(&["user", "can", "--certificate", &file, "write", "orders"]);
         let left = admin.done(&["user", "revoke", "--certificate", &file, "--produce", "orders"]);

@@ -36,7 +36,7 @@ fn saved_settings_trust_the_ca_of_the_operators_certificate() -> Result<()> {
     let refused = admin.run(&["user", "create", "shop", "--save", &company.path("shop")]);
     refused.exits(1).says(&["nothing was changed", "`ca.crt`"]);
 
-    // As a public CA, then as a private one.
+    // The CA is first trusted as a public one, and then as a private one.
     let public = admin.clone().variable("SSL_CERT_FILE", &company.path("ca.crt"));
     saved_settings_work(&company, &public, "shop")?;
     fs::copy(company.path("ca.crt"), company.path("secure/ca.crt"))?;

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 use tidemark_client::AccessChanges;
 use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, Rule};
-use tidemark_tests::cluster::{self, Cluster, ClusterConfig, PATIENCE};
+use tidemark_tests::cluster::{self, Cluster, ClusterConfig, TIMEOUT};
 
 /// Uses a feature of level 3.
 fn add_cidr_acl(cluster: &Cluster) -> Result<()> {
@@ -27,9 +27,9 @@ fn add_cidr_acl(cluster: &Cluster) -> Result<()> {
 }
 
 fn eventually(what: &str, holds: impl Fn() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds()? {
-        ensure!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
+        ensure!(Instant::now() < deadline, "{what}: timed out after {TIMEOUT:?}");
         thread::sleep(Duration::from_millis(20));
     }
     Ok(())

@@ -57,6 +57,6 @@ fn all_kinds_of_metadata_of_level_3_open_and_survive_the_raise() -> Result<()> {
 fn data_directory_4_opens_with_all_that_it_holds() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let config = unpack_with_bucket("4", dir.path())?;
-    // Twice: the second start reads what the first one wrote.
+    // The broker starts twice, so that the second start reads what the first one wrote.
     (0..2).try_for_each(|_| check(&config, (4, 120, "7"), |_| {}))
 }

@@ -7,9 +7,9 @@ use tidemark_tidy::{
     repository::{read, root},
 };
 
-/// The known bugs are patches: each still applies, with all others, and says what it breaks.
+/// The mutants are patches: each still applies, with all others, and says what it breaks.
 #[test]
-fn every_known_bug_can_be_put_back() {
+fn every_mutant_patch_applies() {
     let copy = tempfile::tempdir().expect("a folder that goes away");
     let patches = mutants::patches();
     for patch in &patches {
@@ -28,5 +28,5 @@ fn every_known_bug_can_be_put_back() {
         }
     }
     mutants::apply_patches(copy.path()).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(mutants::names().len(), 118, "known bugs are added, and none is forgotten");
+    assert_eq!(mutants::names().len(), 118, "update this count when you add a mutant");
 }

@@ -1,4 +1,5 @@
-//! Every record that was committed in a partition, whatever has been deleted since.
+//! An archive of every record that was ever committed in a partition, including those deleted
+//! since.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -10,12 +11,12 @@ use tidemark_protocol::{
 };
 
 use super::timeline::Timeline;
-use crate::oracle::{Truth, scan::marker};
+use crate::oracle::{CommittedLog, scan::marker};
 
 #[derive(Debug)]
 pub(super) struct Committed {
     pub(super) header: BatchHeader,
-    /// None for a marker.
+    /// Empty for a transaction marker.
     records: Vec<Record>,
     is_aborted: bool,
 }
@@ -23,7 +24,7 @@ pub(super) struct Committed {
 #[derive(Debug, Default)]
 pub(super) struct Archive {
     batches: Vec<Committed>,
-    /// The places of the batches of open transactions, by producer.
+    /// For each producer, the indexes in `batches` of its open transaction's batches.
     open: BTreeMap<i64, Vec<usize>>,
     pub(super) is_compacted: bool,
     pub(super) timeline: Timeline,
@@ -39,13 +40,14 @@ impl Archive {
         firsts.min().unwrap_or(self.end())
     }
 
-    /// Adds the batches that continue it, as far as they are the committed ones, unchanged.
-    pub(super) fn extend(&mut self, bytes: Bytes, truth: &Truth) {
+    /// Appends batches for as long as they are contiguous, committed and unmodified.
+    pub(super) fn extend(&mut self, bytes: Bytes, committed_log: &CommittedLog) {
         for batch in batches(bytes).map_while(Result::ok) {
             let header = batch.header;
-            let mark = truth.mark(header.base_offset);
+            let mark = committed_log.mark(header.base_offset);
             let is_committed = mark.is_some_and(|mark| mark.hash == u64::from(header.crc) << 32);
-            let is_next = header.base_offset == self.end() && header.next_offset() <= truth.end();
+            let is_next =
+                header.base_offset == self.end() && header.next_offset() <= committed_log.end();
             let Ok(mut records) = super::decode(&batch) else { return };
             if !(is_committed && is_next) {
                 return;
@@ -63,7 +65,7 @@ impl Archive {
         }
     }
 
-    /// The batches from the one that holds `offset`.
+    /// The batches from the one that contains `offset` on.
     pub(super) fn from(&self, offset: Offset) -> &[Committed] {
         &self.batches[self.batches.partition_point(|it| it.header.next_offset() <= offset)..]
     }
@@ -79,8 +81,8 @@ impl Archive {
         shown.flat_map(|it| &it.records).filter(move |it| (start..end).contains(&it.offset))
     }
 
-    /// How `got` differs from the records at these offsets. A compacted log may lack any, and every log
-    /// those in the `gaps`.
+    /// Describes how `got` differs from the committed records at these offsets. A compacted log may
+    /// lack any record, and every log may lack those in the `gaps`.
     pub(super) fn difference(
         &self,
         (offsets, gaps): (&Range<Offset>, &[Range<Offset>]),
@@ -102,8 +104,8 @@ impl Archive {
             .map(|it| format!("record {} is aborted, repeated or was never committed", it.offset))
     }
 
-    /// A key whose last record in `got` is not its last one at these offsets. A tombstone may be gone,
-    /// but only together with all records of its key.
+    /// Finds a key whose last record in `got` is not its last committed record at these offsets. A
+    /// tombstone may be missing, but only together with all records of its key.
     pub(super) fn stale_key<'a>(
         &self,
         offsets: &Range<Offset>,

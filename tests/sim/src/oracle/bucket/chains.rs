@@ -1,6 +1,7 @@
-//! What the store alone shows, checked after each of its changes. B1: manifests form one chain. B2:
-//! their entries touch. B7: what they list is there, and stays for long enough. B8: nothing is listed
-//! again. B10: nobody deletes what belongs to another cluster, or to a topic that can be restored.
+//! The properties that can be checked on the store alone, after each of its changes. B1: manifests
+//! form one chain. B2: their entries are contiguous. B7: the objects that they list exist, and stay
+//! for a grace period. B8: a dropped object is never listed again. B10: no cluster deletes the
+//! objects of another cluster, or of a topic that can still be restored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,15 +19,15 @@ use crate::{
     sim::bucket::store::Objects,
 };
 
-/// A manifest, with its chapters read.
+/// A manifest together with all of its entries, including those in its chapters.
 #[derive(Debug, Default)]
 pub struct Link {
     pub manifest: Manifest,
     pub entries: Vec<Entry>,
     history: History,
-    /// All that it needs, itself included.
+    /// The names of all objects that the manifest needs, including its own.
     names: BTreeSet<String>,
-    /// The leader epoch in which the start last changed.
+    /// The leader epoch in which the start offset last changed.
     pub(super) start_epoch: u32,
 }
 
@@ -70,10 +71,10 @@ pub struct Chains {
     grace_ms: i64,
     keep_deleted_ms: i64,
     image: Arc<Image>,
-    /// When each topic was deleted. All times are by the store's clock.
+    /// When each topic was deleted. All times in this struct are by the store's clock.
     gone: BTreeMap<TopicId, TimestampMs>,
     newest: BTreeMap<TopicPartition, Arc<Link>>,
-    /// When a partition's chain ceased to need an object.
+    /// The time at which a partition's manifests stopped listing each object.
     dropped: BTreeMap<String, (TopicPartition, TimestampMs)>,
     chapters: BTreeMap<String, Arc<[Entry]>>,
     /// The newest cut, with its number.
@@ -86,13 +87,13 @@ impl Chains {
         Self { cluster_id, grace_ms, keep_deleted_ms, ..Self::default() }
     }
 
-    /// Those of another cluster in the same bucket.
+    /// Creates the state for another cluster that uses the same bucket.
     #[must_use]
     pub fn succeeded_by(&self, cluster_id: &'static str) -> Self {
         Self::new(cluster_id, self.grace_ms.cast_unsigned(), self.keep_deleted_ms.cast_unsigned())
     }
 
-    /// Takes the metadata if it is newer, and returns whether it is.
+    /// Adopts the image if it is newer than the current one, and returns whether it was.
     pub fn follow(&mut self, image: &Arc<Image>, now_ms: TimestampMs) -> bool {
         let is_newer = image.metadata_index() > self.image.metadata_index();
         if is_newer {
@@ -115,7 +116,7 @@ impl Chains {
         &self.cut.1
     }
 
-    /// Returns the new object if it is the newest cut.
+    /// Handles a new object, and returns it decoded if it is the newest cut.
     pub fn cut_created(&mut self, name: &str, objects: &Objects) -> Option<Arc<Cut>> {
         let is_cut = layout::is_in(name, &format!("{}/cuts", self.cluster_id));
         let number = layout::number_of(name).filter(|number| is_cut && *number > self.cut.0)?;
@@ -124,7 +125,8 @@ impl Chains {
         Some(Arc::clone(&self.cut.1))
     }
 
-    /// The entry of a data object in the newest manifest of its partition, unless it is deleted.
+    /// The entry of a data object in its partition's newest manifest, unless its records have been
+    /// deleted.
     pub fn entry_of(&self, name: &str) -> Option<(TopicPartition, &Entry)> {
         let id = partition_of(name)?;
         let link = self.newest(id)?;
@@ -139,7 +141,8 @@ impl Chains {
         Some(Catalog::decode(name, content).expect("the store keeps what a broker has encoded"))
     }
 
-    /// Returns the commit, if the new object is the newest manifest of a partition that exists.
+    /// Handles a new object. Returns the commit if the object is the newest manifest of an existing
+    /// partition.
     pub fn created(
         &mut self,
         name: &str,
@@ -150,7 +153,8 @@ impl Chains {
             return Ok(None);
         };
         let before = self.newest.get(&partition).cloned().unwrap_or_default();
-        // A stalled writer has created a number that was deleted meanwhile.
+        // A stalled writer has created a manifest again whose number had been deleted in the
+        // meantime.
         if layout::number_of(name) <= Some(before.manifest.number) {
             return Ok(None);
         }
@@ -189,7 +193,8 @@ impl Chains {
         Ok(Link { manifest, entries, history: parse(name, objects)?, names, ..Link::default() })
     }
 
-    /// Like [`Self::read`], with the names that its superseded manifests need.
+    /// Like [`Self::read`], but also collects the objects that the manifest's superseded manifests
+    /// need.
     fn read_all(&mut self, name: &str, objects: &Objects) -> Result<Link, Violation> {
         let (mut link, (dir, _)) =
             (self.read(name, objects)?, name.rsplit_once('/').unwrap_or_default());
@@ -226,7 +231,7 @@ impl Chains {
                 .iter()
                 .any(|it| is_recent(it.at_ms) && !is_kept(it.number));
         require(!forgets, "B7", || {
-            format!("{commit} forgets at {now_ms} some of {:?}", before.history)
+            format!("{commit} at {now_ms} drops history too early from {:?}", before.history)
         })
     }
 
@@ -255,12 +260,13 @@ impl Chains {
         Ok(())
     }
 
-    /// An object that nothing needs, of a deleted topic or of one of the `tended` partitions.
-    pub fn garbage<'a>(&self, objects: &'a Objects, tended: &[TopicPartition]) -> Option<&'a str> {
+    /// Finds an object that should have been deleted: it belongs to a deleted topic, or to one of
+    /// the `swept` partitions whose manifest does not need it.
+    pub fn garbage<'a>(&self, objects: &'a Objects, swept: &[TopicPartition]) -> Option<&'a str> {
         objects.keys().map(String::as_str).find(|name| {
             let Some(id) = partition_of(name) else { return false };
             let is_needed = self.newest(id).is_some_and(|link| link.names.contains(*name));
-            self.image.partition(id).is_none() || (tended.contains(&id) && !is_needed)
+            self.image.partition(id).is_none() || (swept.contains(&id) && !is_needed)
         })
     }
 }

@@ -1,5 +1,6 @@
-//! What a restore would give. B9: acknowledged trims hold. B14: the bucket has everything from before
-//! its cut. B15, B16: a restore by time has the state of that time. B17: no group skips input.
+//! Checks what a restore would produce. B9: acknowledged trims hold. B14: the bucket has everything
+//! from before its cut. B15, B16: a restore by time has the state of that time. B17: no group skips
+//! input.
 
 use std::ops::Range;
 
@@ -8,7 +9,7 @@ use tidemark_protocol::{Offset, TimestampMs, TopicPartition};
 
 use super::{Chains, Tiers, has_retention, stored};
 use crate::{
-    oracle::{Ghost, Verdict, require, violation},
+    oracle::{Model, Verdict, require, violation},
     sim::{bucket::store::Objects, core::Micros},
 };
 
@@ -18,7 +19,7 @@ pub struct ByTime<'a> {
     pub id: TopicPartition,
     pub at_ms: TimestampMs,
     pub plan: &'a Plan,
-    /// When the bucket was in the state that the plan is made from.
+    /// The time of the bucket's state from which the plan was made.
     pub copied_us: Micros,
     pub lag_us: Micros,
 }
@@ -29,38 +30,39 @@ impl Tiers {
         *trimmed = before.max(*trimmed);
     }
 
-    /// Checks the start of a restore that undoes no trim.
-    pub fn keeps_trims(&self, ghost: &Ghost, id: TopicPartition, start: Offset) -> Verdict {
-        let trimmed = self.lasting_trim(ghost, id);
+    /// Checks the start offset of a restore that must preserve all trims.
+    pub fn keeps_trims(&self, model: &Model, id: TopicPartition, start: Offset) -> Verdict {
+        let trimmed = self.lasting_trim(model, id);
         require(start >= trimmed, "B9", || {
             format!("{id} was trimmed to {trimmed}, but its backup starts at {start}")
         })
     }
 
-    fn lasting_trim(&self, ghost: &Ghost, id: TopicPartition) -> Offset {
+    fn lasting_trim(&self, model: &Model, id: TopicPartition) -> Offset {
         let is_excused = self.was_uncopied(id)
-            || ghost.is_beyond_promise(id)
-            || ghost.metadata.partition(id).is_none();
+            || model.may_have_lost_data(id)
+            || model.metadata.partition(id).is_none();
         self.trimmed.get(&id).copied().filter(|_| !is_excused).unwrap_or(0)
     }
 
-    /// Checks a new cut.
-    pub fn cut(&self, ghost: &Ghost, chains: &Chains, cut: &Cut) -> Verdict {
+    /// Checks that the bucket has all records that were committed before a new cut.
+    pub fn cut(&self, model: &Model, chains: &Chains, cut: &Cut) -> Verdict {
         let point_us = cut.at_ms.map_or(0, |at_ms| self.clocks.first_us(at_ms));
         let mut existing =
-            self.archives.keys().filter(|id| ghost.metadata.partition(**id).is_some());
-        existing.try_for_each(|id| self.covers(ghost, chains, *id, point_us))
+            self.archives.keys().filter(|id| model.metadata.partition(**id).is_some());
+        existing.try_for_each(|id| self.covers(model, chains, *id, point_us))
     }
 
-    /// What has happened to a partition after a cut, with which it is restored from `start`.
+    /// Describes the writes and trims of a partition that a restore would miss, if it used this cut
+    /// and began at `start`.
     pub fn behind(
         &self,
-        ghost: &Ghost,
+        model: &Model,
         (id, start): (TopicPartition, Offset),
         cut_ms: TimestampMs,
     ) -> Option<String> {
-        let committed_us = self.known(ghost, id, 0)?.timeline.last_commit_us();
-        let trimmed = self.lasting_trim(ghost, id);
+        let committed_us = self.known(model, id, 0)?.timeline.last_commit_us();
+        let trimmed = self.lasting_trim(model, id);
         (committed_us > self.clocks.last_us(cut_ms) || start < trimmed).then(|| {
             format!(
                 "{id} was written at {committed_us} us and trimmed to {trimmed}, but the cut is at \
@@ -70,10 +72,10 @@ impl Tiers {
     }
 
     /// Checks where a restore by time starts and ends.
-    pub fn ends_in_time(&self, ghost: &Ghost, restore: ByTime<'_>) -> Verdict {
+    pub fn ends_in_time(&self, model: &Model, restore: ByTime<'_>) -> Verdict {
         let ByTime { id, at_ms, plan, copied_us, lag_us } = restore;
-        let topic = ghost.metadata.image.topic_by_id(id.topic_id);
-        let archive = self.known(ghost, id, 0).filter(|_| !self.was_uncopied(id));
+        let topic = model.metadata.image.topic_by_id(id.topic_id);
+        let archive = self.known(model, id, 0).filter(|_| !self.was_uncopied(id));
         let Some((archive, topic)) = archive.zip(topic) else { return Ok(()) };
         let (timeline, start, end) = (&archive.timeline, plan.state.start, plan.state.end);
         let check = |holds: bool, problem: &str| {
@@ -95,16 +97,17 @@ impl Tiers {
         if let Some((complete_ms, next_us)) = plan.complete_ms.zip(timeline.committed_us(end)) {
             check(
                 next_us >= self.clocks.first_us(complete_ms),
-                "lacks earlier records than it says",
+                "lacks records from before its completion time",
             )?;
         }
         if plan.history_ms.is_some() {
             return Ok(());
         }
-        // Retention in the bucket is dated before its manifest shows it.
+        // Retention in the bucket can record a deletion with a time that is earlier than the
+        // manifest that shows it, so topics with retention are exempt.
         let expires = has_retention(&topic.config);
         check(expires || start <= timeline.start_at(last_us), "starts too late")?;
-        // Compaction may have replaced records before their upload.
+        // Compaction may have replaced records before their upload, so compacted topics are exempt.
         let dated_end = || timeline.dated_end((first_us, copied_us), lag_us);
         check(archive.is_compacted || end >= dated_end(), "ends too early")
     }
@@ -112,11 +115,11 @@ impl Tiers {
     /// Checks that a compacted partition is restored with the last record of each key before its end.
     pub fn has_state(
         &self,
-        ghost: &Ghost,
+        model: &Model,
         (id, offsets): (TopicPartition, &Range<Offset>),
         (entries, objects): (&[Entry], &Objects),
     ) -> Verdict {
-        let archive = self.known(ghost, id, ghost.true_end(id)).filter(|it| it.is_compacted);
+        let archive = self.known(model, id, model.committed_end(id)).filter(|it| it.is_compacted);
         let Some(archive) = archive else { return Ok(()) };
         let mut records = Vec::new();
         for entry in entries {
@@ -127,16 +130,17 @@ impl Tiers {
         stale.map_or(Ok(()), |text| Err(violation("B16", format!("{offsets:?} of {id}: {text}"))))
     }
 
-    /// Checks a restored offset of a group against the restored ends of its output.
+    /// Checks that the output of every input record below a group's restored offset was restored
+    /// too.
     pub fn has_outputs(
         &self,
-        ghost: &Ghost,
+        model: &Model,
         (group, input, offset): (&str, TopicPartition, Offset),
         end_of: impl Fn(TopicPartition) -> Option<Offset>,
     ) -> Verdict {
-        let outputs = ghost.scan.exactly_once.outputs(group, (input.partition, offset));
+        let outputs = model.scan.exactly_once.outputs(group, (input.partition, offset));
         let is_lost = |(id, at): &(TopicPartition, Offset)| {
-            let is_excused = self.was_uncopied(*id) || ghost.is_beyond_promise(*id);
+            let is_excused = self.was_uncopied(*id) || model.may_have_lost_data(*id);
             !is_excused && end_of(*id).is_some_and(|end| *at >= end)
         };
         let Some((id, at)) = outputs.into_iter().find(is_lost) else { return Ok(()) };

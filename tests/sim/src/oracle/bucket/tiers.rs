@@ -1,7 +1,7 @@
-//! Compares both tiers with the committed records. B3, B4: the bucket has decided records, unchanged.
-//! B5, B6: a record leaves both tiers only by a deletion. B9: a deletion stays. B11, B12: readers get
-//! each record once, in order, and none that was aborted, also after a restore. B18: no disk drops
-//! records whose object is gone.
+//! Compares the disks and the bucket with the committed records. B3, B4: the bucket has only
+//! decided records, unmodified. B5, B6: a record leaves both tiers only by a deletion. B9: a
+//! deletion is not undone. B11, B12: consumers get each record once, in order, and none that was
+//! aborted, also after a restore. B18: no disk drops records whose object is lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     oracle::{
-        Ghost, ReplicaKey, Verdict, Violation, markers::skipped_by_kafka_consumer, require,
+        Model, ReplicaKey, Verdict, Violation, markers::skipped_by_kafka_consumer, require,
         violation,
     },
     sim::{bucket::store::Objects, core::Micros, figures::Figures, shape::TRANSACTIONS},
@@ -40,7 +40,7 @@ pub struct Tiers {
     /// `bucket_offload_when_full`, unless it is `auto`.
     offloads_when_full: Option<bool>,
     pub(super) archives: BTreeMap<TopicPartition, Archive>,
-    /// The records below it may have been deleted, by retention or on request.
+    /// For each partition, the offset below which retention or a trim may have deleted records.
     deleted: BTreeMap<TopicPartition, Offset>,
     /// The acknowledged trims.
     pub(super) trimmed: BTreeMap<TopicPartition, Offset>,
@@ -76,27 +76,29 @@ impl Tiers {
     /// The committed records, if they are known up to `end` and none may have been lost.
     pub(super) fn known(
         &self,
-        ghost: &Ghost,
+        model: &Model,
         partition: TopicPartition,
         end: Offset,
     ) -> Option<&Archive> {
         let archive = self.archives.get(&partition);
-        archive.filter(|it| it.end() >= end && !ghost.is_beyond_promise(partition))
+        archive.filter(|it| it.end() >= end && !model.may_have_lost_data(partition))
     }
 
-    /// Reads what a leader has newly committed.
-    pub fn archive(&mut self, ghost: &Ghost, broker: &SimBroker, key: ReplicaKey) {
+    /// Adds the records that a leader has newly committed to the archive.
+    pub fn archive(&mut self, model: &Model, broker: &SimBroker, key: ReplicaKey) {
         let id = key.1;
         let topic =
-            ghost.metadata.image.topic_by_id(id.topic_id).filter(|it| &*it.name != TRANSACTIONS);
-        let (Some(topic), Some(truth)) = (topic, ghost.truths.get(&id)) else { return };
+            model.metadata.image.topic_by_id(id.topic_id).filter(|it| &*it.name != TRANSACTIONS);
+        let (Some(topic), Some(committed_log)) = (topic, model.committed_logs.get(&id)) else {
+            return;
+        };
         let archive = self.archives.entry(id).or_default();
         archive.is_compacted = topic.config.cleanup_policy.compact;
-        if archive.end() < truth.end() {
-            archive.extend(broker.read_log(id, archive.end(), truth.end()), truth);
+        if archive.end() < committed_log.end() {
+            archive.extend(broker.read_log(id, archive.end(), committed_log.end()), committed_log);
         }
-        archive.timeline.committed(truth.end(), self.now_us);
-        let led = ghost.replicas.get(&key).and_then(|it| it.led.as_ref());
+        archive.timeline.committed(committed_log.end(), self.now_us);
+        let led = model.replicas.get(&key).and_then(|it| it.led.as_ref());
         if let Some(led) = led
             && let Some(end) = broker.readable_end(id, None, Isolation::ReadCommitted, false)
         {
@@ -149,54 +151,55 @@ impl Tiers {
         require(lost.is_none(), "B18", || format!("{id} has floor {floor}, but {lost:?} is lost"))
     }
 
-    /// Checks a new local start: it is a floor, or else the result of a deletion.
+    /// Checks a replica's new local start offset, which must be a floor or the result of a
+    /// deletion.
     pub fn begun(
         &mut self,
-        ghost: &Ghost,
+        model: &Model,
         broker: &SimBroker,
         key: ReplicaKey,
         start: Offset,
     ) -> Verdict {
         let (node, id) = key;
-        let Some(topic) = ghost.metadata.image.topic_by_id(id.topic_id) else { return Ok(()) };
+        let Some(topic) = model.metadata.image.topic_by_id(id.topic_id) else { return Ok(()) };
         if start <= self.deleted(id) {
             return Ok(());
         }
         if self.floors.contains(&(id, start)) {
-            // Retention may end at the same offset.
-            let end = ghost.replicas.get(&key).map_or(start, crate::oracle::Shadow::end);
+            // Retention may have deleted records up to the same offset as the floor.
+            let end = model.replicas.get(&key).map_or(start, crate::oracle::ReplicaState::end);
             let is_over = |limit| broker.read_log(id, start, end).len() as u64 >= limit;
             if !(expires(&topic.config) || topic.config.retention_bytes.is_some_and(is_over)) {
                 return Ok(());
             }
         }
         self.may_delete(id, start);
-        require(has_retention(&topic.config) || ghost.is_beyond_promise(id), "B6", || {
-            format!("node {node} has dropped {id} up to {start}, which is no floor")
+        require(has_retention(&topic.config) || model.may_have_lost_data(id), "B6", || {
+            format!("node {node} has dropped {id} up to {start}, which is not a floor")
         })
     }
 
-    pub fn committed(&mut self, ghost: &Ghost, commit: &Commit, objects: &Objects) -> Verdict {
+    pub fn committed(&mut self, model: &Model, commit: &Commit, objects: &Objects) -> Verdict {
         let (id, Manifest { start, end, .. }) = (commit.partition, &commit.after.manifest);
-        let tiering = ghost.metadata.image.tiering(id);
+        let tiering = model.metadata.image.tiering(id);
         require(!tiering.is_remote || *end >= tiering.floor, "B5", || {
             format!("{commit} ends below {tiering:?}")
         })?;
-        self.check_start(ghost, commit)?;
+        self.check_start(model, commit)?;
         let timeline = &mut self.archives.entry(id).or_default().timeline;
         timeline.copied((*end, commit.after.manifest.epoch), self.now_us);
         let gaps = gaps(&commit.after.entries);
         let deleted = self.deleted(id);
         let is_deleted = gaps.last().is_none_or(|last| last.end <= deleted);
-        require(is_deleted || ghost.is_beyond_promise(id), "B5", || {
+        require(is_deleted || model.may_have_lost_data(id), "B5", || {
             format!("{commit} has the gaps {gaps:?}, but only offsets below {deleted} are deleted")
         })?;
-        let true_end = ghost.true_end(id);
-        require(*end <= true_end || ghost.is_beyond_promise(id), "B4", || {
-            format!("{commit}: {true_end} are committed")
+        let committed_end = model.committed_end(id);
+        require(*end <= committed_end || model.may_have_lost_data(id), "B4", || {
+            format!("{commit}: {committed_end} are committed")
         })?;
         let Some(archive) =
-            self.archives.get(&id).filter(|_| self.known(ghost, id, true_end).is_some())
+            self.archives.get(&id).filter(|_| self.known(model, id, committed_end).is_some())
         else {
             return Ok(());
         };
@@ -228,16 +231,16 @@ impl Tiers {
         Ok(())
     }
 
-    fn check_start(&mut self, ghost: &Ghost, commit: &Commit) -> Verdict {
+    fn check_start(&mut self, model: &Model, commit: &Commit) -> Verdict {
         let (id, before, after) = (commit.partition, &commit.before, &commit.after.manifest);
-        // A new leader may not have seen the last deletion, and the log is the authority.
+        // A new leader may have missed the last deletion, and its manifest follows its log.
         let may_fall = after.epoch > before.start_epoch || self.was_uncopied(id);
         require(after.start >= before.manifest.start || may_fall, "B9", || {
             format!("{commit} follows one that starts at {}", before.manifest.start)
         })?;
-        let Some(topic) = ghost.metadata.image.topic_by_id(id.topic_id) else { return Ok(()) };
+        let Some(topic) = model.metadata.image.topic_by_id(id.topic_id) else { return Ok(()) };
         if after.start > self.deleted(id)
-            && let Some(archive) = self.known(ghost, id, after.end)
+            && let Some(archive) = self.known(model, id, after.end)
         {
             let kept: u64 =
                 archive.from(after.start).iter().map(|it| it.header.batch_bytes as u64).sum();
@@ -255,30 +258,30 @@ impl Tiers {
 
     /// Checks an attempt to write to a store that shows no manifests: a leader with offloaded records
     /// must not begin a new chain.
-    pub fn refused(&self, ghost: &Ghost, chains: &Chains, node: NodeId, name: &str) -> Verdict {
+    pub fn refused(&self, model: &Model, chains: &Chains, node: NodeId, name: &str) -> Verdict {
         let is_first = layout::is_manifest(name) && layout::number_of(name) == Some(1);
         let Some(id) = partition_of(name).filter(|id| is_first && chains.newest(*id).is_some())
         else {
             return Ok(());
         };
-        let shadow = ghost.replicas.get(&(node, id)).filter(|it| it.led.is_some());
-        let start = shadow.map_or(0, |it| it.start);
-        require(start <= self.deleted(id) || ghost.is_beyond_promise(id), "B5", || {
+        let replica = model.replicas.get(&(node, id)).filter(|it| it.led.is_some());
+        let start = replica.map_or(0, |it| it.start);
+        require(start <= self.deleted(id) || model.may_have_lost_data(id), "B5", || {
             format!(
                 "node {node} has offloaded {id} up to {start}, and writes {name} to an empty bucket"
             )
         })
     }
 
-    /// Checks that the bucket has all that was committed before a time.
+    /// Checks that the bucket has every record that was committed before `point_us`.
     pub fn covers(
         &self,
-        ghost: &Ghost,
+        model: &Model,
         chains: &Chains,
         id: TopicPartition,
         point_us: Micros,
     ) -> Verdict {
-        let Some(archive) = self.known(ghost, id, 0).filter(|_| !self.was_uncopied(id)) else {
+        let Some(archive) = self.known(model, id, 0).filter(|_| !self.was_uncopied(id)) else {
             return Ok(());
         };
         let end = chains.newest(id).map_or(0, |link| link.manifest.end);
@@ -290,9 +293,9 @@ impl Tiers {
         })
     }
 
-    /// Checks a log start that a client was told.
-    pub fn starts_at(&self, ghost: &Ghost, id: TopicPartition, start: Offset) -> Verdict {
-        let is_excused = ghost.is_beyond_promise(id) || ghost.metadata.partition(id).is_none();
+    /// Checks a log start offset that was reported to a client.
+    pub fn starts_at(&self, model: &Model, id: TopicPartition, start: Offset) -> Verdict {
+        let is_excused = model.may_have_lost_data(id) || model.metadata.partition(id).is_none();
         require(start <= self.deleted(id) || is_excused, "B11", || {
             format!(
                 "a client is told that {id} starts at {start} or later, not {}",
@@ -304,12 +307,12 @@ impl Tiers {
     /// Checks the result of a search by time.
     pub fn found(
         &self,
-        ghost: &Ghost,
+        model: &Model,
         id: TopicPartition,
         at_ms: TimestampMs,
         offset: Offset,
     ) -> Verdict {
-        let Some(archive) = self.known(ghost, id, 0).filter(|it| !it.is_compacted) else {
+        let Some(archive) = self.known(model, id, 0).filter(|it| !it.is_compacted) else {
             return Ok(());
         };
         let mut before = archive.records(self.deleted(id)..offset, Isolation::ReadUncommitted);
@@ -322,7 +325,7 @@ impl Tiers {
     /// Checks the response to a fetch, and returns the next offset to fetch.
     pub fn fetched(
         &self,
-        ghost: &Ghost,
+        model: &Model,
         (id, offset): (TopicPartition, Offset),
         found: &FetchedPartition,
         bytes: &Bytes,
@@ -335,7 +338,7 @@ impl Tiers {
         let mut end = offset;
         for aborted in [aborted, &skipped_by_kafka_consumer(listed, bytes)] {
             let (records, next) = delivered(bytes, aborted, &(offset..Offset::MAX))?;
-            let archive = self.known(ghost, id, next.max(ghost.true_end(id)));
+            let archive = self.known(model, id, next.max(model.committed_end(id)));
             if let Some(text) =
                 archive.and_then(|it| it.difference((&(offset..next), &[]), isolation, &records))
             {
@@ -352,11 +355,11 @@ impl Tiers {
     /// Checks the records of a partition that was restored from `id`.
     pub fn restored(
         &self,
-        ghost: &Ghost,
+        model: &Model,
         (id, offsets): (TopicPartition, &Range<Offset>),
         (records, gaps): (&[Record], &[Range<Offset>]),
     ) -> Verdict {
-        let Some(archive) = self.known(ghost, id, offsets.end.max(ghost.true_end(id))) else {
+        let Some(archive) = self.known(model, id, offsets.end.max(model.committed_end(id))) else {
             return Ok(());
         };
         let stale = || archive.stale_key(offsets, records.iter()).filter(|_| archive.is_compacted);
@@ -365,15 +368,16 @@ impl Tiers {
         wrong.map_or(Ok(()), |text| Err(violation("B12", format!("{offsets:?} of {id}: {text}"))))
     }
 
-    /// The offsets of the groups when their partitions had these ends. `None`: it was removed.
+    /// The groups' committed offsets at the time when the offsets topic had these end offsets.
+    /// `None` means that the offset was deleted.
     pub fn group_offsets(
         &self,
-        ghost: &Ghost,
+        model: &Model,
         ends: &[(TopicPartition, Offset)],
     ) -> BTreeMap<(String, TopicPartition), Option<Offset>> {
         let mut offsets = BTreeMap::new();
         for &(id, end) in ends {
-            let Some(archive) = self.known(ghost, id, end) else { continue };
+            let Some(archive) = self.known(model, id, end) else { continue };
             for record in archive.records(0..end, Isolation::ReadCommitted) {
                 let key = record.key.as_ref().and_then(|key| Key::from_bytes(key).ok());
                 if let Some(Key::Offset { group, topic_id, partition }) = key {

@@ -7,10 +7,10 @@ use crate::sim::{
     world::EPOCH_MS,
 };
 
-/// In a longer outage, a leader may keep less precise times.
+/// During a longer outage of the store, a leader may record commit times less precisely.
 const OUTAGE_US: Micros = 10 * SECOND;
 
-/// How far the brokers' clocks are ahead of simulated time.
+/// The range of the brokers' clock skews, relative to simulated time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clocks {
     least_ms: i64,
@@ -23,12 +23,12 @@ impl Clocks {
         Self { least_ms: skews().min().unwrap_or(0), most_ms: skews().max().unwrap_or(0) }
     }
 
-    /// When the first clock shows this time.
+    /// The simulated time at which the clock that is furthest ahead shows `wall_ms`.
     pub(super) fn first_us(self, wall_ms: TimestampMs) -> Micros {
         simulated_us(wall_ms - self.most_ms)
     }
 
-    /// When the last clock has passed this time.
+    /// The simulated time at which the clock that is furthest behind has passed `wall_ms`.
     pub(super) fn last_us(self, wall_ms: TimestampMs) -> Micros {
         simulated_us(wall_ms + 1 - self.least_ms)
     }
@@ -50,7 +50,7 @@ struct Point {
 pub(super) struct Timeline {
     commits: Vec<(Offset, Micros)>,
     deletions: Vec<(Offset, Micros)>,
-    /// The last stable offset at steps of the leaders.
+    /// The leader's last stable offset after each of its steps.
     decisions: Vec<Point>,
     manifests: Vec<Point>,
 }
@@ -96,8 +96,9 @@ impl Timeline {
         self.manifests.first().is_some_and(|first| first.at_us < first_us)
     }
 
-    /// The end of the records that were decided `lag_us` before a time, as far as their leader had the
-    /// chance to date them: it went on running, and copied them itself by `copied_us`.
+    /// The end of the records that were decided at least `lag_us` before `at_us`. Records count
+    /// only if their leader was able to record their time: it kept running, and uploaded them
+    /// itself before `copied_us`.
     pub(super) fn dated_end(&self, (at_us, copied_us): (Micros, Micros), lag_us: Micros) -> Offset {
         let manifests =
             &self.manifests[..self.manifests.partition_point(|it| it.at_us < copied_us)];

@@ -7,12 +7,13 @@ use tidemark_bucket::layout;
 use tidemark_protocol::{NodeId, Offset, TimestampMs, TopicPartition};
 
 use super::chains::{Commit, partition_of};
-use crate::oracle::{Ghost, Verdict, require};
+use crate::oracle::{Model, Verdict, require};
 
-/// A compacted log may be continued and replaced from the same offset.
+/// Two uploads are allowed, because a compacted log may be both extended and replaced from the same
+/// offset.
 const UPLOADS_MAX: u32 = 2;
 
-/// A node, and how many of its requests had failed until then.
+/// A node and the number of its failed requests so far, so that each failure starts a new count.
 type Sender = (NodeId, u64);
 
 #[derive(Debug, Default)]
@@ -20,25 +21,26 @@ pub struct Uploads(BTreeMap<TopicPartition, Uncommitted>);
 
 #[derive(Debug, Default)]
 struct Uncommitted {
-    /// When the manifest last gained an object or a leader. Older uploads may still arrive.
+    /// When the manifest last got a new object or a new leader. Uploads that were sent earlier may
+    /// still arrive.
     since_ms: TimestampMs,
-    /// How often an object with each base was uploaded since.
+    /// How often an object with each base offset has been uploaded since then.
     counts: BTreeMap<(Sender, Offset), u32>,
 }
 
 impl Uploads {
     pub fn created(
         &mut self,
-        ghost: &Ghost,
+        model: &Model,
         sender: Sender,
         (name, sent_ms): (&str, TimestampMs),
     ) -> Verdict {
         let Some((id, base)) = partition_of(name).zip(base_of(name)) else { return Ok(()) };
         let Uncommitted { since_ms, counts } = self.0.entry(id).or_default();
         let node = sender.0;
-        // A broker whose disk is nearly full gives up uploads that keep deleted files open.
-        if ghost.metadata.image.short_of_space().contains(&node)
-            || ghost.damaged.contains(&(node, id))
+        // A broker whose disk is nearly full cancels uploads that keep deleted files open.
+        if model.metadata.image.short_of_space().contains(&node)
+            || model.damaged.contains(&(node, id))
             || sent_ms < *since_ms
         {
             return Ok(());

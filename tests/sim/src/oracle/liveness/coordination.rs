@@ -12,19 +12,22 @@ use crate::sim::{
     world::World,
 };
 
-/// What transactions wait for.
+/// Returns the first unmet goal of transactions and groups.
 pub(super) fn unmet(world: &World) -> Option<Violation> {
     if !world.can_coordinate() {
         return None;
     }
     let busy = world.transactors.values().filter(|transactor| !transactor.is_idle()).count();
     if busy > 0 {
-        return Some(violation("L9", format!("{busy} transactional producers wait for an answer")));
+        return Some(violation(
+            "L9",
+            format!("{busy} transactional producers wait for a response"),
+        ));
     }
     if let Some(uncopied) = uncopied(world) {
         return Some(violation("L10", uncopied));
     }
-    if let Some(unended) = world.ghost.scan.unended() {
+    if let Some(unended) = world.model.scan.unended() {
         return Some(violation("L9", unended));
     }
     if let Some(unsettled) = unsettled(world) {
@@ -33,14 +36,13 @@ pub(super) fn unmet(world: &World) -> Option<Violation> {
     if let Some(unread) = unread(world) {
         return Some(violation("L10", unread));
     }
-    let ledger = world.ghost.metadata.image.topic(LEDGER)?;
+    let ledger = world.model.metadata.image.topic(LEDGER)?;
     for partition in served(world).into_iter().filter(|id| id.topic_id == ledger.id) {
-        let end = world.ghost.true_end(partition);
+        let end = world.model.committed_end(partition);
         for reader in world.readers.values() {
             let at = reader.position(partition);
             if at < end {
-                let text =
-                    format!("a reader of what is decided in {partition} is at {at} of {end}");
+                let text = format!("a read_committed consumer of {partition} is at {at} of {end}");
                 return Some(violation("L9", text));
             }
         }
@@ -48,30 +50,34 @@ pub(super) fn unmet(world: &World) -> Option<Violation> {
     None
 }
 
-/// Records that copiers still have to copy. With none left, no copier has an open transaction.
+/// Describes a copier that still has records to copy or a request in progress.
 fn uncopied(world: &World) -> Option<String> {
-    let ledger = world.ghost.metadata.image.topic(LEDGER)?;
+    let ledger = world.model.metadata.image.topic(LEDGER)?;
     for copier in world.copiers.values() {
         for partition in served(world).into_iter().filter(|id| id.topic_id == ledger.id) {
-            let at = copier.committed(&world.ghost.scan.exactly_once, partition);
-            let end = world.ghost.true_end(partition);
-            if at < end && !world.ghost.scan.exactly_once.is_off {
+            let at = copier.committed(&world.model.scan.exactly_once, partition);
+            let end = world.model.committed_end(partition);
+            if at < end && !world.model.scan.exactly_once.is_off {
                 let group = copier.group();
                 return Some(format!("{group} is at {at} of {end} in {partition}"));
             }
         }
     }
     let busy = world.copiers.values().filter(|copier| !copier.is_idle()).count();
-    (busy > 0).then(|| format!("{busy} copiers wait for an answer"))
+    (busy > 0).then(|| format!("{busy} copiers wait for a response"))
 }
 
-/// What groups have yet to agree on.
+/// Describes a group whose members have not yet converged on an assignment of all partitions.
 fn unsettled(world: &World) -> Option<String> {
-    let ledger = world.ghost.metadata.image.topic(LEDGER)?;
+    let ledger = world.model.metadata.image.topic(LEDGER)?;
     let mut given: BTreeMap<&str, (usize, BTreeSet<TopicPartition>)> = BTreeMap::new();
     for member in world.members.values() {
         let Some(has) = member.settled() else {
-            return Some(format!("{} of {} is not settled", member.name(), member.group()));
+            return Some(format!(
+                "{} of {} has no stable assignment",
+                member.name(),
+                member.group()
+            ));
         };
         let (count, all) = given.entry(member.group()).or_default();
         *count += has.len();
@@ -80,7 +86,11 @@ fn unsettled(world: &World) -> Option<String> {
     for classic in world.classics.values() {
         let Some((count, all)) = given.get_mut(classic.group()) else { continue };
         let Some((_, has)) = classic.settled() else {
-            return Some(format!("{} of {} is not settled", classic.name(), classic.group()));
+            return Some(format!(
+                "{} of {} has no stable assignment",
+                classic.name(),
+                classic.group()
+            ));
         };
         *count += has.len();
         all.extend(has);
@@ -89,30 +99,33 @@ fn unsettled(world: &World) -> Option<String> {
     let is_whole =
         |(count, all): &(usize, BTreeSet<_>)| *count == partitions && all.len() == partitions;
     if let Some((group, given)) = given.iter().find(|(_, given)| !is_whole(given)) {
-        return Some(format!("{group} has given {given:?} of {partitions} partitions"));
+        return Some(format!("{group} has assigned {given:?} of {partitions} partitions"));
     }
     let mixed: BTreeSet<&str> = given.into_keys().collect();
     unassigned(world, &mixed, partitions)
 }
 
-/// What no member of a group was handed.
+/// Describes records that no member of a group has received.
 fn unread(world: &World) -> Option<String> {
     let members = world.members.values().map(Member::group);
     let groups: BTreeSet<_> = members.chain(world.classics.values().map(Classic::group)).collect();
-    let ledger = world.ghost.metadata.image.topic(LEDGER)?;
+    let ledger = world.model.metadata.image.topic(LEDGER)?;
     for partition in served(world).into_iter().filter(|id| id.topic_id == ledger.id) {
-        let end = world.ghost.true_end(partition);
+        let end = world.model.committed_end(partition);
         for group in &groups {
             let of = ((*group).to_owned(), partition);
-            if let Some(missing) = world.ghost.handed.missing(&of, end) {
-                return Some(format!("no member of {group} was given {missing:?} of {partition}"));
+            if let Some(missing) = world.model.deliveries.missing(&of, end) {
+                return Some(format!(
+                    "no member of {group} has received {missing:?} of {partition}"
+                ));
             }
         }
     }
     None
 }
 
-/// What groups whose members assign have yet to agree on: one generation, in which every partition has a member.
+/// Describes a classic group whose members are not yet in one generation that assigns every
+/// partition.
 fn unassigned(world: &World, mixed: &BTreeSet<&str>, partitions: usize) -> Option<String> {
     let mut generations: BTreeMap<&str, (i32, BTreeSet<TopicPartition>)> = BTreeMap::new();
     for classic in world.classics.values().filter(|classic| !mixed.contains(classic.group())) {

@@ -37,9 +37,9 @@ impl World {
         self.run(until_us)
     }
 
-    /// A partition of a user's topic, with a leader that is running.
+    /// Chooses a partition of a user topic whose leader is running.
     fn pick_led(&mut self) -> Option<(TopicPartition, NodeId, LeaderEpoch)> {
-        let image = &self.ghost.metadata.image;
+        let image = &self.model.metadata.image;
         let led = self.partitions().into_iter().filter_map(|id| {
             image.topic_by_id(id.topic_id).filter(|topic| !is_internal_topic(&topic.name))?;
             let assigned = image.partition(id)?;
@@ -56,12 +56,12 @@ impl World {
         leader: NodeId,
         epoch: LeaderEpoch,
     ) -> Verdict {
-        let assigned = self.ghost.metadata.partition(partition).expect("it was just listed");
+        let assigned = self.model.metadata.partition(partition).expect("it was just listed");
         let node =
             if self.core.chance(200) { *self.core.random.pick(&assigned.isr) } else { leader };
         let rack = (node != leader).then(|| rack_name(node));
-        let shadow = self.ghost.replicas.get(&(node, partition));
-        let (local_start, held_end) = shadow.map_or((0, 0), |it| (it.start, it.high_watermark));
+        let replica = self.model.replicas.get(&(node, partition));
+        let (local_start, held_end) = replica.map_or((0, 0), |it| (it.start, it.high_watermark));
         let deleted = self.backup().tiers.deleted(partition).min(local_start);
         let last = if self.core.chance(700) { local_start } else { held_end.max(local_start) };
         let first = if self.core.chance(800) { deleted } else { 0 };
@@ -72,20 +72,21 @@ impl World {
             let max_bytes = *self.core.random.pick(&[1, 1_000, 100_000]);
             let wanted = FetchPartition { partition, leader_epoch: Some(epoch), offset, max_bytes };
             let fetched = self.fetch((node, rack.clone()), wanted, isolation)?;
-            let Self { backup: Some(backup), ghost, core, .. } = self else { break };
+            let Self { backup: Some(backup), model, core, .. } = self else { break };
             match fetched {
                 Ok((found, bytes)) => {
                     let is_remote = offset < local_start && !bytes.is_empty();
                     core.figures.happened_times("reads from the bucket", is_remote.into());
-                    offset = backup.tiers.fetched(ghost, (partition, offset), &found, &bytes)?;
+                    offset = backup.tiers.fetched(model, (partition, offset), &found, &bytes)?;
                 }
-                // A consumer that a follower tells so asks the leader.
+                // Only the leader's error counts, because a consumer that gets it from a follower
+                // retries at the leader.
                 Err(failure)
                     if failure.code == ErrorCode::OffsetOutOfRange
                         && offset < held_end
                         && node == leader =>
                 {
-                    return backup.tiers.starts_at(ghost, partition, offset + 1);
+                    return backup.tiers.starts_at(model, partition, offset + 1);
                 }
                 Err(_) => break,
             }
@@ -97,7 +98,7 @@ impl World {
         let listed = self.list_offset(leader, partition, (OffsetQuery::Earliest, 0))?;
         let (Some(backup), Ok(start)) = (&self.backup, listed) else { return Ok(()) };
         self.core.figures.check("earliest offsets");
-        backup.tiers.starts_at(&self.ghost, partition, start)
+        backup.tiers.starts_at(&self.model, partition, start)
     }
 
     fn audit_search(&mut self, partition: TopicPartition, leader: NodeId) -> Verdict {
@@ -105,13 +106,13 @@ impl World {
         let listed = self.list_offset(leader, partition, (OffsetQuery::Timestamp, timestamp_ms))?;
         let (Some(backup), Ok(offset)) = (&self.backup, listed) else { return Ok(()) };
         self.core.figures.check("searches by time");
-        backup.tiers.found(&self.ghost, partition, timestamp_ms, offset)
+        backup.tiers.found(&self.model, partition, timestamp_ms, offset)
     }
 
-    /// The bucket has all that was committed longer ago than the lag that the leader reports.
+    /// Checks that the bucket has every record that is older than the lag that the leader reports.
     fn audit_lag(&mut self, node: NodeId) -> Verdict {
         let led = |world: &Self| {
-            let replicas = world.ghost.replicas.iter().filter(|((of, _), _)| *of == node);
+            let replicas = world.model.replicas.iter().filter(|((of, _), _)| *of == node);
             let led = replicas.filter_map(|((_, id), it)| Some((*id, it.led.as_ref()?.epoch)));
             led.collect::<Vec<_>>()
         };
@@ -124,24 +125,25 @@ impl World {
             return Ok(());
         };
         for (partition, epoch) in led(self).into_iter().filter(|it| before.contains(it)) {
-            // One that has been replaced knows nothing of later records.
-            if self.ghost.metadata.partition(partition).is_some_and(|it| it.leader_epoch == epoch) {
+            // A leader that has been replaced does not know of later records.
+            if self.model.metadata.partition(partition).is_some_and(|it| it.leader_epoch == epoch) {
                 self.core.figures.check("recovery points");
-                backup.tiers.covers(&self.ghost, &backup.chains, partition, point_us)?;
+                backup.tiers.covers(&self.model, &backup.chains, partition, point_us)?;
             }
         }
         Ok(())
     }
 
-    /// The controller refuses it while records are only in the bucket.
+    /// Toggles a topic's `copy_to_bucket`. The controller refuses to turn it off while records
+    /// exist only in the bucket.
     fn switch_copying(&mut self, partition: TopicPartition) {
-        let topic = self.ghost.metadata.image.topic_by_id(partition.topic_id);
+        let topic = self.model.metadata.image.topic_by_id(partition.topic_id);
         let topic = topic.expect("it was just listed");
         let is_off = topic.given.get("copy_to_bucket").is_some_and(|it| it == "false");
         if self.admin.is_idle() && (is_off || self.core.chance(300)) {
             let given = Some([("copy_to_bucket".to_owned(), Some(is_off.to_string()))].into());
             let (name, set, unset) = (topic.name.to_string(), [].into(), Vec::new());
-            self.wish(Command::AlterTopic(AlterTopic {
+            self.submit(Command::AlterTopic(AlterTopic {
                 name,
                 set,
                 unset,

@@ -1,4 +1,5 @@
-//! The faults of the store: its weather, damaged objects, and a node that has another store.
+//! The faults of the object store: outages and failed requests, damaged objects, and a node that
+//! uses the wrong store.
 
 use bytes::Bytes;
 use tidemark_bucket::Entry;
@@ -6,7 +7,7 @@ use tidemark_protocol::NodeId;
 
 use super::{
     Backup,
-    store::{Change, SimStore, Weather, Write},
+    store::{Change, SimStore, StoreCondition, Write},
 };
 use crate::{
     oracle::Verdict,
@@ -17,7 +18,8 @@ use crate::{
     },
 };
 
-/// Damage hits one of the newest objects of a partition, because disks still have their records.
+/// Damage hits one of this many newest objects of a partition, because the brokers' disks still
+/// have those records.
 const NEWEST_OBJECTS: usize = 8;
 
 impl Backup {
@@ -25,8 +27,8 @@ impl Backup {
         self.stray.as_ref().is_some_and(|(id, _)| *id == node)
     }
 
-    /// Applies the writes of a stray node that are due.
-    pub(super) fn tend_stray(&self) {
+    /// Applies the due writes to a node's private store.
+    pub(super) fn apply_stray_writes(&self) {
         let Some((_, store)) = &self.stray else { return };
         let mut state = store.lock();
         while let Some(Write { change, done, .. }) = state.next_due() {
@@ -39,52 +41,61 @@ impl Backup {
                 Change::Delete(names) => state.objects.retain(|name, _| !names.contains(name)),
                 Change::Refused(_) => {}
             }
-            // An error means that its process has ended.
+            // An error means that the writer's process has ended.
             done.send(is_new).ok();
         }
     }
 }
 
 impl World {
-    pub(super) fn change_weather(&mut self) {
-        let before = self.backup().store.lock().weather;
-        let (weather, most_us) = match self.core.draw(0, 10) {
-            // B13: an outage goes on while the cluster recovers, unless readers need the bucket.
+    pub(super) fn change_store_condition(&mut self) {
+        let before = self.backup().store.lock().condition;
+        let (condition, most_us) = match self.core.draw(0, 10) {
+            // B13: an outage continues while the cluster recovers, unless consumers need records
+            // that are only in the bucket.
             _ if !self.are_faults_on => {
-                let image = &self.ghost.metadata.image;
+                let image = &self.model.metadata.image;
                 let is_needed = self.partitions().iter().any(|id| image.tiering(*id).is_remote);
-                let lasts = before == Weather::ReadOnly || (before == Weather::Down && !is_needed);
+                let lasts = before == StoreCondition::ReadOnly
+                    || (before == StoreCondition::Down && !is_needed);
                 (
-                    if lasts && self.quorum_leaders.is_none() { before } else { Weather::Fair },
+                    if lasts && self.quorum_leaders.is_none() {
+                        before
+                    } else {
+                        StoreCondition::Healthy
+                    },
                     SECOND,
                 )
             }
-            0 => (Weather::Down, 8 * SECOND),
-            1 | 2 => (Weather::Blank, 3 * SECOND),
-            3 => (Weather::ReadOnly, 5 * SECOND),
-            // A slow link shows its effects only if requests succeed for long.
-            4..=8 if self.backup().shape.bandwidth.is_some() => (Weather::Fair, 30 * SECOND),
-            4..=8 => (Weather::Flaky(*self.core.random.pick(&[10, 50, 200])), 5 * SECOND),
-            _ => (Weather::Fair, 5 * SECOND),
+            0 => (StoreCondition::Down, 8 * SECOND),
+            1 | 2 => (StoreCondition::Blank, 3 * SECOND),
+            3 => (StoreCondition::ReadOnly, 5 * SECOND),
+            // The effects of a slow link show only if requests keep succeeding for a long time.
+            4..=8 if self.backup().shape.bandwidth.is_some() => {
+                (StoreCondition::Healthy, 30 * SECOND)
+            }
+            4..=8 => (StoreCondition::Flaky(*self.core.random.pick(&[10, 50, 200])), 5 * SECOND),
+            _ => (StoreCondition::Healthy, 5 * SECOND),
         };
         if self.are_faults_on {
             let figures = &mut self.core.figures;
-            figures.fault_times("store outages", (weather == Weather::Down).into());
-            figures.fault_times("store blank", (weather == Weather::Blank).into());
-            figures.fault_times("store read-only", (weather == Weather::ReadOnly).into());
-            self.core.note(Who::World, "weather", [0, 0], || format!("{weather:?}"));
+            figures.fault_times("store outages", (condition == StoreCondition::Down).into());
+            figures.fault_times("store blank", (condition == StoreCondition::Blank).into());
+            figures.fault_times("store read-only", (condition == StoreCondition::ReadOnly).into());
+            self.core.note(Who::World, "weather", [0, 0], || format!("{condition:?}"));
         }
         let lasts_us = self.core.draw(200 * MS, most_us);
-        self.set_weather(weather, lasts_us);
+        self.set_store_condition(condition, lasts_us);
     }
 
-    pub(super) fn set_weather(&mut self, weather: Weather, lasts_us: Micros) {
-        self.backup().weather_us = self.core.now_us().saturating_add(lasts_us);
-        self.backup().store.lock().weather = weather;
+    pub(super) fn set_store_condition(&mut self, condition: StoreCondition, lasts_us: Micros) {
+        self.backup().condition_us = self.core.now_us().saturating_add(lasts_us);
+        self.backup().store.lock().condition = condition;
     }
 
-    /// Damages an object. An operator puts back those that no broker can replace.
-    pub(super) fn tend_objects(&mut self) {
+    /// Damages an object. Also puts back the damaged objects that no broker can replace, as an
+    /// operator would.
+    pub(super) fn damage_objects(&mut self) {
         self.backup().damage_us = self.core.now_us() + self.core.draw(100 * MS, SECOND);
         let store = self.backup().store.clone();
         store.lock().damaged.retain(|name, _| self.is_replaceable(name));
@@ -121,15 +132,15 @@ impl World {
         let Some((id, entry)) = backup.and_then(|it| it.chains.entry_of(name)) else {
             return false;
         };
-        let leader = self.ghost.metadata.partition(id).and_then(|it| it.leader);
-        let shadow = leader.and_then(|leader| self.ghost.replicas.get(&(leader, id)));
-        let floor = self.ghost.metadata.image.tiering(id).floor;
-        shadow.is_some_and(|it| it.start.max(floor) <= entry.base)
+        let leader = self.model.metadata.partition(id).and_then(|it| it.leader);
+        let replica = leader.and_then(|leader| self.model.replicas.get(&(leader, id)));
+        let floor = self.model.metadata.image.tiering(id).floor;
+        replica.is_some_and(|it| it.start.max(floor) <= entry.base)
             && (self.are_faults_on || self.copied_partitions().contains(&id))
     }
 
-    /// Restarts a node with an empty store of its own, as if a shared directory were not mounted, and
-    /// later with the right one.
+    /// Restarts a node with a private, empty store, as if a shared directory were not mounted, and
+    /// later with the shared store again.
     pub(in crate::sim) fn stray_from_bucket(&mut self) -> Verdict {
         let shape = self.shape.bucket.filter(|it| it.has_strays);
         let Some(shape) = shape.filter(|_| self.core.chance(200)) else { return Ok(()) };
@@ -148,7 +159,7 @@ impl World {
     }
 
     fn restart_with(&mut self, id: NodeId, store: SimStore) {
-        self.nodes.get_mut(&id).expect("it is there").store = Some(store);
+        self.nodes.get_mut(&id).expect("the node exists").store = Some(store);
         if self.nodes[&id].is_up() {
             self.crash(id);
             self.start_later(id, 500 * MS);

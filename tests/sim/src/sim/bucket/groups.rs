@@ -6,7 +6,7 @@ use tidemark_protocol::{Offset, TimestampMs, TopicPartition, messages::FetchOffs
 use super::{Source, restore::Restored};
 use crate::{
     oracle::{Violation, require},
-    sim::{heal::Wrong, shape::GROUPS, world::World},
+    sim::{heal::RunError, shape::GROUPS, world::World},
 };
 
 impl World {
@@ -14,17 +14,17 @@ impl World {
         &mut self,
         (source, cut_ms): (&Source, Option<TimestampMs>),
         restored: &[Restored],
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), RunError> {
         let ends = self.ends_of_groups(source, cut_ms)?;
         let backup = self.backup.as_ref().expect("the run has a bucket");
         let end_of = |id| restored.iter().find(|it| it.source == id).map(|it| it.offsets.end);
         let mut difference = None;
-        for ((group, from), offset) in backup.tiers.group_offsets(&self.ghost, &ends) {
+        for ((group, from), offset) in backup.tiers.group_offsets(&self.model, &ends) {
             let Some(target) = restored.iter().find(|it| it.source == from) else { continue };
             let found = self.committed_offset(&group, target.id)?;
             self.core.figures.check("restored group offsets");
             let tiers = &self.backup.as_ref().expect("the run has a bucket").tiers;
-            tiers.has_outputs(&self.ghost, (&group, from, found.unwrap_or(0)), end_of)?;
+            tiers.has_outputs(&self.model, (&group, from, found.unwrap_or(0)), end_of)?;
             let expected = offset.map(|it| it.min(target.offsets.end));
             // A group that has committed after the cut may be moved up to the log start.
             if !(expected..=expected.max(Some(target.offsets.start))).contains(&found) {
@@ -34,18 +34,18 @@ impl World {
         Ok(require(difference.is_none(), "B12", || difference.unwrap_or_default())?)
     }
 
-    /// Where the partitions of the groups' topic end as of the cut.
+    /// The end offsets of the offsets topic's partitions as of the cut.
     fn ends_of_groups(
         &self,
         source: &Source,
         cut_ms: Option<TimestampMs>,
     ) -> Result<Vec<(TopicPartition, Offset)>, Violation> {
         let backup = self.backup.as_ref().expect("the run has a bucket");
-        let Some(topic) = self.ghost.metadata.image.topic(GROUPS) else { return Ok(Vec::new()) };
+        let Some(topic) = self.model.metadata.image.topic(GROUPS) else { return Ok(Vec::new()) };
         let ends = (0..topic.partition_count()).map(|partition| {
             let (id, cut) = (TopicPartition { topic_id: topic.id, partition }, source.chains.cut());
             let plan = match cut_ms {
-                Some(ms) => backup.check_by_time(&self.ghost, (id, ms), (cut, source.taken_us))?,
+                Some(ms) => backup.check_by_time(&self.model, (id, ms), (cut, source.taken_us))?,
                 None => backup.plan(id, (None, None), cut)?,
             };
             Ok((id, plan.state.end))
@@ -57,11 +57,11 @@ impl World {
         &mut self,
         group: &str,
         partition: TopicPartition,
-    ) -> Result<Option<Offset>, Wrong> {
+    ) -> Result<Option<Offset>, RunError> {
         let (group, partitions) = (group.to_owned(), Some(vec![partition]));
         let request =
             FetchOffsetsRequest { group, member: None, partitions, require_stable: false };
-        let found = self.insist(None, |world, node| {
+        let found = self.retry(None, |world, node| {
             Ok(world.call(node, &request)?.and_then(|mut it| it.partitions.remove(0).outcome))
         })?;
         Ok(found.map(|it| it.offset))

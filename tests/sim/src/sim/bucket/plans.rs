@@ -20,7 +20,7 @@ use super::{
     store::{Reply, SimStore},
 };
 use crate::{
-    oracle::{Ghost, Verdict, Violation, bucket::ByTime, violation},
+    oracle::{Model, Verdict, Violation, bucket::ByTime, violation},
     sim::{
         core::{MS, Micros},
         world::{EPOCH_MS, World},
@@ -28,7 +28,7 @@ use crate::{
 };
 
 impl Backup {
-    /// Plans the restore of a partition of the first cluster.
+    /// Plans the restore of a partition of the original cluster.
     pub(super) fn plan(
         &self,
         id: TopicPartition,
@@ -52,15 +52,15 @@ impl Backup {
     /// B15, B16: checks a restore to a time, from the bucket as it was at `copied_us`.
     pub(super) fn check_by_time(
         &self,
-        ghost: &Ghost,
+        model: &Model,
         (id, at_ms): (TopicPartition, TimestampMs),
         (cut, copied_us): (&Cut, Micros),
     ) -> Result<Plan, Violation> {
         let plan = self.plan(id, (Some(at_ms), Some(at_ms)), cut)?;
         let lag_us = self.shape.lag_ms * MS;
-        self.tiers.ends_in_time(ghost, ByTime { id, at_ms, plan: &plan, copied_us, lag_us })?;
+        self.tiers.ends_in_time(model, ByTime { id, at_ms, plan: &plan, copied_us, lag_us })?;
         let (offsets, entries) = (plan.state.start..plan.state.end, self.entries(&plan)?);
-        self.tiers.has_state(ghost, (id, &offsets), (&entries, &self.store.lock().objects))?;
+        self.tiers.has_state(model, (id, &offsets), (&entries, &self.store.lock().objects))?;
         Ok(plan)
     }
 
@@ -74,25 +74,26 @@ impl World {
         let at_ms = self.draw_time(self.core.now_us());
         let backup = self.backup.as_ref().expect("the run has a bucket");
         let (cut, now_us) = (backup.chains.cut(), self.core.now_us());
-        let plan = backup.check_by_time(&self.ghost, (id, at_ms), (cut, now_us))?;
+        let plan = backup.check_by_time(&self.model, (id, at_ms), (cut, now_us))?;
         let name = if plan.is_approximate { "approximate restores" } else { "restores by time" };
         self.core.figures.check(name);
-        backup.tiers.keeps_trims(&self.ghost, id, backup.plan(id, (None, None), cut)?.state.start)
+        backup.tiers.keeps_trims(&self.model, id, backup.plan(id, (None, None), cut)?.state.start)
     }
 
-    /// B9: checks a trim that has just been acknowledged. A stray node may have written it elsewhere.
+    /// B9: checks a trim that has just been acknowledged. The check is skipped while a node has a
+    /// private store, to which it may have written the trim.
     pub(in crate::sim) fn audit_trim(&mut self, id: TopicPartition, before: Offset) -> Verdict {
         let backup = self.backup.as_mut().filter(|it| it.stray.is_none());
         let Some(backup) = backup else { return Ok(()) };
-        if self.ghost.metadata.partition(id).is_none() {
+        if self.model.metadata.partition(id).is_none() {
             return Ok(());
         }
         backup.tiers.trim_acknowledged(id, before);
         let plan = backup.plan(id, (None, None), backup.chains.cut())?;
-        backup.tiers.keeps_trims(&self.ghost, id, plan.state.start)
+        backup.tiers.keeps_trims(&self.model, id, plan.state.start)
     }
 
-    /// A time to restore to, often shortly before `until_us`.
+    /// Draws a time to restore to, which is often shortly before `until_us`.
     pub(super) fn draw_time(&mut self, until_us: Micros) -> TimestampMs {
         let until_ms = until_us / MS;
         let ago_ms = *self.core.random.pick(&[2_000, 8_000, until_ms]);
@@ -107,7 +108,7 @@ fn at_once<T>(reading: impl Future<Output = Result<T, BucketError>>) -> Result<T
     read.map_err(|error| violation("B7", format!("a restore would fail: {error}")))
 }
 
-/// Reads the objects as they were written, whatever the weather is.
+/// Reads the objects as they were written, bypassing all faults of the store.
 #[derive(Debug)]
 struct Direct(SimStore);
 

@@ -7,7 +7,7 @@ use tidemark_protocol::{Offset, TopicPartition};
 use super::restore::Restored;
 use crate::sim::{
     core::{Micros, SECOND},
-    heal::Wrong,
+    heal::RunError,
     world::World,
 };
 
@@ -18,8 +18,8 @@ impl World {
     pub(super) fn check_recovered(
         &mut self,
         kept: &[(TopicPartition, Offset)],
-    ) -> Result<(), Wrong> {
-        self.reach(("S32", RESUME_US), |it| kept.iter().find_map(|kept| it.unresumed(*kept)))?;
+    ) -> Result<(), RunError> {
+        self.await_goal(("S32", RESUME_US), |it| kept.iter().find_map(|kept| it.unresumed(*kept)))?;
         for &(id, end) in kept {
             let offsets = self.backup().tiers.deleted(id).min(end)..end;
             self.read_back(&Restored { source: id, id, offsets, gaps: Vec::new() })?;

@@ -15,7 +15,7 @@ use tidemark_protocol::{
     },
 };
 
-use super::{CLUSTER_ID, Source, store::Weather};
+use super::{CLUSTER_ID, Source, store::StoreCondition};
 use crate::{
     oracle::{
         Verdict, Violation,
@@ -25,7 +25,7 @@ use crate::{
     sim::{
         calls::{Called, RESTORE_TIMEOUT_MS, TIMEOUT_MS},
         core::{MS, Micros, SECOND},
-        heal::Wrong,
+        heal::RunError,
         shape::is_plain,
         trace::Who,
         world::{EPOCH_MS, World},
@@ -33,10 +33,10 @@ use crate::{
 };
 
 const RESTORED_ID: &str = "restored";
-/// For how long the operator repeats a request.
-const INSIST_US: Micros = 90 * SECOND;
+/// How long the operator retries a request.
+const RETRY_TIMEOUT_US: Micros = 90 * SECOND;
 
-/// A partition of the new cluster, and what it must have of its source.
+/// A partition of the new cluster, and the offsets of its source that it must contain.
 #[derive(Clone)]
 pub(super) struct Restored {
     pub(super) source: TopicPartition,
@@ -46,12 +46,12 @@ pub(super) struct Restored {
     pub(super) gaps: Vec<Range<Offset>>,
 }
 
-/// The time to restore to, and the cut.
+/// The time to restore to, and the time of the cut.
 pub(super) type Times = (Option<TimestampMs>, Option<TimestampMs>);
 
 impl World {
-    pub(super) fn burn_and_restore(&mut self, awaits_sweeps: bool) -> Result<(), Wrong> {
-        let source = self.burn()?;
+    pub(super) fn destroy_and_restore(&mut self, awaits_sweeps: bool) -> Result<(), RunError> {
+        let source = self.destroy_cluster()?;
         let at_ms = self.draw_time(source.taken_us);
         let at_ms = self.core.chance(300).then_some(at_ms);
         let step = |world: &mut Self, cut_ms, step| {
@@ -64,10 +64,10 @@ impl World {
         step(self, cut_ms, RestoreStep::Schemas)?;
         step(self, cut_ms, RestoreStep::Topics { topics: topics.clone() })?;
         if self.core.chance(500) {
-            // Compacted topics are being downloaded.
+            // Restart a node while compacted topics are still being downloaded.
             let (id, pause_us) =
                 (*self.core.random.pick(&self.shape.nodes), self.core.draw(0, 300 * MS));
-            self.wait(pause_us).and_then(|()| self.bounce(id))?;
+            self.wait(pause_us).and_then(|()| self.crash_and_restart(id))?;
         }
         let mut restored = Vec::new();
         for (id, name) in &topics {
@@ -82,13 +82,14 @@ impl World {
         if restored.is_empty() {
             return Ok(());
         }
-        self.go_on(&restored)?;
+        self.check_new_cluster(&restored)?;
         self.core.figures.check("restored clusters");
         if awaits_sweeps { self.outlive_source(&restored) } else { Ok(()) }
     }
 
-    /// Starts a new cluster on empty disks. Returns the manifests of the old one.
-    fn burn(&mut self) -> Result<Source, Violation> {
+    /// Destroys all disks and starts a new cluster on empty ones. Returns the manifests of the old
+    /// cluster.
+    fn destroy_cluster(&mut self) -> Result<Source, Violation> {
         self.core.note(Who::World, "all disks burn", [0, 0], String::new);
         for node in self.nodes.values_mut() {
             node.lose_power(&mut self.core, &mut self.net);
@@ -104,47 +105,49 @@ impl World {
         backup.store.lock().queued.clear();
         backup.store.lock().damaged.clear();
         if backup.shape.has_faults {
-            self.set_weather(Weather::Flaky(20), 15 * SECOND);
+            self.set_store_condition(StoreCondition::Flaky(20), 15 * SECOND);
         }
         self.shape.nodes.clone().into_iter().try_for_each(|id| self.start_restored(id))?;
         Ok(source)
     }
 
     fn start_restored(&mut self, id: NodeId) -> Verdict {
-        let node = self.nodes.get_mut(&id).expect("it is there");
+        let node = self.nodes.get_mut(&id).expect("the node exists");
         let voters = self.founders.contains(&node.voter()).then(|| self.founders.clone());
         let started = node.start(&mut self.core, &mut self.net, &self.shape, voters);
         started.map_err(|error| violation("start", format!("node {id} does not start: {error}")))
     }
 
-    /// Kills a node, often for so long that others take over its partitions.
-    fn bounce(&mut self, id: NodeId) -> Verdict {
+    /// Kills and restarts a node. It often stays down long enough for others to take over its
+    /// partitions.
+    fn crash_and_restart(&mut self, id: NodeId) -> Verdict {
         self.core.note(Who::Node(id), "crash", [0, 0], String::new);
-        self.nodes.get_mut(&id).expect("it is there").crash(&mut self.core, &mut self.net);
+        self.nodes.get_mut(&id).expect("the node exists").crash(&mut self.core, &mut self.net);
         let down_us = self.core.draw(0, 2 * self.shape.session_timeout_ms * MS);
         self.wait(down_us)?;
         self.start_restored(id)
     }
 
-    /// Repeats a request until it succeeds: at the leader of the partition, or else at any node.
-    pub(super) fn insist<T>(
+    /// Retries a request until it succeeds, at the partition's leader if one is known, and
+    /// otherwise at a random node.
+    pub(super) fn retry<T>(
         &mut self,
         partition: Option<TopicPartition>,
         mut attempt: impl FnMut(&mut Self, NodeId) -> Called<T>,
-    ) -> Result<T, Wrong> {
-        let deadline_us = self.core.now_us() + INSIST_US;
+    ) -> Result<T, RunError> {
+        let deadline_us = self.core.now_us() + RETRY_TIMEOUT_US;
         loop {
             let leader =
                 partition.and_then(|id| self.backup().chains.image().partition(id)?.leader);
             let node = leader.unwrap_or_else(|| *self.core.random.pick(&self.shape.nodes));
-            match attempt(self, node).map_err(Wrong::Safety)? {
+            match attempt(self, node).map_err(RunError::Safety)? {
                 Ok(response) => return Ok(response),
                 Err(failure) if self.core.now_us() > deadline_us => {
                     let text =
                         format!("the restored cluster keeps failing for {partition:?}: {failure}");
-                    return Err(Wrong::Liveness(violation("B12", text)));
+                    return Err(RunError::Liveness(violation("B12", text)));
                 }
-                Err(_) => self.wait(100 * MS).map_err(Wrong::Safety)?,
+                Err(_) => self.wait(100 * MS).map_err(RunError::Safety)?,
             }
         }
     }
@@ -154,33 +157,34 @@ impl World {
         source: Option<&str>,
         (at_ms, cut_ms): Times,
         step: RestoreStep,
-    ) -> Result<RestoreResponse, Wrong> {
+    ) -> Result<RestoreResponse, RunError> {
         let mut request =
             RestoreRequest::new(source.map(str::to_owned), at_ms, step, RESTORE_TIMEOUT_MS);
-        // A restore by time may go back further than the history, which the oracles allow for.
+        // A restore by time may ask for a time before the retained history. The oracles allow for
+        // that.
         (request.cut_ms, request.accepts_shortfalls) = (cut_ms, at_ms.is_some());
-        self.insist(None, |world, node| world.call_added(node, &request))
+        self.retry(None, |world, node| world.call_added(node, &request))
     }
 
     /// The id and the number of partitions of a topic that has just been restored.
-    fn restored_topic(&mut self, name: &str) -> Result<(TopicId, u32), Wrong> {
+    fn restored_topic(&mut self, name: &str) -> Result<(TopicId, u32), RunError> {
         let topic =
             self.backup().chains.image().topic(name).map(|it| (it.id, it.partition_count()));
-        topic.ok_or_else(|| Wrong::Safety(violation("B12", format!("{name} was not created"))))
+        topic.ok_or_else(|| RunError::Safety(violation("B12", format!("{name} was not created"))))
     }
 
-    /// The partitions of a restored topic, which must have the offsets that were planned.
+    /// Checks that the partitions of a restored topic have the planned offsets, and returns them.
     fn measure(
         &mut self,
         (from, name): (TopicId, &str),
         source: &Source,
         times: Times,
-    ) -> Result<Vec<Restored>, Wrong> {
+    ) -> Result<Vec<Restored>, RunError> {
         let ((topic_id, count), mut restored) = (self.restored_topic(name)?, Vec::new());
         for partition in 0..count {
             let id = TopicPartition { topic_id, partition };
             let mut list =
-                |query| self.insist(Some(id), |it, node| it.list_offset(node, id, (query, 0)));
+                |query| self.retry(Some(id), |it, node| it.list_offset(node, id, (query, 0)));
             let (end, start) = (list(OffsetQuery::Latest)?, list(OffsetQuery::Earliest)?);
             let from = TopicPartition { topic_id: from, partition };
             let (planned, expires) =
@@ -209,7 +213,7 @@ impl World {
         let plan = backup.plan(from, times, cut)?;
         let offsets = plan.state.start..plan.state.end;
         if let Some(at_ms) = times.0 {
-            backup.check_by_time(&self.ghost, (from, at_ms), (cut, source.taken_us))?;
+            backup.check_by_time(&self.model, (from, at_ms), (cut, source.taken_us))?;
         } else {
             let newest = source.chains.newest(from).map(|link| &link.manifest);
             let copied = newest.map_or(0..0, |manifest| manifest.start..manifest.end);
@@ -229,13 +233,13 @@ impl World {
     }
 
     /// Compares what a `read_committed` consumer gets with what was committed in the source.
-    pub(super) fn read_back(&mut self, restored: &Restored) -> Result<(), Wrong> {
+    pub(super) fn read_back(&mut self, restored: &Restored) -> Result<(), RunError> {
         let Restored { source, id: partition, offsets, gaps } = restored.clone();
         let (mut start, mut offset, mut records) =
             (offsets.start, offsets.start, Vec::<Record>::new());
         let has_retention = self.has_retention(partition);
         while offset < offsets.end {
-            let fetched = self.insist(Some(partition), |world, node| {
+            let fetched = self.retry(Some(partition), |world, node| {
                 let wanted =
                     FetchPartition { partition, leader_epoch: None, offset, max_bytes: 1 << 20 };
                 Ok(match world.fetch((node, None), wanted, Isolation::ReadCommitted)? {
@@ -254,26 +258,30 @@ impl World {
                 Ok((found, bytes)) => {
                     let aborted = found.stable.map(|it| it.aborted).unwrap_or_default();
                     let read = delivered(&bytes, &aborted, &(offset..offsets.end));
-                    let (some, next) = read.map_err(Wrong::Safety)?;
+                    let (some, next) = read.map_err(RunError::Safety)?;
                     records.extend(some);
                     offset = next;
                 }
                 Err(earliest) => (start, offset, records) = (earliest, earliest, Vec::new()),
             }
         }
-        let Self { backup: Some(backup), ghost, core, .. } = self else { return Ok(()) };
+        let Self { backup: Some(backup), model, core, .. } = self else { return Ok(()) };
         core.figures.happened_times("restored records", records.len() as u64);
         let offsets = start.min(offsets.end)..offsets.end;
-        backup.tiers.restored(ghost, (source, &offsets), (&records, &gaps)).map_err(Wrong::Safety)
+        backup
+            .tiers
+            .restored(model, (source, &offsets), (&records, &gaps))
+            .map_err(RunError::Safety)
     }
 
-    /// The new cluster has new producer ids, takes records, and keeps the old ones under other leaders.
-    fn go_on(&mut self, restored: &[Restored]) -> Result<(), Wrong> {
+    /// Checks that the new cluster issues new producer ids, accepts writes, and still serves the
+    /// restored records after a change of leader.
+    fn check_new_cluster(&mut self, restored: &[Restored]) -> Result<(), RunError> {
         let request = InitProducerIdRequest { timeout_ms: TIMEOUT_MS, transaction: None };
-        let id = self.insist(None, |world, node| world.call(node, &request))?.producer.producer_id;
-        let is_new = id.cast_unsigned() >= self.ghost.metadata.image.next_producer_id();
+        let id = self.retry(None, |world, node| world.call(node, &request))?.producer.producer_id;
+        let is_new = id.cast_unsigned() >= self.model.metadata.image.next_producer_id();
         require(is_new, "B12", || format!("producer id {id} is used again"))
-            .map_err(Wrong::Safety)?;
+            .map_err(RunError::Safety)?;
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(
             (EPOCH_MS + self.core.now_ms()).cast_signed(),
@@ -291,31 +299,32 @@ impl World {
                 partitions: vec![ProducePartition { partition, leader_epoch: None, batch_bytes }],
                 transactional_id: None,
             };
-            let receipt = self.insist(Some(partition), |world, node| {
+            let receipt = self.retry(Some(partition), |world, node| {
                 Ok(world
                     .call_with(node, &request, &batch)?
                     .and_then(|mut it| it.partitions.remove(0)))
             })?;
             let text =
                 || format!("{partition} is restored with {offsets:?}, and writes {receipt:?}");
-            require(receipt.base_offset >= offsets.end, "B12", text).map_err(Wrong::Safety)?;
+            require(receipt.base_offset >= offsets.end, "B12", text).map_err(RunError::Safety)?;
         }
         let id = *self.core.random.pick(&self.shape.nodes);
         let image = self.backup().chains.image();
         let is_led =
             |it: &&Restored| image.partition(it.id).is_some_and(|it| it.leader == Some(id));
         let led: Vec<_> = restored.iter().filter(is_led).collect();
-        self.bounce(id).map_err(Wrong::Safety)?;
+        self.crash_and_restart(id).map_err(RunError::Safety)?;
         led.into_iter().try_for_each(|it| self.read_back(it))
     }
 
-    /// A topic that is restored within the cluster keeps its records when its source is purged.
-    fn outlive_source(&mut self, restored: &[Restored]) -> Result<(), Wrong> {
+    /// Checks that a topic that is restored within the cluster keeps its records after its source
+    /// is deleted and swept.
+    fn outlive_source(&mut self, restored: &[Restored]) -> Result<(), RunError> {
         let mut topics = self.backup().chains.image().topics();
         let Some(topic) = topics.find(|it| is_plain(&it.name)).cloned() else { return Ok(()) };
         drop(topics);
         let shape = self.backup().shape;
-        self.wait(4 * shape.lag_ms * MS).map_err(Wrong::Safety)?;
+        self.wait(4 * shape.lag_ms * MS).map_err(RunError::Safety)?;
         self.restore_step(
             None,
             (None, None),
@@ -325,13 +334,13 @@ impl World {
         self.restore_step(Some(RESTORED_ID), (None, None), step)?;
         let command = Command::DeleteTopic(DeleteTopic::by_name(&topic.name)).encode();
         let request = ControllerCommandRequest { command, timeout_ms: TIMEOUT_MS };
-        self.insist(None, |world, node| {
+        self.retry(None, |world, node| {
             let deleted = world.call(node, &request)?.map(drop);
             Ok(deleted.or_else(|it| {
                 if it.code == ErrorCode::UnknownTopicOrPartition { Ok(()) } else { Err(it) }
             }))
         })?;
-        self.wait((shape.keep_deleted_ms + 5 * shape.grace_ms()) * MS).map_err(Wrong::Safety)?;
+        self.wait((shape.keep_deleted_ms + 5 * shape.grace_ms()) * MS).map_err(RunError::Safety)?;
         let (topic_id, _) = self.restored_topic("again")?;
         self.core.figures.check("topics that outlive their source");
         restored.iter().filter(|it| it.id.topic_id == topic.id).try_for_each(|it| {

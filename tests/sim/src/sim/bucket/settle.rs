@@ -1,95 +1,99 @@
-//! B14: after the faults, the bucket and its cut catch up with the cluster, and then the bucket loses
-//! its garbage. B19: damaged objects are replaced.
+//! B14: after the faults, the bucket and its cut catch up with the cluster, and unneeded objects
+//! are deleted. B19: damaged objects are replaced.
 
 use std::collections::BTreeMap;
 
 use tidemark_controller::{BucketConfig, Topic};
 use tidemark_protocol::{Offset, TopicPartition, messages::Isolation};
 
-use super::store::{LATE_MS, Weather};
+use super::store::{LATE_MS, StoreCondition};
 use crate::{
     oracle::{Verdict, bucket::same_records, liveness, violation},
     sim::{
         core::{MS, Micros, SECOND},
-        heal::Wrong,
+        heal::RunError,
         shape::{GROUPS, TRANSACTIONS},
         world::World,
     },
 };
 
-/// After a long outage, a backlog is thousands of tiny objects.
+/// The timeout is long, because the backlog after a long outage is thousands of tiny objects.
 const CATCH_UP_US: Micros = 120 * SECOND;
-const LOOK_US: Micros = 200 * MS;
+const POLL_INTERVAL_US: Micros = 200 * MS;
 
 impl World {
-    /// Mends the store, and waits until it has all decided records.
-    pub(in crate::sim) fn await_backup(&mut self) -> Result<(), Wrong> {
-        let was_down = self.backup().store.lock().weather == Weather::Down;
+    /// Heals the store, and waits until it has all decided records.
+    pub(in crate::sim) fn await_backup(&mut self) -> Result<(), RunError> {
+        let was_down = self.backup().store.lock().condition == StoreCondition::Down;
         self.core.figures.happened_times("recoveries without the store", was_down.into());
-        self.set_weather(Weather::Fair, Micros::MAX);
-        // Members go on committing, so the log of the groups need only be copied as far as it is now.
-        let groups = self.ghost.metadata.image.topic(GROUPS).map(|topic| topic.id);
+        self.set_store_condition(StoreCondition::Healthy, Micros::MAX);
+        // Group members keep committing, so the offsets topic only has to be copied up to its
+        // current end.
+        let groups = self.model.metadata.image.topic(GROUPS).map(|topic| topic.id);
         let growing = self.copied_partitions().into_iter().filter(|id| Some(id.topic_id) == groups);
-        let ends: BTreeMap<_, _> = growing.map(|id| (id, self.ghost.true_end(id))).collect();
-        self.reach(("B14", CATCH_UP_US), |it| it.uncopied(&ends))?;
-        self.reach(("B19", CATCH_UP_US), Self::unrepaired_object)?;
-        self.reach(("B14", CATCH_UP_US), |it| it.uncopied(&ends).or_else(|| it.behind_cut(&ends)))?;
+        let ends: BTreeMap<_, _> = growing.map(|id| (id, self.model.committed_end(id))).collect();
+        self.await_goal(("B14", CATCH_UP_US), |it| it.uncopied(&ends))?;
+        self.await_goal(("B19", CATCH_UP_US), Self::unrepaired_object)?;
+        self.await_goal(("B14", CATCH_UP_US), |it| {
+            it.uncopied(&ends).or_else(|| it.behind_cut(&ends))
+        })?;
         self.copied_partitions().into_iter().try_for_each(|id| self.audit_restore(id))?;
-        self.compare_with_leaders().map_err(Wrong::Safety)
+        self.compare_with_leaders().map_err(RunError::Safety)
     }
 
-    /// The end of a run with a bucket. Waiting for sweeps takes long, so only some long runs do.
-    pub(in crate::sim) fn end_with_bucket(&mut self, seconds: u64) -> Result<(), Wrong> {
+    /// Runs the epilogue of a run with a bucket. Waiting for sweeps takes long, so only some long
+    /// runs do it.
+    pub(in crate::sim) fn end_with_bucket(&mut self, seconds: u64) -> Result<(), RunError> {
         let (now_us, backup) = (self.core.now_us(), self.backup());
         if backup.snapshot.as_ref().is_none_or(|(it, source)| source.chains.catalog(it).is_none()) {
             backup.take_snapshot(now_us);
         }
         if let Some(kept) = self.lose_quorum()? {
             self.check_recovered(&kept)?;
-            return self.burn_and_restore(false);
+            return self.destroy_and_restore(false);
         }
-        // The clients stop, and so do the oracles of replicas.
+        // This starts the epilogue, in which the clients and the oracles of replicas no longer run.
         self.quorum_leaders = Some(BTreeMap::new());
         let awaits_sweeps = seconds >= 30 && self.core.chance(400);
         if awaits_sweeps {
             let shape = self.backup().shape;
             let within_ms = LATE_MS + 2 * shape.keep_deleted_ms + 10 * shape.grace_ms();
-            self.reach(("B14", within_ms * MS), Self::garbage)?;
+            self.await_goal(("B14", within_ms * MS), Self::garbage)?;
             self.core.figures.check("buckets without garbage");
         }
-        self.burn_and_restore(awaits_sweeps)
+        self.destroy_and_restore(awaits_sweeps)
     }
 
-    pub(super) fn reach(
+    pub(super) fn await_goal(
         &mut self,
         (property, within_us): (&'static str, Micros),
         unmet: impl Fn(&Self) -> Option<String>,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), RunError> {
         let deadline_us = self.core.now_us() + within_us;
         while let Some(unmet) = unmet(self) {
             if self.core.now_us() > deadline_us {
-                return Err(Wrong::Liveness(violation(property, unmet)));
+                return Err(RunError::Liveness(violation(property, unmet)));
             }
-            self.wait(LOOK_US).map_err(Wrong::Safety)?;
+            self.wait(POLL_INTERVAL_US).map_err(RunError::Safety)?;
         }
         Ok(())
     }
 
-    /// Those with a leader that can read its log.
+    /// The partitions that must be backed up: copying is on, and their leader's log is intact.
     pub(super) fn copied_partitions(&self) -> Vec<TopicPartition> {
         let mut partitions = liveness::served(self);
         partitions.retain(|id| {
-            let image = &self.ghost.metadata.image;
+            let image = &self.model.metadata.image;
             let topic = image.topic_by_id(id.topic_id).expect("it was just listed");
             let leader = image.partition(*id).and_then(|it| it.leader);
-            let is_damaged = leader.is_some_and(|it| self.ghost.damaged.contains(&(it, *id)));
+            let is_damaged = leader.is_some_and(|it| self.model.damaged.contains(&(it, *id)));
             is_copied(topic) && !is_damaged
         });
         partitions
     }
 
     fn uncopied(&self, growing: &BTreeMap<TopicPartition, Offset>) -> Option<String> {
-        let (backup, image) = (self.backup.as_ref()?, &self.ghost.metadata.image);
+        let (backup, image) = (self.backup.as_ref()?, &self.model.metadata.image);
         for partition in self.copied_partitions() {
             let leader =
                 image.partition(partition)?.leader.and_then(|id| self.nodes[&id].process());
@@ -128,9 +132,10 @@ impl World {
         Some(format!("{name} is damaged, and is not replaced although its leader has the records"))
     }
 
-    /// What a restore would undo. One partition that cannot be copied holds back the cut.
+    /// Describes writes or trims that the newest cut does not cover yet. The check is skipped if
+    /// any partition cannot be copied, because that holds back the cut.
     fn behind_cut(&self, growing: &BTreeMap<TopicPartition, Offset>) -> Option<String> {
-        let (backup, image) = (self.backup.as_ref()?, &self.ghost.metadata.image);
+        let (backup, image) = (self.backup.as_ref()?, &self.model.metadata.image);
         let topics = image.topics().filter(|it| is_copied(it));
         let partitions = self.copied_partitions();
         if topics.map(|it| it.partitions.len()).sum::<usize>() > partitions.len() {
@@ -140,23 +145,24 @@ impl World {
         let Some(cut_ms) = cut.at_ms else { return Some("there is no cut".to_owned()) };
         partitions.into_iter().filter(|id| !growing.contains_key(id)).find_map(|id| {
             let plan = backup.plan(id, (None, Some(cut_ms)), cut).ok()?;
-            backup.tiers.behind(&self.ghost, (id, plan.state.start), cut_ms)
+            backup.tiers.behind(&self.model, (id, plan.state.start), cut_ms)
         })
     }
 
-    /// Also where committed records were lost, the bucket ends up with what the leader has.
+    /// Checks that the bucket ends up with the leader's records, even where committed records were
+    /// lost.
     fn compare_with_leaders(&self) -> Verdict {
         let Some(backup) = &self.backup else { return Ok(()) };
-        let (image, store) = (&self.ghost.metadata.image, backup.store.lock());
+        let (image, store) = (&self.model.metadata.image, backup.store.lock());
         for partition in self.copied_partitions() {
             let topic = image.topic_by_id(partition.topic_id).expect("it was just listed");
             let leader = image.partition(partition).and_then(|it| it.leader);
             if let Some(leader) = leader.filter(|_| !topic.config.cleanup_policy.compact)
                 && let Some(process) = self.nodes[&leader].process()
-                && let Some(shadow) = self.ghost.replicas.get(&(leader, partition))
+                && let Some(replica) = self.model.replicas.get(&(leader, partition))
                 && let Some(newest) = backup.chains.newest(partition)
             {
-                let offsets = shadow.start.max(newest.manifest.start)..newest.manifest.end;
+                let offsets = replica.start.max(newest.manifest.start)..newest.manifest.end;
                 let log = process.broker.read_log(partition, offsets.start, offsets.end);
                 same_records(partition, (newest, &store.objects), &log, &offsets)?;
             }
@@ -166,8 +172,8 @@ impl World {
 
     fn garbage(&self) -> Option<String> {
         let backup = self.backup.as_ref()?;
-        let (store, tended) = (backup.store.lock(), self.copied_partitions());
-        let garbage = backup.chains.garbage(&store.objects, &tended)?;
+        let (store, swept) = (backup.store.lock(), self.copied_partitions());
+        let garbage = backup.chains.garbage(&store.objects, &swept)?;
         Some(format!("no manifest needs {garbage}"))
     }
 }

@@ -1,7 +1,7 @@
 //! A simulated object store: strongly consistent, but slow and unreliable.
 //!
-//! A write is queued when it is requested, and the world applies it when it is due. So it can outlive
-//! its process, and the oracles see each change on its own. Damage is kept apart from the objects, so
+//! A write is queued when it is requested, and applied when it is due. It can therefore outlive its
+//! process, and the oracles see each change separately. Damage is stored apart from the objects, so
 //! the oracles still know what was written.
 
 use std::{
@@ -35,15 +35,15 @@ pub(super) type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, BucketError
 pub type Objects = BTreeMap<String, (Bytes, TimestampMs)>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Weather {
+pub(super) enum StoreCondition {
     #[default]
-    Fair,
-    /// So many of a thousand requests fail or stall.
+    Healthy,
+    /// This many of a thousand requests fail or stall.
     Flaky(u64),
     Down,
-    /// Like an unmounted disk: it lists no manifests, and refuses writes.
+    /// Like an unmounted disk, the store lists no manifests and refuses writes.
     Blank,
-    /// Like an exceeded quota: it serves reads, and refuses writes and deletions.
+    /// As with an exceeded quota, the store serves reads, and refuses writes and deletions.
     ReadOnly,
 }
 
@@ -60,20 +60,21 @@ pub(super) struct Write {
     pub(super) node: NodeId,
     pub(super) change: Change,
     pub(super) sent_ms: TimestampMs,
-    /// Gets whether the object was new.
+    /// Receives whether the object was new.
     pub(super) done: oneshot::Sender<bool>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum RequestOutcome {
     Served,
     Stalled,
     Dropped,
-    /// It takes effect, but its response is lost.
+    /// The request takes effect, but its response is lost.
     Unanswered,
-    /// It fails, and takes effect later.
+    /// The request fails, but takes effect later.
     Late,
-    /// A create reports "exists": a retry has met its first attempt.
+    /// A create takes effect but reports "exists", as when a retry finds the object of its first
+    /// attempt.
     Repeated,
     /// A create reports "exists" and has no effect, like S3's status 409.
     Contended,
@@ -82,27 +83,28 @@ enum Fate {
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) objects: Objects,
-    /// What brokers find in place of these objects. `None`: nothing.
+    /// The content that brokers get for each damaged object, or `None` if it is lost.
     pub(super) damaged: BTreeMap<String, Option<Bytes>>,
     /// The data objects that a broker has read while they were intact.
     pub(super) confirmed: BTreeSet<String>,
-    pub(super) weather: Weather,
-    /// The bytes of data objects that each node can upload in a second, and when its link is free.
+    pub(super) condition: StoreCondition,
+    /// Each node's upload bandwidth for data objects in bytes per second, and the time at which its
+    /// link becomes free.
     pub(super) bandwidth: Option<u64>,
     busy_until: BTreeMap<NodeId, Instant>,
     /// How many requests of each node may have failed.
     pub(super) failures: BTreeMap<NodeId, u64>,
     pub(super) figures: Figures,
-    /// By the time at which each is due, and its place among all writes.
+    /// The pending writes, ordered by their due time and then by their sequence number.
     pub(super) queued: BTreeMap<(Instant, u64), Write>,
     writes: u64,
     latency_ms: u64,
     random: Random,
-    /// Its clock.
+    /// The instant at which the store was created, and its wall clock at that instant.
     began: (Instant, TimestampMs),
 }
 
-/// Cheap to clone.
+/// A handle to the store. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct SimStore(Arc<Mutex<State>>);
 
@@ -112,7 +114,7 @@ impl SimStore {
             objects: Objects::new(),
             damaged: BTreeMap::new(),
             confirmed: BTreeSet::new(),
-            weather: Weather::Fair,
+            condition: StoreCondition::Healthy,
             bandwidth: None,
             busy_until: BTreeMap::new(),
             failures: BTreeMap::new(),
@@ -140,41 +142,42 @@ impl State {
         (first.key().0 <= Instant::now()).then(|| first.remove())
     }
 
-    /// A request's fate, and how long the request and its response are under way.
-    fn draw(&mut self, node: NodeId) -> (Fate, Duration, Duration) {
+    /// Draws the outcome of a request, and the latencies of the request and of its response.
+    fn draw(&mut self, node: NodeId) -> (RequestOutcome, Duration, Duration) {
         let faults = [
-            (Fate::Stalled, "store requests stalled"),
-            (Fate::Dropped, "store requests dropped"),
-            (Fate::Unanswered, "store responses lost"),
-            (Fate::Late, "store requests applied late"),
-            (Fate::Repeated, "store requests repeated"),
-            (Fate::Contended, "store requests contended"),
+            (RequestOutcome::Stalled, "store requests stalled"),
+            (RequestOutcome::Dropped, "store requests dropped"),
+            (RequestOutcome::Unanswered, "store responses lost"),
+            (RequestOutcome::Late, "store requests applied late"),
+            (RequestOutcome::Repeated, "store requests repeated"),
+            (RequestOutcome::Contended, "store requests contended"),
         ];
-        let fate = match self.weather {
-            Weather::Flaky(per_mille) if self.random.between(0, 1_000) < per_mille => {
-                let (fate, name) = *self.random.pick(&faults);
+        let request_outcome = match self.condition {
+            StoreCondition::Flaky(per_mille) if self.random.between(0, 1_000) < per_mille => {
+                let (request_outcome, name) = *self.random.pick(&faults);
                 self.figures.fault(name);
-                fate
+                request_outcome
             }
-            Weather::Down => Fate::Dropped,
-            _ => Fate::Served,
+            StoreCondition::Down => RequestOutcome::Dropped,
+            _ => RequestOutcome::Served,
         };
-        if !matches!(fate, Fate::Served | Fate::Stalled) {
+        if !matches!(request_outcome, RequestOutcome::Served | RequestOutcome::Stalled) {
             self.count_failure(node);
         }
         let mut delay = || {
-            let stalls = fate == Fate::Stalled && self.random.one_in(2);
+            let stalls = request_outcome == RequestOutcome::Stalled && self.random.one_in(2);
             let most_ms = if stalls { STALL_MS } else { self.latency_ms };
             Duration::from_millis(self.random.between(1, most_ms + 1))
         };
-        (fate, delay(), delay())
+        (request_outcome, delay(), delay())
     }
 
     fn count_failure(&mut self, node: NodeId) {
         *self.failures.entry(node).or_default() += 1;
     }
 
-    /// How long a write waits for the node's link and then occupies it. `None`: it times out.
+    /// How long a write waits for the node's link and then occupies it. Returns `None` if the write
+    /// times out.
     fn transmit(&mut self, node: NodeId, change: &Change) -> Option<Duration> {
         let (Some(bandwidth), Change::Create(name, content)) = (self.bandwidth, change) else {
             return Some(Duration::ZERO);
@@ -191,13 +194,13 @@ impl State {
         (takes <= UPLOAD_TIMEOUT).then_some(takes)
     }
 
-    /// The object as brokers find it.
+    /// The object as brokers see it, including any damage.
     fn found(&self, name: &str) -> Option<&Bytes> {
         let written = || self.objects.get(name).map(|(content, _)| content);
         self.damaged.get(name).map_or_else(written, Option::as_ref)
     }
 
-    /// Whether an object is damaged, and no broker has read it before that.
+    /// Whether an object was damaged before any broker had read it.
     pub(super) fn is_lost_unread(&self, name: &str) -> bool {
         self.damaged.contains_key(name) && !self.confirmed.contains(name)
     }
@@ -225,12 +228,12 @@ impl State {
     }
 }
 
-/// The store as one process reaches it.
+/// One process's connection to the store.
 #[derive(Debug)]
 pub(super) struct Access {
     pub(super) store: SimStore,
     pub(super) node: NodeId,
-    /// Nothing leaves a process that was killed in the middle of a disk operation.
+    /// The node's disk. A process that was killed during a disk operation must send no more writes.
     pub(super) disk: SimDisk,
     /// Each download in progress holds a clone.
     pub(super) downloads: Arc<()>,
@@ -241,31 +244,36 @@ fn failed<T>() -> Result<T, BucketError> {
 }
 
 impl Access {
-    async fn read<T>(&self, look: impl FnOnce(&mut State) -> T) -> Result<T, BucketError> {
-        let (fate, there, back) = self.store.lock().draw(self.node);
+    async fn read<T>(&self, query: impl FnOnce(&mut State) -> T) -> Result<T, BucketError> {
+        let (request_outcome, there, back) = self.store.lock().draw(self.node);
         sleep(there).await;
-        let found = look(&mut self.store.lock());
+        let found = query(&mut self.store.lock());
         sleep(back).await;
-        if matches!(fate, Fate::Dropped | Fate::Unanswered) { failed() } else { Ok(found) }
+        if matches!(request_outcome, RequestOutcome::Dropped | RequestOutcome::Unanswered) {
+            failed()
+        } else {
+            Ok(found)
+        }
     }
 
     async fn write(&self, change: Change) -> Result<bool, BucketError> {
         if self.disk.is_stopped() {
             return pending().await;
         }
-        let (answer, outcome, takes) = self.submit(change);
+        let (response, outcome, takes) = self.submit(change);
         sleep(takes).await;
         let applied = || outcome.and_then(|mut outcome| outcome.try_recv().ok());
-        answer.unwrap_or_else(|| applied().map_or_else(failed, Ok))
+        response.unwrap_or_else(|| applied().map_or_else(failed, Ok))
     }
 
-    /// Returns the response if it does not depend on the outcome, the outcome, and the latency.
-    fn submit(&self, change: Change) -> (Answer, Option<oneshot::Receiver<bool>>, Duration) {
+    /// Queues a write. Returns the response if it is already determined, a receiver for the write's
+    /// outcome, and the latency.
+    fn submit(&self, change: Change) -> (KnownResponse, Option<oneshot::Receiver<bool>>, Duration) {
         let mut state = self.store.lock();
-        let (fate, there, back) = state.draw(self.node);
-        if matches!(state.weather, Weather::Blank | Weather::ReadOnly) {
+        let (request_outcome, there, back) = state.draw(self.node);
+        if matches!(state.condition, StoreCondition::Blank | StoreCondition::ReadOnly) {
             state.count_failure(self.node);
-            if let (Weather::Blank, Change::Create(name, _)) = (state.weather, change) {
+            if let (StoreCondition::Blank, Change::Create(name, _)) = (state.condition, change) {
                 state.enqueue(Duration::ZERO, self.node, Change::Refused(name));
             }
             return (Some(failed()), None, there);
@@ -275,27 +283,27 @@ impl Access {
             return (Some(failed()), None, UPLOAD_TIMEOUT);
         };
         let is_create = matches!(change, Change::Create(..));
-        let (answer, delay) = match fate {
-            Fate::Dropped => (Some(failed()), None),
-            Fate::Contended if is_create => (Some(Ok(false)), None),
-            Fate::Repeated if is_create => (Some(Ok(false)), Some(there)),
-            Fate::Unanswered => (Some(failed()), Some(there)),
-            Fate::Late => {
+        let (response, delay) = match request_outcome {
+            RequestOutcome::Dropped => (Some(failed()), None),
+            RequestOutcome::Contended if is_create => (Some(Ok(false)), None),
+            RequestOutcome::Repeated if is_create => (Some(Ok(false)), Some(there)),
+            RequestOutcome::Unanswered => (Some(failed()), Some(there)),
+            RequestOutcome::Late => {
                 let most_ms = *state.random.pick(&[100, 1_000, LATE_MS]);
                 let late = Duration::from_millis(state.random.between(0, most_ms));
                 (Some(failed()), Some(there + late))
             }
             _ => (None, Some(there)),
         };
-        (answer, delay.map(|delay| state.enqueue(delay, self.node, change)), there + back)
+        (response, delay.map(|delay| state.enqueue(delay, self.node, change)), there + back)
     }
 }
 
-type Answer = Option<Result<bool, BucketError>>;
+type KnownResponse = Option<Result<bool, BucketError>>;
 
 impl Store for Access {
     fn create(&self, name: String, content: Bytes) -> Reply<'_, bool> {
-        // A copy, because the original counts against the memory of its process.
+        // The content is copied, because the original counts against the memory of its process.
         Box::pin(self.write(Change::Create(name, Bytes::copy_from_slice(&content))))
     }
 
@@ -318,7 +326,8 @@ impl Store for Access {
 
     fn list(&self, dir: String) -> Reply<'_, Vec<Listed>> {
         Box::pin(self.read(move |state| {
-            let is_shown = |name| state.weather != Weather::Blank || !layout::is_manifest(name);
+            let is_shown =
+                |name| state.condition != StoreCondition::Blank || !layout::is_manifest(name);
             let shown = state.below(&dir).filter(|(name, ..)| is_shown(name));
             let listed = shown.filter_map(|(name, _, (_, ms))| {
                 Some(Listed::new(name.into(), state.found(name)?.len() as u64, *ms))

@@ -5,27 +5,27 @@ use std::collections::VecDeque;
 use tidemark_controller::Command;
 use tidemark_protocol::{ErrorCode, NodeId};
 
-use super::{Answer, Caller, ClientId, Correlation, Reach, Request};
+use super::{Caller, ClientId, ClientIo, Correlation, Reply, Request};
 use crate::sim::{
     core::{Event, MS, Micros, SECOND},
     network::Delivery,
     trace::Who,
 };
 
-/// How long a command is pursued.
-const PATIENCE_US: Micros = 8 * SECOND;
-/// Pause between two attempts.
+/// How long a command is retried.
+const TIMEOUT_US: Micros = 8 * SECOND;
+/// The delay between two attempts.
 const PAUSE_US: Micros = 60 * MS;
-/// Timer: the next attempt.
+/// The timer for the next attempt.
 const NEXT: u64 = 1;
 
-/// The administrator's list.
+/// The administrator and its queue of commands.
 #[derive(Debug)]
 pub struct Admin {
     caller: Caller,
     controllers: Vec<NodeId>,
     at: usize,
-    wishes: VecDeque<Command>,
+    commands: VecDeque<Command>,
     asked: Option<Correlation>,
     deadline_us: Micros,
 }
@@ -36,85 +36,85 @@ impl Admin {
             caller: Caller::new(id, controllers.clone()),
             controllers,
             at: 0,
-            wishes: VecDeque::new(),
+            commands: VecDeque::new(),
             asked: None,
             deadline_us: 0,
         }
     }
 
-    /// Puts a command on the list.
-    pub fn wish(&mut self, command: Command, reach: &mut Reach<'_>) {
-        self.wishes.push_back(command);
-        reach.core.after(0, Event::Client { client: self.caller.id, timer: NEXT });
+    /// Queues a command.
+    pub fn submit(&mut self, command: Command, io: &mut ClientIo<'_>) {
+        self.commands.push_back(command);
+        io.core.after(0, Event::Client { client: self.caller.id, timer: NEXT });
     }
 
-    /// Whether everything on the list was dealt with.
+    /// Whether all queued commands have completed or timed out.
     pub fn is_idle(&self) -> bool {
-        self.wishes.is_empty()
+        self.commands.is_empty()
     }
 
-    pub fn deliver(&mut self, delivery: Delivery, reach: &mut Reach<'_>) {
-        for (correlation, answer) in self.caller.take_in(delivery, reach) {
-            self.answered(correlation, &answer, reach);
+    pub fn deliver(&mut self, delivery: Delivery, io: &mut ClientIo<'_>) {
+        for (correlation, reply) in self.caller.receive(delivery, io) {
+            self.on_reply(correlation, &reply, io);
         }
     }
 
-    pub fn timer(&mut self, timer: u64, reach: &mut Reach<'_>) {
-        for (correlation, answer) in self.caller.overdue(reach) {
-            self.answered(correlation, &answer, reach);
+    pub fn timer(&mut self, timer: u64, io: &mut ClientIo<'_>) {
+        for (correlation, reply) in self.caller.overdue(io) {
+            self.on_reply(correlation, &reply, io);
         }
         if timer == NEXT {
-            self.attempt(reach);
+            self.attempt(io);
         }
     }
 
-    fn attempt(&mut self, reach: &mut Reach<'_>) {
+    fn attempt(&mut self, io: &mut ClientIo<'_>) {
         if self.asked.is_some() {
             return;
         }
-        let now_us = reach.core.now_us();
-        let Some(command) = self.wishes.front() else { return };
+        let now_us = io.core.now_us();
+        let Some(command) = self.commands.front() else { return };
         if self.deadline_us == 0 {
-            self.deadline_us = now_us + PATIENCE_US;
+            self.deadline_us = now_us + TIMEOUT_US;
         }
         let controller = self.controllers[self.at % self.controllers.len()];
         let request = Request::Command(command.clone());
-        self.asked = Some(self.caller.ask(controller, request, reach));
+        self.asked = Some(self.caller.ask(controller, request, io));
     }
 
-    fn answered(&mut self, correlation: Correlation, answer: &Answer, reach: &mut Reach<'_>) {
+    fn on_reply(&mut self, correlation: Correlation, reply: &Reply, io: &mut ClientIo<'_>) {
         if self.asked != Some(correlation) {
             return;
         }
         self.asked = None;
         let who = Who::Client(self.caller.id);
-        reach.core.note(who, "admin", [self.wishes.len() as u64, 0], || {
-            format!("{:?}: {answer:?}", self.wishes.front())
+        io.core.note(who, "admin", [self.commands.len() as u64, 0], || {
+            format!("{:?}: {reply:?}", self.commands.front())
         });
-        let is_elsewhere = match answer {
-            Answer::Lost => true,
-            Answer::Refused(failure) => matches!(
+        let is_elsewhere = match reply {
+            Reply::Lost => true,
+            Reply::Refused(failure) => matches!(
                 failure.code,
                 ErrorCode::NotController | ErrorCode::NotReady | ErrorCode::Timeout
             ),
-            Answer::Response(_) => false,
+            Reply::Response(_) => false,
         };
-        let is_over = reach.core.now_us() >= self.deadline_us;
+        let is_over = io.core.now_us() >= self.deadline_us;
         if is_elsewhere && !is_over {
             self.at += 1;
         } else {
-            let outcome = match answer {
-                Answer::Response(_) => "admin ok",
-                Answer::Refused(_) if !is_elsewhere => "admin refused",
-                Answer::Refused(_) | Answer::Lost => "admin unknown",
+            let outcome = match reply {
+                Reply::Response(_) => "admin ok",
+                Reply::Refused(_) if !is_elsewhere => "admin refused",
+                Reply::Refused(_) | Reply::Lost => "admin unknown",
             };
-            reach.core.figures.operation(outcome);
-            self.wishes.pop_front();
+            io.core.figures.operation(outcome);
+            self.commands.pop_front();
             self.deadline_us = 0;
         }
-        if !self.wishes.is_empty() {
+        if !self.commands.is_empty() {
             let client = self.caller.id;
-            reach.core.after(PAUSE_US, Event::Client { client, timer: NEXT });
+            io.core.after(PAUSE_US, Event::Client { client, timer: NEXT });
         }
     }
 }

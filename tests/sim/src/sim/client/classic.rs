@@ -29,11 +29,12 @@ use tidemark_protocol::{
 };
 
 use super::{
-    ANSWER_US, Answer, ClientId, Correlation, Protocol, REFRESH_US, Reach, Request, Response,
+    ClientId, ClientIo, Correlation, Protocol, REFRESH_US, RESPONSE_TIMEOUT_US, Reply, Request,
+    Response,
     kafka::{index, text},
     member::GroupEvent,
     request::KafkaRequest,
-    share::{Heard, Share},
+    share::{Handled, Share},
     user_name,
 };
 use crate::sim::{
@@ -43,54 +44,57 @@ use crate::sim::{
     trace::Who,
 };
 
-/// Timer: the next look.
+/// The timer for the member's next step.
 const NEXT: u64 = 1;
-const LOOK_US: Micros = 40 * MS;
+const STEP_INTERVAL_US: Micros = 40 * MS;
 const BEAT_US: Micros = 300 * MS;
-/// How long the others wait for a member that does not join. Less than a session, often: a static member that is paused may have
-/// its place in the next generation without knowing.
+/// The possible rebalance timeouts. They are often shorter than the session timeout, so a paused
+/// static member may be part of the next generation without knowing it.
 const REBALANCES_MS: [i32; 3] = [500, 500, 2_000];
-/// The same beside members of the new protocol: longer than a session, so that no member consumes what another has got.
+/// The rebalance timeout in a group that also has members of the new protocol. It is longer than
+/// the session timeout, so that no member consumes a partition that another has been assigned.
 const MIXED_REBALANCE_MS: i32 = 5_000;
-/// How long a member waits for the others, and a little more.
+/// How long a member waits for a `JoinGroup` or `SyncGroup` response. It exceeds the rebalance
+/// timeouts of purely classic groups.
 const JOIN_US: Micros = 3_000 * MS;
-/// In the old version a member gets its id when it has joined. In the new one it is sent away with an id first, and may be
-/// static.
+/// In the old version a member gets its id when it has joined. In the new one it first gets an id
+/// and must join again, and it may be static.
 const OLD_JOIN: i16 = 3;
 const NEW_JOIN: i16 = 9;
 
 #[derive(Debug)]
 enum Phase {
-    /// It has to join, or has asked to.
+    /// The member has to join, or is waiting for the `JoinGroup` response.
     Outside,
-    /// It knows its generation, and not what it has in it.
+    /// The member knows its generation, but not yet its assignment.
     Joined(Box<JoinGroupResponse>),
     Stable {
         generation: i32,
         leads: bool,
-        /// The coordinator has assigned, not a member.
+        /// Whether the coordinator computed the assignment, rather than a member.
         is_assigned: bool,
     },
 }
 
-/// One member.
+/// A member that uses the classic protocol.
 #[derive(Debug)]
 pub struct Classic {
     share: Share,
-    /// A static member: who comes back under this name has its place.
+    /// The instance id of a static member. A process that joins with it takes over the membership.
     instance: Option<String>,
     join_version: i16,
-    is_restless: bool,
-    /// Its group has members of the new protocol.
+    restarts_often: bool,
+    /// Whether its group also has members of the new protocol.
     is_mixed: bool,
     session_timeout_ms: u32,
     id: String,
     phase: Phase,
-    /// The generation that it has left last, until its next commit.
+    /// The generation that the member left most recently. The next commit clears it.
     former_generation: Option<i32>,
-    /// How many partitions there were, as far as it knew, when it last asked for its share. A leader looks after that.
+    /// The number of partitions that the member knew of at its last `SyncGroup` request. A leader
+    /// rejoins when the number changes.
     there_were: usize,
-    /// The question that its phase waits for.
+    /// The outstanding request of the group protocol.
     asked: Option<Correlation>,
     asked_us: Micros,
     next_us: Micros,
@@ -104,7 +108,7 @@ impl Classic {
         group: String,
         nodes: Vec<NodeId>,
         max_bytes: usize,
-        (is_restless, is_mixed): (bool, bool),
+        (restarts_often, is_mixed): (bool, bool),
         core: &mut Core,
     ) -> Self {
         core.after(core.now_us().max(MS), Event::Client { client: id, timer: NEXT });
@@ -113,7 +117,7 @@ impl Classic {
             share: Share::new(id, (group, Protocol::Kafka), nodes, max_bytes),
             instance: is_static.then(|| format!("instance-{id}")),
             join_version: if core.chance(500) || is_static { NEW_JOIN } else { OLD_JOIN },
-            is_restless,
+            restarts_often,
             is_mixed,
             session_timeout_ms: u32::try_from(core.draw(1_000, 4_000)).expect("seconds"),
             id: String::new(),
@@ -132,122 +136,124 @@ impl Classic {
         &self.share.group
     }
 
-    /// Whose place it has in its group, whatever it is called at the time.
+    /// The member's instance id if it is static, and otherwise its member id.
     pub fn name(&self) -> &str {
         self.instance.as_deref().unwrap_or(&self.id)
     }
 
-    /// Reads as much as it is given from now on.
-    pub fn hurry(&mut self) {
-        self.share.hurry();
+    /// Raises the fetch size, so that the member catches up quickly after the faults.
+    pub fn speed_up(&mut self) {
+        self.share.speed_up();
     }
 
-    /// What it has been told and has done since the last time.
+    /// Takes the events that have occurred since the last call, for the oracles.
     pub fn take_events(&mut self) -> Vec<GroupEvent> {
         std::mem::take(&mut self.share.events)
     }
 
-    /// Offsets that it has sent for a partition, and has no answer to.
+    /// The offsets of a partition's commits that have no response yet.
     pub fn pending(&self, partition: TopicPartition) -> Vec<Offset> {
         self.share.pending(partition)
     }
 
-    /// What all its ids begin with: the broker makes them of the client's id.
+    /// The prefix of all of this client's member ids, which the broker derives from the client id.
     pub fn prefix(&self) -> String {
         format!("{}-", user_name(self.share.caller.id))
     }
 
-    /// Its generation and what it has in it, if it has anything.
+    /// The member's generation and assignment, if it is stable.
     pub fn settled(&self) -> Option<(i32, BTreeSet<TopicPartition>)> {
         let Phase::Stable { generation, .. } = self.phase else { return None };
         Some((generation, self.share.positions.keys().copied().collect()))
     }
 
-    pub fn deliver(&mut self, delivery: Delivery, reach: &mut Reach<'_>) {
-        for (correlation, answer) in self.share.caller.take_in(delivery, reach) {
-            self.answered(correlation, answer, reach);
+    pub fn deliver(&mut self, delivery: Delivery, io: &mut ClientIo<'_>) {
+        for (correlation, reply) in self.share.caller.receive(delivery, io) {
+            self.on_reply(correlation, reply, io);
         }
     }
 
-    pub fn timer(&mut self, timer: u64, reach: &mut Reach<'_>) {
-        for (correlation, answer) in self.share.caller.overdue(reach) {
-            self.answered(correlation, answer, reach);
+    pub fn timer(&mut self, timer: u64, io: &mut ClientIo<'_>) {
+        for (correlation, reply) in self.share.caller.overdue(io) {
+            self.on_reply(correlation, reply, io);
         }
         if timer == NEXT {
-            let pause_us = reach.core.draw(MS, LOOK_US);
+            let pause_us = io.core.draw(MS, STEP_INTERVAL_US);
             let client = self.share.caller.id;
-            reach.core.after(pause_us, Event::Client { client, timer: NEXT });
-            self.look(reach);
+            io.core.after(pause_us, Event::Client { client, timer: NEXT });
+            self.next_step(io);
         }
     }
 
-    fn look(&mut self, reach: &mut Reach<'_>) {
-        let now_us = reach.core.now_us();
+    fn next_step(&mut self, io: &mut ClientIo<'_>) {
+        let now_us = io.core.now_us();
         if now_us < self.paused_until_us {
             return;
         }
         if self.paused_until_us > 0 {
-            // It goes on with what it was about to do: it has not been told anything yet.
+            // After a pause the member commits first, because it does not know yet that it may have
+            // been removed.
             self.paused_until_us = 0;
-            self.commit(reach);
+            self.commit(io);
         }
         if !self.is_done {
-            self.misbehave(reach);
+            self.misbehave(io);
         }
-        if self.share.caller.is_stale(reach) {
-            self.share.refresh(reach);
+        if self.share.caller.is_stale(io) {
+            self.share.refresh(io);
         }
         if let Phase::Stable { generation, leads, .. } = self.phase {
             if leads && self.share.caller.partitions_of(LEDGER).len() != self.there_were {
-                self.join_anew(reach);
+                self.rejoin(io);
             } else {
-                self.share.locate(None, reach);
-                self.share.read(reach);
-                if !self.is_done && reach.core.chance(150) {
-                    self.commit(reach);
+                self.share.locate(None, io);
+                self.share.read(io);
+                if !self.is_done && io.core.chance(150) {
+                    self.commit(io);
                 }
                 if self.asked.is_none() && now_us >= self.next_us {
                     self.next_us = now_us + BEAT_US;
-                    self.beat(generation, reach);
+                    self.beat(generation, io);
                 }
             }
         } else if self.asked.is_none() && now_us >= self.next_us {
-            self.go_on(reach);
+            self.proceed(io);
         }
     }
 
-    fn misbehave(&mut self, reach: &mut Reach<'_>) {
-        let now_us = reach.core.now_us();
-        match reach.core.draw(0, if self.is_restless { 200 } else { 1_500 }) {
+    fn misbehave(&mut self, io: &mut ClientIo<'_>) {
+        let now_us = io.core.now_us();
+        match io.core.draw(0, if self.restarts_often { 200 } else { 1_500 }) {
             0 => {
-                reach.core.figures.fault("classic members killed");
-                self.begin_anew(now_us + reach.core.draw(MS, 1_000 * MS));
+                io.core.figures.fault("classic members killed");
+                self.restart(now_us + io.core.draw(MS, 1_000 * MS));
             }
             1 if self.instance.is_none() && !self.id.is_empty() => {
-                reach.core.figures.operation("classic members left");
+                io.core.figures.operation("classic members left");
                 let member = MemberIdentity::default().with_member_id(text(&self.id));
                 let leave = LeaveGroupRequest::default()
                     .with_group_id(self.group_id())
                     .with_members(vec![member]);
-                self.share.ask(Request::Kafka(KafkaRequest::Leave(leave)), ANSWER_US, reach);
-                self.begin_anew(now_us + reach.core.draw(MS, 1_000 * MS));
+                self.share.ask(Request::Kafka(KafkaRequest::Leave(leave)), RESPONSE_TIMEOUT_US, io);
+                self.restart(now_us + io.core.draw(MS, 1_000 * MS));
             }
             2..5 => {
-                reach.core.figures.fault("classic members paused");
-                self.paused_until_us = now_us + reach.core.draw(500 * MS, 5_000 * MS);
+                io.core.figures.fault("classic members paused");
+                self.paused_until_us = now_us + io.core.draw(500 * MS, 5_000 * MS);
             }
             _ => {}
         }
     }
 
-    /// Another process, which knows nothing.
-    fn begin_anew(&mut self, at_us: Micros) {
+    /// Replaces the member with a new process that has no state and starts at `at_us`.
+    fn restart(&mut self, at_us: Micros) {
         self.share.forget();
         self.lose(true);
         self.next_us = at_us;
     }
 
-    /// What it had is over. It joins again, as the member it was or as another.
+    /// Gives up the assignment and prepares to rejoin, with a new member id if the coordinator no
+    /// longer knows the old one.
     fn lose(&mut self, is_unknown_member: bool) {
         if is_unknown_member {
             self.id.clear();
@@ -261,18 +267,18 @@ impl Classic {
         (self.phase, self.asked, self.next_us) = (Phase::Outside, None, 0);
     }
 
-    /// Others are coming or going. It commits for the last time in its generation, and gives up what it has.
-    fn join_anew(&mut self, reach: &mut Reach<'_>) {
-        if !self.is_done && reach.core.chance(700) {
-            self.commit(reach);
+    /// Rejoins for a rebalance, usually after a last commit in the current generation.
+    fn rejoin(&mut self, io: &mut ClientIo<'_>) {
+        if !self.is_done && io.core.chance(700) {
+            self.commit(io);
         }
         self.lose(false);
     }
 
-    /// Joins, or asks for its share.
-    fn go_on(&mut self, reach: &mut Reach<'_>) {
+    /// Sends `JoinGroup`, or `SyncGroup` if the member has already joined.
+    fn proceed(&mut self, io: &mut ClientIo<'_>) {
         if self.share.caller.partitions_of(LEDGER).is_empty() {
-            return self.look_again(reach);
+            return self.refresh_and_retry(io);
         }
         let request = match &self.phase {
             Phase::Joined(joined) => {
@@ -280,7 +286,7 @@ impl Classic {
                 self.there_were = partitions.len();
                 let leads = joined.leader == joined.member_id && !joined.skip_assignment;
                 let assignments =
-                    if leads { assign(joined, &partitions, reach.core) } else { Vec::new() };
+                    if leads { assign(joined, &partitions, io.core) } else { Vec::new() };
                 let sync = SyncGroupRequest::default()
                     .with_group_id(self.group_id())
                     .with_member_id(text(&self.id))
@@ -291,9 +297,9 @@ impl Classic {
                     .with_assignments(assignments);
                 KafkaRequest::Sync(sync)
             }
-            _ => KafkaRequest::Join(self.join_version, self.join(reach.core)),
+            _ => KafkaRequest::Join(self.join_version, self.join(io.core)),
         };
-        self.ask(request, JOIN_US, reach);
+        self.ask(request, JOIN_US, io);
     }
 
     fn group_id(&self) -> GroupId {
@@ -301,7 +307,8 @@ impl Classic {
     }
 
     fn join(&self, core: &mut Core) -> JoinGroupRequest {
-        // What a member can do may differ from one time to the next, and with it what the group agrees on.
+        // The order of the assignors varies between joins, so the group's choice of assignor
+        // changes too.
         let mut protocols = vec![protocol("range", b""), protocol("sticky", b"x")];
         if core.chance(300) {
             protocols.reverse();
@@ -318,98 +325,100 @@ impl Classic {
             .with_protocols(protocols)
     }
 
-    fn beat(&mut self, generation: i32, reach: &mut Reach<'_>) {
+    fn beat(&mut self, generation: i32, io: &mut ClientIo<'_>) {
         let heartbeat = HeartbeatRequest::default()
             .with_group_id(self.group_id())
             .with_member_id(text(&self.id))
             .with_group_instance_id(self.instance.as_deref().map(text))
             .with_generation_id(generation);
-        self.ask(KafkaRequest::Heartbeat(heartbeat), ANSWER_US, reach);
+        self.ask(KafkaRequest::Heartbeat(heartbeat), RESPONSE_TIMEOUT_US, io);
     }
 
-    fn ask(&mut self, request: KafkaRequest, patience_us: Micros, reach: &mut Reach<'_>) {
-        self.asked = self.share.ask(Request::Kafka(request), patience_us, reach);
-        self.asked_us = reach.core.now_us();
+    fn ask(&mut self, request: KafkaRequest, timeout_us: Micros, io: &mut ClientIo<'_>) {
+        self.asked = self.share.ask(Request::Kafka(request), timeout_us, io);
+        self.asked_us = io.core.now_us();
         match self.asked {
-            Some(correlation) if self.is_restless && reach.core.chance(100) => {
-                // It may arrive all the same, behind what goes over the next connection.
-                reach.core.figures.fault("connections of members broken");
-                self.share.caller.break_off(correlation, reach);
+            Some(correlation) if self.restarts_often && io.core.chance(100) => {
+                // The request may still arrive, even after requests on the next connection.
+                io.core.figures.fault("connections of members broken");
+                self.share.caller.break_off(correlation, io);
             }
             Some(_) => {}
-            None => self.look_again(reach),
+            None => self.refresh_and_retry(io),
         }
     }
 
-    fn commit(&mut self, reach: &mut Reach<'_>) {
+    fn commit(&mut self, io: &mut ClientIo<'_>) {
         let Phase::Stable { generation, .. } = self.phase else { return };
-        // Another thread of the application may still commit for the generation before.
+        // Another thread of the application may still commit in the previous generation.
         let former = self.former_generation.take();
-        let former = former.filter(|_| !self.is_mixed && reach.core.chance(300));
+        let former = former.filter(|_| !self.is_mixed && io.core.chance(300));
         if former.is_some() {
-            reach.core.figures.fault("commits in a former generation");
+            io.core.figures.fault("commits in a former generation");
         }
         let epoch = former.unwrap_or(generation);
         let (member, instance) = (self.id.clone(), self.instance.clone());
-        self.share.commit(GroupMember { member, epoch, instance }, None, reach);
+        self.share.commit(GroupMember { member, epoch, instance }, None, io);
     }
 
-    fn look_again(&mut self, reach: &mut Reach<'_>) {
-        self.share.refresh(reach);
-        self.next_us = reach.core.now_us() + REFRESH_US;
+    fn refresh_and_retry(&mut self, io: &mut ClientIo<'_>) {
+        self.share.refresh(io);
+        self.next_us = io.core.now_us() + REFRESH_US;
     }
 
-    fn answered(&mut self, correlation: Correlation, answer: Answer, reach: &mut Reach<'_>) {
-        reach.core.note(Who::Client(self.share.caller.id), "classic", [correlation, 0], || {
-            format!("{} {} {:?}: {answer:?}", self.share.group, self.id, self.phase)
+    fn on_reply(&mut self, correlation: Correlation, reply: Reply, io: &mut ClientIo<'_>) {
+        io.core.note(Who::Client(self.share.caller.id), "classic", [correlation, 0], || {
+            format!("{} {} {:?}: {reply:?}", self.share.group, self.id, self.phase)
         });
         if self.asked.take_if(|it| *it == correlation).is_none() {
-            // A refused commit says what the next heartbeat will.
-            if self.share.answered(correlation, &answer, reach) == Heard::Refused {
-                self.share.refresh(reach);
+            // A refused commit needs no further handling, because the next heartbeat gets the same
+            // error.
+            if self.share.on_reply(correlation, &reply, io) == Handled::Refused {
+                self.share.refresh(io);
             }
             return;
         }
-        match answer {
-            Answer::Response(response) => self.told(response, reach),
-            Answer::Refused(failure) => self.refused(failure.code, reach),
-            Answer::Lost => self.refused(ErrorCode::NotCoordinator, reach),
+        match reply {
+            Reply::Response(response) => self.told(response, io),
+            Reply::Refused(failure) => self.refused(failure.code, io),
+            Reply::Lost => self.refused(ErrorCode::NotCoordinator, io),
         }
     }
 
-    fn told(&mut self, response: Response, reach: &mut Reach<'_>) {
+    fn told(&mut self, response: Response, io: &mut ClientIo<'_>) {
         match response {
             Response::MemberId(member) => self.id = member,
             Response::Joined(joined) => {
                 self.id = joined.member_id.to_string();
                 self.phase = Phase::Joined(joined);
-                self.go_on(reach);
+                self.proceed(io);
             }
             Response::Synced(assignment) => {
                 let Phase::Joined(joined) = &self.phase else { return };
-                reach.core.figures.operation("classic members assigned to");
+                io.core.figures.operation("classic members assigned to");
                 let generation = joined.generation_id;
                 let is_assigned = joined.leader.is_empty();
                 let ledger = self.share.caller.partitions_of(LEDGER);
                 let partitions = partitions_in(assignment, &ledger);
                 if joined.skip_assignment && partitions.is_empty() {
-                    // A static leader that is back goes on with what it had assigned. Kafka's clients overlook what was created
-                    // meanwhile (KIP-814), which looks like a group that stands still.
+                    // A static leader that returns keeps its old assignment. Kafka's clients then
+                    // miss partitions that were created in the meantime (KIP-814), which would look
+                    // like a liveness failure, so this forces a rebalance.
                     self.there_were = 0;
                 }
                 let leads = joined.leader == joined.member_id;
                 self.phase = Phase::Stable { generation, leads, is_assigned };
                 self.share.positions = partitions.iter().map(|id| (*id, None)).collect();
                 if is_assigned {
-                    reach.core.figures.operation("classic members assigned to by the coordinator");
+                    io.core.figures.operation("classic members assigned to by the coordinator");
                     self.claim();
                 } else {
                     self.share.events.push(GroupEvent::Assigned { generation, partitions });
                 }
-                self.next_us = reach.core.now_us() + BEAT_US;
+                self.next_us = io.core.now_us() + BEAT_US;
             }
             _ => {
-                reach.core.figures.operation("heartbeats answered");
+                io.core.figures.operation("heartbeats answered");
                 if matches!(self.phase, Phase::Stable { is_assigned: true, .. }) {
                     self.claim();
                 }
@@ -417,7 +426,8 @@ impl Classic {
         }
     }
 
-    /// No other member gets what it has for the length of a session, from when it sent what was answered.
+    /// Reports that the member owns its partitions for one session timeout, counted from when it
+    /// sent the last successful request.
     fn claim(&mut self) {
         let until_us = self.asked_us + u64::from(self.session_timeout_ms) * MS;
         for partition in self.share.positions.keys() {
@@ -425,26 +435,26 @@ impl Classic {
         }
     }
 
-    fn refused(&mut self, code: ErrorCode, reach: &mut Reach<'_>) {
+    fn refused(&mut self, code: ErrorCode, io: &mut ClientIo<'_>) {
         let is_stable = matches!(self.phase, Phase::Stable { .. });
         match code {
             ErrorCode::UnknownMember | ErrorCode::FencedInstance => {
-                reach.core.figures.happened("classic members put out");
+                io.core.figures.happened("classic members removed");
                 self.lose(true);
             }
-            ErrorCode::RebalanceInProgress if is_stable => self.join_anew(reach),
+            ErrorCode::RebalanceInProgress if is_stable => self.rejoin(io),
             ErrorCode::RebalanceInProgress | ErrorCode::IllegalGeneration => self.lose(false),
             // A member keeps its generation until the coordinator ends it.
-            _ if is_stable => self.look_again(reach),
+            _ if is_stable => self.refresh_and_retry(io),
             _ => {
                 self.lose(false);
-                self.look_again(reach);
+                self.refresh_and_retry(io);
             }
         }
     }
 }
 
-/// Gives each partition to a member, beginning with any.
+/// Assigns the partitions round-robin, starting with a random member.
 fn assign(
     joined: &JoinGroupResponse,
     partitions: &[TopicPartition],
@@ -452,7 +462,8 @@ fn assign(
 ) -> Vec<SyncGroupRequestAssignment> {
     let mut shares: BTreeMap<StrBytes, Vec<i32>> = BTreeMap::new();
     let first = core.random.next_u64() % 16;
-    let members = joined.members.iter().cycle().skip(usize::try_from(first).expect("a few"));
+    let members =
+        joined.members.iter().cycle().skip(usize::try_from(first).expect("the number is small"));
     for (partition, member) in partitions.iter().zip(members) {
         let share = shares.entry(member.member_id.clone()).or_default();
         share.push(index(*partition));
@@ -472,7 +483,7 @@ fn assign(
     shares.into_iter().map(assignment).collect()
 }
 
-/// What a member says of itself when it joins: it owns nothing then.
+/// Builds an assignor's entry for `JoinGroup`. The member owns no partitions when it joins.
 fn protocol(name: &str, data: &'static [u8]) -> JoinGroupRequestProtocol {
     let subscription = ConsumerProtocolSubscription::default()
         .with_topics(vec![StrBytes::from_static_str(LEDGER)])
@@ -481,7 +492,7 @@ fn protocol(name: &str, data: &'static [u8]) -> JoinGroupRequestProtocol {
     JoinGroupRequestProtocol::default().with_name(text(name)).with_metadata(metadata)
 }
 
-/// What a leader or the coordinator has written for a member, out of all partitions.
+/// Decodes a member's assignment. `all` provides the topic id.
 fn partitions_in(share: Bytes, all: &[TopicPartition]) -> BTreeSet<TopicPartition> {
     let read = decode_assignment(share).unwrap_or_default();
     let topic_id = all.first().expect("it joins when it knows the topic").topic_id;

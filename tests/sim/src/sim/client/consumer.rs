@@ -9,7 +9,7 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Answer, Caller, ClientId, Correlation, Fetched, REFRESH_US, Reach, Request, Response,
+    Caller, ClientId, ClientIo, Correlation, Fetched, REFRESH_US, Reply, Request, Response,
     draw_wait_ms, kafka::session::FetchSession, named, request::SessionFetched,
 };
 use crate::{
@@ -21,11 +21,11 @@ use crate::{
     },
 };
 
-/// Timers: the next look, and another try.
+/// The timer for the consumer's next step.
 const NEXT: u64 = 1;
-/// Pause between two looks.
-const LOOK_US: Micros = 60 * MS;
-/// So many of a thousand consumers use fetch sessions.
+/// The longest delay between two steps.
+const STEP_INTERVAL_US: Micros = 60 * MS;
+/// This many of a thousand consumers use fetch sessions.
 const SESSIONS_PER_MILLE: u64 = 400;
 
 #[derive(Debug)]
@@ -37,14 +37,14 @@ struct Fetching {
     is_list: bool,
 }
 
-/// One consumer.
+/// A consumer that assigns itself all partitions of the plain topics.
 #[derive(Debug)]
 pub struct Consumer {
     caller: Caller,
     max_bytes: usize,
-    is_hurried: bool,
+    is_sped_up: bool,
     positions: BTreeMap<TopicPartition, Offset>,
-    /// `None`: it uses no sessions.
+    /// The fetch session with each broker, or `None` if the consumer uses no sessions.
     sessions: Option<BTreeMap<NodeId, FetchSession>>,
     fetching: Option<Fetching>,
     refreshing: Option<Correlation>,
@@ -57,7 +57,7 @@ impl Consumer {
         Self {
             caller: Caller::in_any_rack(id, nodes, core),
             max_bytes,
-            is_hurried: false,
+            is_sped_up: false,
             positions: BTreeMap::new(),
             sessions: core.chance(SESSIONS_PER_MILLE).then(BTreeMap::new),
             fetching: None,
@@ -66,12 +66,13 @@ impl Consumer {
         }
     }
 
-    /// Reads as much as it is given from now on, and waits at no partition.
-    pub fn hurry(&mut self) {
-        (self.max_bytes, self.is_hurried) = (1 << 20, true);
+    /// Raises the fetch size and stops long polling, so that the consumer catches up quickly after
+    /// the faults.
+    pub fn speed_up(&mut self) {
+        (self.max_bytes, self.is_sped_up) = (1 << 20, true);
     }
 
-    /// How far it has read.
+    /// The next offset to fetch from each partition.
     pub fn positions(&self) -> &BTreeMap<TopicPartition, Offset> {
         &self.positions
     }
@@ -80,33 +81,33 @@ impl Consumer {
         &mut self,
         delivery: Delivery,
         history: &mut History,
-        reach: &mut Reach<'_>,
+        io: &mut ClientIo<'_>,
     ) -> Verdict {
-        for (correlation, answer) in self.caller.take_in(delivery, reach) {
-            self.answered(correlation, answer, history, reach)?;
+        for (correlation, reply) in self.caller.receive(delivery, io) {
+            self.on_reply(correlation, reply, history, io)?;
         }
         Ok(())
     }
 
-    pub fn timer(&mut self, timer: u64, history: &mut History, reach: &mut Reach<'_>) -> Verdict {
-        for (correlation, answer) in self.caller.overdue(reach) {
-            self.answered(correlation, answer, history, reach)?;
+    pub fn timer(&mut self, timer: u64, history: &mut History, io: &mut ClientIo<'_>) -> Verdict {
+        for (correlation, reply) in self.caller.overdue(io) {
+            self.on_reply(correlation, reply, history, io)?;
         }
         if timer == NEXT {
-            let pause_us = reach.core.draw(MS, LOOK_US);
-            reach.core.after(pause_us, Event::Client { client: self.caller.id, timer: NEXT });
-            self.look(history, reach);
+            let pause_us = io.core.draw(MS, STEP_INTERVAL_US);
+            io.core.after(pause_us, Event::Client { client: self.caller.id, timer: NEXT });
+            self.next_step(history, io);
         }
         Ok(())
     }
 
-    fn look(&mut self, history: &mut History, reach: &mut Reach<'_>) {
+    fn next_step(&mut self, history: &mut History, io: &mut ClientIo<'_>) {
         if self.fetching.is_some() || self.refreshing.is_some() {
             return;
         }
         let partitions = self.caller.partitions();
-        if self.caller.is_stale(reach) {
-            self.refreshing = Some(self.caller.refresh(reach));
+        if self.caller.is_stale(io) {
+            self.refreshing = Some(self.caller.refresh(io));
             return;
         }
         if partitions.is_empty() {
@@ -115,18 +116,18 @@ impl Consumer {
         self.turn += 1;
         let partition = partitions[self.turn % partitions.len()];
         let Some((leader, leader_epoch)) = self.caller.leader(partition) else {
-            self.refreshing = Some(self.caller.refresh(reach));
+            self.refreshing = Some(self.caller.refresh(io));
             return;
         };
         let position = self.positions.get(&partition).copied();
         if position.is_none() {
             self.positions.insert(partition, 0);
-            self.assign(history, reach);
+            self.assign(history, io);
         }
-        let is_list = reach.core.chance(50);
-        let max_wait_ms = if self.is_hurried { 0 } else { draw_wait_ms(reach.core) };
+        let is_list = io.core.chance(50);
+        let max_wait_ms = if self.is_sped_up { 0 } else { draw_wait_ms(io.core) };
         let node =
-            if is_list { leader } else { self.caller.rack.choose(partition, leader, reach.core) };
+            if is_list { leader } else { self.caller.rack.choose(partition, leader, io.core) };
         let request = if is_list {
             Request::LatestOffset(partition)
         } else if let Some(sessions) = &mut self.sessions {
@@ -140,7 +141,7 @@ impl Consumer {
                 served.collect(),
                 limits,
                 self.caller.rack.name(),
-                reach.core,
+                io.core,
             ))
         } else {
             Request::Fetch {
@@ -157,29 +158,29 @@ impl Consumer {
         } else {
             Action::Poll(Poll::default())
         };
-        let op = history.invoke(self.caller.id, reach.core.now_us() * 1_000, action);
-        let correlation = self.caller.ask(node, request, reach);
+        let op = history.invoke(self.caller.id, io.core.now_us() * 1_000, action);
+        let correlation = self.caller.ask(node, request, io);
         self.fetching = Some(Fetching { correlation, op, node, partition, is_list });
     }
 
-    fn assign(&self, history: &mut History, reach: &Reach<'_>) {
-        let now_ns = reach.core.now_us() * 1_000;
+    fn assign(&self, history: &mut History, io: &ClientIo<'_>) {
+        let now_ns = io.core.now_us() * 1_000;
         let assigned = self.positions.iter().map(|(id, offset)| (named(*id), *offset)).collect();
         let action = Action::Assign(assigned);
         history.record(self.caller.id, (now_ns, now_ns), action, Outcome::Ok);
     }
 
-    fn answered(
+    fn on_reply(
         &mut self,
         correlation: Correlation,
-        answer: Answer,
+        reply: Reply,
         history: &mut History,
-        reach: &mut Reach<'_>,
+        io: &mut ClientIo<'_>,
     ) -> Verdict {
         if self.refreshing == Some(correlation) {
             self.refreshing = None;
-            if let Answer::Response(Response::Metadata(index, topics)) = answer {
-                self.caller.learn(index, topics, reach);
+            if let Reply::Response(Response::Metadata(index, topics)) = reply {
+                self.caller.learn(index, topics, io);
             }
             return Ok(());
         }
@@ -187,22 +188,22 @@ impl Consumer {
         else {
             return Ok(());
         };
-        let now_ns = reach.core.now_us() * 1_000;
+        let now_ns = io.core.now_us() * 1_000;
         let partition = fetching.partition;
         if let Some(sessions) = self.sessions.as_mut().filter(|_| !fetching.is_list) {
-            let session_id = match &answer {
-                Answer::Response(Response::SessionFetch(fetched)) => fetched.session_id,
+            let session_id = match &reply {
+                Reply::Response(Response::SessionFetch(fetched)) => fetched.session_id,
                 _ => 0,
             };
-            sessions.entry(fetching.node).or_default().answered(session_id);
+            sessions.entry(fetching.node).or_default().on_reply(session_id);
         }
-        match answer {
-            Answer::Response(Response::Fetch(fetched)) => {
+        match reply {
+            Reply::Response(Response::Fetch(fetched)) => {
                 self.poll(fetching.op, partition, &fetched, history)?;
-                reach.core.figures.operation("fetch ok");
+                io.core.figures.operation("fetch ok");
                 history.complete(fetching.op, now_ns, Outcome::Ok);
             }
-            Answer::Response(Response::SessionFetch(SessionFetched { partitions, .. })) => {
+            Reply::Response(Response::SessionFetch(SessionFetched { partitions, .. })) => {
                 let mut failures = Vec::new();
                 for (partition, outcome) in partitions {
                     match outcome {
@@ -210,29 +211,29 @@ impl Consumer {
                         Err(failure) => failures.push((partition, failure)),
                     }
                 }
-                reach.core.figures.operation("session fetch ok");
+                io.core.figures.operation("session fetch ok");
                 history.complete(fetching.op, now_ns, Outcome::Ok);
                 for (partition, failure) in failures {
-                    self.refused(&Fetching { partition, ..fetching }, &failure, history, reach);
+                    self.refused(&Fetching { partition, ..fetching }, &failure, history, io);
                 }
             }
-            Answer::Response(Response::LatestOffset { offset, leader_epoch }) => {
-                reach.core.figures.operation("list offsets ok");
+            Reply::Response(Response::LatestOffset { offset, leader_epoch }) => {
+                io.core.figures.operation("list offsets ok");
                 if let Action::ReadEnd { end, .. } = &mut history.operations[fetching.op].action {
                     *end = Some((offset, leader_epoch));
                 }
                 history.complete(fetching.op, now_ns, Outcome::Ok);
             }
-            Answer::Refused(failure) => {
-                reach.core.figures.operation("fetch refused");
+            Reply::Refused(failure) => {
+                io.core.figures.operation("fetch refused");
                 history.complete(fetching.op, now_ns, Outcome::Fail);
-                self.refused(&fetching, &failure, history, reach);
+                self.refused(&fetching, &failure, history, io);
             }
-            Answer::Lost | Answer::Response(_) => {
-                reach.core.figures.operation("fetch unknown");
+            Reply::Lost | Reply::Response(_) => {
+                io.core.figures.operation("fetch unknown");
                 self.caller.rack.failed(partition);
                 history.complete(fetching.op, now_ns, Outcome::Info);
-                self.refreshing = Some(self.caller.refresh(reach));
+                self.refreshing = Some(self.caller.refresh(io));
             }
         }
         Ok(())
@@ -261,28 +262,28 @@ impl Consumer {
         fetching: &Fetching,
         failure: &Failure,
         history: &mut History,
-        reach: &mut Reach<'_>,
+        io: &mut ClientIo<'_>,
     ) {
         let partition = fetching.partition;
         self.caller.rack.failed(partition);
         match failure.code {
             ErrorCode::OffsetOutOfRange if !fetching.is_list => {
                 let position = self.positions.get(&partition).copied().unwrap_or(0);
-                let now_ns = reach.core.now_us() * 1_000;
+                let now_ns = io.core.now_us() * 1_000;
                 let action = Action::OutOfRange { partition: named(partition), position };
                 history.record(self.caller.id, (now_ns, now_ns), action, Outcome::Ok);
             }
             _ if self.refreshing.is_some() => {}
             _ => {
                 let client = self.caller.id;
-                reach.core.after(REFRESH_US, Event::Client { client, timer: 0 });
-                self.refreshing = Some(self.caller.refresh(reach));
+                io.core.after(REFRESH_US, Event::Client { client, timer: 0 });
+                self.refreshing = Some(self.caller.refresh(io));
             }
         }
     }
 
-    /// Checks and decodes what was read, and moves on behind it. Everything that is given to a client has a good
-    /// checksum and is what it asked for (S25).
+    /// Checks and decodes the fetched batches, and advances the position. Each batch must have a
+    /// valid checksum (S25) and lie below the high watermark (S9).
     fn read(
         &mut self,
         partition: TopicPartition,
@@ -296,7 +297,10 @@ impl Consumer {
                 Err(error) => return Err(violation("S25", format!("{partition}: {error}"))),
             };
             if let Err(error) = batch.verify_crc() {
-                return Err(violation("S25", format!("{partition}: served damaged: {error}")));
+                return Err(violation(
+                    "S25",
+                    format!("{partition}: a corrupt batch was served: {error}"),
+                ));
             }
             let header = &batch.header;
             if header.next_offset() > fetched.high_watermark {

@@ -20,15 +20,15 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Answer, BROKER_TIMEOUT_MS, Caller, ClientId, Correlation, Fetched, REFRESH_US, Reach, Request,
-    Response,
+    BROKER_TIMEOUT_MS, Caller, ClientId, ClientIo, Correlation, Fetched, REFRESH_US, Reply,
+    Request, Response,
     member::GroupEvent,
     numbers::{Number, Numbers, Written},
     pipeline::{Outcome, Pipeline},
     producer::build,
     reader::is_in,
     request::GroupOffset,
-    transactor::Told,
+    transactor::ReportedOutcome,
 };
 use crate::{
     oracle::{Copied, ExactlyOnce, Verdict, violation},
@@ -40,54 +40,55 @@ use crate::{
     },
 };
 
-/// After so long an open transaction is aborted by its coordinator.
+/// The coordinator aborts a transaction that is open for longer than this.
 const TIMEOUT_MS: u32 = 2_500;
-/// Timer: go on with what is to be done.
+/// The timer for the copier's next step.
 const NEXT: u64 = 1;
 
-/// What it is about to do, or waits for.
+/// The operation that the copier performs next, or is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Needs an identity: as a new process, or as one that goes on.
+    /// It needs a producer id and epoch. `expected` is set if it continues as the same producer.
     Init {
         expected: Option<ProducerIdentity>,
     },
-    /// Has to learn how far its group is.
+    /// It has to fetch its group's committed offsets.
     Locating,
     Ready,
-    /// So often it still reads; then what it has read is committed.
+    /// A transaction is open, and ends after `left` more fetches.
     Open {
         left: u64,
     },
-    /// The offsets are on their way into the transaction.
+    /// It is adding its offsets to the transaction.
     Offering,
     Ending {
         commit: bool,
     },
-    /// The spare has been fenced for the last time.
+    /// The spare copier was fenced after the faults ended, and has stopped.
     Retired,
 }
 
-/// One copier.
+/// A transactional consume-transform-produce client.
 #[derive(Debug)]
 pub struct Copier {
     caller: Caller,
-    /// Which pair it belongs to: part of every record it writes.
+    /// The number of its pair, which is part of every record that it writes.
     pair: u8,
-    /// The second of its pair. In the end the first one stays: it may have lost its id without a successor.
+    /// Whether it is the second copier of its pair. The first one never retires, because it may
+    /// have lost its id without having a successor.
     is_spare: bool,
     state: State,
     numbers: Numbers,
     identity: Option<ProducerIdentity>,
     sending: Pipeline,
-    /// How far its group is, as far as it knows.
+    /// Its group's committed offsets, as far as it knows.
     positions: BTreeMap<TopicPartition, Offset>,
-    /// How far it is with what the open transaction has.
+    /// The positions that the open transaction has reached in the input.
     taken: BTreeMap<TopicPartition, Offset>,
     fetching: Option<TopicPartition>,
-    /// Something of the open transaction is written.
+    /// Whether the open transaction has an acknowledged batch.
     has_written: bool,
-    /// When the question or the offsets under way were sent.
+    /// When the last offset fetch was sent, and when the copier began to commit its offsets.
     sent_us: Micros,
     offered_us: Micros,
     asked: Option<Correlation>,
@@ -95,15 +96,15 @@ pub struct Copier {
     max_bytes: usize,
     think_us: Micros,
     sleeps_until_us: Micros,
-    /// No more copiers die or come back: those that are left copy to the end.
+    /// Set after the faults. No more copiers are killed, and those that remain copy to the end.
     is_draining: bool,
     pub written: Vec<Written>,
-    pub told: Vec<Told>,
+    pub told: Vec<ReportedOutcome>,
     pub events: Vec<GroupEvent>,
 }
 
 impl Copier {
-    /// `at` counts copiers from 0; each two are a pair.
+    /// `at` is the copier's index. Copiers 0 and 1 form a pair, as do 2 and 3, and so on.
     pub fn new(
         id: ClientId,
         at: u32,
@@ -114,7 +115,7 @@ impl Copier {
         core.after(core.now_us().max(MS), Event::Client { client: id, timer: NEXT });
         Self {
             caller: Caller::new(id, nodes),
-            pair: u8::try_from(at / 2).expect("a few"),
+            pair: u8::try_from(at / 2).expect("the number is small"),
             is_spare: at % 2 == 1,
             state: State::Init { expected: None },
             numbers: Numbers::default(),
@@ -138,22 +139,24 @@ impl Copier {
         }
     }
 
-    /// Copies to the end from now on. With fetches of one batch, a copier that is far behind would not get there in time.
+    /// Makes the copier copy to the end. It also raises the fetch size, because a copier that is
+    /// far behind would not get there in time with one batch per fetch.
     pub fn drain(&mut self) {
         self.is_draining = true;
         self.max_bytes = self.max_bytes.max(16 << 10);
     }
 
-    /// Batches that were refused as out of order although everything in front of them was written.
-    pub fn take_wronged(&mut self) -> Vec<(TopicPartition, Number)> {
-        std::mem::take(&mut self.sending.wronged)
+    /// Takes the batches that were refused as out of order although all their predecessors were
+    /// written.
+    pub fn take_falsely_out_of_order(&mut self) -> Vec<(TopicPartition, Number)> {
+        std::mem::take(&mut self.sending.falsely_out_of_order)
     }
 
     pub fn group(&self) -> String {
         Copied::group(self.pair)
     }
 
-    /// How far its group is, by what is committed in its log.
+    /// Its group's offset according to the committed log.
     pub fn committed(&self, all: &ExactlyOnce, partition: TopicPartition) -> Offset {
         all.position(self.pair, partition.partition)
     }
@@ -162,51 +165,52 @@ impl Copier {
         format!("copy-{}", self.pair)
     }
 
-    /// Whether nothing is open, as far as it knows.
+    /// Whether the copier has no open transaction with records, as far as it knows.
     pub fn is_idle(&self) -> bool {
         matches!(self.state, State::Ready | State::Retired)
             || matches!(self.state, State::Open { .. } if self.taken.is_empty())
     }
 
-    /// Offsets that it has asked to be committed for a partition, and has not heard of.
+    /// The offset of a partition in a transaction whose commit has no response yet.
     pub fn pending(&self, partition: TopicPartition) -> Option<Offset> {
         let is_ending = self.state == State::Ending { commit: true };
         self.taken.get(&partition).copied().filter(|_| is_ending)
     }
 
-    pub fn deliver(&mut self, delivery: Delivery, reach: &mut Reach<'_>) -> Verdict {
-        for (correlation, answer) in self.caller.take_in(delivery, reach) {
-            self.answered(correlation, &answer, reach)?;
+    pub fn deliver(&mut self, delivery: Delivery, io: &mut ClientIo<'_>) -> Verdict {
+        for (correlation, reply) in self.caller.receive(delivery, io) {
+            self.on_reply(correlation, &reply, io)?;
         }
         Ok(())
     }
 
-    pub fn timer(&mut self, timer: u64, reach: &mut Reach<'_>) -> Verdict {
-        for (correlation, answer) in self.caller.overdue(reach) {
-            self.answered(correlation, &answer, reach)?;
+    pub fn timer(&mut self, timer: u64, io: &mut ClientIo<'_>) -> Verdict {
+        for (correlation, reply) in self.caller.overdue(io) {
+            self.on_reply(correlation, &reply, io)?;
         }
         if timer == NEXT {
-            let pause_us = if !self.is_draining && reach.core.chance(10) {
-                // Longer than it may.
+            let pause_us = if !self.is_draining && io.core.chance(10) {
+                // The copier stalls for longer than its transaction timeout.
                 3 * SECOND
             } else {
-                reach.core.draw(self.think_us / 10, self.think_us)
+                io.core.draw(self.think_us / 10, self.think_us)
             };
             let client = self.caller.id;
-            reach.core.after(pause_us, Event::Client { client, timer: NEXT });
-            if !self.is_draining && reach.core.chance(8) {
-                reach.core.figures.fault("copiers killed");
+            io.core.after(pause_us, Event::Client { client, timer: NEXT });
+            if !self.is_draining && io.core.chance(8) {
+                io.core.figures.fault("copiers killed");
                 self.asked = None;
                 self.refreshing = None;
-                self.begin_anew(None);
+                self.restart(None);
             }
-            self.go_on(reach);
+            self.proceed(io);
         }
         Ok(())
     }
 
-    /// What is open does not count any more, as far as this process is concerned, or its end is unknown.
-    fn begin_anew(&mut self, expected: Option<ProducerIdentity>) {
+    /// Abandons the open transaction and initializes the producer again. A commit that was in
+    /// progress has an unknown outcome.
+    fn restart(&mut self, expected: Option<ProducerIdentity>) {
         if self.state == (State::Ending { commit: true }) {
             self.settle(false);
         }
@@ -221,7 +225,8 @@ impl Copier {
         self.fetching = None;
     }
 
-    /// The transaction that has offered offsets counts, or may count.
+    /// Reports the transaction's offsets to the oracles as committed, or as possibly committed if
+    /// `is_known` is false.
     fn settle(&mut self, is_known: bool) {
         for (partition, offset) in &self.taken {
             let (partition, offset, sent_us) = (*partition, *offset, self.offered_us);
@@ -229,15 +234,15 @@ impl Copier {
         }
     }
 
-    fn go_on(&mut self, reach: &mut Reach<'_>) {
+    fn proceed(&mut self, io: &mut ClientIo<'_>) {
         if self.asked.is_some()
             || self.refreshing.is_some()
-            || reach.core.now_us() < self.sleeps_until_us
+            || io.core.now_us() < self.sleeps_until_us
         {
             return;
         }
-        if self.caller.is_stale(reach) {
-            return self.refresh(reach);
+        if self.caller.is_stale(io) {
+            return self.refresh(io);
         }
         match self.state {
             State::Retired => {}
@@ -247,52 +252,52 @@ impl Copier {
                     transaction_timeout_ms: TIMEOUT_MS,
                     expected,
                 };
-                self.ask_transactions(Request::InitProducer(Some(producer)), reach);
+                self.ask_transactions(Request::InitProducer(Some(producer)), io);
             }
-            State::Locating => self.locate(reach),
+            State::Locating => self.locate(io),
             State::Ready => {
-                // With bites as small as that, a copier that is far behind does not get to the end in the time there is.
+                // Larger transactions let a copier that is far behind reach the end in time.
                 let (least, most) = if self.is_draining { (8, 16) } else { (1, 3) };
-                self.state = State::Open { left: reach.core.draw(least, most) };
-                self.go_on(reach);
+                self.state = State::Open { left: io.core.draw(least, most) };
+                self.proceed(io);
             }
-            State::Open { .. } if !self.sending.is_empty() => self.write(reach),
+            State::Open { .. } if !self.sending.is_empty() => self.write(io),
             State::Open { left: 0 } if self.taken.is_empty() => self.state = State::Ready,
             State::Open { left: 0 } => {
-                self.offered_us = reach.core.now_us();
+                self.offered_us = io.core.now_us();
                 self.state = State::Offering;
-                self.go_on(reach);
+                self.proceed(io);
             }
-            State::Open { .. } => self.read(reach),
-            State::Offering => self.offer(reach),
+            State::Open { .. } => self.read(io),
+            State::Offering => self.offer(io),
             State::Ending { commit } => {
                 let Some(producer) = self.identity else { return };
                 let (transactional_id, timeout_ms) = (self.transactional_id(), BROKER_TIMEOUT_MS);
                 let end = EndTransactionRequest { transactional_id, producer, commit, timeout_ms };
-                self.ask_transactions(Request::EndTransaction(end), reach);
+                self.ask_transactions(Request::EndTransaction(end), io);
             }
         }
     }
 
-    fn refresh(&mut self, reach: &mut Reach<'_>) {
-        self.refreshing = Some(self.caller.refresh(reach));
+    fn refresh(&mut self, io: &mut ClientIo<'_>) {
+        self.refreshing = Some(self.caller.refresh(io));
     }
 
-    fn ask_transactions(&mut self, request: Request, reach: &mut Reach<'_>) {
+    fn ask_transactions(&mut self, request: Request, io: &mut ClientIo<'_>) {
         let id = self.transactional_id();
         let Some(leader) = self.caller.coordinator(TRANSACTIONS, &id) else {
-            return self.refresh(reach);
+            return self.refresh(io);
         };
-        self.asked = Some(self.caller.ask(leader, request, reach));
+        self.asked = Some(self.caller.ask(leader, request, io));
     }
 
-    /// Asks how far the group is. What is not decided yet is waited for.
-    fn locate(&mut self, reach: &mut Reach<'_>) {
+    /// Fetches the group's committed offsets, and requires them to be stable.
+    fn locate(&mut self, io: &mut ClientIo<'_>) {
         let partitions = self.caller.partitions_of(LEDGER);
         let group = self.group();
         let known = self.caller.coordinator(GROUPS, &group);
         let Some(leader) = known.filter(|_| !partitions.is_empty()) else {
-            return self.refresh(reach);
+            return self.refresh(io);
         };
         let (member, partitions) = (None, Some(partitions));
         let request = Request::FetchOffsets(FetchOffsetsRequest {
@@ -301,19 +306,19 @@ impl Copier {
             partitions,
             require_stable: true,
         });
-        self.sent_us = reach.core.now_us();
-        self.asked = Some(self.caller.ask(leader, request, reach));
+        self.sent_us = io.core.now_us();
+        self.asked = Some(self.caller.ask(leader, request, io));
     }
 
-    fn read(&mut self, reach: &mut Reach<'_>) {
+    fn read(&mut self, io: &mut ClientIo<'_>) {
         let partitions: Vec<_> = self.positions.keys().copied().collect();
         if partitions.is_empty() {
             self.state = State::Locating;
             return;
         }
-        let partition = *reach.core.random.pick(&partitions);
+        let partition = *io.core.random.pick(&partitions);
         let Some((leader, epoch)) = self.caller.leader(partition) else {
-            return self.refresh(reach);
+            return self.refresh(io);
         };
         let request = Request::Fetch {
             partition,
@@ -324,7 +329,7 @@ impl Copier {
             max_wait_ms: 0,
         };
         self.fetching = Some(partition);
-        self.asked = Some(self.caller.ask(leader, request, reach));
+        self.asked = Some(self.caller.ask(leader, request, io));
     }
 
     fn position(&self, partition: TopicPartition) -> Offset {
@@ -332,8 +337,8 @@ impl Copier {
         known.copied().unwrap_or(0)
     }
 
-    /// Makes of what was read what is to be written.
-    fn take(&mut self, fetched: &Fetched, reach: &mut Reach<'_>) -> Verdict {
+    /// Turns the fetched records into output batches.
+    fn take(&mut self, fetched: &Fetched, io: &mut ClientIo<'_>) -> Verdict {
         let Some(from) = self.fetching.take() else { return Ok(()) };
         let position = self.position(from);
         let none = Vec::new();
@@ -356,14 +361,14 @@ impl Copier {
         let targets = self.caller.partitions_of(COPIES);
         let (first, rest) = values.split_at(values.len() / 2);
         for part in [first, rest].into_iter().filter(|part| !part.is_empty()) {
-            let Some(partition) = targets.first().map(|_| *reach.core.random.pick(&targets)) else {
-                // There is no such topic yet.
+            let Some(partition) = targets.first().map(|_| *io.core.random.pick(&targets)) else {
+                // The output topic does not exist yet.
                 self.state = State::Ending { commit: false };
                 return Ok(());
             };
-            let records = u32::try_from(part.len()).expect("a few");
+            let records = u32::try_from(part.len()).expect("the number is small");
             let Some(number) = self.numbers.take(partition, records) else { return Ok(()) };
-            let bytes: Bytes = build(part, Some(number), true, reach.core);
+            let bytes: Bytes = build(part, Some(number), true, io.core);
             self.sending.push(partition, number, bytes);
         }
         if let State::Open { left } = self.state {
@@ -372,19 +377,19 @@ impl Copier {
         Ok(())
     }
 
-    fn write(&mut self, reach: &mut Reach<'_>) {
+    fn write(&mut self, io: &mut ClientIo<'_>) {
         let id = self.transactional_id();
-        if !self.sending.send(&id, &mut self.caller, reach) {
-            self.refresh(reach);
+        if !self.sending.send(&id, &mut self.caller, io) {
+            self.refresh(io);
         }
     }
 
-    /// Has the offsets become part of the transaction.
-    fn offer(&mut self, reach: &mut Reach<'_>) {
+    /// Adds the offsets to the transaction.
+    fn offer(&mut self, io: &mut ClientIo<'_>) {
         let Some(producer) = self.identity else { return };
         let group = self.group();
         let Some(leader) = self.caller.coordinator(GROUPS, &group) else {
-            return self.refresh(reach);
+            return self.refresh(io);
         };
         let offset = |(partition, offset): (&TopicPartition, &Offset)| OffsetToCommit {
             partition: *partition,
@@ -400,56 +405,56 @@ impl Copier {
             offsets: self.taken.iter().map(offset).collect(),
             timeout_ms: BROKER_TIMEOUT_MS,
         });
-        self.asked = Some(self.caller.ask(leader, request, reach));
+        self.asked = Some(self.caller.ask(leader, request, io));
     }
 
-    fn answered(
+    fn on_reply(
         &mut self,
         correlation: Correlation,
-        answer: &Answer,
-        reach: &mut Reach<'_>,
+        reply: &Reply,
+        io: &mut ClientIo<'_>,
     ) -> Verdict {
         if self.refreshing.take_if(|it| *it == correlation).is_some() {
-            if let Answer::Response(Response::Metadata(index, topics)) = answer {
-                self.caller.learn(*index, topics.clone(), reach);
+            if let Reply::Response(Response::Metadata(index, topics)) = reply {
+                self.caller.learn(*index, topics.clone(), io);
             }
             return Ok(());
         }
-        let outcome = self.sending.answered(correlation, answer);
+        let outcome = self.sending.on_reply(correlation, reply);
         if outcome.is_none() && self.asked.take_if(|it| *it == correlation).is_none() {
             return Ok(());
         }
-        reach.core.note(Who::Client(self.caller.id), "copier", [0, 0], || {
-            format!("{} as {:?} {:?}: {answer:?}", self.group(), self.identity, self.state)
+        io.core.note(Who::Client(self.caller.id), "copier", [0, 0], || {
+            format!("{} as {:?} {:?}: {reply:?}", self.group(), self.identity, self.state)
         });
         match outcome {
             Some(Outcome::Written(written)) => {
                 self.written.push(written);
                 self.has_written = true;
-                reach.core.figures.operation("copies written");
+                io.core.figures.operation("copies written");
                 return Ok(());
             }
             Some(Outcome::Again) => return Ok(()),
             Some(Outcome::Refused) => {
-                self.refused(answer, reach);
+                self.refused(reply, io);
                 return Ok(());
             }
             None => {}
         }
-        match answer {
-            Answer::Response(Response::Fetch(fetched)) => return self.take(fetched, reach),
-            Answer::Response(Response::Producer(next)) => {
+        match reply {
+            Reply::Response(Response::Fetch(fetched)) => return self.take(fetched, io),
+            Reply::Response(Response::Producer(next)) => {
                 self.begin_as(*next);
                 self.state = State::Locating;
             }
-            Answer::Response(Response::Ended(next)) => self.ended(*next, reach),
-            Answer::Response(Response::Offsets(fetched)) => self.located(fetched),
-            Answer::Response(Response::Committed(outcomes)) => {
+            Reply::Response(Response::Ended(next)) => self.ended(*next, io),
+            Reply::Response(Response::Offsets(fetched)) => self.located(fetched),
+            Reply::Response(Response::Committed(outcomes)) => {
                 let is_offered = outcomes.iter().all(Result::is_ok);
-                self.state = State::Ending { commit: is_offered && reach.core.chance(900) };
+                self.state = State::Ending { commit: is_offered && io.core.chance(900) };
             }
-            Answer::Response(_) => {}
-            answer => self.refused(answer, reach),
+            Reply::Response(_) => {}
+            reply => self.refused(reply, io),
         }
         Ok(())
     }
@@ -457,7 +462,7 @@ impl Copier {
     fn located(&mut self, fetched: &[GroupOffset]) {
         let mut positions = BTreeMap::new();
         for (partition, outcome) in fetched {
-            // Another producer's transaction has not ended: it asks again.
+            // Another producer's transaction is still open, so the copier has to ask again.
             let Ok(offset) = outcome else { return };
             positions.insert(*partition, *offset);
         }
@@ -470,20 +475,20 @@ impl Copier {
         self.state = State::Ready;
     }
 
-    fn ended(&mut self, next: ProducerIdentity, reach: &mut Reach<'_>) {
+    fn ended(&mut self, next: ProducerIdentity, io: &mut ClientIo<'_>) {
         let (Some(producer), State::Ending { commit }) = (self.identity, self.state) else {
             return;
         };
         if commit || self.has_written {
-            self.told.push(Told { producer, commit });
+            self.told.push(ReportedOutcome { producer, commit });
         }
         if commit {
-            reach.core.figures.operation("copies and offsets committed");
+            io.core.figures.operation("copies and offsets committed");
             self.settle(true);
             self.positions.append(&mut self.taken);
             self.state = State::Ready;
         } else {
-            reach.core.figures.operation("copies and offsets aborted");
+            io.core.figures.operation("copies and offsets aborted");
             self.state = State::Locating;
         }
         self.begin_as(next);
@@ -495,30 +500,31 @@ impl Copier {
         self.drop_open();
     }
 
-    fn refused(&mut self, answer: &Answer, reach: &mut Reach<'_>) {
-        let code = match answer {
-            Answer::Refused(failure) => Some(failure.code),
+    fn refused(&mut self, reply: &Reply, io: &mut ClientIo<'_>) {
+        let code = match reply {
+            Reply::Refused(failure) => Some(failure.code),
             _ => None,
         };
-        let is_retriable = answer.is_retriable() || answer.is_indeterminate();
+        let is_retriable = reply.is_retriable() || reply.is_indeterminate();
         match code {
             Some(ErrorCode::ProducerFenced | ErrorCode::InvalidProducerId) => {
-                reach.core.figures.operation("copiers fenced");
-                self.begin_anew(None);
+                io.core.figures.operation("copiers fenced");
+                self.restart(None);
                 if !self.is_draining {
-                    // The supervisor takes its time: the other one is to get somewhere.
-                    self.sleeps_until_us = reach.core.now_us() + reach.core.draw(0, 4 * SECOND);
+                    // The restart is delayed, so that the other copier of the pair can make
+                    // progress.
+                    self.sleeps_until_us = io.core.now_us() + io.core.draw(0, 4 * SECOND);
                 } else if self.is_spare {
                     self.state = State::Retired;
                 }
             }
-            Some(ErrorCode::TransactionAborted) => self.begin_anew(self.identity),
+            Some(ErrorCode::TransactionAborted) => self.restart(self.identity),
             _ if is_retriable => {
-                self.refresh(reach);
+                self.refresh(io);
                 let client = self.caller.id;
-                reach.core.after(REFRESH_US, Event::Client { client, timer: 0 });
+                io.core.after(REFRESH_US, Event::Client { client, timer: 0 });
             }
-            // Nothing of a transaction has failed.
+            // A failed offset fetch does not affect any transaction.
             _ if matches!(self.state, State::Locating) => {}
             _ => match self.state {
                 State::Open { .. } | State::Offering => {
@@ -528,7 +534,7 @@ impl Copier {
                     self.settle(false);
                     self.state = State::Ending { commit: false };
                 }
-                _ => self.begin_anew(None),
+                _ => self.restart(None),
             },
         }
     }

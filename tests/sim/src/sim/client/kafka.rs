@@ -1,4 +1,4 @@
-//! Requests and their answers in Kafka's protocol.
+//! Encodes requests and decodes responses in the Kafka protocol.
 
 pub(in crate::sim) mod records;
 pub(in crate::sim) mod session;
@@ -57,7 +57,7 @@ pub(super) fn encode(client: ClientId, correlation: Correlation, request: &Kafka
     }
 }
 
-/// The responses that a broker has written at once, without their lengths.
+/// Splits a broker's message into its responses, without their length prefixes.
 pub(in crate::sim) fn responses(mut bytes: Bytes) -> impl Iterator<Item = (Correlation, Bytes)> {
     std::iter::from_fn(move || {
         let length = bytes.try_get_u32().ok()?;
@@ -98,20 +98,19 @@ pub(super) fn decode(request: &KafkaRequest, bytes: Bytes) -> Result<Response, F
             Ok(Response::Done)
         }
         KafkaRequest::CommitOffsets(_) => {
-            let answer: OffsetCommitResponse = response(COMMIT, bytes);
-            let codes: Vec<_> =
-                answer.topics[0].partitions.iter().map(|it| it.error_code).collect();
-            // The refusal of a whole commit stands at each of its partitions.
+            let reply: OffsetCommitResponse = response(COMMIT, bytes);
+            let codes: Vec<_> = reply.topics[0].partitions.iter().map(|it| it.error_code).collect();
+            // If the whole commit is refused, the response repeats the error for each partition.
             if codes.iter().all(|code| *code == codes[0]) {
                 check(codes[0])?;
             }
             Ok(Response::Committed(codes.into_iter().map(outcome).collect()))
         }
         KafkaRequest::FetchOffsets(request) => {
-            let answer: OffsetFetchResponse = response(FETCH_OFFSETS, bytes);
-            check(answer.error_code)?;
+            let reply: OffsetFetchResponse = response(FETCH_OFFSETS, bytes);
+            check(reply.error_code)?;
             let asked = request.partitions.iter().flatten();
-            let found = asked.zip(&answer.topics[0].partitions).map(|(asked, found)| {
+            let found = asked.zip(&reply.topics[0].partitions).map(|(asked, found)| {
                 assert_eq!(found.partition_index, index(*asked), "offsets come in the order asked");
                 let offset = u64::try_from(found.committed_offset).ok();
                 (*asked, outcome(found.error_code).map(|()| offset))
@@ -122,7 +121,7 @@ pub(super) fn decode(request: &KafkaRequest, bytes: Bytes) -> Result<Response, F
 }
 
 pub(super) fn index(partition: TopicPartition) -> i32 {
-    i32::try_from(partition.partition).expect("a few")
+    i32::try_from(partition.partition).expect("the number is small")
 }
 
 fn commit(request: &CommitOffsetsRequest) -> OffsetCommitRequest {
@@ -166,14 +165,14 @@ fn response<R: Decodable + HeaderVersion>(version: i16, mut bytes: Bytes) -> R {
     let header = ResponseHeader::decode(&mut bytes, R::header_version(version));
     let response = header.and_then(|_| R::decode(&mut bytes, version));
     assert!(bytes.is_empty(), "a response ends with its last field");
-    response.expect("a broker's answer can be decoded")
+    response.expect("a broker's response can be decoded")
 }
 
 fn check(code: i16) -> Result<(), Failure> {
     outcome(code).map_err(|ours| Failure::new(ours, format!("Kafka's code {code}")))
 }
 
-/// Our code for which the broker sends this one of Kafka's.
+/// Maps a Kafka error code back to the native code for which the broker sends it.
 fn outcome(code: i16) -> Result<(), ErrorCode> {
     match ResponseError::try_from_code(code) {
         None => Ok(()),

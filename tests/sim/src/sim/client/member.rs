@@ -14,8 +14,9 @@ use tidemark_protocol::{
 };
 
 use super::{
-    ANSWER_US, Answer, ClientId, Correlation, Protocol, REFRESH_US, Reach, Request, Response,
-    share::{Heard, Share},
+    ClientId, ClientIo, Correlation, Protocol, REFRESH_US, RESPONSE_TIMEOUT_US, Reply, Request,
+    Response,
+    share::{Handled, Share},
 };
 use crate::sim::{
     core::{Core, Event, MS, Micros},
@@ -24,34 +25,37 @@ use crate::sim::{
     trace::Who,
 };
 
-/// Timer: the next look.
+/// The timer for the member's next step.
 const NEXT: u64 = 1;
-const LOOK_US: Micros = 40 * MS;
-/// How long an answer is waited for before another connection is tried.
-const PATIENCE_US: Micros = 500 * MS;
-/// Partitions are given up within this. Longer than a session: who is paused for so long has none any more.
+const STEP_INTERVAL_US: Micros = 40 * MS;
+/// How long the member waits for a heartbeat response before it tries another connection.
+const TIMEOUT_US: Micros = 500 * MS;
+/// The rebalance timeout. It exceeds the session timeout, so a member that is paused for this long
+/// has also lost its session.
 const REBALANCE_MS: u32 = 5_000;
 
-/// What the oracles are told.
+/// An event of a group member that the oracles check.
 #[derive(Clone, Debug)]
 pub enum GroupEvent {
-    /// It may consume this from now on, until then at most.
+    /// The member may consume this partition from now until `until_us`.
     Claims { partition: TopicPartition, until_us: Micros },
-    /// It consumes this no more.
+    /// The member has stopped consuming this partition.
     Drops { partition: TopicPartition },
-    /// A commit that was sent then; `is_known`: it was acknowledged now, otherwise its outcome is unknown.
+    /// A commit that was sent at `sent_us`. If `is_known`, it has just been acknowledged; otherwise
+    /// its outcome is unknown.
     Committed { partition: TopicPartition, offset: Offset, sent_us: Micros, is_known: bool },
-    /// Commits that were sent then, in this epoch or generation, were accepted, by whomever.
+    /// The coordinator has accepted a commit that was sent at `sent_us` in this epoch or
+    /// generation.
     Accepted { epoch: i32, sent_us: Micros },
-    /// What is committed, by an answer to a question that was asked then.
+    /// The result of an offset fetch that was sent at `sent_us`.
     Fetched { partition: TopicPartition, offset: Option<Offset>, sent_us: Micros },
-    /// Records that its application was given.
-    Handed { partition: TopicPartition, from: Offset, end: Offset },
-    /// It has this in a generation of a group whose members assign.
+    /// Records that were delivered to the application.
+    Delivered { partition: TopicPartition, from: Offset, end: Offset },
+    /// The member's assignment in a generation of a classic group.
     Assigned { generation: i32, partitions: BTreeSet<TopicPartition> },
 }
 
-/// A heartbeat that has no answer yet.
+/// A heartbeat that has no response yet.
 #[derive(Debug)]
 struct Beat {
     correlation: Correlation,
@@ -59,21 +63,23 @@ struct Beat {
     sent_us: Micros,
 }
 
-/// One member.
+/// A member that uses the new group protocol.
 #[derive(Debug)]
 pub struct Member {
     share: Share,
-    /// Counts the processes.
-    life: u64,
+    /// Counts the member's restarts.
+    incarnation: u64,
     epoch: i32,
     sequence: u64,
     told: BTreeSet<TopicPartition>,
-    /// What it has consumed, up to where: its application may commit that late.
+    /// The last positions in partitions that it has given up. The application may still commit
+    /// them.
     left: BTreeMap<TopicPartition, Offset>,
-    /// It comes and goes all the time, and what it has sent may come late.
-    pub is_restless: bool,
-    /// The last heartbeat was answered.
-    is_heard: bool,
+    /// Whether the member restarts frequently and breaks its connections, so that its requests may
+    /// arrive late.
+    pub restarts_often: bool,
+    /// Whether the last heartbeat got a response.
+    is_heartbeat_acknowledged: bool,
     ends_at_us: Option<Micros>,
     next_beat_us: Micros,
     paused_until_us: Micros,
@@ -92,13 +98,13 @@ impl Member {
         core.after(core.now_us().max(MS), Event::Client { client: id, timer: NEXT });
         Self {
             share: Share::new(id, (group, Protocol::Native), nodes, max_bytes),
-            life: 0,
+            incarnation: 0,
             epoch: JOIN_EPOCH,
             sequence: 0,
             told: BTreeSet::new(),
             left: BTreeMap::new(),
-            is_restless: false,
-            is_heard: false,
+            restarts_often: false,
+            is_heartbeat_acknowledged: false,
             ends_at_us: None,
             next_beat_us: 0,
             paused_until_us: 0,
@@ -111,117 +117,118 @@ impl Member {
         &self.share.group
     }
 
-    /// What it is called in its group.
+    /// The member id.
     pub fn name(&self) -> String {
-        format!("member-{}-{}", self.share.caller.id, self.life)
+        format!("member-{}-{}", self.share.caller.id, self.incarnation)
     }
 
     fn member(&self) -> GroupMember {
         GroupMember { member: self.name(), epoch: self.epoch, instance: None }
     }
 
-    /// Reads as much as it is given from now on.
-    pub fn hurry(&mut self) {
-        self.share.hurry();
+    /// Raises the fetch size, so that the member catches up quickly after the faults.
+    pub fn speed_up(&mut self) {
+        self.share.speed_up();
     }
 
-    /// What it has been told and has done since the last time.
+    /// Takes the events that have occurred since the last call, for the oracles.
     pub fn take_events(&mut self) -> Vec<GroupEvent> {
         std::mem::take(&mut self.share.events)
     }
 
-    /// Offsets that it has sent for a partition, and has no answer to.
+    /// The offsets of a partition's commits that have no response yet.
     pub fn pending(&self, partition: TopicPartition) -> Vec<Offset> {
         self.share.pending(partition)
     }
 
-    /// What it has, if it is in its group and has nothing to give up.
+    /// The member's assignment, if it has joined and consumes exactly those partitions.
     pub fn settled(&self) -> Option<&BTreeSet<TopicPartition>> {
         let is_it = self.share.positions.keys().eq(self.told.iter());
         (self.epoch > JOIN_EPOCH && is_it).then_some(&self.told)
     }
 
-    pub fn deliver(&mut self, delivery: Delivery, reach: &mut Reach<'_>) {
-        for (correlation, answer) in self.share.caller.take_in(delivery, reach) {
-            self.answered(correlation, &answer, reach);
+    pub fn deliver(&mut self, delivery: Delivery, io: &mut ClientIo<'_>) {
+        for (correlation, reply) in self.share.caller.receive(delivery, io) {
+            self.on_reply(correlation, &reply, io);
         }
     }
 
-    pub fn timer(&mut self, timer: u64, reach: &mut Reach<'_>) {
-        for (correlation, answer) in self.share.caller.overdue(reach) {
-            self.answered(correlation, &answer, reach);
+    pub fn timer(&mut self, timer: u64, io: &mut ClientIo<'_>) {
+        for (correlation, reply) in self.share.caller.overdue(io) {
+            self.on_reply(correlation, &reply, io);
         }
         if timer == NEXT {
-            let pause_us = reach.core.draw(MS, LOOK_US);
-            reach.core.after(pause_us, Event::Client { client: self.share.caller.id, timer: NEXT });
-            self.look(reach);
+            let pause_us = io.core.draw(MS, STEP_INTERVAL_US);
+            io.core.after(pause_us, Event::Client { client: self.share.caller.id, timer: NEXT });
+            self.next_step(io);
         }
     }
 
-    fn look(&mut self, reach: &mut Reach<'_>) {
-        let now_us = reach.core.now_us();
+    fn next_step(&mut self, io: &mut ClientIo<'_>) {
+        let now_us = io.core.now_us();
         if now_us < self.paused_until_us {
             return;
         }
         if self.paused_until_us > 0 {
-            // It goes on with what it was about to do before it looks at the time.
+            // After a pause the member commits first, before it notices that its session has
+            // expired.
             self.paused_until_us = 0;
-            self.commit(reach);
+            self.commit(io);
         }
         if self.ends_at_us.is_some_and(|at_us| now_us >= at_us) {
             self.lose();
         }
         self.take_told();
         if !self.is_done {
-            self.misbehave(reach);
+            self.misbehave(io);
         }
-        if self.share.caller.is_stale(reach) {
-            self.share.refresh(reach);
+        if self.share.caller.is_stale(io) {
+            self.share.refresh(io);
         }
         if now_us >= self.next_beat_us {
-            self.beat(reach);
+            self.beat(io);
         }
-        self.share.locate(Some(self.member()), reach);
-        self.share.read(reach);
-        if !self.is_done && reach.core.chance(150) {
-            self.commit(reach);
+        self.share.locate(Some(self.member()), io);
+        self.share.read(io);
+        if !self.is_done && io.core.chance(150) {
+            self.commit(io);
         }
     }
 
-    fn misbehave(&mut self, reach: &mut Reach<'_>) {
-        let now_us = reach.core.now_us();
-        match reach.core.draw(0, if self.is_restless { 150 } else { 1_500 }) {
+    fn misbehave(&mut self, io: &mut ClientIo<'_>) {
+        let now_us = io.core.now_us();
+        match io.core.draw(0, if self.restarts_often { 150 } else { 1_500 }) {
             0 => {
-                reach.core.figures.fault("members killed");
-                self.begin_anew(now_us + reach.core.draw(MS, 1_000 * MS));
+                io.core.figures.fault("members killed");
+                self.restart(now_us + io.core.draw(MS, 1_000 * MS));
             }
             1 => {
-                reach.core.figures.operation("members left");
+                io.core.figures.operation("members left");
                 self.drop_all();
                 self.epoch = LEAVE_EPOCH;
-                self.beat(reach);
-                self.begin_anew(now_us + reach.core.draw(MS, 1_000 * MS));
+                self.beat(io);
+                self.restart(now_us + io.core.draw(MS, 1_000 * MS));
             }
             2..5 => {
-                reach.core.figures.fault("members paused");
-                self.paused_until_us = now_us + reach.core.draw(500 * MS, 5_000 * MS);
+                io.core.figures.fault("members paused");
+                self.paused_until_us = now_us + io.core.draw(500 * MS, 5_000 * MS);
             }
             _ => {}
         }
     }
 
-    /// Another process, which knows nothing.
-    fn begin_anew(&mut self, at_us: Micros) {
+    /// Replaces the member with a new process that has no state and starts at `at_us`.
+    fn restart(&mut self, at_us: Micros) {
         self.drop_all();
         self.share.forget();
         self.beat = None;
-        self.life += 1;
+        self.incarnation += 1;
         self.left.clear();
         (self.epoch, self.sequence, self.ends_at_us) = (JOIN_EPOCH, 0, None);
         self.next_beat_us = at_us;
     }
 
-    /// Everything it had is over; it joins again.
+    /// Gives up all partitions and prepares to rejoin.
     fn lose(&mut self) {
         self.drop_all();
         (self.epoch, self.ends_at_us, self.next_beat_us) = (JOIN_EPOCH, None, 0);
@@ -232,7 +239,8 @@ impl Member {
         self.take_told();
     }
 
-    /// Consumes what it was told to, and nothing else. The coordinator that told it must know at once.
+    /// Starts and stops consuming partitions to match the assignment. A revocation is reported to
+    /// the coordinator with an immediate heartbeat.
     fn take_told(&mut self) {
         let Self { share, told, left, .. } = self;
         let Share { positions, events, .. } = share;
@@ -254,10 +262,10 @@ impl Member {
         }
     }
 
-    fn beat(&mut self, reach: &mut Reach<'_>) {
+    fn beat(&mut self, io: &mut ClientIo<'_>) {
         let is_leave = self.epoch == LEAVE_EPOCH;
         self.sequence += 1;
-        self.is_heard = false;
+        self.is_heartbeat_acknowledged = false;
         let is_joining = self.epoch == JOIN_EPOCH;
         let owned: BTreeSet<_> = self.share.positions.keys().chain(&self.told).copied().collect();
         let subscription = GroupSubscription { topics: vec![LEDGER.to_owned()], regex: None };
@@ -276,73 +284,76 @@ impl Member {
             missed_processing_deadline: false,
             wait_ms: 0,
         };
-        let now_us = reach.core.now_us();
-        // Who asks again listens to no earlier answer, and goes over another connection if it waited for too long.
+        let now_us = io.core.now_us();
+        // A new heartbeat supersedes the previous one. If that one has timed out, its connection is
+        // closed.
         if let Some(earlier) = self.beat.take()
-            && now_us >= earlier.sent_us + PATIENCE_US
+            && now_us >= earlier.sent_us + TIMEOUT_US
         {
-            for (correlation, answer) in self.share.caller.give_up(earlier.correlation, reach) {
-                self.answered(correlation, &answer, reach);
+            for (correlation, reply) in self.share.caller.give_up(earlier.correlation, io) {
+                self.on_reply(correlation, &reply, io);
             }
         }
-        // Until it is answered; an answer that does not come is asked for again, on whatever connection there is then.
+        // The heartbeat is repeated at this time, unless a response schedules the next one first.
         self.next_beat_us = now_us + 600 * MS;
         let request = Request::Heartbeat(heartbeat);
-        let Some(correlation) = self.share.ask(request, ANSWER_US, reach) else { return };
+        let Some(correlation) = self.share.ask(request, RESPONSE_TIMEOUT_US, io) else { return };
         self.beat = Some(Beat { correlation, is_leave, sent_us: now_us });
-        if is_joining && reach.core.chance(200) {
-            // A join says that the member owns nothing, which is not true any more when it arrives.
-            reach.core.figures.fault("joins of members overtaken");
-            self.share.caller.abandon(correlation, reach.core.draw(300 * MS, 4_000 * MS), reach);
-        } else if self.is_restless && reach.core.chance(100) {
-            // It may arrive all the same, behind what goes over the next connection.
-            reach.core.figures.fault("connections of members broken");
-            self.share.caller.break_off(correlation, reach);
+        if is_joining && io.core.chance(200) {
+            // A delayed join claims that the member owns nothing, which is no longer true when it
+            // arrives.
+            io.core.figures.fault("joins of members overtaken");
+            self.share.caller.abandon(correlation, io.core.draw(300 * MS, 4_000 * MS), io);
+        } else if self.restarts_often && io.core.chance(100) {
+            // The heartbeat may still arrive, even after requests on the next connection.
+            io.core.figures.fault("connections of members broken");
+            self.share.caller.break_off(correlation, io);
         }
     }
 
-    fn commit(&mut self, reach: &mut Reach<'_>) {
-        // Only while it knows what it has: what a heartbeat under way gives it, it may commit for.
-        let left = if self.is_heard && reach.core.chance(300) {
+    fn commit(&mut self, io: &mut ClientIo<'_>) {
+        // It commits for revoked partitions only while no heartbeat is outstanding. That heartbeat
+        // might assign them again, which would make the commit valid.
+        let left = if self.is_heartbeat_acknowledged && io.core.chance(300) {
             std::mem::take(&mut self.left)
         } else {
             BTreeMap::new()
         };
-        self.share.commit(self.member(), left, reach);
+        self.share.commit(self.member(), left, io);
     }
 
-    fn answered(&mut self, correlation: Correlation, answer: &Answer, reach: &mut Reach<'_>) {
-        reach.core.note(Who::Client(self.share.caller.id), "member", [correlation, 0], || {
-            format!("{} {} at {}: {answer:?}", self.share.group, self.name(), self.epoch)
+    fn on_reply(&mut self, correlation: Correlation, reply: &Reply, io: &mut ClientIo<'_>) {
+        io.core.note(Who::Client(self.share.caller.id), "member", [correlation, 0], || {
+            format!("{} {} at {}: {reply:?}", self.share.group, self.name(), self.epoch)
         });
         let Some(Beat { is_leave, sent_us, .. }) =
             self.beat.take_if(|beat| beat.correlation == correlation)
         else {
-            if self.share.answered(correlation, answer, reach) == Heard::Refused {
-                self.look_again(reach);
+            if self.share.on_reply(correlation, reply, io) == Handled::Refused {
+                self.refresh_and_retry(io);
             }
             return;
         };
-        match answer {
-            Answer::Response(Response::Heartbeat(response)) => {
+        match reply {
+            Reply::Response(Response::Heartbeat(response)) => {
                 if !is_leave {
-                    self.beaten(response, sent_us, reach);
+                    self.on_heartbeat_response(response, sent_us, io);
                 }
             }
-            answer => self.refused(answer, reach),
+            reply => self.refused(reply, io),
         }
     }
 
-    fn beaten(
+    fn on_heartbeat_response(
         &mut self,
         response: &GroupHeartbeatResponse,
         sent_us: Micros,
-        reach: &mut Reach<'_>,
+        io: &mut ClientIo<'_>,
     ) {
-        let now_us = reach.core.now_us();
+        let now_us = io.core.now_us();
         let until_us = sent_us + u64::from(response.session_timeout_ms) * MS;
         if self.ends_at_us.is_some_and(|ends_at_us| ends_at_us <= now_us) || until_us <= now_us {
-            // Its session is over by its own count, whatever the answer says.
+            // The session has expired by the member's own clock, so the response no longer counts.
             return self.lose();
         }
         if self.epoch != JOIN_EPOCH && response.epoch < self.epoch {
@@ -350,7 +361,7 @@ impl Member {
         }
         self.ends_at_us = Some(self.ends_at_us.map_or(until_us, |at_us| at_us.max(until_us)));
         self.epoch = response.epoch;
-        self.is_heard = true;
+        self.is_heartbeat_acknowledged = true;
         if let Some(assignment) = &response.assignment {
             self.told = assignment.iter().copied().collect();
         }
@@ -359,24 +370,24 @@ impl Member {
             self.share.events.push(GroupEvent::Claims { partition: *partition, until_us });
         }
         self.next_beat_us = now_us + u64::from(response.heartbeat_interval_ms) * MS;
-        reach.core.figures.operation("heartbeats answered");
+        io.core.figures.operation("heartbeats answered");
     }
 
-    fn refused(&mut self, answer: &Answer, reach: &mut Reach<'_>) {
-        let code = match answer {
-            Answer::Refused(failure) => Some(failure.code),
+    fn refused(&mut self, reply: &Reply, io: &mut ClientIo<'_>) {
+        let code = match reply {
+            Reply::Refused(failure) => Some(failure.code),
             _ => None,
         };
         let is_out = matches!(code, Some(ErrorCode::UnknownMember | ErrorCode::FencedMemberEpoch));
         if is_out && self.epoch != JOIN_EPOCH {
-            reach.core.figures.happened("members put out");
+            io.core.figures.happened("members removed");
             return self.lose();
         }
-        self.look_again(reach);
+        self.refresh_and_retry(io);
     }
 
-    fn look_again(&mut self, reach: &mut Reach<'_>) {
-        self.share.refresh(reach);
-        self.next_beat_us = self.next_beat_us.min(reach.core.now_us() + REFRESH_US);
+    fn refresh_and_retry(&mut self, io: &mut ClientIo<'_>) {
+        self.share.refresh(io);
+        self.next_beat_us = self.next_beat_us.min(io.core.now_us() + REFRESH_US);
     }
 }

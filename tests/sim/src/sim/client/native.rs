@@ -78,39 +78,39 @@ pub(super) fn encode(correlation: Correlation, request: &Request, rack: Option<S
 
 pub(super) fn decode(request: &Request, frame: &Frame) -> Result<Response, Failure> {
     Ok(match request {
-        Request::Command(_) => answer::<ControllerCommandRequest>(frame).map(|_| Response::Done)?,
+        Request::Command(_) => reply::<ControllerCommandRequest>(frame).map(|_| Response::Done)?,
         Request::Metadata => {
-            let known = answer::<MetadataRequest>(frame)?;
+            let known = reply::<MetadataRequest>(frame)?;
             Response::Metadata(known.metadata_index, known.topics.into_iter().map(view).collect())
         }
         Request::Produce { .. } => {
             let ProduceReceipt { base_offset, leader_epoch, .. } =
-                answer::<ProduceRequest>(frame)?.partitions.remove(0)?;
+                reply::<ProduceRequest>(frame)?.partitions.remove(0)?;
             Response::Produce { base_offset, leader_epoch }
         }
         Request::Fetch { offset, .. } => Response::Fetch(fetched(*offset, frame)?),
         Request::LatestOffset(_) => {
             let ListedOffset { offset, leader_epoch, .. } =
-                answer::<ListOffsetsRequest>(frame)?.partitions.remove(0)?;
+                reply::<ListOffsetsRequest>(frame)?.partitions.remove(0)?;
             Response::LatestOffset { offset, leader_epoch }
         }
         Request::InitProducer(_) => {
-            Response::Producer(answer::<InitProducerIdRequest>(frame)?.producer)
+            Response::Producer(reply::<InitProducerIdRequest>(frame)?.producer)
         }
         Request::EndTransaction(_) => {
-            Response::Ended(answer::<EndTransactionRequest>(frame)?.producer)
+            Response::Ended(reply::<EndTransactionRequest>(frame)?.producer)
         }
         Request::OffsetsInTransaction(_) => {
-            committed(answer::<CommitTransactionalOffsetsRequest>(frame)?.partitions)
+            committed(reply::<CommitTransactionalOffsetsRequest>(frame)?.partitions)
         }
-        Request::Heartbeat(_) => Response::Heartbeat(answer::<GroupHeartbeatRequest>(frame)?),
-        Request::CommitOffsets(_) => committed(answer::<CommitOffsetsRequest>(frame)?.partitions),
+        Request::Heartbeat(_) => Response::Heartbeat(reply::<GroupHeartbeatRequest>(frame)?),
+        Request::CommitOffsets(_) => committed(reply::<CommitOffsetsRequest>(frame)?.partitions),
         Request::FetchOffsets(_) => {
-            let found = answer::<FetchOffsetsRequest>(frame)?.partitions;
+            let found = reply::<FetchOffsetsRequest>(frame)?.partitions;
             Response::Offsets(found.into_iter().map(group_offset).collect())
         }
         Request::DeleteOffsets(_) => {
-            answer::<DeleteOffsetsRequest>(frame).map(|_| Response::Done)?
+            reply::<DeleteOffsetsRequest>(frame).map(|_| Response::Done)?
         }
         Request::Registry(_) => {
             let response: Result<_, Failure> = frame.message().expect("a broker has encoded it");
@@ -134,14 +134,14 @@ fn frame_of(
     [&head.expect("requests are small"), payload].concat().into()
 }
 
-fn answer<R: message::Request>(frame: &Frame) -> Result<R::Response, Failure> {
+fn reply<R: message::Request>(frame: &Frame) -> Result<R::Response, Failure> {
     assert_eq!((frame.kind, frame.api), (FrameKind::Response, R::API.number()));
-    frame.message().expect("a broker's answer can be decoded")
+    frame.message().expect("a broker's response can be decoded")
 }
 
 fn fetched(offset: Offset, frame: &Frame) -> Result<Fetched, Failure> {
     let FetchedPartition { high_watermark, stable, .. } =
-        answer::<FetchRequest>(frame)?.partitions.remove(0)?;
+        reply::<FetchRequest>(frame)?.partitions.remove(0)?;
     Ok(Fetched::new(offset, frame.payload.clone(), high_watermark, stable))
 }
 

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 
 use tidemark_protocol::{Offset, TopicPartition, messages::ProducerIdentity};
 
-/// The place of a batch among those of its producer in its partition.
+/// The producer and sequence number of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Number {
     pub producer: ProducerIdentity,
-    /// Of the first record.
+    /// The sequence number of the first record.
     pub sequence: i32,
 }
 
-/// A batch that is written, as a broker says.
+/// A batch that a broker has acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub struct Written {
     pub partition: TopicPartition,
@@ -21,7 +21,7 @@ pub struct Written {
     pub offset: Offset,
 }
 
-/// How far a producer has counted.
+/// A producer's next sequence number in each partition.
 #[derive(Debug, Default)]
 pub(super) struct Numbers {
     identity: Option<ProducerIdentity>,
@@ -37,23 +37,24 @@ impl Numbers {
         self.identity = Some(identity);
     }
 
-    /// Everything is counted anew, as this producer.
+    /// Resets all sequence numbers for a new producer id or epoch.
     pub(super) fn begin_as(&mut self, identity: ProducerIdentity) {
         self.identity = Some(identity);
         self.next.clear();
     }
 
-    /// The number of the next batch, which has so many records.
+    /// Allocates the sequence numbers for a batch with this many records.
     pub(super) fn take(&mut self, partition: TopicPartition, records: u32) -> Option<Number> {
         let fresh = Number { producer: self.identity?, sequence: 0 };
         let next = self.next.entry(partition).or_insert(fresh);
         let number = *next;
-        next.sequence += i32::try_from(records).expect("a few");
+        next.sequence += i32::try_from(records).expect("the number is small");
         Some(number)
     }
 
-    /// A batch will not be sent again. If it was not written, the next batch takes its number. If that is unknown, its epoch
-    /// ends: counting begins anew in the next, in which nothing sent before can be written.
+    /// Abandons a batch. If it was certainly not written, the next batch reuses its sequence
+    /// number. Otherwise (`is_over`) the partition starts again at sequence 0 in the next epoch,
+    /// which fences the batches sent so far.
     pub(super) fn give_up(&mut self, partition: TopicPartition, number: Number, is_over: bool) {
         let Some(next) = self.next.get_mut(&partition) else { return };
         if next.producer != number.producer {

@@ -9,20 +9,20 @@ use bytes::Bytes;
 use tidemark_protocol::{ErrorCode, TopicPartition, messages::Acks};
 
 use super::{
-    Answer, Caller, Correlation, Reach, Request, Response,
+    Caller, ClientIo, Correlation, Reply, Request, Response,
     numbers::{Number, Written},
 };
 
-/// Most batches without an answer.
+/// The limit on batches without a response.
 pub(super) const IN_FLIGHT_MAX: u64 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Fresh,
     Asked(Correlation),
-    /// Refused as out of order, and some in front are not answered yet.
+    /// Refused as out of order, while some of its predecessors have no response yet.
     OutOfOrder,
-    /// To be sent again.
+    /// Refused, and to be sent again.
     Refused,
 }
 
@@ -34,22 +34,23 @@ struct Batch {
     state: State,
 }
 
-/// What an answer means to the producer.
+/// What a response means for the producer.
 #[derive(Debug)]
 pub(super) enum Outcome {
     Written(Written),
-    /// The batch is sent again by itself.
+    /// The pipeline resends the batch by itself.
     Again,
-    /// The producer decides.
+    /// The batch was refused, and the producer has to handle the error.
     Refused,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
-    /// In the order in which they were made.
+    /// The unacknowledged batches, oldest first.
     batches: Vec<Batch>,
-    /// Batches that were refused as out of order although everything in front of them was written: for the oracles.
-    pub(super) wronged: Vec<(TopicPartition, Number)>,
+    /// For the oracles: batches that were refused as out of order although all their predecessors
+    /// were written.
+    pub(super) falsely_out_of_order: Vec<(TopicPartition, Number)>,
 }
 
 impl Pipeline {
@@ -61,7 +62,8 @@ impl Pipeline {
         self.batches.is_empty()
     }
 
-    /// Forgets them: their answers are not waited for. What was sent is on its way.
+    /// Drops all batches and ignores their responses. Batches that were already sent may still be
+    /// written.
     pub(super) fn clear(&mut self) {
         self.batches.clear();
     }
@@ -70,12 +72,12 @@ impl Pipeline {
         self.batches.push(Batch { partition, number, bytes, state: State::Fresh });
     }
 
-    /// Sends what may be sent. `false`: a partition has no known leader.
+    /// Sends every batch that may be sent now. Returns false if a partition has no known leader.
     pub(super) fn send(
         &mut self,
         transactional_id: &str,
         caller: &mut Caller,
-        reach: &mut Reach<'_>,
+        io: &mut ClientIo<'_>,
     ) -> bool {
         for at in 0..self.batches.len() {
             let (front, rest) = self.batches.split_at_mut(at);
@@ -98,33 +100,30 @@ impl Pipeline {
                 batches: batch.bytes.clone(),
                 transactional_id: Some(transactional_id.to_owned()),
             };
-            batch.state = State::Asked(caller.ask(leader, request, reach));
+            batch.state = State::Asked(caller.ask(leader, request, io));
         }
         true
     }
 
-    /// Takes the answer to a batch; `None`: it is to something else.
-    pub(super) fn answered(
-        &mut self,
-        correlation: Correlation,
-        answer: &Answer,
-    ) -> Option<Outcome> {
+    /// Handles the response to a batch. Returns `None` if the response belongs to another request.
+    pub(super) fn on_reply(&mut self, correlation: Correlation, reply: &Reply) -> Option<Outcome> {
         let at = self.batches.iter().position(|it| it.state == State::Asked(correlation))?;
-        if let Answer::Response(Response::Produce { base_offset: offset, .. }) = *answer {
+        if let Reply::Response(Response::Produce { base_offset: offset, .. }) = *reply {
             let Batch { partition, number, .. } = self.batches.remove(at);
             let next = self.batches.iter_mut().find(|it| it.partition == partition);
             if let Some(next) = next.filter(|next| next.state == State::OutOfOrder) {
                 next.state = State::Refused;
-                self.wronged.push((partition, next.number));
+                self.falsely_out_of_order.push((partition, next.number));
             }
             return Some(Outcome::Written(Written { partition, number, offset }));
         }
         let (partition, number) = (self.batches[at].partition, self.batches[at].number);
         self.batches[at].state = State::Refused;
-        let is_out_of_order = matches!(answer, Answer::Refused(failure) if failure.code == ErrorCode::OutOfOrderSequence);
+        let is_out_of_order = matches!(reply, Reply::Refused(failure) if failure.code == ErrorCode::OutOfOrderSequence);
         let mut front = self.batches[..at].iter().filter(|it| it.partition == partition).peekable();
         if is_out_of_order && front.peek().is_some() {
-            // One that is being sent again was refused before this one arrived.
+            // A predecessor that is being resent had been refused before this batch arrived, so it
+            // explains the error.
             let may_have_come_first = |it: &Batch| match it.state {
                 State::Asked(asked) => asked < correlation,
                 State::OutOfOrder => true,
@@ -136,9 +135,9 @@ impl Pipeline {
             return Some(Outcome::Again);
         }
         if is_out_of_order {
-            self.wronged.push((partition, number));
+            self.falsely_out_of_order.push((partition, number));
         }
-        // Those behind were refused with good reason.
+        // This batch was not written, so the out-of-order errors of its successors were justified.
         for behind in self.batches[at..].iter_mut().filter(|it| it.partition == partition) {
             if behind.state == State::OutOfOrder {
                 behind.state = State::Refused;

@@ -13,32 +13,32 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Answer, Caller, ClientId, Correlation, REFRESH_US, Reach, Request, Response, named,
+    Caller, ClientId, ClientIo, Correlation, REFRESH_US, Reply, Request, Response, named,
     numbers::{Number, Numbers, Written},
 };
 use crate::{
-    history::{Action, History, OpId, Outcome, Repeats, Send, Value},
+    history::{Action, History, OpId, Outcome, Retries, Send, Value},
     sim::{
         core::{Core, Event, MS, Micros, SECOND},
-        network::Delivery as Parcel,
+        network::Delivery as Packet,
         shape::{KEYED, TRIMMED},
         trace::Who,
     },
 };
 
-/// How long a batch may be tried.
+/// How long a batch is retried.
 const DELIVERY_US: Micros = 6 * SECOND;
-/// Padding of a value, at most: some batches are larger than everything else together.
+/// The usual limit on the padding of a value. One batch in ten may have eight times as much.
 const PADDING_MAX: u64 = 600;
-/// Keys that are in use at one time.
+/// The number of keys that are in use at one time.
 const KEYS: u64 = 12;
-/// Keys of transactions: so few that most transactions soon have no record left.
+/// Transactions use so few keys that compaction soon removes all records of most of them.
 const TRANSACTIONAL_KEYS: u64 = 3;
-/// Timers: the next operation, and another try of what waits.
+/// The timers for the next send, and for retrying the waiting batches.
 const NEXT: u64 = 1;
 const AGAIN: u64 = 2;
 
-/// A batch on its way.
+/// A batch that has no final outcome yet.
 #[derive(Debug)]
 struct Sending {
     op: OpId,
@@ -47,21 +47,22 @@ struct Sending {
     deadline_us: Micros,
     maybe_written: bool,
     number: Option<Number>,
-    /// A broker does not know how its number goes on from those before: counting begins anew.
+    /// Whether a broker has rejected its sequence number or epoch, so that the producer must start
+    /// a new epoch.
     is_miscounted: bool,
-    /// `None`: it waits for its next try.
+    /// The outstanding request, or `None` while the batch waits for a retry.
     asked: Option<Correlation>,
 }
 
-/// One producer.
+/// A producer without transactions.
 #[derive(Debug)]
 pub struct Producer {
     caller: Caller,
-    /// Whether it repeats also what may have been written.
-    repeats: Repeats,
+    /// Whether and how it retries a batch that may have been written.
+    retries: Retries,
     numbers: Numbers,
     identifying: Option<Correlation>,
-    /// What brokers say is written, under which number: for the oracles.
+    /// For the oracles: the acknowledged batches with their sequence numbers.
     pub written: Vec<Written>,
     acks: Acks,
     think_us: Micros,
@@ -69,11 +70,13 @@ pub struct Producer {
     next_value: u64,
     sending: Vec<Sending>,
     refreshing: Option<Correlation>,
-    /// Values of acknowledged batches survive whatever happens in this run, by partition's topic.
+    /// Whether the producer has stopped sending new batches.
     pub is_done: bool,
-    /// Faults are over: what has no leader now is not tried. It would take seconds each time, which are missing elsewhere.
-    pub is_calm: bool,
-    /// It writes where what is old is not kept: records with keys, and removals of them. Those need not be kept for ever.
+    /// Set after the faults. The producer then skips partitions without a leader, because each
+    /// attempt would block it for seconds.
+    pub skips_leaderless: bool,
+    /// Whether it writes keyed records and tombstones to the topics with compaction or retention.
+    /// Those records need not survive.
     pub is_keeper: bool,
     survives: BTreeMap<String, bool>,
 }
@@ -83,93 +86,94 @@ impl Producer {
         core.after(core.now_us().max(MS), Event::Client { client: id, timer: NEXT });
         Self {
             caller: Caller::new(id, nodes),
-            repeats: match core.draw(0, 99) {
-                0..40 => Repeats::Numbered,
-                40..65 => Repeats::Blindly,
-                _ => Repeats::Never,
+            retries: match core.draw(0, 99) {
+                0..40 => Retries::Idempotent,
+                40..65 => Retries::NonIdempotent,
+                _ => Retries::Never,
             },
             numbers: Numbers::default(),
             identifying: None,
             written: Vec::new(),
             acks: if core.chance(800) { Acks::All } else { Acks::Leader },
             think_us,
-            window: usize::try_from(core.draw(1, 3)).expect("a few"),
+            window: usize::try_from(core.draw(1, 3)).expect("the number is small"),
             next_value: 0,
             sending: Vec::new(),
             refreshing: None,
             is_done: false,
-            is_calm: false,
+            skips_leaderless: false,
             is_keeper: false,
             survives: BTreeMap::new(),
         }
     }
 
-    /// Whether what this topic acknowledges survives everything that happens in this run.
+    /// Sets whether the acknowledged records of a topic must survive all faults of this run.
     pub fn expect(&mut self, topic: &str, survives: bool) {
         self.survives.insert(topic.to_owned(), survives);
     }
 
-    /// Batches on their way.
+    /// The number of batches that have no final outcome yet.
     pub fn pending(&self) -> usize {
         self.sending.len()
     }
 
-    pub fn deliver(&mut self, parcel: Parcel, history: &mut History, reach: &mut Reach<'_>) {
-        for (correlation, answer) in self.caller.take_in(parcel, reach) {
-            self.answered(correlation, answer, history, reach);
+    pub fn deliver(&mut self, packet: Packet, history: &mut History, io: &mut ClientIo<'_>) {
+        for (correlation, reply) in self.caller.receive(packet, io) {
+            self.on_reply(correlation, reply, history, io);
         }
     }
 
-    pub fn timer(&mut self, timer: u64, history: &mut History, reach: &mut Reach<'_>) {
-        for (correlation, answer) in self.caller.overdue(reach) {
-            self.answered(correlation, answer, history, reach);
+    pub fn timer(&mut self, timer: u64, history: &mut History, io: &mut ClientIo<'_>) {
+        for (correlation, reply) in self.caller.overdue(io) {
+            self.on_reply(correlation, reply, history, io);
         }
         match timer {
             NEXT => {
                 let client = self.caller.id;
-                let pause_us = reach.core.draw(self.think_us / 10, self.think_us);
-                reach.core.after(pause_us, Event::Client { client, timer: NEXT });
+                let pause_us = io.core.draw(self.think_us / 10, self.think_us);
+                io.core.after(pause_us, Event::Client { client, timer: NEXT });
                 if !self.is_done && self.sending.len() < self.window {
-                    self.begin(history, reach);
+                    self.begin(history, io);
                 }
             }
-            AGAIN => self.try_all(history, reach),
+            AGAIN => self.try_all(history, io),
             _ => {}
         }
     }
 
-    fn begin(&mut self, history: &mut History, reach: &mut Reach<'_>) {
-        if self.caller.is_stale(reach) {
-            self.refresh(reach);
+    fn begin(&mut self, history: &mut History, io: &mut ClientIo<'_>) {
+        if self.caller.is_stale(io) {
+            self.refresh(io);
         }
         let partitions = if self.is_keeper {
             [KEYED, TRIMMED].map(|name| self.caller.partitions_of(name)).concat()
         } else {
             self.caller.partitions()
         };
-        // One batch at a time to each: what is sent later is not to overtake what is repeated.
+        // Each partition has at most one batch in flight, so that a later batch cannot overtake a
+        // retry.
         let is_free = |id: &&TopicPartition| {
             self.sending.iter().all(|it| it.partition != **id)
-                && !(self.is_calm && self.caller.leader(**id).is_none())
+                && !(self.skips_leaderless && self.caller.leader(**id).is_none())
         };
         let free: Vec<_> = partitions.iter().filter(is_free).copied().collect();
         if free.is_empty() {
-            return self.refresh(reach);
+            return self.refresh(io);
         }
-        let partition = *reach.core.random.pick(&free);
-        if self.repeats == Repeats::Numbered && !self.numbers.has_identity() {
-            return self.identify(reach);
+        let partition = *io.core.random.pick(&free);
+        if self.retries == Retries::Idempotent && !self.numbers.has_identity() {
+            return self.identify(io);
         }
-        let count = reach.core.draw(1, 4);
+        let count = io.core.draw(1, 4);
         let values: Vec<Value> = (0..count).map(|at| self.value(at)).collect();
         self.next_value += count;
-        let is_numbered = self.repeats == Repeats::Numbered;
-        let records = u32::try_from(values.len()).expect("a few");
+        let is_numbered = self.retries == Retries::Idempotent;
+        let records = u32::try_from(values.len()).expect("the number is small");
         let number = is_numbered.then(|| self.numbers.take(partition, records)).flatten();
         let batch = if self.is_keeper {
-            build_keyed(&values, number, reach.core)
+            build_keyed(&values, number, io.core)
         } else {
-            build(&values, number, false, reach.core)
+            build(&values, number, false, io.core)
         };
         let topic = self.caller.topics.iter().find(|topic| topic.id == partition.topic_id);
         let name = topic.map(|topic| topic.name.as_str()).unwrap_or_default();
@@ -177,41 +181,41 @@ impl Producer {
         let send = Send {
             values,
             survives: survives && self.acks == Acks::All,
-            ..Send::durable(named(partition), 0, self.repeats)
+            ..Send::durable(named(partition), 0, self.retries)
         };
-        let op = history.invoke(self.caller.id, reach.core.now_us() * 1_000, Action::Send(send));
+        let op = history.invoke(self.caller.id, io.core.now_us() * 1_000, Action::Send(send));
         self.sending.push(Sending {
             op,
             partition,
             batch,
-            deadline_us: reach.core.now_us() + DELIVERY_US,
+            deadline_us: io.core.now_us() + DELIVERY_US,
             maybe_written: false,
             number,
             is_miscounted: false,
             asked: None,
         });
-        self.try_all(history, reach);
+        self.try_all(history, io);
     }
 
     fn value(&self, at: u64) -> Value {
         u64::from(self.caller.id) << 32 | (self.next_value + at)
     }
 
-    fn refresh(&mut self, reach: &mut Reach<'_>) {
+    fn refresh(&mut self, io: &mut ClientIo<'_>) {
         if self.refreshing.is_none() {
-            self.refreshing = Some(self.caller.refresh(reach));
+            self.refreshing = Some(self.caller.refresh(io));
         }
     }
 
-    fn identify(&mut self, reach: &mut Reach<'_>) {
+    fn identify(&mut self, io: &mut ClientIo<'_>) {
         if self.identifying.is_none() {
-            self.identifying = Some(self.caller.ask_anybody(Request::InitProducer(None), reach));
+            self.identifying = Some(self.caller.ask_any_node(Request::InitProducer(None), io));
         }
     }
 
-    /// Sends whatever waits and has a leader; gives up what has waited for too long.
-    fn try_all(&mut self, history: &mut History, reach: &mut Reach<'_>) {
-        let now_us = reach.core.now_us();
+    /// Sends each waiting batch whose partition has a leader, and fails those that have timed out.
+    fn try_all(&mut self, history: &mut History, io: &mut ClientIo<'_>) {
+        let now_us = io.core.now_us();
         let mut stale = false;
         for sending in self.sending.iter_mut().filter(|sending| sending.asked.is_none()) {
             let Some((leader, leader_epoch)) = self.caller.leader(sending.partition) else {
@@ -229,98 +233,98 @@ impl Producer {
                 batches: sending.batch.clone(),
                 transactional_id: None,
             };
-            sending.asked = Some(self.caller.ask(leader, request, reach));
+            sending.asked = Some(self.caller.ask(leader, request, io));
         }
         let over = |sending: &Sending| sending.asked.is_none() && now_us >= sending.deadline_us;
         let (over, rest) = std::mem::take(&mut self.sending).into_iter().partition(over);
         self.sending = rest;
         for sending in over {
-            self.end(&sending, history, reach);
+            self.end(&sending, history, io);
         }
         if stale {
-            self.refresh(reach);
+            self.refresh(io);
         }
     }
 
-    fn answered(
+    fn on_reply(
         &mut self,
         correlation: Correlation,
-        answer: Answer,
+        reply: Reply,
         history: &mut History,
-        reach: &mut Reach<'_>,
+        io: &mut ClientIo<'_>,
     ) {
         if self.refreshing == Some(correlation) {
             self.refreshing = None;
-            if let Answer::Response(Response::Metadata(index, topics)) = answer {
-                self.caller.learn(index, topics, reach);
+            if let Reply::Response(Response::Metadata(index, topics)) = reply {
+                self.caller.learn(index, topics, io);
             }
             let client = self.caller.id;
-            let pause_us = reach.core.draw(MS, REFRESH_US);
-            reach.core.after(pause_us, Event::Client { client, timer: AGAIN });
+            let pause_us = io.core.draw(MS, REFRESH_US);
+            io.core.after(pause_us, Event::Client { client, timer: AGAIN });
             return;
         }
         if self.identifying.take_if(|it| *it == correlation).is_some() {
-            if let Answer::Response(Response::Producer(identity)) = answer {
+            if let Reply::Response(Response::Producer(identity)) = reply {
                 self.numbers.identify(identity);
             }
             return;
         }
         let mine = self.sending.iter().position(|sending| sending.asked == Some(correlation));
         let Some(at) = mine else { return };
-        if let Answer::Response(Response::Produce { base_offset: offset, leader_epoch: epoch }) =
-            answer
+        if let Reply::Response(Response::Produce { base_offset: offset, leader_epoch: epoch }) =
+            reply
         {
             let sending = self.sending.remove(at);
             if let Some(number) = sending.number.filter(|_| self.acks == Acks::All) {
                 self.written.push(Written { partition: sending.partition, number, offset });
             }
-            history.acknowledge(sending.op, reach.core.now_us() * 1_000, offset, epoch);
-            reach.core.figures.operation("produce ok");
+            history.acknowledge(sending.op, io.core.now_us() * 1_000, offset, epoch);
+            io.core.figures.operation("produce ok");
             let who = Who::Client(self.caller.id);
-            reach.core.note(who, "acked", [offset, u64::from(epoch)], || {
+            io.core.note(who, "acked", [offset, u64::from(epoch)], || {
                 format!("{} at {offset} in epoch {epoch}", sending.partition)
             });
             return;
         }
         let sending = &mut self.sending[at];
         sending.asked = None;
-        let indeterminate = answer.is_indeterminate();
+        let indeterminate = reply.is_indeterminate();
         sending.maybe_written |= indeterminate;
-        reach.core.note(Who::Client(self.caller.id), "not acked", [0, 0], || {
-            format!("{}: {answer:?}", sending.partition)
+        io.core.note(Who::Client(self.caller.id), "not acked", [0, 0], || {
+            format!("{}: {reply:?}", sending.partition)
         });
-        sending.is_miscounted |= sending.number.is_some() && is_about_numbers(&answer);
-        let may_repeat = !indeterminate || self.repeats != Repeats::Never;
-        if answer.is_retriable() && may_repeat && !sending.is_miscounted {
+        sending.is_miscounted |= sending.number.is_some() && is_about_numbers(&reply);
+        let may_repeat = !indeterminate || self.retries != Retries::Never;
+        if reply.is_retriable() && may_repeat && !sending.is_miscounted {
             if sending.maybe_written {
-                reach.core.figures.fault("requests repeated blindly");
+                io.core.figures.fault("requests repeated blindly");
             }
-            self.refresh(reach);
+            self.refresh(io);
             return;
         }
         let sending = self.sending.remove(at);
-        self.end(&sending, history, reach);
+        self.end(&sending, history, io);
     }
 
-    fn end(&mut self, sending: &Sending, history: &mut History, reach: &mut Reach<'_>) {
+    fn end(&mut self, sending: &Sending, history: &mut History, io: &mut ClientIo<'_>) {
         if let Some(number) = sending.number {
             let is_over = sending.maybe_written || sending.is_miscounted;
             self.numbers.give_up(sending.partition, number, is_over);
         }
         let outcome = if sending.maybe_written { Outcome::Info } else { Outcome::Fail };
-        history.complete(sending.op, reach.core.now_us() * 1_000, outcome);
+        history.complete(sending.op, io.core.now_us() * 1_000, outcome);
         let name = if sending.maybe_written { "produce unknown" } else { "produce failed" };
-        reach.core.figures.operation(name);
+        io.core.figures.operation(name);
     }
 }
 
-/// Whether a broker does not know how the number goes on from those before.
-pub(super) fn is_about_numbers(answer: &Answer) -> bool {
-    let Answer::Refused(failure) = answer else { return false };
+/// Whether a broker has rejected the batch's sequence number or epoch.
+pub(super) fn is_about_numbers(reply: &Reply) -> bool {
+    let Reply::Refused(failure) = reply else { return false };
     matches!(failure.code, ErrorCode::OutOfOrderSequence | ErrorCode::InvalidProducerEpoch)
 }
 
-/// A batch of these values.
+/// Builds a batch with these values.
 pub(super) fn build(
     values: &[Value],
     number: Option<Number>,
@@ -339,9 +343,9 @@ pub(super) fn build(
         let mut bytes = value.to_be_bytes().to_vec();
         let padding = usize::try_from(core.draw(0, padding)).expect("a few bytes");
         bytes.resize(8 + padding, 0xa5);
-        // Some producers take microseconds for milliseconds.
+        // Some producers mistakenly send timestamps in microseconds.
         let unit = if core.now_ms().is_multiple_of(50) { 1000 } else { 1 };
-        // Transactions may go to a compacted topic.
+        // Transactional records have keys, because they may go to a compacted topic.
         let key = [(value % TRANSACTIONAL_KEYS).to_le_bytes()[0]];
         let key = is_transactional.then_some(&key[..]);
         builder.push(timestamp_ms(core) * unit, key, Some(&bytes), &[]);
@@ -349,16 +353,19 @@ pub(super) fn build(
     builder.build().expect("a few small records are a batch")
 }
 
-/// A batch of these values, each for one of a few keys, or of removals of these.
+/// Builds a batch in which each record has one of a few keys, and either a value or a tombstone.
 fn build_keyed(values: &[Value], number: Option<Number>, core: &mut Core) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
     if let Some(Number { producer, sequence }) = number {
         builder.set_producer(producer.producer_id, producer.epoch, sequence);
     }
     for value in values {
-        // Keys go out of use, so that a removal that a replica has missed is not overwritten.
+        // Keys go out of use over time, so that a tombstone that a replica has missed is not
+        // overwritten.
         let key = (core.now_us() / SECOND + core.draw(0, KEYS - 1)).to_be_bytes();
-        let bytes = value.to_be_bytes().repeat(usize::try_from(core.draw(1, 40)).expect("a few"));
+        let bytes = value
+            .to_be_bytes()
+            .repeat(usize::try_from(core.draw(1, 40)).expect("the number is small"));
         let is_removal = core.chance(200);
         builder.push(timestamp_ms(core), Some(&key), (!is_removal).then_some(&bytes), &[]);
     }
@@ -366,5 +373,5 @@ fn build_keyed(values: &[Value], number: Option<Number>, core: &mut Core) -> Byt
 }
 
 fn timestamp_ms(core: &Core) -> i64 {
-    i64::try_from(super::super::world::EPOCH_MS + core.now_ms()).expect("not so far in the future")
+    i64::try_from(super::super::world::EPOCH_MS + core.now_ms()).expect("the time fits in an i64")
 }

@@ -6,10 +6,10 @@ use tidemark_protocol::{NodeId, TopicPartition};
 
 use crate::sim::core::Core;
 
-/// So many of a thousand consumers and readers name a rack.
+/// This many of a thousand consumers and readers have a rack.
 const RACKS_PER_MILLE: u64 = 500;
-/// So many of a thousand of their fetches try the node in their rack unasked, in sync or not. The
-/// native client does that by its metadata, which may be stale.
+/// This many of a thousand of their fetches go to the node in their rack without a redirect,
+/// whether or not it is in sync. The native client does the same when its metadata is stale.
 const TRIES_PER_MILLE: u64 = 250;
 
 /// The rack of a node.
@@ -17,13 +17,14 @@ pub fn rack_name(node: NodeId) -> String {
     format!("rack-{node}")
 }
 
-/// The default names no rack, and reads from leaders.
+/// A consumer's rack. The default has none, and reads from leaders.
 #[derive(Debug, Default)]
 pub(super) struct Rack {
     /// The node whose rack the client is in.
     near: Option<NodeId>,
-    /// Unlike real clients, it stays with a replica until that refuses it, so that a follower which
-    /// keeps consumers without serving them fails the liveness checks.
+    /// The replica to fetch each partition from. Unlike real clients, this one stays with a replica
+    /// until it gets an error, so a follower that keeps consumers without serving them fails the
+    /// liveness checks.
     preferred: BTreeMap<TopicPartition, NodeId>,
 }
 
@@ -63,7 +64,7 @@ impl Rack {
         self.preferred.extend(to.map(|to| (partition, to)));
     }
 
-    /// The next fetch goes to the leader.
+    /// Sends the partition's next fetch to the leader.
     pub(super) fn failed(&mut self, partition: TopicPartition) {
         self.preferred.remove(&partition);
     }

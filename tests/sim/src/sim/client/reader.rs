@@ -11,7 +11,7 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Answer, Caller, ClientId, Correlation, Fetched, Reach, Request, Response, draw_wait_ms,
+    Caller, ClientId, ClientIo, Correlation, Fetched, Reply, Request, Response, draw_wait_ms,
 };
 use crate::{
     oracle::{Verdict, violation},
@@ -22,11 +22,11 @@ use crate::{
     },
 };
 
-/// Timer: the next look.
+/// The timer for the reader's next step.
 const NEXT: u64 = 1;
-const LOOK_US: Micros = 60 * MS;
+const STEP_INTERVAL_US: Micros = 60 * MS;
 
-/// One reader.
+/// A `read_committed` consumer.
 #[derive(Debug)]
 pub struct Reader {
     caller: Caller,
@@ -35,7 +35,7 @@ pub struct Reader {
     fetching: Option<(Correlation, TopicPartition)>,
     refreshing: Option<Correlation>,
     turn: usize,
-    /// Batches that counted: for the oracles.
+    /// For the oracles: the batches that were delivered to the application.
     pub read: Vec<(TopicPartition, BatchHeader)>,
 }
 
@@ -53,31 +53,31 @@ impl Reader {
         }
     }
 
-    /// How far it has read.
+    /// The next offset to fetch from a partition.
     pub fn position(&self, partition: TopicPartition) -> Offset {
         self.positions.get(&partition).copied().unwrap_or(0)
     }
 
-    pub fn deliver(&mut self, delivery: Delivery, reach: &mut Reach<'_>) -> Verdict {
-        for (correlation, answer) in self.caller.take_in(delivery, reach) {
-            self.answered(correlation, answer, reach)?;
+    pub fn deliver(&mut self, delivery: Delivery, io: &mut ClientIo<'_>) -> Verdict {
+        for (correlation, reply) in self.caller.receive(delivery, io) {
+            self.on_reply(correlation, reply, io)?;
         }
         Ok(())
     }
 
-    pub fn timer(&mut self, timer: u64, reach: &mut Reach<'_>) -> Verdict {
-        for (correlation, answer) in self.caller.overdue(reach) {
-            self.answered(correlation, answer, reach)?;
+    pub fn timer(&mut self, timer: u64, io: &mut ClientIo<'_>) -> Verdict {
+        for (correlation, reply) in self.caller.overdue(io) {
+            self.on_reply(correlation, reply, io)?;
         }
         if timer == NEXT {
-            let pause_us = reach.core.draw(MS, LOOK_US);
-            reach.core.after(pause_us, Event::Client { client: self.caller.id, timer: NEXT });
-            self.look(reach);
+            let pause_us = io.core.draw(MS, STEP_INTERVAL_US);
+            io.core.after(pause_us, Event::Client { client: self.caller.id, timer: NEXT });
+            self.next_step(io);
         }
         Ok(())
     }
 
-    fn look(&mut self, reach: &mut Reach<'_>) {
+    fn next_step(&mut self, io: &mut ClientIo<'_>) {
         if self.fetching.is_some() || self.refreshing.is_some() {
             return;
         }
@@ -87,9 +87,8 @@ impl Reader {
         let partition = partitions.get(turn % partitions.len().max(1)).copied();
         let known =
             partition.and_then(|partition| Some((partition, self.caller.leader(partition)?)));
-        let Some((partition, (leader, epoch))) = known.filter(|_| !self.caller.is_stale(reach))
-        else {
-            self.refreshing = Some(self.caller.refresh(reach));
+        let Some((partition, (leader, epoch))) = known.filter(|_| !self.caller.is_stale(io)) else {
+            self.refreshing = Some(self.caller.refresh(io));
             return;
         };
         let request = Request::Fetch {
@@ -98,33 +97,33 @@ impl Reader {
             offset: self.position(partition),
             max_bytes: self.max_bytes,
             isolation: Isolation::ReadCommitted,
-            max_wait_ms: draw_wait_ms(reach.core),
+            max_wait_ms: draw_wait_ms(io.core),
         };
-        let node = self.caller.rack.choose(partition, leader, reach.core);
-        self.fetching = Some((self.caller.ask(node, request, reach), partition));
+        let node = self.caller.rack.choose(partition, leader, io.core);
+        self.fetching = Some((self.caller.ask(node, request, io), partition));
     }
 
-    fn answered(
+    fn on_reply(
         &mut self,
         correlation: Correlation,
-        answer: Answer,
-        reach: &mut Reach<'_>,
+        reply: Reply,
+        io: &mut ClientIo<'_>,
     ) -> Verdict {
         if self.refreshing.take_if(|it| *it == correlation).is_some() {
-            if let Answer::Response(Response::Metadata(index, topics)) = answer {
-                self.caller.learn(index, topics, reach);
+            if let Reply::Response(Response::Metadata(index, topics)) = reply {
+                self.caller.learn(index, topics, io);
             }
             return Ok(());
         }
         let Some((_, partition)) = self.fetching.take_if(|(it, _)| *it == correlation) else {
             return Ok(());
         };
-        let Answer::Response(Response::Fetch(fetched)) = answer else {
+        let Reply::Response(Response::Fetch(fetched)) = reply else {
             self.caller.rack.failed(partition);
-            self.refreshing = Some(self.caller.refresh(reach));
+            self.refreshing = Some(self.caller.refresh(io));
             return Ok(());
         };
-        reach.core.figures.operation("fetch of decided ok");
+        io.core.figures.operation("read_committed fetch ok");
         self.caller.rack.redirect(partition, fetched.preferred);
         self.take(partition, &fetched)
     }
@@ -145,7 +144,7 @@ impl Reader {
     }
 }
 
-/// Whether a batch is part of what was aborted.
+/// Whether a batch belongs to one of the aborted transactions.
 pub(super) fn is_in(aborted: &[AbortedRecords], header: &BatchHeader) -> bool {
     header.is_transactional()
         && aborted.iter().any(|one| {

@@ -7,7 +7,7 @@ use tidemark_protocol::{
     messages::{RegistryCall, SchemaDefinition, SchemaKey, SchemaType, VersionFilter, Versions},
 };
 
-use super::{Answer, Caller, ClientId, Correlation, Reach, Request, Response};
+use super::{Caller, ClientId, ClientIo, Correlation, Reply, Request, Response};
 use crate::{
     oracle::{
         Verdict,
@@ -21,10 +21,10 @@ use crate::{
 };
 
 const SUBJECTS: [&str; 2] = ["orders-value", "payments-value"];
-/// So few that subjects share schemas, and deleted schemas return.
+/// There are so few schemas that subjects share them, and deleted ones are registered again.
 const SCHEMAS: u64 = 200;
 const IN_FLIGHT_MAX: usize = 4;
-/// Timer: the next requests.
+/// The timer for the next requests.
 const NEXT: u64 = 1;
 
 #[derive(Debug)]
@@ -70,35 +70,35 @@ impl Registrar {
         self.asked.is_empty() && self.audits.as_ref().is_some_and(Vec::is_empty)
     }
 
-    pub fn deliver(&mut self, delivery: Delivery, reach: &mut Reach<'_>) -> Verdict {
-        let answers = self.caller.take_in(delivery, reach);
-        self.answered(answers, reach)
+    pub fn deliver(&mut self, delivery: Delivery, io: &mut ClientIo<'_>) -> Verdict {
+        let replies = self.caller.receive(delivery, io);
+        self.on_reply(replies, io)
     }
 
-    pub fn timer(&mut self, timer: u64, reach: &mut Reach<'_>) -> Verdict {
-        let answers = self.caller.overdue(reach);
-        let verdict = self.answered(answers, reach);
+    pub fn timer(&mut self, timer: u64, io: &mut ClientIo<'_>) -> Verdict {
+        let replies = self.caller.overdue(io);
+        let verdict = self.on_reply(replies, io);
         if timer == NEXT {
-            for _ in 0..reach.core.draw(1, 2) {
-                self.ask(reach);
+            for _ in 0..io.core.draw(1, 2) {
+                self.ask(io);
             }
-            let pause_us = reach.core.draw(MS, 400 * MS);
-            reach.core.after(pause_us, Event::Client { client: self.caller.id, timer: NEXT });
+            let pause_us = io.core.draw(MS, 400 * MS);
+            io.core.after(pause_us, Event::Client { client: self.caller.id, timer: NEXT });
         }
         verdict
     }
 
-    fn ask(&mut self, reach: &mut Reach<'_>) {
+    fn ask(&mut self, io: &mut ClientIo<'_>) {
         let next = match &mut self.audits {
             _ if self.asked.len() >= IN_FLIGHT_MAX => None,
             Some(audits) => audits.pop(),
             None => {
-                let call = self.draw(reach.core);
-                Some((self.node_for(&call, reach.core), call))
+                let call = self.draw(io.core);
+                Some((self.node_for(&call, io.core), call))
             }
         };
         if let Some((node, call)) = next {
-            let correlation = self.caller.ask(node, Request::Registry(call.clone()), reach);
+            let correlation = self.caller.ask(node, Request::Registry(call.clone()), io);
             self.asked.insert(correlation, self.known.send(node, call));
         }
     }
@@ -113,7 +113,7 @@ impl Registrar {
 
     fn draw(&mut self, core: &mut Core) -> RegistryCall {
         let subject = *core.random.pick(&SUBJECTS);
-        // A stale node lacks the latest ones.
+        // Recent registrations are preferred, because those are what a stale node lacks.
         let recent = self.known.acknowledged.iter().rev().nth(usize::from(core.chance(300)));
         match (core.draw(0, 9), recent) {
             (0..=2, Some(it)) => {
@@ -135,23 +135,23 @@ impl Registrar {
         }
     }
 
-    fn answered(&mut self, answers: Vec<(Correlation, Answer)>, reach: &mut Reach<'_>) -> Verdict {
+    fn on_reply(&mut self, replies: Vec<(Correlation, Reply)>, io: &mut ClientIo<'_>) -> Verdict {
         let mut verdict = Ok(());
-        for (correlation, answer) in answers {
+        for (correlation, reply) in replies {
             let Some(sent) = self.asked.remove(&correlation) else { continue };
             let who = Who::Client(self.caller.id);
-            reach.core.note(who, "registry", [correlation, 0], || format!("{sent:?}: {answer:?}"));
-            let is_unavailable = answer.is_retriable();
-            reach.core.figures.operation(if is_unavailable {
+            io.core.note(who, "registry", [correlation, 0], || format!("{sent:?}: {reply:?}"));
+            let is_unavailable = reply.is_retriable();
+            io.core.figures.operation(if is_unavailable {
                 "registry unknown"
             } else {
                 "registry ok"
             });
-            verdict = verdict.and(match &answer {
-                Answer::Response(Response::Registry(response)) => {
+            verdict = verdict.and(match &reply {
+                Reply::Response(Response::Registry(response)) => {
                     self.known.check(&sent, Ok(response))
                 }
-                Answer::Refused(failure) => self.known.check(&sent, Err(failure)),
+                Reply::Refused(failure) => self.known.check(&sent, Err(failure)),
                 _ => Ok(()),
             });
             if let Some(audits) = self.audits.as_mut().filter(|_| is_unavailable) {

@@ -18,10 +18,10 @@ use tidemark_protocol::{
     },
 };
 
-/// Ties an answer to its request, within one client.
+/// Matches a response to its request, within one client.
 pub(super) type Correlation = u64;
 
-/// A client has a connection of each to a broker.
+/// A client has a separate connection to a broker for each protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Protocol {
     Native,
@@ -30,9 +30,9 @@ pub(super) enum Protocol {
 
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// For the controller of this node.
+    /// A command for the node's controller.
     Command(Command),
-    /// Where the partitions of all topics are, as far as the broker knows.
+    /// Asks for the leaders of all partitions, as far as the broker knows them.
     Metadata,
     Produce {
         partition: TopicPartition,
@@ -40,7 +40,7 @@ pub enum Request {
         acks: Acks,
         timeout_ms: u32,
         batches: Bytes,
-        /// Whose transaction the batches are part of.
+        /// Set if the batches are part of a transaction.
         transactional_id: Option<String>,
     },
     Fetch {
@@ -49,11 +49,11 @@ pub enum Request {
         offset: Offset,
         max_bytes: usize,
         isolation: Isolation,
-        /// How long it waits if there is nothing to read.
+        /// How long the broker waits if there are no records.
         max_wait_ms: u32,
     },
     LatestOffset(TopicPartition),
-    /// `None`: for a producer without transactions.
+    /// Has `None` for a producer without transactions.
     InitProducer(Option<TransactionalProducer>),
     EndTransaction(EndTransactionRequest),
     OffsetsInTransaction(CommitTransactionalOffsetsRequest),
@@ -65,10 +65,10 @@ pub enum Request {
     Kafka(KafkaRequest),
 }
 
-/// A request in Kafka's protocol. The offsets of groups are those of the ledger.
+/// A request in the Kafka protocol. Offset commits and fetches always refer to the ledger topic.
 #[derive(Clone, Debug)]
 pub enum KafkaRequest {
-    /// In this version, like the next three.
+    /// The number is the API version, here and in the next three variants.
     Produce(i16, ProduceRequest),
     Fetch(i16, FetchRequest),
     SessionFetch(i16, FetchRequest),
@@ -88,13 +88,14 @@ impl Request {
 
 #[derive(Clone, Debug)]
 pub enum Response {
-    /// The request was carried out, and no client needs to know more.
+    /// The request succeeded, and the clients need nothing else from the response.
     Done,
-    /// With the index of the metadata that says so.
+    /// The metadata index, and the topics at that index.
     Metadata(u64, Vec<TopicView>),
     Produce {
         base_offset: Offset,
-        /// Kafka's protocol does not name it. There it is the highest, which implies nothing.
+        /// The Kafka protocol does not return the epoch. It is then the maximum value, from which
+        /// the checker infers nothing.
         leader_epoch: LeaderEpoch,
     },
     Fetch(Fetched),
@@ -104,7 +105,7 @@ pub enum Response {
         leader_epoch: LeaderEpoch,
     },
     Producer(ProducerIdentity),
-    /// With the producer's identity for its next transaction.
+    /// The producer's id and epoch for its next transaction.
     Ended(ProducerIdentity),
     Heartbeat(GroupHeartbeatResponse),
     /// An outcome for each offset of the request.
@@ -121,7 +122,7 @@ pub enum Response {
 /// What a group has committed for a partition, if anything.
 pub(super) type GroupOffset = (TopicPartition, Result<Option<Offset>, ErrorCode>);
 
-/// What a read found.
+/// The result of a fetch from one partition.
 #[derive(Clone, Debug)]
 pub struct Fetched {
     pub bytes: Bytes,
@@ -146,7 +147,7 @@ impl Fetched {
     }
 }
 
-/// The response in a fetch session. It omits the partitions without news.
+/// The response in a fetch session. It omits the partitions that have not changed.
 #[derive(Clone, Debug)]
 pub struct SessionFetched {
     pub session_id: i32,

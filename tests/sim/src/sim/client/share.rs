@@ -10,12 +10,13 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Answer, BROKER_TIMEOUT_MS, Caller, ClientId, Correlation, Fetched, Protocol, Reach, Request,
+    BROKER_TIMEOUT_MS, Caller, ClientId, ClientIo, Correlation, Fetched, Protocol, Reply, Request,
     Response, member::GroupEvent, request::KafkaRequest,
 };
 use crate::sim::{core::Micros, shape::GROUPS};
 
-/// How often it reads when it could: a member has other things to do, and a simulation, too.
+/// This many of a thousand steps of a member send a fetch. The rate is low to keep the simulation
+/// fast.
 const READS_PER_MILLE: u64 = 200;
 
 #[derive(Debug)]
@@ -25,27 +26,28 @@ enum Asked {
         epoch: i32,
     },
     Positions,
-    /// What comes from there on.
+    /// A fetch from this offset.
     Records(TopicPartition, Offset),
 }
 
-/// What became of an answer.
+/// The result of handling a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Heard {
+pub(super) enum Handled {
     Taken,
     Refused,
-    /// It is to a question that was not asked here.
+    /// The response belongs to a request that this module did not send.
     Foreign,
 }
 
-/// What one member consumes.
+/// The consuming side of a group member.
 #[derive(Debug)]
 pub(super) struct Share {
     pub(super) caller: Caller,
     pub(super) group: String,
-    /// In which it talks to its coordinator.
+    /// The protocol that the member uses with its coordinator.
     protocol: Protocol,
-    /// From where; `None`: it has yet to learn.
+    /// The position in each assigned partition, or `None` until the committed offset has been
+    /// fetched.
     pub(super) positions: BTreeMap<TopicPartition, Option<Offset>>,
     asked: BTreeMap<Correlation, (Asked, Micros)>,
     refreshing: Option<Correlation>,
@@ -72,37 +74,37 @@ impl Share {
         }
     }
 
-    /// Reads as much as it is given from now on.
-    pub(super) fn hurry(&mut self) {
+    /// Raises the fetch size, so that the member catches up quickly after the faults.
+    pub(super) fn speed_up(&mut self) {
         self.max_bytes = 1 << 20;
     }
 
-    /// Asks any node where everything is, unless it has already.
-    pub(super) fn refresh(&mut self, reach: &mut Reach<'_>) {
+    /// Requests metadata, unless such a request is already outstanding.
+    pub(super) fn refresh(&mut self, io: &mut ClientIo<'_>) {
         if self.refreshing.is_none() {
-            self.refreshing = Some(self.caller.refresh(reach));
+            self.refreshing = Some(self.caller.refresh(io));
         }
     }
 
-    /// Asks the group's coordinator, if it is known.
+    /// Sends a request to the group's coordinator, if that is known.
     pub(super) fn ask(
         &mut self,
         request: Request,
-        patience_us: Micros,
-        reach: &mut Reach<'_>,
+        timeout_us: Micros,
+        io: &mut ClientIo<'_>,
     ) -> Option<Correlation> {
         let leader = self.caller.coordinator(GROUPS, &self.group)?;
-        Some(self.caller.ask_within(patience_us, leader, request, reach))
+        Some(self.caller.ask_within(timeout_us, leader, request, io))
     }
 
     fn ask_for(
         &mut self,
         asked: Asked,
         request: Request,
-        reach: &mut Reach<'_>,
+        io: &mut ClientIo<'_>,
     ) -> Option<Correlation> {
-        let correlation = self.ask(request, super::ANSWER_US, reach)?;
-        self.asked.insert(correlation, (asked, reach.core.now_us()));
+        let correlation = self.ask(request, super::RESPONSE_TIMEOUT_US, io)?;
+        self.asked.insert(correlation, (asked, io.core.now_us()));
         Some(correlation)
     }
 
@@ -110,8 +112,8 @@ impl Share {
         self.asked.values().any(|(asked, _)| is_it(asked))
     }
 
-    /// Asks where to begin with what it has just got.
-    pub(super) fn locate(&mut self, member: Option<GroupMember>, reach: &mut Reach<'_>) {
+    /// Fetches the committed offsets of newly assigned partitions.
+    pub(super) fn locate(&mut self, member: Option<GroupMember>, io: &mut ClientIo<'_>) {
         let unknown = self.positions.iter().filter(|(_, position)| position.is_none());
         let partitions: Vec<_> = unknown.map(|(partition, _)| *partition).collect();
         if partitions.is_empty() || self.has_asked(|asked| matches!(asked, Asked::Positions)) {
@@ -124,20 +126,20 @@ impl Share {
             Protocol::Native => Request::FetchOffsets(fetch),
             Protocol::Kafka => Request::Kafka(KafkaRequest::FetchOffsets(fetch)),
         };
-        self.ask_for(Asked::Positions, request, reach);
+        self.ask_for(Asked::Positions, request, io);
     }
 
-    /// Reads on in one of its partitions, now and then.
-    pub(super) fn read(&mut self, reach: &mut Reach<'_>) {
+    /// Sometimes sends a fetch for one of the assigned partitions.
+    pub(super) fn read(&mut self, io: &mut ClientIo<'_>) {
         let known = self.positions.iter().filter_map(|(id, position)| Some((*id, (*position)?)));
         let known: Vec<_> = known.collect();
         let is_reading = self.has_asked(|asked| matches!(asked, Asked::Records(..)));
-        if known.is_empty() || is_reading || !reach.core.chance(READS_PER_MILLE) {
+        if known.is_empty() || is_reading || !io.core.chance(READS_PER_MILLE) {
             return;
         }
-        let (partition, offset) = *reach.core.random.pick(&known);
+        let (partition, offset) = *io.core.random.pick(&known);
         let Some((leader, epoch)) = self.caller.leader(partition) else {
-            return self.refresh(reach);
+            return self.refresh(io);
         };
         let request = Request::Fetch {
             partition,
@@ -147,13 +149,14 @@ impl Share {
             isolation: Isolation::ReadUncommitted,
             max_wait_ms: 0,
         };
-        let correlation = self.caller.ask(leader, request, reach);
+        let correlation = self.caller.ask(leader, request, io);
         let asked = Asked::Records(partition, offset);
-        self.asked.insert(correlation, (asked, reach.core.now_us()));
+        self.asked.insert(correlation, (asked, io.core.now_us()));
     }
 
-    /// Hands on what was read, unless the partition has been given up meanwhile, and perhaps come back.
-    fn hand(&mut self, partition: TopicPartition, offset: Offset, fetched: &Fetched) {
+    /// Delivers fetched records to the application, unless the partition was revoked or its
+    /// position has changed since the fetch was sent.
+    fn deliver_records(&mut self, partition: TopicPartition, offset: Offset, fetched: &Fetched) {
         let Some(Some(position)) = self.positions.get_mut(&partition) else { return };
         if *position != offset {
             return;
@@ -162,18 +165,18 @@ impl Share {
             let end = batch.header.next_offset();
             let from = batch.header.base_offset.max(*position);
             if end > from {
-                self.events.push(GroupEvent::Handed { partition, from, end });
+                self.events.push(GroupEvent::Delivered { partition, from, end });
                 *position = end;
             }
         }
     }
 
-    /// Commits how far it is, and what is given besides.
+    /// Commits the current positions, and the offsets in `besides`.
     pub(super) fn commit(
         &mut self,
         member: GroupMember,
         besides: impl IntoIterator<Item = (TopicPartition, Offset)>,
-        reach: &mut Reach<'_>,
+        io: &mut ClientIo<'_>,
     ) -> Option<Correlation> {
         let known = self.positions.iter().filter_map(|(id, position)| Some((*id, (*position)?)));
         let offsets: Vec<_> = known.chain(besides).collect();
@@ -197,10 +200,10 @@ impl Share {
             Protocol::Native => Request::CommitOffsets(commit),
             Protocol::Kafka => Request::Kafka(KafkaRequest::CommitOffsets(commit)),
         };
-        self.ask_for(Asked::Commit { offsets, epoch }, request, reach)
+        self.ask_for(Asked::Commit { offsets, epoch }, request, io)
     }
 
-    /// Offsets that it has sent for a partition, and has no answer to.
+    /// The offsets of a partition's commits that have no response yet.
     pub(super) fn pending(&self, partition: TopicPartition) -> Vec<Offset> {
         let commits = self.asked.values().filter_map(|(asked, _)| match asked {
             Asked::Commit { offsets, .. } => Some(offsets),
@@ -210,14 +213,14 @@ impl Share {
         all.map(|(_, offset)| *offset).collect()
     }
 
-    /// The process is gone, and with it all that waited for answers.
+    /// Forgets all outstanding requests, because the process has ended.
     pub(super) fn forget(&mut self) {
         for (asked, sent_us) in std::mem::take(&mut self.asked).into_values() {
             self.in_doubt(&asked, sent_us);
         }
     }
 
-    /// It stays unknown whether this was carried out.
+    /// If the request is a commit, reports to the oracles that its outcome is unknown.
     fn in_doubt(&mut self, asked: &Asked, sent_us: Micros) {
         let Asked::Commit { offsets, .. } = asked else { return };
         for (partition, offset) in offsets.iter().copied() {
@@ -226,27 +229,27 @@ impl Share {
         }
     }
 
-    pub(super) fn answered(
+    pub(super) fn on_reply(
         &mut self,
         correlation: Correlation,
-        answer: &Answer,
-        reach: &mut Reach<'_>,
-    ) -> Heard {
+        reply: &Reply,
+        io: &mut ClientIo<'_>,
+    ) -> Handled {
         if self.refreshing.take_if(|it| *it == correlation).is_some() {
-            if let Answer::Response(Response::Metadata(index, topics)) = answer {
-                self.caller.learn(*index, topics.clone(), reach);
+            if let Reply::Response(Response::Metadata(index, topics)) = reply {
+                self.caller.learn(*index, topics.clone(), io);
             }
-            return Heard::Taken;
+            return Handled::Taken;
         }
         let Some((asked, sent_us)) = self.asked.remove(&correlation) else {
-            return Heard::Foreign;
+            return Handled::Foreign;
         };
-        match (asked, answer) {
-            (Asked::Commit { offsets, epoch }, Answer::Response(Response::Committed(outcomes))) => {
+        match (asked, reply) {
+            (Asked::Commit { offsets, epoch }, Reply::Response(Response::Committed(outcomes))) => {
                 self.events.push(GroupEvent::Accepted { epoch, sent_us });
                 for ((partition, offset), outcome) in offsets.into_iter().zip(outcomes) {
                     if outcome.is_ok() {
-                        reach.core.figures.operation("offsets committed");
+                        io.core.figures.operation("offsets committed");
                         let is_known = true;
                         let committed =
                             GroupEvent::Committed { partition, offset, sent_us, is_known };
@@ -254,7 +257,7 @@ impl Share {
                     }
                 }
             }
-            (Asked::Positions, Answer::Response(Response::Offsets(fetched))) => {
+            (Asked::Positions, Reply::Response(Response::Offsets(fetched))) => {
                 for &(partition, outcome) in fetched {
                     let Ok(offset) = outcome else { continue };
                     self.events.push(GroupEvent::Fetched { partition, offset, sent_us });
@@ -263,19 +266,19 @@ impl Share {
                     }
                 }
             }
-            (Asked::Records(partition, offset), Answer::Response(Response::Fetch(fetched))) => {
-                reach.core.figures.operation("fetch of members ok");
-                self.hand(partition, offset, fetched);
+            (Asked::Records(partition, offset), Reply::Response(Response::Fetch(fetched))) => {
+                io.core.figures.operation("fetch of members ok");
+                self.deliver_records(partition, offset, fetched);
             }
-            // It tries again where the leader is by then.
-            (Asked::Records(..), _) => self.refresh(reach),
-            (asked, answer) => {
-                if answer.is_indeterminate() || answer.is_retriable() {
+            // The fetch is retried later, with fresh metadata.
+            (Asked::Records(..), _) => self.refresh(io),
+            (asked, reply) => {
+                if reply.is_indeterminate() || reply.is_retriable() {
                     self.in_doubt(&asked, sent_us);
                 }
-                return Heard::Refused;
+                return Handled::Refused;
             }
         }
-        Heard::Taken
+        Handled::Taken
     }
 }

@@ -12,7 +12,8 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Answer, BROKER_TIMEOUT_MS, Caller, ClientId, Correlation, REFRESH_US, Reach, Request, Response,
+    BROKER_TIMEOUT_MS, Caller, ClientId, ClientIo, Correlation, REFRESH_US, Reply, Request,
+    Response,
     numbers::{Number, Numbers, Written},
     pipeline::{IN_FLIGHT_MAX, Outcome, Pipeline},
     producer::build,
@@ -24,23 +25,24 @@ use crate::sim::{
     trace::Who,
 };
 
-/// After so long an open transaction is aborted by its coordinator.
+/// The coordinator aborts a transaction that is open for longer than this.
 const TIMEOUT_MS: u32 = 1_500;
-/// Timers: go on with what is to be done.
+/// The timer for the producer's next step.
 const NEXT: u64 = 1;
 
-/// The group of offsets that no member reads from. All transactors commit them: the last in the log counts.
+/// A group without members, for which all transactional producers commit offsets. The last commit
+/// in the log must win.
 const LOOSE: &str = "loose";
 
-/// What it is about to do, or waits for.
+/// The operation that the producer performs next, or is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Needs an identity: as a new process, or as one that goes on.
+    /// It needs a producer id and epoch. `expected` is set if it continues as the same producer.
     Init {
         expected: Option<ProducerIdentity>,
     },
     Ready,
-    /// So many batches are still to be sent, or offsets to be committed.
+    /// A transaction is open, and ends after `left` more batches or offset commits.
     Open {
         left: u64,
     },
@@ -49,43 +51,44 @@ enum State {
     },
 }
 
-/// A transaction whose end its producer has been told.
+/// The outcome of a transaction, as it was reported to its producer.
 #[derive(Clone, Copy, Debug)]
-pub struct Told {
-    /// In the epoch of the transaction.
+pub struct ReportedOutcome {
+    /// The producer, with the transaction's epoch.
     pub producer: ProducerIdentity,
     pub commit: bool,
 }
 
-/// One producer.
+/// A transactional producer.
 #[derive(Debug)]
 pub struct Transactor {
     caller: Caller,
-    /// The name that all its transactional ids begin with.
+    /// The prefix of all its transactional ids.
     name: String,
     id: String,
-    /// Takes another id after some transactions, as an exactly-once sink does for each checkpoint.
+    /// Whether it sometimes switches to another transactional id, as an exactly-once sink does for
+    /// each checkpoint.
     pub changes_ids: bool,
-    /// Ids that it is to take and leave at once, the last first.
+    /// A stack of transactional ids that it initializes and then abandons immediately.
     passing_ids: Vec<String>,
-    /// It does nothing before this.
+    /// The producer is paused until this time.
     asleep_until_us: Micros,
     state: State,
     numbers: Numbers,
     identity: Option<ProducerIdentity>,
     sending: Pipeline,
-    /// How many batches it has on their way, at most.
+    /// The limit on its batches in flight.
     in_flight_max: usize,
     asked: Option<Correlation>,
     refreshing: Option<Correlation>,
     think_us: Micros,
     next_value: u64,
     has_written: bool,
-    /// Offsets of the group that no member reads from are part of its transactions.
+    /// Whether its transactions include offsets of the group without members.
     pub has_loose_offsets: bool,
     pub is_done: bool,
     pub written: Vec<Written>,
-    pub told: Vec<Told>,
+    pub told: Vec<ReportedOutcome>,
 }
 
 impl Transactor {
@@ -102,7 +105,8 @@ impl Transactor {
             numbers: Numbers::default(),
             identity: None,
             sending: Pipeline::default(),
-            in_flight_max: usize::try_from(core.draw(1, IN_FLIGHT_MAX)).expect("a few"),
+            in_flight_max: usize::try_from(core.draw(1, IN_FLIGHT_MAX))
+                .expect("the number is small"),
             asked: None,
             refreshing: None,
             think_us: core.draw(10 * MS, 300 * MS),
@@ -115,23 +119,25 @@ impl Transactor {
         }
     }
 
-    /// Batches that were refused as out of order although everything in front of them was written.
-    pub fn take_wronged(&mut self) -> Vec<(TopicPartition, Number)> {
-        std::mem::take(&mut self.sending.wronged)
+    /// Takes the batches that were refused as out of order although all their predecessors were
+    /// written.
+    pub fn take_falsely_out_of_order(&mut self) -> Vec<(TopicPartition, Number)> {
+        std::mem::take(&mut self.sending.falsely_out_of_order)
     }
 
-    /// Whether nothing is open, as far as it knows.
+    /// Whether the producer has no open transaction, as far as it knows.
     pub fn is_idle(&self) -> bool {
         matches!(self.state, State::Ready | State::Init { .. }) && self.asked.is_none()
     }
 
-    /// Sleeps until then, and returns the id that it will wake up with.
+    /// Pauses the producer until `until_us`, and returns the transactional id that it resumes with.
     pub fn sleep(&mut self, until_us: Micros) -> String {
         self.asleep_until_us = until_us;
         self.id.clone()
     }
 
-    /// A new process takes `id`, and after it `more` ids that are new.
+    /// Restarts the producer. The new process initializes `id`, and then `more` new transactional
+    /// ids.
     pub fn pass_through(&mut self, id: String, more: usize, core: &mut Core) {
         let new = |number| format!("{}-{}-{number}", self.name, core.now_us());
         self.passing_ids = (0..more).map(new).collect();
@@ -139,36 +145,36 @@ impl Transactor {
         (self.id, self.identity) = (id, None);
     }
 
-    pub fn deliver(&mut self, delivery: Delivery, reach: &mut Reach<'_>) {
-        for (correlation, answer) in self.caller.take_in(delivery, reach) {
-            self.answered(correlation, &answer, reach);
+    pub fn deliver(&mut self, delivery: Delivery, io: &mut ClientIo<'_>) {
+        for (correlation, reply) in self.caller.receive(delivery, io) {
+            self.on_reply(correlation, &reply, io);
         }
     }
 
-    pub fn timer(&mut self, timer: u64, reach: &mut Reach<'_>) {
-        for (correlation, answer) in self.caller.overdue(reach) {
-            self.answered(correlation, &answer, reach);
+    pub fn timer(&mut self, timer: u64, io: &mut ClientIo<'_>) {
+        for (correlation, reply) in self.caller.overdue(io) {
+            self.on_reply(correlation, &reply, io);
         }
         if timer == NEXT {
-            let pause_us = if reach.core.chance(15) {
-                // Longer than it may.
+            let pause_us = if io.core.chance(15) {
+                // The producer stalls for longer than its transaction timeout.
                 2 * SECOND
             } else {
-                reach.core.draw(self.think_us / 10, self.think_us)
+                io.core.draw(self.think_us / 10, self.think_us)
             };
             let client = self.caller.id;
-            reach.core.after(pause_us, Event::Client { client, timer: NEXT });
-            if reach.core.now_us() < self.asleep_until_us {
+            io.core.after(pause_us, Event::Client { client, timer: NEXT });
+            if io.core.now_us() < self.asleep_until_us {
                 return;
             }
-            if !self.is_done && reach.core.chance(10) {
-                self.die(reach.core);
+            if !self.is_done && io.core.chance(10) {
+                self.die(io.core);
             }
-            self.go_on(reach);
+            self.proceed(io);
         }
     }
 
-    /// The process is killed, and another one begins. What it has sent is on its way.
+    /// Kills the process and starts a new one. Requests that were already sent may still arrive.
     fn die(&mut self, core: &mut Core) {
         core.figures.fault("transactional producers killed");
         self.sending.clear();
@@ -176,12 +182,12 @@ impl Transactor {
         self.state = State::Init { expected: None };
     }
 
-    fn go_on(&mut self, reach: &mut Reach<'_>) {
+    fn proceed(&mut self, io: &mut ClientIo<'_>) {
         if self.asked.is_some() || self.refreshing.is_some() {
             return;
         }
-        if self.caller.is_stale(reach) {
-            self.refreshing = Some(self.caller.refresh(reach));
+        if self.caller.is_stale(io) {
+            self.refreshing = Some(self.caller.refresh(io));
             return;
         }
         match self.state {
@@ -192,51 +198,52 @@ impl Transactor {
                     transaction_timeout_ms: TIMEOUT_MS,
                     expected,
                 };
-                self.ask_coordinator(Request::InitProducer(Some(producer)), reach);
+                self.ask_coordinator(Request::InitProducer(Some(producer)), io);
             }
             State::Ready if !self.is_done => {
                 self.has_written = false;
-                self.state = State::Open { left: reach.core.draw(1, 2 * IN_FLIGHT_MAX) };
+                self.state = State::Open { left: io.core.draw(1, 2 * IN_FLIGHT_MAX) };
             }
             State::Ready => {}
             State::Open { left: 0 } if self.sending.is_empty() => {
-                let commit = reach.core.chance(750);
+                let commit = io.core.chance(750);
                 self.state = State::Ending { commit };
-                self.go_on(reach);
+                self.proceed(io);
             }
             State::Open { .. }
-                if self.has_loose_offsets && self.sending.is_empty() && reach.core.chance(300) =>
+                if self.has_loose_offsets && self.sending.is_empty() && io.core.chance(300) =>
             {
-                self.commit_loose_offsets(reach);
+                self.commit_loose_offsets(io);
             }
-            State::Open { left } => self.write(left, reach),
+            State::Open { left } => self.write(left, io),
             State::Ending { commit } => {
                 let Some(producer) = self.identity else { return };
                 let (transactional_id, timeout_ms) = (self.id.clone(), BROKER_TIMEOUT_MS);
                 let end = EndTransactionRequest { transactional_id, producer, commit, timeout_ms };
-                self.ask_coordinator(Request::EndTransaction(end), reach);
+                self.ask_coordinator(Request::EndTransaction(end), io);
             }
         }
     }
 
-    fn ask_coordinator(&mut self, request: Request, reach: &mut Reach<'_>) {
+    fn ask_coordinator(&mut self, request: Request, io: &mut ClientIo<'_>) {
         let Some(leader) = self.caller.coordinator(TRANSACTIONS, &self.id) else {
-            self.refreshing = Some(self.caller.refresh(reach));
+            self.refreshing = Some(self.caller.refresh(io));
             return;
         };
-        self.asked = Some(self.caller.ask(leader, request, reach));
+        self.asked = Some(self.caller.ask(leader, request, io));
     }
 
-    /// Commits offsets in the transaction; and beside it, in no transaction, others for the same partitions, or none any more.
-    /// No client waits for the latter, which arrive right behind the former.
-    fn commit_loose_offsets(&mut self, reach: &mut Reach<'_>) {
+    /// Commits offsets in the transaction. Often it also commits or deletes offsets of the same
+    /// partitions outside the transaction. That second request arrives right after the first, and
+    /// its response is ignored.
+    fn commit_loose_offsets(&mut self, io: &mut ClientIo<'_>) {
         let mut partitions = self.caller.partitions_of(LEDGER);
         let known = self.caller.coordinator(GROUPS, LOOSE);
         let (Some(producer), Some(leader)) = (self.identity, known) else {
-            self.refreshing = Some(self.caller.refresh(reach));
+            self.refreshing = Some(self.caller.refresh(io));
             return;
         };
-        partitions.retain(|_| reach.core.chance(500));
+        partitions.retain(|_| io.core.chance(500));
         let mut offsets = || {
             self.next_value += 1;
             let offset = |id: &TopicPartition| loose(*id, self.next_value);
@@ -251,8 +258,8 @@ impl Transactor {
             timeout_ms: BROKER_TIMEOUT_MS,
         });
         let (group, offsets, timeout_ms) = (LOOSE.to_owned(), offsets(), BROKER_TIMEOUT_MS);
-        self.asked = Some(self.caller.ask(leader, request, reach));
-        let beside = match reach.core.draw(0, 9) {
+        self.asked = Some(self.caller.ask(leader, request, io));
+        let beside = match io.core.draw(0, 9) {
             0..4 => Request::CommitOffsets(CommitOffsetsRequest {
                 group,
                 member: None,
@@ -262,62 +269,62 @@ impl Transactor {
             4..6 => Request::DeleteOffsets(DeleteOffsetsRequest { group, partitions, timeout_ms }),
             _ => return,
         };
-        self.caller.ask(leader, beside, reach);
+        self.caller.ask(leader, beside, io);
     }
 
-    /// Sends the next batches, as many as may be on their way, and those that were refused again.
-    fn write(&mut self, left: u64, reach: &mut Reach<'_>) {
+    /// Sends new batches up to the in-flight limit, and resends those that were refused.
+    fn write(&mut self, left: u64, io: &mut ClientIo<'_>) {
         let partitions = self.caller.partitions_of(LEDGER);
         let mut left = left;
-        // Often several in a row to one partition: it is about their order.
+        // Consecutive batches often go to the same partition, to test their ordering.
         let mut partition = None;
         while left > 0 && self.sending.len() < self.in_flight_max && !partitions.is_empty() {
-            let stays = partition.filter(|_| reach.core.chance(700));
-            let next = stays.unwrap_or_else(|| *reach.core.random.pick(&partitions));
+            let stays = partition.filter(|_| io.core.chance(700));
+            let next = stays.unwrap_or_else(|| *io.core.random.pick(&partitions));
             partition = Some(next);
             let values = [u64::from(self.caller.id) << 32 | self.next_value];
             let Some(number) = self.numbers.take(next, 1) else { return };
             self.next_value += 1;
-            let bytes = build(&values, Some(number), true, reach.core);
+            let bytes = build(&values, Some(number), true, io.core);
             self.sending.push(next, number, bytes);
             left -= 1;
         }
         self.state = State::Open { left };
-        if !self.sending.send(&self.id, &mut self.caller, reach) {
-            self.refreshing = Some(self.caller.refresh(reach));
+        if !self.sending.send(&self.id, &mut self.caller, io) {
+            self.refreshing = Some(self.caller.refresh(io));
         }
     }
 
-    fn answered(&mut self, correlation: Correlation, answer: &Answer, reach: &mut Reach<'_>) {
+    fn on_reply(&mut self, correlation: Correlation, reply: &Reply, io: &mut ClientIo<'_>) {
         if self.refreshing.take_if(|it| *it == correlation).is_some() {
-            if let Answer::Response(Response::Metadata(index, topics)) = answer {
-                self.caller.learn(*index, topics.clone(), reach);
+            if let Reply::Response(Response::Metadata(index, topics)) = reply {
+                self.caller.learn(*index, topics.clone(), io);
             }
             return;
         }
-        let outcome = self.sending.answered(correlation, answer);
+        let outcome = self.sending.on_reply(correlation, reply);
         if outcome.is_none() && self.asked.take_if(|it| *it == correlation).is_none() {
             return;
         }
-        reach.core.note(Who::Client(self.caller.id), "transactor", [0, 0], || {
-            format!("{} as {:?} {:?}: {answer:?}", self.id, self.identity, self.state)
+        io.core.note(Who::Client(self.caller.id), "transactor", [0, 0], || {
+            format!("{} as {:?} {:?}: {reply:?}", self.id, self.identity, self.state)
         });
         match outcome {
             Some(Outcome::Written(written)) => {
                 self.written.push(written);
                 self.has_written = true;
-                reach.core.figures.operation("transactional produce ok");
+                io.core.figures.operation("transactional produce ok");
                 return;
             }
             Some(Outcome::Again) => return,
-            Some(Outcome::Refused) => return self.refused(answer, reach),
+            Some(Outcome::Refused) => return self.refused(reply, io),
             None => {}
         }
-        match answer {
-            Answer::Response(Response::Producer(next)) => self.begin_as(*next, None, reach),
-            Answer::Response(Response::Ended(next)) => self.ended(*next, reach),
-            Answer::Response(Response::Committed(outcomes)) => {
-                reach.core.figures.operation("loose offsets in transactions");
+        match reply {
+            Reply::Response(Response::Producer(next)) => self.begin_as(*next, None, io),
+            Reply::Response(Response::Ended(next)) => self.ended(*next, io),
+            Reply::Response(Response::Committed(outcomes)) => {
+                io.core.figures.operation("loose offsets in transactions");
                 match (self.state, outcomes.iter().all(Result::is_ok)) {
                     (State::Open { left }, true) => {
                         self.has_written = true;
@@ -326,27 +333,28 @@ impl Transactor {
                     _ => self.state = State::Ending { commit: false },
                 }
             }
-            Answer::Response(_) => {}
-            answer => self.refused(answer, reach),
+            Reply::Response(_) => {}
+            reply => self.refused(reply, io),
         }
     }
 
-    fn ended(&mut self, next: ProducerIdentity, reach: &mut Reach<'_>) {
+    fn ended(&mut self, next: ProducerIdentity, io: &mut ClientIo<'_>) {
         if let (Some(producer), State::Ending { commit }) = (self.identity, self.state) {
             let name = if commit { "transactions committed" } else { "transactions aborted" };
-            reach.core.figures.operation(name);
+            io.core.figures.operation(name);
             if self.has_written {
-                self.told.push(Told { producer, commit });
+                self.told.push(ReportedOutcome { producer, commit });
             }
         }
-        let changes = self.changes_ids && reach.core.chance(300);
-        // Few enough that it comes back to some that were forgotten.
-        let other = changes.then(|| format!("{}-{}", self.name, reach.core.draw(1, 6)));
-        self.begin_as(next, other, reach);
+        let changes = self.changes_ids && io.core.chance(300);
+        // There are so few ids that the producer returns to some that have expired.
+        let other = changes.then(|| format!("{}-{}", self.name, io.core.draw(1, 6)));
+        self.begin_as(next, other, io);
     }
 
-    /// Goes on with this identity, unless it has another transactional id to take.
-    fn begin_as(&mut self, next: ProducerIdentity, other: Option<String>, reach: &mut Reach<'_>) {
+    /// Continues with this producer id and epoch, unless it has to switch to another transactional
+    /// id.
+    fn begin_as(&mut self, next: ProducerIdentity, other: Option<String>, io: &mut ClientIo<'_>) {
         self.identity = Some(next);
         self.numbers.begin_as(next);
         self.sending.clear();
@@ -354,27 +362,28 @@ impl Transactor {
         if let Some(id) = self.passing_ids.pop().or(other).filter(|_| !self.is_done) {
             (self.id, self.identity) = (id, None);
             self.state = State::Init { expected: None };
-            self.go_on(reach);
+            self.proceed(io);
         }
     }
 
-    fn refused(&mut self, answer: &Answer, reach: &mut Reach<'_>) {
-        let code = match answer {
-            Answer::Refused(failure) => Some(failure.code),
+    fn refused(&mut self, reply: &Reply, io: &mut ClientIo<'_>) {
+        let code = match reply {
+            Reply::Refused(failure) => Some(failure.code),
             _ => None,
         };
-        let is_retriable = answer.is_retriable() || answer.is_indeterminate();
+        let is_retriable = reply.is_retriable() || reply.is_indeterminate();
         match code {
-            // Its id was forgotten. As Kafka's clients do, it tries to continue.
+            // The transactional id has expired. Like Kafka's clients, the producer tries to
+            // continue.
             Some(ErrorCode::InvalidProducerId)
                 if self.state != (State::Ending { commit: true }) =>
             {
-                reach.core.figures.operation("transactional ids forgotten");
+                io.core.figures.operation("transactional ids forgotten");
                 self.sending.clear();
                 self.state = State::Init { expected: self.identity };
             }
             Some(ErrorCode::ProducerFenced | ErrorCode::InvalidProducerId) => {
-                reach.core.figures.operation("transactional producers fenced");
+                io.core.figures.operation("transactional producers fenced");
                 self.sending.clear();
                 self.state = State::Init { expected: None };
             }
@@ -383,12 +392,12 @@ impl Transactor {
                 self.state = State::Init { expected: self.identity };
             }
             _ if is_retriable => {
-                self.refreshing = Some(self.caller.refresh(reach));
+                self.refreshing = Some(self.caller.refresh(io));
                 let client = self.caller.id;
-                reach.core.after(REFRESH_US, Event::Client { client, timer: 0 });
+                io.core.after(REFRESH_US, Event::Client { client, timer: 0 });
             }
             _ => {
-                // Something of the transaction has failed: it is given up.
+                // A request of the transaction has failed, so the transaction is aborted.
                 self.sending.clear();
                 self.state = match self.state {
                     State::Open { .. } | State::Ending { commit: true } => {

@@ -1,6 +1,6 @@
 //! Nodes restart with other IP addresses, as containers do, while DNS still has the old ones.
 
-use super::{Event, FaultClass, MS, Mend, NodeId, SECOND, Verdict, World};
+use super::{Event, FaultClass, FaultStep, MS, NodeId, SECOND, Verdict, World};
 
 impl World {
     /// Moves a node to an unused address, or has it swap addresses with another.
@@ -14,7 +14,7 @@ impl World {
             }
             self.start_later(node, SECOND);
             let stale_us = self.core.draw(10 * MS, 8 * SECOND);
-            self.core.after(stale_us, Event::Mend { mend: Mend::Dns { node } });
+            self.core.after(stale_us, Event::FaultStep(FaultStep::Dns { node }));
         }
         self.net.hosts.renumber(id, other);
         Ok(())

@@ -6,13 +6,13 @@ use super::{FaultClass, NodeId, Verdict, World};
 
 /// The levels of the earlier releases that a node is downgraded to.
 const EARLIER: [FeatureLevel; 2] = [FeatureLevel::V2, FeatureLevel::V3];
-/// The levels that brokers ask for.
+/// The levels that brokers request.
 const REQUESTED: [FeatureLevel; 2] = [FeatureLevel::V3, FeatureLevel::V4];
 const RAISE_TIMEOUT_MS: u32 = 4_000;
 
 impl World {
-    /// Restarts a node with another release, and has any broker ask for a higher level
-    /// meanwhile. The operator does not look at the cluster's level before a downgrade.
+    /// Restarts a node with another release, and makes a random broker request a higher level
+    /// meanwhile. The operator does not check the cluster's level before a downgrade.
     pub(super) fn change_release(&mut self, id: NodeId) -> Verdict {
         self.injected(FaultClass::Release, id);
         let earlier =
@@ -36,10 +36,10 @@ impl World {
     }
 
     /// Upgrades the nodes that the cluster refuses, as an operator would.
-    pub(in crate::sim) fn tend_levels(&mut self) {
-        let required = self.ghost.metadata.image.feature_level();
+    pub(in crate::sim) fn upgrade_refused_nodes(&mut self) {
+        let required = self.model.metadata.image.feature_level();
         for id in self.shape.nodes.clone() {
-            let node = self.nodes.get_mut(&id).expect("it is there");
+            let node = self.nodes.get_mut(&id).expect("the node exists");
             let is_refused = node.process().is_some_and(|process| process.level < required);
             if is_refused && self.core.chance(300) {
                 node.level = FeatureLevel::LATEST;
@@ -50,7 +50,7 @@ impl World {
     }
 
     fn install(&mut self, id: NodeId, level: FeatureLevel) -> Verdict {
-        self.nodes.get_mut(&id).expect("it is there").level = level;
+        self.nodes.get_mut(&id).expect("the node exists").level = level;
         if self.core.chance(500) { self.clean_restart(id) } else { self.crash_one(id) }
     }
 }

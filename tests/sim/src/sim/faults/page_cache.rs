@@ -23,7 +23,8 @@ struct Victim {
 }
 
 impl World {
-    /// On a leader with records that a consumer has yet to read, or else on `id`.
+    /// Evicts the page cache of a leader with records that a consumer has yet to read, after
+    /// corrupting one of them on disk. If no such leader is chosen, evicts the page cache of `id`.
     pub(super) fn evict(&mut self, mut id: NodeId) -> Verdict {
         let partitions = self.partitions().into_iter();
         let victims: Vec<_> = partitions.filter_map(|partition| self.victim(partition)).collect();
@@ -39,12 +40,13 @@ impl World {
         Ok(())
     }
 
-    /// What can be corrupted in a partition without breaking a promise.
+    /// Finds the batches of a partition that can be corrupted within the fault model.
     fn victim(&mut self, partition: TopicPartition) -> Option<Victim> {
         let positions = self.consumers.values().filter_map(|it| it.positions().get(&partition));
-        let unread = *positions.min()?..self.ghost.true_end(partition);
-        let leader = self.ghost.metadata.partition(partition)?.leader?;
-        let may_corrupt = self.has_heir(leader, partition) && self.is_within_model(leader);
+        let unread = *positions.min()?..self.model.committed_end(partition);
+        let leader = self.model.metadata.partition(partition)?.leader?;
+        let may_corrupt =
+            self.has_complete_follower(leader, partition) && self.is_within_fault_model(leader);
         if unread.is_empty() || !self.nodes[&leader].is_up() || !may_corrupt {
             return None;
         }
@@ -52,19 +54,20 @@ impl World {
         (!batches.is_empty()).then_some(Victim { leader, partition, path, batches })
     }
 
-    /// Whether it is a partition of plain consumers, and an in-sync follower has all of it.
-    fn has_heir(&mut self, id: NodeId, partition: TopicPartition) -> bool {
-        let metadata = &self.ghost.metadata;
+    /// Whether this is a partition of a plain topic, and an in-sync follower has all of its
+    /// committed records.
+    fn has_complete_follower(&mut self, id: NodeId, partition: TopicPartition) -> bool {
+        let metadata = &self.model.metadata;
         let topic = metadata.image.topic_by_id(partition.topic_id);
         let Some(assigned) = metadata.partition(partition) else { return false };
         if !topic.is_some_and(|topic| is_plain(&topic.name)) {
             return false;
         }
-        assigned.isr.clone().into_iter().any(|heir| {
-            heir != id
-                && self.nodes[&heir].is_up()
-                && self.is_sound(heir, partition)
-                && self.ghost.is_complete((heir, partition))
+        assigned.isr.clone().into_iter().any(|follower| {
+            follower != id
+                && self.nodes[&follower].is_up()
+                && self.is_sound(follower, partition)
+                && self.model.is_complete((follower, partition))
         })
     }
 
@@ -73,14 +76,14 @@ impl World {
         let batch = self.core.random.pick(batches);
         let end = if self.core.chance(300) { batch.start + UNCOVERED_BYTES } else { batch.end };
         let position = self.core.draw(batch.start, end - 1);
-        let bit = u8::try_from(self.core.draw(0, 7)).expect("one of eight");
+        let bit = u8::try_from(self.core.draw(0, 7)).expect("a bit index is below 8");
         self.core.figures.happened("leaders corrupted under their page cache");
-        self.ghost.damaged.insert((id, partition));
-        self.ghost.loss.lost_replica(id, partition);
+        self.model.damaged.insert((id, partition));
+        self.model.loss.lost_replica(id, partition);
         self.flip_bit(id, path, position, bit);
     }
 
-    /// The last segment of a replica, and where its batches with these offsets are.
+    /// The last segment of a replica, and the byte ranges of its batches with these offsets.
     fn in_last_segment(
         &self,
         id: NodeId,

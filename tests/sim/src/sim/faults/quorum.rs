@@ -1,8 +1,8 @@
 //! Faults that hit controllers at the moment when something must be durable.
 
-use super::{Event, FaultClass, MS, Mend, NodeId, Verdict, World};
+use super::{Event, FaultClass, FaultStep, MS, NodeId, Verdict, World};
 
-/// The step of a controller after which the power goes.
+/// The step of a controller after which the power is cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::sim) enum QuorumStep {
     /// It has entered a new term.
@@ -17,7 +17,7 @@ impl World {
         let Some((leader, _)) = self.leading_controller() else { return Ok(()) };
         self.fatal_step = Some(QuorumStep::Vote);
         if self.core.chance(500) {
-            return self.mend(Mend::Crash { node: leader });
+            return self.run_fault_step(FaultStep::Crash { node: leader });
         }
         self.with_process(leader, |process, _| process.broker.transfer_leadership());
         self.after_node(leader)
@@ -40,10 +40,10 @@ impl World {
             QuorumStep::Commit => (FaultClass::PowerLossAtCommit, self.shape.controllers.clone()),
         };
         for node in nodes {
-            self.core.after(0, Event::Mend { mend: Mend::PowerLoss { node, class } });
-            // So soon that the election is not over.
+            self.core.after(0, Event::FaultStep(FaultStep::PowerLoss { node, class }));
+            // The node restarts before the election is over.
             let start_us = self.core.draw(MS, 100 * MS);
-            self.core.after(start_us, Event::Mend { mend: Mend::Start { node } });
+            self.core.after(start_us, Event::FaultStep(FaultStep::Start { node }));
         }
     }
 }

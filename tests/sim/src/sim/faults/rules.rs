@@ -3,15 +3,15 @@
 use tidemark_controller::{AccessChange, Command, access::ANY};
 use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, Rule};
 
-use super::{Event, FaultClass, MS, Mend, Verdict, World};
+use super::{Event, FaultClass, FaultStep, MS, Verdict, World};
 use crate::sim::{
     client::user_name,
     shape::{GROUPS, TRANSACTIONS},
 };
 
 impl World {
-    /// Takes a topic away from a producer or a consumer, or gives one back. At about the same time
-    /// one of the topic's partitions may get another leader.
+    /// Denies a producer or a consumer access to a topic, or removes such a denial. At about the
+    /// same time, the leader of one of the topic's partitions may be killed.
     pub(super) fn change_rules(&mut self) -> Verdict {
         self.injected(FaultClass::Rules, 0);
         let denials = self.denials();
@@ -23,27 +23,28 @@ impl World {
             (rule.name.clone(), AccessChange::AddRule(rule))
         };
         let changes = basic_rights().chain([AccessChange::Enforce(true), change]);
-        self.wish(Command::ChangeAccess { changes: changes.collect() });
+        self.submit(Command::ChangeAccess { changes: changes.collect() });
 
-        let Some(topic) = self.ghost.metadata.image.topic(&name) else { return Ok(()) };
+        let Some(topic) = self.model.metadata.image.topic(&name) else { return Ok(()) };
         let leader = self.core.random.pick(&topic.partitions).leader;
         if let Some(node) = leader.filter(|_| self.core.chance(500)) {
             let crash_us = self.core.draw(0, 50 * MS);
-            self.core.after(crash_us, Event::Mend { mend: Mend::Crash { node } });
+            self.core.after(crash_us, Event::FaultStep(FaultStep::Crash { node }));
         }
         Ok(())
     }
 
-    /// Gives all rights back once the faults have ended, also those that a late command takes.
-    pub(in crate::sim) fn tend_rules(&mut self) {
+    /// Removes all denials once the faults have ended, including those that a delayed command adds
+    /// later.
+    pub(in crate::sim) fn remove_denials(&mut self) {
         let changes: Vec<_> = self.denials().into_iter().map(AccessChange::RemoveRule).collect();
         if !self.are_faults_on && self.admin.is_idle() && !changes.is_empty() {
-            self.wish(Command::ChangeAccess { changes });
+            self.submit(Command::ChangeAccess { changes });
         }
     }
 
     fn denials(&self) -> Vec<Rule> {
-        let rules = self.ghost.metadata.image.access().rules.iter();
+        let rules = self.model.metadata.image.access().rules.iter();
         rules.filter(|rule| rule.permission == Permission::Deny).collect()
     }
 
@@ -58,7 +59,7 @@ impl World {
     }
 }
 
-/// What every client may do unless it is denied.
+/// The ACLs that allow every client everything that is not explicitly denied.
 fn basic_rights() -> impl Iterator<Item = AccessChange> {
     let kinds = [ResourceKind::Topic, ResourceKind::Group, ResourceKind::TransactionalId];
     let all = kinds.map(|kind| ((kind, ANY), Operation::All));

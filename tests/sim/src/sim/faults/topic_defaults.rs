@@ -33,7 +33,7 @@ impl World {
             let name = self.core.random.pick(&self.shape.topics).name.clone();
             let (set, unset) = (TopicSettings::new(), vec![MINIMUM.to_owned()]);
             let command = AlterTopic { name, set, unset, validate_only: false, given: None };
-            self.wish(Command::AlterTopic(command));
+            self.submit(Command::AlterTopic(command));
         }
         if self.core.chance(300) {
             let victim = *self.core.random.pick(&self.shape.nodes);

@@ -21,23 +21,24 @@ use crate::{
     sim::{
         calls::OPERATOR,
         core::{MS, Micros, SECOND},
-        heal::Wrong,
+        heal::RunError,
         message::all_frames,
-        network::{Address, ConnectionId, Delivery, Parcel},
+        network::{Address, ConnectionId, Delivery, Packet},
     },
 };
 
 pub(in crate::sim) const TIMEOUT_MS: u32 = 2_000;
-/// For requests that read from the other cluster.
+/// The timeout of requests that read from the other cluster.
 pub(in crate::sim) const LONG_TIMEOUT_MS: u32 = 10_000;
-/// For how long the script repeats a request, and when the faults stop so that it can succeed.
-const INSIST_US: Micros = 150 * SECOND;
+/// How long the script retries a request, and after how long it suspends the faults so that the
+/// request can succeed.
+const RETRY_TIMEOUT_US: Micros = 150 * SECOND;
 const FAULTS_US: Micros = 15 * SECOND;
 
-/// The response, unless an oracle has ended the run meanwhile.
-pub(in crate::sim) type Called<T> = Result<Result<T, Failure>, Wrong>;
-/// A partition by its topic's name.
-pub(in crate::sim) type Place<'a> = (&'a str, PartitionIndex);
+/// The response to a call, or the violation that an oracle found while the call was waiting.
+pub(in crate::sim) type Called<T> = Result<Result<T, Failure>, RunError>;
+/// A topic's name and a partition index.
+pub(in crate::sim) type NamedPartition<'a> = (&'a str, PartitionIndex);
 
 pub(in crate::sim) struct Call {
     request: Bytes,
@@ -85,7 +86,7 @@ impl Pair {
     pub(in crate::sim) fn at_leader<T>(
         &mut self,
         side: Side,
-        (topic, partition): Place<'_>,
+        (topic, partition): NamedPartition<'_>,
         attempt: impl FnOnce(&mut Self, NodeId, TopicPartition) -> Called<T>,
     ) -> Called<T> {
         let image = self.image(side);
@@ -96,11 +97,11 @@ impl Pair {
     }
 
     /// Repeats an attempt until it succeeds. If it never does, that violates `property`.
-    pub(in crate::sim) fn insist<T>(
+    pub(in crate::sim) fn retry<T>(
         &mut self,
         (property, what): (&'static str, &str),
         mut attempt: impl FnMut(&mut Self) -> Called<T>,
-    ) -> Result<T, Wrong> {
+    ) -> Result<T, RunError> {
         let (began_us, had_faults) = (self.core.now_us(), self.are_faults_on);
         loop {
             let outcome = attempt(self)?;
@@ -108,10 +109,13 @@ impl Pair {
             self.are_faults_on = had_faults && (outcome.is_ok() || took_us < FAULTS_US);
             match outcome {
                 Ok(response) => return Ok(response),
-                Err(failure) if took_us > INSIST_US => {
-                    return Err(Wrong::Liveness(violation(property, format!("{what}: {failure}"))));
+                Err(failure) if took_us > RETRY_TIMEOUT_US => {
+                    return Err(RunError::Liveness(violation(
+                        property,
+                        format!("{what}: {failure}"),
+                    )));
                 }
-                Err(_) => self.wait(100 * MS).map_err(Wrong::Safety)?,
+                Err(_) => self.wait(100 * MS).map_err(RunError::Safety)?,
             }
         }
     }
@@ -120,12 +124,12 @@ impl Pair {
     pub(in crate::sim) fn produce(
         &mut self,
         side: Side,
-        place: Place<'_>,
+        target: NamedPartition<'_>,
         batch: &[u8],
         transactional_id: Option<&str>,
     ) -> Called<Offset> {
         let batch_bytes = u32::try_from(batch.len()).expect("it is small");
-        let written = self.at_leader(side, place, |pair, node, partition| {
+        let written = self.at_leader(side, target, |pair, node, partition| {
             let request = ProduceRequest {
                 acks: Acks::All,
                 durability: Durability::Topic,
@@ -144,10 +148,10 @@ impl Pair {
     pub(in crate::sim) fn offset(
         &mut self,
         side: Side,
-        place: Place<'_>,
+        target: NamedPartition<'_>,
         query: OffsetQuery,
     ) -> Called<Offset> {
-        self.at_leader(side, place, |pair, node, partition| {
+        self.at_leader(side, target, |pair, node, partition| {
             let wanted =
                 ListOffsetsPartition { partition, leader_epoch: None, query, timestamp_ms: 0 };
             let isolation = Isolation::ReadUncommitted;
@@ -158,16 +162,20 @@ impl Pair {
     }
 
     /// What a `read_committed` consumer gets. It fails while a transaction is open.
-    pub(in crate::sim) fn read_all(&mut self, side: Side, place: Place<'_>) -> Called<Vec<Record>> {
+    pub(in crate::sim) fn read_all(
+        &mut self,
+        side: Side,
+        target: NamedPartition<'_>,
+    ) -> Called<Vec<Record>> {
         let limits = [OffsetQuery::Earliest, OffsetQuery::Latest];
         let (start, end) =
-            (self.offset(side, place, limits[0])?, self.offset(side, place, limits[1])?);
+            (self.offset(side, target, limits[0])?, self.offset(side, target, limits[1])?);
         let (mut offset, end, mut records) = match (start, end) {
             (Ok(start), Ok(end)) => (start, end, Vec::new()),
             (Err(failure), _) | (_, Err(failure)) => return Ok(Err(failure)),
         };
         while offset < end {
-            let fetched = self.at_leader(side, place, |pair, node, partition| {
+            let fetched = self.at_leader(side, target, |pair, node, partition| {
                 let (max_bytes, isolation) = (1 << 20, Isolation::ReadCommitted);
                 let partitions =
                     vec![FetchPartition { partition, leader_epoch: None, offset, max_bytes }];
@@ -186,7 +194,7 @@ impl Pair {
             };
             let aborted = found.stable.map(|it| it.aborted).unwrap_or_default();
             let (some, next) =
-                delivered(&bytes, &aborted, &(offset..end)).map_err(Wrong::Safety)?;
+                delivered(&bytes, &aborted, &(offset..end)).map_err(RunError::Safety)?;
             records.extend(some);
             offset = next;
         }
@@ -205,7 +213,7 @@ impl Pair {
         while !self.has_ended(connection)
             && let Some(event) = self.core.next(deadline_us)
         {
-            self.step(event).map_err(Wrong::Safety)?;
+            self.step(event).map_err(RunError::Safety)?;
         }
         Ok(self.end(connection))
     }
@@ -237,33 +245,34 @@ impl Pair {
 
     pub(in crate::sim) fn deliver_to_script(
         &mut self,
-        Delivery { connection, to, parcel, .. }: Delivery,
+        Delivery { connection, to, packet, .. }: Delivery,
     ) {
         let Some(call) = self.calls.get_mut(&connection).filter(|it| it.response.is_none()) else {
             return;
         };
-        match parcel {
-            Parcel::Accepted => {
+        match packet {
+            Packet::Accepted => {
                 for message in
                     [Bytes::copy_from_slice(&Preface::OURS.encode()), call.request.clone()]
                 {
                     self.net.send(&mut self.core, connection, to, message);
                 }
             }
-            Parcel::Message(message) => call.response = all_frames(&message).next().map(Ok),
-            Parcel::Closed | Parcel::Open => call.response = Some(unanswered()),
+            Packet::Message(message) => call.response = all_frames(&message).next().map(Ok),
+            Packet::Closed | Packet::Open => call.response = Some(unanswered()),
         }
     }
 }
 
-/// `repeated`: the error after an attempt whose response was lost.
+/// Submits a command until it succeeds. The error `repeated` counts as success, because a retry
+/// gets it if only the first response was lost.
 pub(in crate::sim) fn submit(
     pair: &mut Pair,
     command: &Command,
     repeated: ErrorCode,
-) -> Result<(), Wrong> {
+) -> Result<(), RunError> {
     let request = ControllerCommandRequest { command: command.encode(), timeout_ms: TIMEOUT_MS };
-    pair.insist(("L1", "a command"), |pair| {
+    pair.retry(("L1", "a command"), |pair| {
         let node = pair.any(Side::East);
         let is_done = |it: Failure| if it.code == repeated { Ok(()) } else { Err(it) };
         Ok(pair.call(node, &request, &[])?.map(drop).or_else(is_done))

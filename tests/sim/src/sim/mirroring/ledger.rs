@@ -10,10 +10,10 @@ use tidemark_protocol::{
 };
 
 use super::{
-    calls::Place,
+    calls::NamedPartition,
     pair::Side,
-    shop::{KEYED, LOCAL, TRIMMED},
     survivor::is_of_survivor,
+    workload::{KEYED, LOCAL, TRIMMED},
 };
 use crate::oracle::{Verdict, require, violation};
 
@@ -28,9 +28,10 @@ struct Entry {
 
 #[derive(Default)]
 struct Partition {
-    /// More than one at an offset where the source has truncated its log or re-created its topic.
+    /// The source's records by offset. An offset has several if the source has truncated its log or
+    /// re-created its topic.
     source: BTreeMap<Offset, Vec<Entry>>,
-    /// Neighbors in some log of the source.
+    /// Pairs of records that were adjacent in some log of the source, by the offset of the second.
     successions: BTreeMap<Offset, Vec<[Entry; 2]>>,
     /// The first offset that clients of the copy may write to.
     local_from: Option<Offset>,
@@ -59,19 +60,20 @@ pub(super) fn is_local(record: &Record) -> bool {
 }
 
 impl Ledger {
-    /// Takes consecutive batches of a leader, which are committed below `end`.
+    /// Records the committed batches of a source leader, or checks those of a leader of the copy.
+    /// The batches are consecutive, and those below `end` are committed.
     pub(super) fn committed(
         &mut self,
         side: Side,
-        place: Place<'_>,
+        target: NamedPartition<'_>,
         bytes: Bytes,
         end: Offset,
     ) -> Verdict {
-        if place.0.starts_with("__") {
+        if target.0.starts_with("__") {
             return Ok(());
         }
-        let known = self.0.entry((place.0.to_owned(), place.1)).or_default();
-        let (mut before, is_whole) = (None::<Entry>, ![KEYED, TRIMMED].contains(&place.0));
+        let known = self.0.entry((target.0.to_owned(), target.1)).or_default();
+        let (mut before, is_whole) = (None::<Entry>, ![KEYED, TRIMMED].contains(&target.0));
         for batch in batches(bytes).map_while(Result::ok).filter(|it| it.header.base_offset < end) {
             let offset = batch.header.base_offset;
             if is_barrier(&batch) {
@@ -80,31 +82,31 @@ impl Ledger {
             }
             let is_filler = batch.header.record_count == 0;
             require(!is_filler || !is_whole, "M2", || {
-                format!("{place:?} has a filler at {offset}")
+                format!("{target:?} has a filler at {offset}")
             })?;
             for entry in entries(&batch) {
                 let previous = before.replace(entry.clone()).filter(|_| is_whole);
                 match side {
                     Side::East => known.add(previous, entry),
-                    Side::West => known.check(place, previous, &entry)?,
+                    Side::West => known.check(target, previous, &entry)?,
                 }
             }
         }
         Ok(())
     }
 
-    /// Checks what a `read_committed` consumer of the copy has got.
-    pub(super) fn check_visible(&self, place: Place<'_>, records: &[Record]) -> Verdict {
-        let Some(known) = self.0.get(&(place.0.to_owned(), place.1)) else { return Ok(()) };
+    /// Checks the records that a `read_committed` consumer of the copy has received.
+    pub(super) fn check_visible(&self, target: NamedPartition<'_>, records: &[Record]) -> Verdict {
+        let Some(known) = self.0.get(&(target.0.to_owned(), target.1)) else { return Ok(()) };
         for record in records.iter().filter(|record| !is_local(record) && !is_of_survivor(record)) {
             let mut later = known.source.range(record.offset..).flat_map(|(_, entries)| entries);
-            let missing = || violation("M1", format!("{place:?} serves {record:?}"));
+            let missing = || violation("M1", format!("{target:?} serves {record:?}"));
             let entry = later.find(|it| it.record == *record).ok_or_else(missing)?;
             let outcome =
                 later.filter(|it| it.producer_id == entry.producer_id).find_map(|it| it.commits);
             require(!entry.is_transactional || outcome == Some(true), "M5", || {
                 format!(
-                    "{place:?} shows offset {}, which the source has not committed",
+                    "{target:?} shows offset {}, which the source has not committed",
                     record.offset
                 )
             })?;
@@ -125,7 +127,12 @@ impl Partition {
         }
     }
 
-    fn check(&mut self, place: Place<'_>, previous: Option<Entry>, entry: &Entry) -> Verdict {
+    fn check(
+        &mut self,
+        target: NamedPartition<'_>,
+        previous: Option<Entry>,
+        entry: &Entry,
+    ) -> Verdict {
         let offset = entry.record.offset;
         if offset == 0 && is_local(&entry.record) {
             // An empty log needs no barrier.
@@ -133,21 +140,22 @@ impl Partition {
         }
         let is_promoted = self.local_from.is_some_and(|from| from <= offset);
         if entry.commits == Some(false) {
-            // A promotion aborts what is open.
+            // A promotion aborts the open transactions, so an abort marker need not come from the
+            // source.
             return Ok(());
         }
         let is_in_place = is_local(&entry.record) == is_promoted || is_of_survivor(&entry.record);
         require(is_in_place, "M4", || {
-            format!("{place:?} is promoted at {:?}, and has {entry:?}", self.local_from)
+            format!("{target:?} is promoted at {:?}, and has {entry:?}", self.local_from)
         })?;
         if is_promoted {
             return Ok(());
         }
         let is_known = self.source.get(&offset).is_some_and(|all| all.contains(entry));
-        require(is_known, "M1", || format!("the source never had {entry:?} in {place:?}"))?;
+        require(is_known, "M1", || format!("the source never had {entry:?} in {target:?}"))?;
         let Some(previous) = previous else { return Ok(()) };
         let pair = [previous, entry.clone()];
         let continues = self.successions.get(&offset).is_some_and(|all| all.contains(&pair));
-        require(continues, "M3", || format!("{place:?} joins two logs of the source at {offset}"))
+        require(continues, "M3", || format!("{target:?} joins two logs of the source at {offset}"))
     }
 }

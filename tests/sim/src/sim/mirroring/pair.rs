@@ -11,7 +11,7 @@ use crate::{
     oracle::{Observed, Verdict, violation},
     random::Random,
     sim::{
-        core::{Core, Event, MS, Mend, Micros, SECOND},
+        core::{Core, Event, FaultStep, MS, Micros, SECOND},
         network::{Address, ConnectionId, Network},
         node::{Input, Node, Process},
         run::{Failed, Outcome},
@@ -50,7 +50,7 @@ pub(in crate::sim) struct Pair {
     /// A topic whose committed batches are collected in `tapped`, some more than once.
     pub(in crate::sim) tap: Option<&'static str>,
     pub(in crate::sim) tapped: Vec<Bytes>,
-    /// `None` during a fail-back.
+    /// The source's committed records. It is `None` during a fail-back, and in runs with queues.
     pub(in crate::sim) ledger: Option<Ledger>,
     /// How far the ledger has read each leader's log.
     read: BTreeMap<(NodeId, TopicPartition), Offset>,
@@ -76,7 +76,7 @@ impl Pair {
                 let mut node = Node::new(id, &mut core, shape.flush_us);
                 node.cluster_id = cluster_id;
                 nodes.insert(id, node);
-                core.after(0, Event::Mend { mend: Mend::Start { node: id } });
+                core.after(0, Event::FaultStep(FaultStep::Start { node: id }));
             }
         }
         core.after(SECOND, Event::Fault);
@@ -105,7 +105,7 @@ impl Pair {
         self.nodes[&id].process().map(|it| it.broker.image())
     }
 
-    /// Keeps new metadata from a broker for a while.
+    /// Withholds new metadata from a broker for `held_us`.
     pub(in crate::sim) fn hold_metadata(&mut self, id: NodeId, held_us: Micros) {
         if let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) {
             process.held_until_us = self.core.now_us() + held_us;
@@ -137,8 +137,8 @@ impl Pair {
         match event {
             Event::Arrive { connection, lane } => match net.arrive(core, connection, lane) {
                 Some(it) => match it.to {
-                    Address::Node { node, life } => {
-                        return self.give(node, life, Input::Delivery(it));
+                    Address::Node { node, incarnation } => {
+                        return self.give(node, incarnation, Input::Delivery(it));
                     }
                     Address::Client(_) => self.deliver_to_script(it),
                 },
@@ -148,14 +148,18 @@ impl Pair {
             Event::Unacknowledged { connection, lane, since_us } => {
                 net.unacknowledged(core, connection, lane, since_us);
             }
-            Event::Node { node, life, timer } => return self.give(node, life, Input::Timer(timer)),
+            Event::Node { node, incarnation, timer } => {
+                return self.give(node, incarnation, Input::Timer(timer));
+            }
             Event::Fault => self.fault(),
-            Event::Mend { mend: Mend::Start { node } } => return self.start(node),
-            Event::Mend { mend: Mend::Unblock { pairs } } => net.unblock(core, &pairs),
-            Event::Mend { mend: Mend::Resume { node } } => {
-                let paused = self.nodes.get_mut(&node).expect("it is there");
-                let (life, backlog) = (paused.life, paused.resume());
-                return backlog.into_iter().try_for_each(|input| self.give(node, life, input));
+            Event::FaultStep(FaultStep::Start { node }) => return self.start(node),
+            Event::FaultStep(FaultStep::Unblock { pairs }) => net.unblock(core, &pairs),
+            Event::FaultStep(FaultStep::Resume { node }) => {
+                let paused = self.nodes.get_mut(&node).expect("the node exists");
+                let (incarnation, backlog) = (paused.incarnation, paused.resume());
+                return backlog
+                    .into_iter()
+                    .try_for_each(|input| self.give(node, incarnation, input));
             }
             other => unreachable!("a pair never queues {other:?}"),
         }
@@ -165,20 +169,20 @@ impl Pair {
     pub(in crate::sim) fn start(&mut self, id: NodeId) -> Verdict {
         let side = Side::of(id);
         let voters: Vec<VoterId> = side.nodes().iter().map(|id| self.nodes[id].voter()).collect();
-        let node = self.nodes.get_mut(&id).expect("it is there");
+        let node = self.nodes.get_mut(&id).expect("the node exists");
         if node.is_up() || self.gone.contains(&id) {
             return Ok(());
         }
-        self.core.note(Who::Node(id), "start", [node.life, 0], String::new);
+        self.core.note(Who::Node(id), "start", [node.incarnation, 0], String::new);
         self.read.retain(|(reader, _), _| *reader != id);
         let shape = &self.shapes[side as usize];
         let started = node.start(&mut self.core, &mut self.net, shape, Some(voters));
         started.map_err(|error| violation("start", format!("node {id} does not start: {error}")))
     }
 
-    /// Kills a node or cuts its power, until it is started.
+    /// Kills a node or cuts its power. It stays down until it is started.
     pub(in crate::sim) fn kill(&mut self, id: NodeId) {
-        let node = self.nodes.get_mut(&id).expect("it is there");
+        let node = self.nodes.get_mut(&id).expect("the node exists");
         if self.core.chance(500) {
             node.crash(&mut self.core, &mut self.net);
         } else {
@@ -186,12 +190,12 @@ impl Pair {
         }
     }
 
-    fn give(&mut self, id: NodeId, life: u64, input: Input) -> Verdict {
-        let (side, node) = (Side::of(id), self.nodes.get_mut(&id).expect("it is there"));
-        if node.life != life {
+    fn give(&mut self, id: NodeId, incarnation: u64, input: Input) -> Verdict {
+        let (side, node) = (Side::of(id), self.nodes.get_mut(&id).expect("the node exists"));
+        if node.incarnation != incarnation {
             return Ok(());
         }
-        node.take_in(input, &mut self.core, &mut self.net, &self.shapes[side as usize]);
+        node.receive(input, &mut self.core, &mut self.net, &self.shapes[side as usize]);
         let Some(Process { broker, .. }) = node.process_mut() else { return Ok(()) };
         drop(std::mem::take(&mut *broker.reports()));
         for (replica, followers) in broker.observe() {
@@ -211,7 +215,7 @@ impl Pair {
             let Some(ledger) = &mut self.ledger else { continue };
             self.read.insert((id, partition), end);
             if from < end {
-                // With the record before, which shows what the new ones continue.
+                // The previous record is included, to check that the new ones continue it.
                 let from = from.saturating_sub(1).max(seen.log_start_offset);
                 let bytes = broker.read_log(partition, from, end);
                 ledger.committed(side, (&topic.name, partition.partition), bytes, end)?;
@@ -229,27 +233,28 @@ impl Pair {
         }
         let id = *self.core.random.pick(&self.nodes.keys().copied().collect::<Vec<_>>());
         let (lasts_us, is_up) = (self.core.draw(10 * MS, 4 * SECOND), self.nodes[&id].is_up());
-        let (name, mend) = match self.core.draw(0, 5) {
+        let (name, fault_step) = match self.core.draw(0, 5) {
             0..=2 if is_up => {
                 self.kill(id);
-                ("crash", Mend::Start { node: id })
+                ("crash", FaultStep::Start { node: id })
             }
             3 if is_up => {
-                self.nodes.get_mut(&id).expect("it is there").pause();
-                ("pause", Mend::Resume { node: id })
+                self.nodes.get_mut(&id).expect("the node exists").pause();
+                ("pause", FaultStep::Resume { node: id })
             }
             kind => {
-                // From the other cluster, or from its own, so that a deposed leader goes on copying.
+                // The node is cut off from the other cluster, or from its own. In the second case a
+                // replaced leader keeps copying.
                 let is_own = kind == 4 || self.nodes.len() == Side::East.nodes().len();
                 let is_cut = |other: &NodeId| (Side::of(*other) == Side::of(id)) == is_own;
                 let others = self.nodes.keys().copied().filter(|it| *it != id).filter(is_cut);
                 let pairs: Vec<_> = others.flat_map(|other| [(id, other), (other, id)]).collect();
                 self.net.block(&pairs);
-                ("partition", Mend::Unblock { pairs })
+                ("partition", FaultStep::Unblock { pairs })
             }
         };
         self.core.note(Who::Node(id), name, [lasts_us, 0], String::new);
         self.core.figures.fault(name);
-        self.core.after(lasts_us, Event::Mend { mend });
+        self.core.after(lasts_us, Event::FaultStep(fault_step));
     }
 }

@@ -12,47 +12,48 @@ use tidemark_protocol::{
 };
 
 use super::{
-    calls::{LONG_TIMEOUT_MS, Place, at_coordinator, init_at, not_yet},
+    calls::{LONG_TIMEOUT_MS, NamedPartition, at_coordinator, init_at, not_yet},
     pair::{Pair, Side},
-    shop::{
-        COUNTED_PRODUCER, GROUP, KEYED, LEDGER, PLACES, PLAIN, REPLACED, Shop, TRUNCATED, commit,
-    },
     state::State,
     survivor::Survivor,
+    workload::{
+        COUNTED_PRODUCER, GROUP, KEYED, LEDGER, PARTITIONS, PLAIN, REPLACED, TRUNCATED, Workload,
+        commit,
+    },
 };
 use crate::{
     oracle::require,
-    sim::{core::SECOND, heal::Wrong, trace::Who},
+    sim::{core::SECOND, heal::RunError, trace::Who},
 };
 
 const MIRROR: &str = "move";
-/// Commits in both clusters.
+/// A group that commits offsets in both clusters.
 const LOCAL_GROUP: &str = "auditing";
 
-pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result<(), Wrong> {
-    let mut shop = Shop::open(pair)?;
+pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result<(), RunError> {
+    let mut workload = Workload::open(pair)?;
     let (mut survivor, mut state) = (Survivor::start(pair)?, State::default());
-    let mut work = |shop: &mut Shop, pair: &mut Pair, time_us| {
+    let mut work = |workload: &mut Workload, pair: &mut Pair, time_us| {
         let until_us = pair.core.now_us() + time_us;
         while pair.core.now_us() < until_us {
             match pair.core.draw(0, 19) {
                 0 => state.work(pair)?,
                 1..5 => survivor.work(pair)?,
-                _ => shop.work(pair)?,
+                _ => workload.work(pair)?,
             }
         }
-        Ok::<_, Wrong>(())
+        Ok::<_, RunError>(())
     };
     let head_start_us = pair.core.draw(0, 5 * SECOND);
-    work(&mut shop, pair, head_start_us)?;
+    work(&mut workload, pair, head_start_us)?;
     pair.are_faults_on = true;
     start(pair, Side::West, &[])?;
     for (side, offset) in [(Side::West, 0), (Side::East, 1)] {
-        pair.insist(("L10", "a commit"), |pair| commit(pair, side, LOCAL_GROUP, offset))?;
+        pair.retry(("L10", "a commit"), |pair| commit(pair, side, LOCAL_GROUP, offset))?;
     }
-    work(&mut shop, pair, seconds * SECOND)?;
-    let early = shop.write(pair, Side::West, PLACES[0], None)?;
-    ensure(early.is_err(), "M4", || "a mirrored topic has taken a record".to_owned())?;
+    work(&mut workload, pair, seconds * SECOND)?;
+    let early = workload.write(pair, Side::West, PARTITIONS[0], None)?;
+    ensure(early.is_err(), "M4", || "a mirrored topic has accepted a client's record".to_owned())?;
 
     if is_planned {
         promote_as_planned(pair)?;
@@ -61,8 +62,8 @@ pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result
         Side::East.nodes().into_iter().for_each(|id| pair.kill(id));
         promote(pair, Side::West, &[], true)?;
     }
-    check_groups(pair, &shop, is_planned)?;
-    go_on(pair, &mut shop)?;
+    check_groups(pair, &workload, is_planned)?;
+    check_local_writes(pair, &mut workload)?;
     survivor.fail_over(pair)?;
     state.check(pair, is_planned)?;
     if is_planned && pair.core.chance(500) {
@@ -73,8 +74,8 @@ pub(super) fn migrate(pair: &mut Pair, seconds: u64, is_planned: bool) -> Result
     if is_planned { await_in_sync(pair, Side::East) } else { Ok(()) }
 }
 
-fn await_in_sync(pair: &mut Pair, side: Side) -> Result<(), Wrong> {
-    pair.insist(("L7", "the replicas"), |pair| {
+fn await_in_sync(pair: &mut Pair, side: Side) -> Result<(), RunError> {
+    pair.retry(("L7", "the replicas"), |pair| {
         let image = pair.image(side);
         let mut lagging = image
             .topics()
@@ -83,8 +84,12 @@ fn await_in_sync(pair: &mut Pair, side: Side) -> Result<(), Wrong> {
     })
 }
 
-fn ensure(holds: bool, property: &'static str, text: impl FnOnce() -> String) -> Result<(), Wrong> {
-    require(holds, property, text).map_err(Wrong::Safety)
+fn ensure(
+    holds: bool,
+    property: &'static str,
+    text: impl FnOnce() -> String,
+) -> Result<(), RunError> {
+    require(holds, property, text).map_err(RunError::Safety)
 }
 
 fn change(action: MirrorAction) -> ChangeMirrorRequest {
@@ -95,26 +100,26 @@ fn names(topics: &[&str]) -> Vec<String> {
     topics.iter().map(|it| (*it).to_owned()).collect()
 }
 
-/// With `adopted`, only for those topics.
-fn start(pair: &mut Pair, side: Side, adopted: &[&str]) -> Result<(), Wrong> {
+/// Starts the mirror. If `adopted` is not empty, it mirrors only those existing topics.
+fn start(pair: &mut Pair, side: Side, adopted: &[&str]) -> Result<(), RunError> {
     let source = if side == Side::West { Side::East } else { Side::West };
     let mut config = MirrorConfig::default();
     (config.source, config.topics) = (format!("node-{}", source.nodes()[0]), names(adopted));
     config.copies_access = adopted.is_empty();
     let request = change(MirrorAction::Start { config, adopt: !adopted.is_empty() });
     pair.core.note(Who::World, "mirror", [side as u64, 0], String::new);
-    pair.insist(("M10", "the start"), |pair| {
+    pair.retry(("M10", "the start"), |pair| {
         let response = pair.call_added(side, &request)?;
         Ok(response.and_then(|it| it.blockers.first().map_or(Ok(()), not_yet)))
     })
 }
 
-fn promote(pair: &mut Pair, side: Side, topics: &[&str], force: bool) -> Result<(), Wrong> {
+fn promote(pair: &mut Pair, side: Side, topics: &[&str], force: bool) -> Result<(), RunError> {
     let request = change(MirrorAction::Promote { topics: names(topics), force });
     pair.core.note(Who::World, "promote", [side as u64, force.into()], || format!("{topics:?}"));
     pair.core.figures.happened(if force { "forced promotions" } else { "planned promotions" });
     let began_at = pair.image(side).metadata_index();
-    pair.insist(("M10", "the promotion"), |pair| {
+    pair.retry(("M10", "the promotion"), |pair| {
         let response = pair.call_added(side, &request)?;
         // A response may be lost, and a broker that has just started has old metadata.
         let image = pair.image(side);
@@ -127,34 +132,39 @@ fn promote(pair: &mut Pair, side: Side, topics: &[&str], force: bool) -> Result<
     })
 }
 
-/// The records that both sides must agree on: compaction and trims are not simultaneous.
-fn essence(place: Place<'_>, mut records: Vec<Record>, start: Offset) -> Vec<Record> {
+/// The records that both clusters must agree on. Others may differ, because compaction and trims do
+/// not happen at the same time in both.
+fn comparable_records(
+    target: NamedPartition<'_>,
+    mut records: Vec<Record>,
+    start: Offset,
+) -> Vec<Record> {
     records.retain(|record| record.offset >= start);
-    if place.0 != KEYED {
+    if target.0 != KEYED {
         return records;
     }
     let newest: BTreeMap<_, _> = records.into_iter().map(|it| (it.key.clone(), it)).collect();
     newest.into_values().filter(|record| record.value.is_some()).collect()
 }
 
-/// Whether both clusters serve the same.
-fn are_equal(pair: &mut Pair, place: Place<'_>) -> Result<bool, Wrong> {
-    let what = ("M5", &*format!("reading {place:?}"));
-    let start = pair.insist(what, |pair| pair.offset(Side::East, place, OffsetQuery::Earliest))?;
-    let east = pair.insist(what, |pair| pair.read_all(Side::East, place))?;
-    let west = pair.insist(what, |pair| pair.read_all(Side::West, place))?;
-    Ok(essence(place, east, start) == essence(place, west, start))
+/// Whether both clusters serve the same records of a partition.
+fn are_equal(pair: &mut Pair, target: NamedPartition<'_>) -> Result<bool, RunError> {
+    let what = ("M5", &*format!("reading {target:?}"));
+    let start = pair.retry(what, |pair| pair.offset(Side::East, target, OffsetQuery::Earliest))?;
+    let east = pair.retry(what, |pair| pair.read_all(Side::East, target))?;
+    let west = pair.retry(what, |pair| pair.read_all(Side::West, target))?;
+    Ok(comparable_records(target, east, start) == comparable_records(target, west, start))
 }
 
-fn promote_as_planned(pair: &mut Pair) -> Result<(), Wrong> {
+fn promote_as_planned(pair: &mut Pair) -> Result<(), RunError> {
     // Until the last fault has ended, an unclean election may still change the source.
     pair.are_faults_on = false;
-    pair.wait(10 * SECOND).map_err(Wrong::Safety)?;
-    Shop::close(pair)?;
+    pair.wait(10 * SECOND).map_err(RunError::Safety)?;
+    Workload::close(pair)?;
     let mut stopped = vec![TRUNCATED];
     for topic in [KEYED, TRUNCATED, REPLACED] {
         let property = if topic == KEYED { "M9" } else { "M10" };
-        let has_stopped = pair.insist((property, topic), |pair| {
+        let has_stopped = pair.retry((property, topic), |pair| {
             let described =
                 pair.call_added(Side::West, &DescribeMirrorsRequest::new(LONG_TIMEOUT_MS))?;
             let problems: Vec<_> = described
@@ -181,15 +191,17 @@ fn promote_as_planned(pair: &mut Pair) -> Result<(), Wrong> {
     pair.are_faults_on = true;
     promote(pair, Side::West, &stopped, true)?;
     promote(pair, Side::West, &[], false)?;
-    for place in PLACES.into_iter().filter(|place| !stopped.contains(&place.0)) {
-        ensure(are_equal(pair, place)?, "M8", || format!("{place:?} differs after its promotion"))?;
+    for target in PARTITIONS.into_iter().filter(|target| !stopped.contains(&target.0)) {
+        ensure(are_equal(pair, target)?, "M8", || {
+            format!("{target:?} differs after its promotion")
+        })?;
     }
     Ok(())
 }
 
-fn group_offset(pair: &mut Pair, side: Side, group: &str) -> Result<Option<Offset>, Wrong> {
-    pair.insist(("L10", "a group's offset"), |pair| {
-        pair.at_leader(side, PLACES[0], |pair, _, partition| {
+fn group_offset(pair: &mut Pair, side: Side, group: &str) -> Result<Option<Offset>, RunError> {
+    pair.retry(("L10", "a group's offset"), |pair| {
+        pair.at_leader(side, PARTITIONS[0], |pair, _, partition| {
             let (group, partitions) = (group.to_owned(), Some(vec![partition]));
             let request =
                 FetchOffsetsRequest { group, member: None, partitions, require_stable: false };
@@ -203,13 +215,13 @@ fn group_offset(pair: &mut Pair, side: Side, group: &str) -> Result<Option<Offse
     })
 }
 
-fn check_groups(pair: &mut Pair, shop: &Shop, is_planned: bool) -> Result<(), Wrong> {
+fn check_groups(pair: &mut Pair, workload: &Workload, is_planned: bool) -> Result<(), RunError> {
     let copied = group_offset(pair, Side::West, GROUP)?;
-    let end = pair.insist(("L3", "the end"), |pair| {
-        pair.offset(Side::West, PLACES[0], OffsetQuery::Latest)
+    let end = pair.retry(("L3", "the end"), |pair| {
+        pair.offset(Side::West, PARTITIONS[0], OffsetQuery::Latest)
     })?;
     // The barrier is the last offset.
-    let most = shop.committed.min(end.saturating_sub(1));
+    let most = workload.committed.min(end.saturating_sub(1));
     ensure(copied <= Some(most), "M7", || format!("{GROUP} is at {copied:?}, beyond {most}"))?;
     let local = group_offset(pair, Side::West, LOCAL_GROUP)?;
     ensure(local == Some(0), "M7", || {
@@ -222,43 +234,43 @@ fn check_groups(pair: &mut Pair, shop: &Shop, is_planned: bool) -> Result<(), Wr
     Ok(())
 }
 
-/// The copy takes records from its own producers. In an upgraded cluster, one of those may have the same
-/// id as one of the source's.
-fn go_on(pair: &mut Pair, shop: &mut Shop) -> Result<(), Wrong> {
-    let new = pair.insist(("L11", "a producer id"), |pair| init_at(pair, Side::West, None))?;
+/// Checks that the promoted copy accepts records from its own producers. In an upgraded cluster,
+/// one of those may have the same id as a producer of the source.
+fn check_local_writes(pair: &mut Pair, workload: &mut Workload) -> Result<(), RunError> {
+    let new = pair.retry(("L11", "a producer id"), |pair| init_at(pair, Side::West, None))?;
     let is_upgraded = pair.image(Side::West).founding_level().is_none();
-    for place in PLACES {
-        let what = ("M6", &*format!("writing {place:?}"));
-        let producer = if is_upgraded && place == PLACES[0] { COUNTED_PRODUCER } else { new };
-        let author = (place.0 != LEDGER).then_some((producer, 0));
-        let offset = pair.insist(what, |pair| shop.write(pair, Side::West, place, author))?;
-        let what = ("M5", &*format!("reading {place:?}"));
-        let records = pair.insist(what, |pair| pair.read_all(Side::West, place))?;
+    for target in PARTITIONS {
+        let what = ("M6", &*format!("writing {target:?}"));
+        let producer = if is_upgraded && target == PARTITIONS[0] { COUNTED_PRODUCER } else { new };
+        let author = (target.0 != LEDGER).then_some((producer, 0));
+        let offset = pair.retry(what, |pair| workload.write(pair, Side::West, target, author))?;
+        let what = ("M5", &*format!("reading {target:?}"));
+        let records = pair.retry(what, |pair| pair.read_all(Side::West, target))?;
         let local: Vec<_> =
             records.iter().filter(|it| super::ledger::is_local(it)).map(|it| it.offset).collect();
         let is_stored = if author.is_some() { local == [offset] } else { local.contains(&offset) };
         ensure(is_stored, "M6", || {
-            format!("{place:?} has acknowledged {offset}, and has {local:?}")
+            format!("{target:?} has acknowledged {offset}, and has {local:?}")
         })?;
         let ledger = pair.ledger.as_ref().expect("no fail-back has begun");
-        ledger.check_visible(place, &records).map_err(Wrong::Safety)?;
+        ledger.check_visible(target, &records).map_err(RunError::Safety)?;
         pair.core.figures.happened_times("mirrored records", records.len() as u64);
     }
     Ok(())
 }
 
-fn fail_back(pair: &mut Pair) -> Result<(), Wrong> {
+fn fail_back(pair: &mut Pair) -> Result<(), RunError> {
     pair.ledger = None;
-    let moved = pair.insist(("L3", "the end"), |pair| {
-        pair.offset(Side::West, PLACES[0], OffsetQuery::Latest)
+    let moved = pair.retry(("L3", "the end"), |pair| {
+        pair.offset(Side::West, PARTITIONS[0], OffsetQuery::Latest)
     })?;
-    pair.insist(("L10", "a commit"), |pair| commit(pair, Side::West, GROUP, moved))?;
+    pair.retry(("L10", "a commit"), |pair| commit(pair, Side::West, GROUP, moved))?;
     start(pair, Side::East, &[PLAIN, LEDGER])?;
     promote(pair, Side::East, &[], false)?;
     pair.core.figures.happened("fail-backs");
-    for place in &PLACES[..4] {
-        ensure(are_equal(pair, *place)?, "M8", || {
-            format!("{place:?} differs after the fail-back")
+    for target in &PARTITIONS[..4] {
+        ensure(are_equal(pair, *target)?, "M8", || {
+            format!("{target:?} differs after the fail-back")
         })?;
     }
     let offset = group_offset(pair, Side::East, GROUP)?;

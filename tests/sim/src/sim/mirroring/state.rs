@@ -14,9 +14,9 @@ use tidemark_protocol::{
 use super::{
     calls::{Called, TIMEOUT_MS, not_yet, submit},
     pair::{Pair, Side},
-    shop::PLAIN,
+    workload::PLAIN,
 };
-use crate::{oracle::require, sim::heal::Wrong};
+use crate::{oracle::require, sim::heal::RunError};
 
 const USERS: u64 = 4;
 
@@ -31,7 +31,7 @@ pub(super) struct State {
 
 impl State {
     /// Grants or revokes a right, or registers a schema.
-    pub(super) fn work(&mut self, pair: &mut Pair) -> Result<(), Wrong> {
+    pub(super) fn work(&mut self, pair: &mut Pair) -> Result<(), RunError> {
         if pair.core.chance(500) {
             if let Ok((id, text)) = self.register(pair, Side::East)? {
                 self.schemas.insert(id, text);
@@ -70,13 +70,13 @@ impl State {
         }))
     }
 
-    pub(super) fn check(&mut self, pair: &mut Pair, is_planned: bool) -> Result<(), Wrong> {
+    pub(super) fn check(&mut self, pair: &mut Pair, is_planned: bool) -> Result<(), RunError> {
         let rules_of = |side| pair.image(side).access().rules.iter().collect::<BTreeSet<_>>();
         let copied = rules_of(Side::West);
         require(copied.is_subset(&self.rules), "M12", || format!("the copy has {copied:?}"))
-            .map_err(Wrong::Safety)?;
+            .map_err(RunError::Safety)?;
         if is_planned {
-            pair.insist(("M12", "the ACLs"), |pair| {
+            pair.retry(("M12", "the ACLs"), |pair| {
                 let [east, west] = [Side::East, Side::West]
                     .map(|side| pair.image(side).access().rules.iter().collect::<BTreeSet<_>>());
                 Ok(if east == west { Ok(()) } else { not_yet(format!("{west:?}, not {east:?}")) })
@@ -84,12 +84,12 @@ impl State {
         }
         pair.core.figures.happened_times("mirrored ACLs", copied.len() as u64);
 
-        pair.insist(("M13", "a new schema"), |pair| self.register(pair, Side::West))?;
+        pair.retry(("M13", "a new schema"), |pair| self.register(pair, Side::West))?;
         for (id, text) in &self.schemas {
-            let found = pair.insist(("M13", "a schema"), |pair| schema(pair, *id))?;
+            let found = pair.retry(("M13", "a schema"), |pair| schema(pair, *id))?;
             let is_right = found.as_ref().map_or(!is_planned, |found| found == text);
             require(is_right, "M13", || format!("schema {id} is {found:?}, not {text}"))
-                .map_err(Wrong::Safety)?;
+                .map_err(RunError::Safety)?;
             pair.core.figures.happened_times("mirrored schemas", found.is_some().into());
         }
         Ok(())

@@ -7,22 +7,22 @@ use tidemark_protocol::{
 };
 
 use super::{
-    calls::{Called, Place, init},
+    calls::{Called, NamedPartition, init},
     pair::{Pair, Side},
-    shop::PLAIN,
+    workload::PLAIN,
 };
 use crate::{
     oracle::require,
-    sim::{heal::Wrong, world::EPOCH_MS},
+    sim::{heal::RunError, world::EPOCH_MS},
 };
 
-const PLACE: Place<'static> = (PLAIN, 1);
-/// How its values begin. The rest is the sequence number.
+const PARTITION: NamedPartition<'static> = (PLAIN, 1);
+/// The prefix of its values. The sequence number follows.
 const PREFIX: &str = "survivor ";
 
 pub(super) struct Survivor {
     producer: ProducerIdentity,
-    /// Of the batch that it sends until that is acknowledged.
+    /// The sequence number of the batch that it is retrying until it is acknowledged.
     sequence: i32,
 }
 
@@ -35,13 +35,14 @@ fn value(sequence: i32) -> Bytes {
 }
 
 impl Survivor {
-    pub(super) fn start(pair: &mut Pair) -> Result<Self, Wrong> {
-        let producer = pair.insist(("L11", "a producer id"), |pair| init(pair, None))?;
+    pub(super) fn start(pair: &mut Pair) -> Result<Self, RunError> {
+        let producer = pair.retry(("L11", "a producer id"), |pair| init(pair, None))?;
         Ok(Self { producer, sequence: 0 })
     }
 
-    /// Makes one attempt. It loses some responses, and then repeats a batch that is stored.
-    pub(super) fn work(&mut self, pair: &mut Pair) -> Result<(), Wrong> {
+    /// Makes one attempt to send. It ignores some acknowledgements, and so repeats batches that are
+    /// already stored.
+    pub(super) fn work(&mut self, pair: &mut Pair) -> Result<(), RunError> {
         let is_acknowledged = self.send(pair, Side::East)?.is_ok() && pair.core.chance(600);
         self.sequence += i32::from(is_acknowledged);
         Ok(())
@@ -52,23 +53,23 @@ impl Survivor {
         builder.set_producer(self.producer.producer_id, self.producer.epoch, self.sequence);
         let now_ms = (EPOCH_MS + pair.core.now_ms()).cast_signed();
         builder.push(now_ms, None, Some(&value(self.sequence)), &[]);
-        pair.produce(side, PLACE, &builder.build().expect("a small record is a batch"), None)
+        pair.produce(side, PARTITION, &builder.build().expect("a small record is a batch"), None)
     }
 
-    /// Goes on in the promoted cluster, which must store each acknowledged record once.
-    pub(super) fn fail_over(&mut self, pair: &mut Pair) -> Result<(), Wrong> {
+    /// Continues in the promoted cluster, which must store each acknowledged record once.
+    pub(super) fn fail_over(&mut self, pair: &mut Pair) -> Result<(), RunError> {
         let first = self.sequence;
         for _ in 0..3 {
-            pair.insist(("M11", "a surviving producer"), |pair| self.send(pair, Side::West))?;
+            pair.retry(("M11", "a surviving producer"), |pair| self.send(pair, Side::West))?;
             self.sequence += 1;
         }
-        let records = pair.insist(("M5", "reading"), |pair| pair.read_all(Side::West, PLACE))?;
+        let records = pair.retry(("M5", "reading"), |pair| pair.read_all(Side::West, PARTITION))?;
         for sequence in first..self.sequence {
             let count = records.iter().filter(|it| it.value == Some(value(sequence))).count();
             require(count == 1, "M11", || {
                 format!("the surviving producer's record {sequence} is stored {count} times")
             })
-            .map_err(Wrong::Safety)?;
+            .map_err(RunError::Safety)?;
         }
         pair.core.figures.happened("producers that survived a promotion");
         Ok(())

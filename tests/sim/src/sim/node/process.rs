@@ -22,14 +22,15 @@ use crate::sim::{
     core::{MS, Micros},
     hosts::Hosts,
     message::{Message, frames},
-    network::{Address, ConnectionId, Delivery, Parcel},
+    network::{Address, ConnectionId, Delivery, Packet},
     shape::FaultClass,
     world::{ADMIN, EPOCH_MS},
 };
 
 /// The longest that a flush of metadata takes, unless it stalls.
 const METADATA_FLUSH_US: Micros = 20 * MS;
-/// How long a stall is at least: so long that the broker repeats what its controller has sent.
+/// The minimum length of a stall. It is long enough for the broker to resend its controller's last
+/// messages.
 const STALL_US: Micros = 130 * MS;
 
 /// A running process.
@@ -40,15 +41,15 @@ pub struct Process {
     pub level: FeatureLevel,
     started_ms: u64,
     wall_skew_ms: i64,
-    /// The timer that is set for shards and controller.
+    /// When the timer for the shards and the controller expires.
     wake_at_us: Micros,
     dialling: BTreeMap<ConnectionId, Dial>,
     /// The last message of each connection.
     last_sent: BTreeMap<ConnectionId, Message>,
     is_image_due: bool,
-    /// No metadata reaches the broker before this; then the newest does.
+    /// The broker gets no new metadata before this time.
     pub held_until_us: Micros,
-    /// The metadata index that the oracles have seen the broker follow.
+    /// The index of the last metadata image that was passed to the oracles.
     followed_index: u64,
     pub served: Served,
     /// Each download from the bucket holds a clone.
@@ -56,7 +57,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// `voters`: those that a cluster begins with, if this node is one of them.
+    /// Starts a process. `voters` are the cluster's initial voters, if this node is one of them.
     pub(super) fn start(
         node: &Node,
         voters: Option<Vec<VoterId>>,
@@ -73,7 +74,7 @@ impl Process {
             voters,
             queue_max: io.shape.queue_max,
             limits: limits(io.shape, io.core.random.next_u64()),
-            alarm: io.core.timers.alarm((node.id, node.life)),
+            alarm: io.core.timers.alarm((node.id, node.incarnation)),
         };
         let downloads = Arc::new(());
         let bucket = io
@@ -98,11 +99,11 @@ impl Process {
         Ok(process)
     }
 
-    /// Takes something in, and passes on what comes of it.
+    /// Handles an input, runs the broker, and carries out its outputs.
     pub(super) fn handle(&mut self, input: Input, io: &mut Io<'_>) {
         let now_ms = io.core.now_ms();
         let wall_ms =
-            i64::try_from(EPOCH_MS + now_ms).expect("not so far in the future") + self.wall_skew_ms;
+            i64::try_from(EPOCH_MS + now_ms).expect("the time fits in an i64") + self.wall_skew_ms;
         self.broker.set_time(now_ms - self.started_ms, wall_ms, io.core.now_us());
         self.broker.set_push_bytes_max(io.shape.push_bytes);
         io.disk.set_time(wall_ms.unsigned_abs());
@@ -110,8 +111,8 @@ impl Process {
             Input::Delivery(delivery) => {
                 let is_produce = self.deliver(delivery, &io.net.hosts);
                 if is_produce && io.core.chance(500) {
-                    // As when a connection reads several requests at once: the shard appends them
-                    // as a group.
+                    // The delay lets requests queue up, as when a connection reads several at once.
+                    // The shard then appends them as a group.
                     return io.timer(2 * MS, NodeTimer::Wake);
                 }
             }
@@ -143,7 +144,7 @@ impl Process {
     }
 
     pub fn is_downloading(&self) -> bool {
-        // The process and its bucket have one each.
+        // The process and its bucket each hold one reference, so any further one is a download.
         Arc::strong_count(&self.downloads) > 2
     }
 
@@ -156,36 +157,37 @@ impl Process {
         }
     }
 
-    /// Returns whether it is a produce request.
+    /// Passes a packet to the broker. Returns whether it has a produce request.
     fn deliver(
         &mut self,
-        Delivery { connection, from, parcel, .. }: Delivery,
+        Delivery { connection, from, packet, .. }: Delivery,
         hosts: &Hosts,
     ) -> bool {
         let mut is_produce = false;
-        match (parcel, from) {
-            (Parcel::Open, Address::Node { node, .. }) => {
+        match (packet, from) {
+            (Packet::Open, Address::Node { node, .. }) => {
                 self.broker.accept_node_from(connection, node, hosts.ip(node));
             }
-            // Its commands come as those of an operator do: through a broker.
-            (Parcel::Open, Address::Client(id @ (ADMIN | OPERATOR))) => {
+            // Administrative commands normally reach the controller through a broker, so these
+            // clients connect as nodes.
+            (Packet::Open, Address::Client(id @ (ADMIN | OPERATOR))) => {
                 self.broker.accept_node(connection, id);
             }
-            (Parcel::Open, Address::Client(id)) => {
+            (Packet::Open, Address::Client(id)) => {
                 self.served.opened(connection);
                 self.broker.accept_client(connection, &user_name(id));
             }
-            (Parcel::Accepted, _) => {
+            (Packet::Accepted, _) => {
                 let dial = self.dialling.remove(&connection).expect("this process has dialled");
                 self.broker.connected(connection, dial);
             }
-            (Parcel::Message(message), from) => {
+            (Packet::Message(message), from) => {
                 if let Address::Client(id) = from {
                     is_produce = self.served.asked(connection, id, &message, &self.broker);
                 }
                 self.broker.received(connection, message);
             }
-            (Parcel::Closed, _) => self.closed(connection),
+            (Packet::Closed, _) => self.closed(connection),
         }
         is_produce
     }
@@ -199,7 +201,8 @@ impl Process {
 
     fn run(&mut self, io: &mut Io<'_>) {
         let mut outputs = self.broker.run();
-        // A flush of metadata may run the broker again, and what that sends must not overtake the rest.
+        // A flush of metadata may run the broker again. It goes last, so that the new messages do
+        // not overtake these.
         outputs.sort_by_key(|output| matches!(output, Output::FlushMetadata));
         for output in outputs {
             self.carry_out(output, io);
@@ -213,7 +216,7 @@ impl Process {
                 self.dialling.insert(io.net.dial(io.core, io.address, node), dial);
             }
             Output::Send(connection, message) => {
-                self.served.answered(connection, &message, &self.broker);
+                self.served.on_response(connection, &message, &self.broker);
                 self.last_sent.insert(connection, message.clone());
                 io.net.send(io.core, connection, io.address, message);
             }
@@ -229,7 +232,8 @@ impl Process {
         }
     }
 
-    /// Most turns of a controller only send, however slow the disk is.
+    /// Most steps of a controller only send messages, so most flushes complete immediately however
+    /// slow the disk is.
     fn flush_metadata(&mut self, io: &mut Io<'_>) {
         if io.core.chance(io.shape.stalls_per_mille) {
             io.core.figures.fault("controller stalled");
@@ -244,7 +248,8 @@ impl Process {
         }
     }
 
-    /// The broker gets the node's new metadata after a while, or some that is newer still.
+    /// Schedules the delivery of new metadata to the broker. Changes that arrive in the meantime
+    /// are delivered with it.
     fn delay_metadata(&mut self, io: &mut Io<'_>) {
         if std::mem::replace(&mut self.is_image_due, true) {
             return io.core.figures.fault("metadata coalesced");
@@ -262,7 +267,8 @@ impl Process {
         let now_us = io.core.now_us();
         let Some(wake_in) = self.broker.wake_in() else { return };
         let in_ms = u64::try_from(wake_in.as_millis()).expect("shards wake often");
-        // The broker's clock counts in milliseconds: a wake that comes earlier finds nothing due.
+        // The broker's clock has a resolution of one millisecond, so an earlier wake-up would find
+        // nothing due.
         let at_us = (io.core.now_ms() + in_ms.max(1)) * MS;
         if at_us < self.wake_at_us || self.wake_at_us <= now_us {
             self.wake_at_us = at_us;

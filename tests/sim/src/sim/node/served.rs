@@ -37,7 +37,7 @@ struct Asked {
 struct Request {
     partition: TopicPartition,
     kind: Kind,
-    /// `None`: it came in Tidemark's protocol.
+    /// The original Kafka request, or `None` if the request used the native protocol.
     kafka: Option<Original>,
 }
 
@@ -48,21 +48,21 @@ enum Kind {
 }
 
 /// What a successful response promises.
-struct Promise {
+struct Reported {
     /// The end of the produced records, or the last stable offset for a reader that asked for it.
     offset: Option<Offset>,
     granted: Granted,
 }
 
-/// The oracles take out what they have checked.
+/// A broker's outstanding requests, and the results that the oracles have yet to check.
 #[derive(Debug, Default)]
 pub struct Served {
-    /// The unanswered requests of each open connection of a client.
+    /// The outstanding requests on each open client connection.
     asked: BTreeMap<ConnectionId, BTreeMap<u64, Asked>>,
     sessions: BTreeMap<ConnectionId, Session>,
-    /// The ends of what all in-sync replicas have acknowledged.
+    /// The end offsets of writes that were acknowledged with acks=all.
     pub acknowledged: Vec<(TopicPartition, Offset)>,
-    /// Last stable offsets that readers got.
+    /// The last stable offsets that were reported to consumers.
     pub shown: Vec<(TopicPartition, Offset)>,
     pub decisions: Vec<Decision>,
 }
@@ -102,7 +102,7 @@ impl Served {
         is_produce
     }
 
-    /// The unanswered fetches that may wait for records.
+    /// The outstanding fetches that may wait for records.
     pub fn waiting(&self, broker: &SimBroker) -> impl Iterator<Item = (TopicPartition, Waiting)> {
         let requests = self.asked.values().flat_map(BTreeMap::values).map(|asked| &asked.request);
         let sessionless = requests.filter_map(|request| match request.kind {
@@ -112,7 +112,7 @@ impl Served {
         sessionless.chain(self.sessions.values().flat_map(|session| session.waiting(broker)))
     }
 
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         connection: ConnectionId,
         message: &Message,
@@ -120,36 +120,37 @@ impl Served {
     ) {
         if let Some(session) = self.sessions.get_mut(&connection) {
             for (_, response) in responses(message.clone()) {
-                self.decisions.extend(session.answered(response, broker.image().metadata_index()));
+                self.decisions
+                    .extend(session.on_response(response, broker.image().metadata_index()));
             }
         }
         let Some(asked) = self.asked.get_mut(&connection) else { return };
         let Some((_, first)) = asked.first_key_value() else { return };
-        let answers: Vec<_> = if first.request.kafka.is_some() {
-            let answers = responses(message.clone()).filter_map(|(correlation, response)| {
+        let completed: Vec<_> = if first.request.kafka.is_some() {
+            let completed = responses(message.clone()).filter_map(|(correlation, response)| {
                 let asked = asked.remove(&correlation)?;
-                let promise = asked.request.kafka.as_ref()?.promise(response);
-                Some((asked, promise))
+                let reported = asked.request.kafka.as_ref()?.reported(response);
+                Some((asked, reported))
             });
-            answers.collect()
+            completed.collect()
         } else {
-            let answers = all_frames(message).filter_map(|frame| {
+            let completed = all_frames(message).filter_map(|frame| {
                 let asked = asked.remove(&frame.correlation.into())?;
-                let promise = native_promise(asked.request.kind, &frame);
-                Some((asked, promise))
+                let reported = native_reported(asked.request.kind, &frame);
+                Some((asked, reported))
             });
-            answers.collect()
+            completed.collect()
         };
-        for (asked, promise) in answers {
-            self.note(&asked, promise, broker);
+        for (asked, reported) in completed {
+            self.note(&asked, reported, broker);
         }
     }
 
-    fn note(&mut self, asked: &Asked, promise: Result<Promise, Failure>, broker: &SimBroker) {
-        let Promise { offset, granted } = match promise {
-            Ok(promise) => promise,
+    fn note(&mut self, asked: &Asked, reported: Result<Reported, Failure>, broker: &SimBroker) {
+        let Reported { offset, granted } = match reported {
+            Ok(reported) => reported,
             Err(Failure { code: ErrorCode::TopicNotAuthorized, .. }) => {
-                Promise { offset: None, granted: Granted::No }
+                Reported { offset: None, granted: Granted::No }
             }
             Err(_) => return,
         };
@@ -193,17 +194,17 @@ fn native_request(frame: &Frame) -> Option<(u64, Request)> {
     Some((frame.correlation.into(), Request { partition, kind, kafka: None }))
 }
 
-fn native_promise(kind: Kind, frame: &Frame) -> Result<Promise, Failure> {
+fn native_reported(kind: Kind, frame: &Frame) -> Result<Reported, Failure> {
     if let Kind::Fetch(_) = kind {
-        let answer: Result<FetchResponse, Failure> =
+        let response: Result<FetchResponse, Failure> =
             frame.message().expect("a broker has encoded it");
-        let fetched = answer?.partitions.remove(0)?;
+        let fetched = response?.partitions.remove(0)?;
         let offset = fetched.stable.map(|stable| stable.last_stable_offset);
-        return Ok(Promise { offset, granted: Granted::InEpoch(fetched.leader_epoch) });
+        return Ok(Reported { offset, granted: Granted::InEpoch(fetched.leader_epoch) });
     }
-    let answer: Result<ProduceResponse, Failure> =
+    let response: Result<ProduceResponse, Failure> =
         frame.message().expect("a broker has encoded it");
-    let receipt = answer?.partitions.remove(0)?;
+    let receipt = response?.partitions.remove(0)?;
     let offset = Some(receipt.base_offset + u64::from(receipt.record_count));
-    Ok(Promise { offset, granted: Granted::InEpoch(receipt.leader_epoch) })
+    Ok(Reported { offset, granted: Granted::InEpoch(receipt.leader_epoch) })
 }

@@ -29,7 +29,7 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
         ("shard_threads", &shape.shards.to_string()),
         ("flush_interval", "200ms"),
         ("checkpoint_interval", "2s"),
-        // So small that its files are reused many times, and that it is often full.
+        // The journal is so small that it is often full, and its files are reused many times.
         ("journal_bytes", *io.core.random.pick(&["0", "64KiB", "64KiB", "256KiB", "1MiB", "4MiB"])),
         ("retention_interval", "700ms"),
         ("scrub_interval", "700ms"),
@@ -49,17 +49,18 @@ pub(super) fn settings(node: &Node, io: &mut Io<'_>) -> Config {
     Config::with(&settings).expect("a shape keeps within the bounds of the settings")
 }
 
-/// Each start may bring another value, so brokers often disagree.
+/// Draws the `topic_defaults` setting. Each start may get another value, so brokers often disagree.
 fn topic_defaults(io: &mut Io<'_>) -> &'static str {
     const VALUES: [&str; 5] =
         ["retention_ms=8d", "retention_ms=8d", "retention_ms=8d", "retention_ms=2d", ""];
     if !io.shape.faults.contains(&FaultClass::TopicDefaults) {
         return "";
     }
-    VALUES[usize::try_from(io.core.draw(0, 4)).expect("a few")]
+    VALUES[usize::try_from(io.core.draw(0, 4)).expect("the number is small")]
 }
 
-/// So small that everything in a transaction's life happens within a minute.
+/// The limits and timeouts are so small that transactions and groups go through all their states
+/// within a minute.
 pub(super) fn limits(shape: &Shape, seed: u64) -> Limits {
     let transactions = TransactionConfig {
         epoch_max: shape.epoch_max,

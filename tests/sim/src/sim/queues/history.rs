@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// A record. Every partition is read by one group.
+/// Identifies a record. It needs no group, because each partition is read by only one.
 pub(super) type Id = (TopicPartition, Offset);
 
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +37,7 @@ pub(super) struct Delivery {
     pub(super) partition: TopicPartition,
     pub(super) offset: Offset,
     pub(super) node: NodeId,
-    /// `None` from a leader that was replaced and did not know it.
+    /// The leader's epoch, or `None` if the leader had been replaced without knowing it.
     pub(super) epoch: Option<LeaderEpoch>,
     pub(super) lease: u64,
     pub(super) count: u16,
@@ -82,11 +82,11 @@ pub(super) struct History {
     records: BTreeMap<Id, Events>,
     /// The transactions that the producer has tried to commit.
     pub(super) commits: BTreeSet<u64>,
-    /// By reset or redrive.
+    /// The records that a reset or a redrive has queued again.
     pub(super) requeued: Vec<Change>,
     /// The records whose delays the operator has tried to end.
     pub(super) made_due: BTreeSet<Id>,
-    /// By skip or reset.
+    /// The records that a skip or a reset has passed over.
     pub(super) skipped: Vec<Change>,
 }
 
@@ -183,7 +183,7 @@ impl History {
             (self.records.entry(of.id()).or_default(), Confirmed { of: *of, sent_us, at_us });
         let mut later =
             events.deliveries.iter().filter(|it| it.asked_us >= of.got_us && it.got_us <= sent_us);
-        // It stores nothing, and succeeds for a record that another worker has finished.
+        // A return stores nothing, and also succeeds for a record that another worker has finished.
         if outcome == QueueOutcome::Return {
             return Ok(());
         }
@@ -209,14 +209,14 @@ impl History {
             let records = batch.and_then(|it| it.records());
             for record in records.map_err(|error| violation("Q11", error.to_string()))? {
                 let letter = DeadLetter::from_headers(&record.headers);
-                let letter =
-                    letter.ok_or_else(|| violation("Q11", format!("{record:?} is no letter")))?;
+                let letter = letter
+                    .ok_or_else(|| violation("Q11", format!("{record:?} is not a dead letter")))?;
                 let events = self.records.entry((letter.partition, letter.offset)).or_default();
                 let has_failed = events.is_rejected || letter.delivery_count == DELIVERY_LIMIT;
                 require(has_failed, "Q3", || format!("{letter:?} has not failed: {events:?}"))?;
                 let is_copy = events.value.is_none() || record.value == events.value;
                 require(is_copy || letter.group == LOSSY, "Q11", || {
-                    format!("{record:?} is no copy")
+                    format!("{record:?} differs from the failed record")
                 })?;
                 events.letters_us.push((record.timestamp_ms.cast_unsigned() - EPOCH_MS) * MS);
                 pair.core.figures.check("dead letters");
@@ -225,7 +225,8 @@ impl History {
         Ok(())
     }
 
-    /// Checks a partition in which everything is finished, given the records that are left in it.
+    /// Checks that each record in `log` had a cause to finish. All records of the partition must be
+    /// finished.
     pub(super) fn check_causes(
         &self,
         partition: TopicPartition,

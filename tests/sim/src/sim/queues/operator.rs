@@ -18,10 +18,10 @@ use super::{
 use crate::{
     oracle::require,
     sim::{
-        core::{Event, MS, Mend, Micros, SECOND},
-        heal::Wrong,
+        core::{Event, FaultStep, MS, Micros, SECOND},
+        heal::RunError,
         mirroring::{
-            calls::{Place, TIMEOUT_MS, at_coordinator, submit},
+            calls::{NamedPartition, TIMEOUT_MS, at_coordinator, submit},
             pair::Side,
         },
         trace::Who,
@@ -40,14 +40,14 @@ pub(super) struct Operator {
 }
 
 impl Run<'_> {
-    /// Does one thing. Its requests may fail.
-    pub(super) fn operate(&mut self) -> Result<(), Wrong> {
-        let (group, place) = *self.pair.core.random.pick(&QUEUES);
-        let Some((id, leader)) = self.locate(place) else { return Ok(()) };
+    /// Performs one random operation or fault. Its requests may fail.
+    pub(super) fn operate(&mut self) -> Result<(), RunError> {
+        let (group, target) = *self.pair.core.random.pick(&QUEUES);
+        let Some((id, leader)) = self.locate(target) else { return Ok(()) };
         let choice = self.pair.core.draw(0, 17);
         self.pair
             .core
-            .note(Who::World, "operator", [choice, leader.into()], || format!("{place:?}"));
+            .note(Who::World, "operator", [choice, leader.into()], || format!("{target:?}"));
         match choice {
             0..=2 => self.depose(id, leader),
             3..=5 => self.lose_responses(group, leader),
@@ -65,21 +65,24 @@ impl Run<'_> {
             15 => self.end_delay(),
             16 => self.mark_letters(),
             _ => {
-                let described = audit::describe(self.pair, group, place)?;
+                let described = audit::describe(self.pair, group, target)?;
                 let is_within =
                     described.as_ref().map_or(true, |it| it.records.acquired <= LOCKS_MAX);
                 require(is_within, "Q12", || format!("too many locks: {described:?}"))
-                    .map_err(Wrong::Safety)
+                    .map_err(RunError::Safety)
             }
         }
     }
 
-    pub(super) fn restore_letters(&mut self) -> Result<(), Wrong> {
+    pub(super) fn restore_letters(&mut self) -> Result<(), RunError> {
         self.operator.has_deleted_letters = false;
         setup::create_topic(self.pair, DEAD_LETTERS)
     }
 
-    pub(super) fn locate(&self, (topic, partition): Place<'_>) -> Option<(TopicPartition, NodeId)> {
+    pub(super) fn locate(
+        &self,
+        (topic, partition): NamedPartition<'_>,
+    ) -> Option<(TopicPartition, NodeId)> {
         let topic = self.history.newest.topic(topic)?;
         Some((
             TopicPartition { topic_id: topic.id, partition },
@@ -87,8 +90,8 @@ impl Run<'_> {
         ))
     }
 
-    /// Replaces a leader that learns of it late, and goes on writing.
-    fn depose(&mut self, id: TopicPartition, leader: NodeId) -> Result<(), Wrong> {
+    /// Moves leadership away from a leader that learns of it late, and so keeps writing.
+    fn depose(&mut self, id: TopicPartition, leader: NodeId) -> Result<(), RunError> {
         self.pair.core.figures.fault("queue leader deposed");
         let held_us = self.pair.core.draw(SECOND, 4 * SECOND);
         self.pair.hold_metadata(leader, held_us);
@@ -97,8 +100,9 @@ impl Run<'_> {
         at_coordinator(self.pair, Side::East, |pair, node| pair.call(node, &request, &[])).map(drop)
     }
 
-    /// The coordinator gets a leader's writes, and the leader gets no responses.
-    fn lose_responses(&mut self, group: &str, leader: NodeId) -> Result<(), Wrong> {
+    /// Cuts the link from the group's coordinator to a leader, so that the leader's writes arrive
+    /// but get no responses.
+    fn lose_responses(&mut self, group: &str, leader: NodeId) -> Result<(), RunError> {
         let (kind, key) = (CoordinatorKind::Group, group.to_owned());
         let request = FindCoordinatorRequest { kind, key, timeout_ms: TIMEOUT_MS };
         let found = self.pair.call(leader, &request, &[])?;
@@ -107,13 +111,13 @@ impl Run<'_> {
             let (pairs, lasts_us) =
                 (vec![(coordinator, leader)], self.pair.core.draw(100 * MS, 7 * SECOND));
             self.pair.net.block(&pairs);
-            self.pair.core.after(lasts_us, Event::Mend { mend: Mend::Unblock { pairs } });
+            self.pair.core.after(lasts_us, Event::FaultStep(FaultStep::Unblock { pairs }));
         }
         Ok(())
     }
 
     /// Moves a group back or forth, while its leader has the queue open.
-    fn reset(&mut self) -> Result<(), Wrong> {
+    fn reset(&mut self) -> Result<(), RunError> {
         let Some((partition, _)) = self.locate((JOBS, 0)) else { return Ok(()) };
         self.pair.core.figures.fault("queue reset");
         let end = self.producer.ends.get(&(JOBS, 0)).copied().unwrap_or(0);
@@ -152,7 +156,7 @@ impl Run<'_> {
     }
 
     /// Deletes records, of which some are locked.
-    fn trim(&mut self) -> Result<(), Wrong> {
+    fn trim(&mut self) -> Result<(), RunError> {
         self.pair.core.figures.fault("queue trimmed");
         let end = self.producer.ends.get(&(TRIMMED, 0)).copied().unwrap_or(0);
         let before_offset = Some(end.saturating_sub(self.pair.core.draw(0, 4)));
@@ -163,19 +167,20 @@ impl Run<'_> {
         trimmed.map(drop)
     }
 
-    fn redrive(&mut self) -> Result<(), Wrong> {
+    fn redrive(&mut self) -> Result<(), RunError> {
         let letters = self.history.dead_letters();
         if letters.is_empty() {
             return Ok(());
         }
         let (id, offset) = *self.pair.core.random.pick(&letters);
-        let queue =
-            QUEUES.into_iter().find(|(_, place)| self.locate(*place).is_some_and(|it| it.0 == id));
+        let queue = QUEUES
+            .into_iter()
+            .find(|(_, target)| self.locate(*target).is_some_and(|it| it.0 == id));
         queue.map_or(Ok(()), |queue| self.change_record(queue, RecordChange::Requeue, offset))
     }
 
     /// Makes a delayed record due.
-    fn end_delay(&mut self) -> Result<(), Wrong> {
+    fn end_delay(&mut self) -> Result<(), RunError> {
         let Some((id, _)) = self.locate((JOBS, 0)) else { return Ok(()) };
         let listed = audit::list(self.pair, PLAIN, (JOBS, 0))?.unwrap_or_default();
         let Some(record) = listed.iter().find(|it| it.state == RecordState::Delayed) else {
@@ -185,9 +190,9 @@ impl Run<'_> {
         self.change_record((PLAIN, (JOBS, 0)), RecordChange::Requeue, record.offset)
     }
 
-    /// Marks some offsets as redriven, and checks Q13. The coordinator does not read the letters, so a
-    /// topic that is never deleted stands in for theirs.
-    pub(super) fn mark_letters(&mut self) -> Result<(), Wrong> {
+    /// Marks some offsets as redriven, and checks Q13. The coordinator does not read the dead
+    /// letters themselves, so a topic that is never deleted stands in for the dead-letter topic.
+    pub(super) fn mark_letters(&mut self) -> Result<(), RunError> {
         let Some((id, _)) = self.locate((KEYED, 0)) else { return Ok(()) };
         let start = self.pair.core.draw(0, 20);
         let letters = OffsetSet::from(start..start + self.pair.core.draw(1, 3));
@@ -202,11 +207,11 @@ impl Run<'_> {
         let is_right = stored.union(confirmed) == stored && tried.union(&stored) == *tried;
         self.pair.core.figures.check("redriven letters");
         require(is_right, "Q13", || format!("{stored:?} after {confirmed:?} of {tried:?}"))
-            .map_err(Wrong::Safety)
+            .map_err(RunError::Safety)
     }
 
     /// Redrives or skips the parked records.
-    pub(super) fn unpark(&mut self) -> Result<(), Wrong> {
+    pub(super) fn unpark(&mut self) -> Result<(), RunError> {
         let listed = audit::list(self.pair, ORDERED, (KEYED, 0))?.unwrap_or_default();
         for record in listed.iter().filter(|record| record.state == RecordState::Parked) {
             let change = *self.pair.core.random.pick(&[RecordChange::Requeue, RecordChange::Skip]);
@@ -217,11 +222,11 @@ impl Run<'_> {
 
     fn change_record(
         &mut self,
-        (group, place): (&str, Place<'_>),
+        (group, target): (&str, NamedPartition<'_>),
         change: RecordChange,
         offset: Offset,
-    ) -> Result<(), Wrong> {
-        let Some((id, leader)) = self.locate(place) else { return Ok(()) };
+    ) -> Result<(), RunError> {
+        let Some((id, leader)) = self.locate(target) else { return Ok(()) };
         let mut request =
             ChangeQueueRecordsRequest::new(group.to_owned(), id, change, vec![offset]);
         request.ends_delays = self.history.made_due.contains(&(id, offset));

@@ -15,9 +15,9 @@ use tidemark_protocol::{
 
 use super::history::History;
 use crate::sim::{
-    heal::Wrong,
+    heal::RunError,
     mirroring::{
-        calls::{Called, Place, TIMEOUT_MS, at_coordinator, init, not_yet, submit},
+        calls::{Called, NamedPartition, TIMEOUT_MS, at_coordinator, init, not_yet, submit},
         pair::{Pair, Side},
     },
     shape::TopicShape,
@@ -30,20 +30,20 @@ pub(super) const TRIMMED: &str = "trimmed";
 pub(super) const COMPACTED: &str = "compacted";
 pub(super) const DEAD_LETTERS: &str = "dead";
 
-/// Reads committed records, with delays. It is reset now and then.
+/// This group reads committed records, honours delays, and is sometimes reset.
 pub(super) const PLAIN: &str = "plain";
 pub(super) const ORDERED: &str = "ordered";
-/// Its records disappear while it works on them.
+/// This group's records are trimmed or compacted while it works on them.
 pub(super) const LOSSY: &str = "lossy";
 /// Each partition with the group that reads it.
-pub(super) const QUEUES: [(&str, Place<'static>); 5] = [
+pub(super) const QUEUES: [(&str, NamedPartition<'static>); 5] = [
     (PLAIN, (JOBS, 0)),
     (PLAIN, TRANSACTIONAL),
     (ORDERED, (KEYED, 0)),
     (LOSSY, (TRIMMED, 0)),
     (LOSSY, (COMPACTED, 0)),
 ];
-const TRANSACTIONAL: Place<'static> = (JOBS, 1);
+const TRANSACTIONAL: NamedPartition<'static> = (JOBS, 1);
 const TRANSACTIONAL_ID: &str = "payments";
 
 pub(super) const DELIVERY_LIMIT: u16 = 4;
@@ -51,7 +51,7 @@ pub(super) const LOCK_MS: u64 = 1_500;
 pub(super) const LOCKS_MAX: u64 = 24;
 pub(super) const BACKOFF_MS: u64 = 150;
 
-pub(super) fn create(pair: &mut Pair, parks: bool) -> Result<(), Wrong> {
+pub(super) fn create(pair: &mut Pair, parks: bool) -> Result<(), RunError> {
     for name in [JOBS, KEYED, TRIMMED, COMPACTED, DEAD_LETTERS] {
         create_topic(pair, name)?;
     }
@@ -59,7 +59,7 @@ pub(super) fn create(pair: &mut Pair, parks: bool) -> Result<(), Wrong> {
         // The first request creates the internal topic.
         let request =
             FindCoordinatorRequest { kind, key: PLAIN.to_owned(), timeout_ms: TIMEOUT_MS };
-        pair.insist(("L3", "a coordinator"), |pair| pair.call(1, &request, &[]))?;
+        pair.retry(("L3", "a coordinator"), |pair| pair.call(1, &request, &[]))?;
     }
     let on_dead = if parks { "block" } else { "continue" };
     configure(
@@ -69,19 +69,19 @@ pub(super) fn create(pair: &mut Pair, parks: bool) -> Result<(), Wrong> {
     )?;
     configure(pair, ORDERED, &[(setting::ORDER, "key"), (setting::ON_DEAD, on_dead)])?;
     configure(pair, LOSSY, &[])?;
-    for (group, place) in QUEUES {
-        let request = QueueHeartbeatRequest::new(group.to_owned(), vec![place.0.to_owned()]);
-        pair.insist(("L13", "the start of a group"), |pair| {
+    for (group, target) in QUEUES {
+        let request = QueueHeartbeatRequest::new(group.to_owned(), vec![target.0.to_owned()]);
+        pair.retry(("L13", "the start of a group"), |pair| {
             drop(at_coordinator(pair, Side::East, |pair, node| {
                 pair.call_added_at(node, &request)
             })?);
-            Ok(super::audit::describe(pair, group, place)?.map(drop))
+            Ok(super::audit::describe(pair, group, target)?.map(drop))
         })?;
     }
     Ok(())
 }
 
-pub(super) fn create_topic(pair: &mut Pair, name: &str) -> Result<(), Wrong> {
+pub(super) fn create_topic(pair: &mut Pair, name: &str) -> Result<(), RunError> {
     let shape = TopicShape {
         name: name.to_owned(),
         partitions: if name == JOBS { 2 } else { 1 },
@@ -101,8 +101,8 @@ pub(super) fn create_topic(pair: &mut Pair, name: &str) -> Result<(), Wrong> {
     submit(pair, &Command::CreateTopic(command), ErrorCode::TopicExists)
 }
 
-/// Returns when every broker has the settings.
-fn configure(pair: &mut Pair, group: &str, own: &[(&str, &str)]) -> Result<(), Wrong> {
+/// Configures a group, and returns when every broker has the settings.
+fn configure(pair: &mut Pair, group: &str, own: &[(&str, &str)]) -> Result<(), RunError> {
     let common = [
         (setting::DELIVERY_LIMIT, DELIVERY_LIMIT.to_string()),
         (setting::LOCK_DURATION, LOCK_MS.to_string()),
@@ -115,7 +115,7 @@ fn configure(pair: &mut Pair, group: &str, own: &[(&str, &str)]) -> Result<(), W
     let changes = all.map(|(name, value)| (name.to_owned(), Some(value))).collect();
     let request = QueueSettingsRequest::new(group.to_owned(), changes, TIMEOUT_MS);
     for node in Side::East.nodes() {
-        pair.insist(("L13", "the settings of a group"), |pair| pair.call_added_at(node, &request))?;
+        pair.retry(("L13", "the settings of a group"), |pair| pair.call_added_at(node, &request))?;
     }
     Ok(())
 }
@@ -129,18 +129,18 @@ pub(super) fn transaction_of(value: &[u8]) -> Option<u64> {
 pub(super) struct Producer {
     written: u64,
     /// The offset after the last acknowledged record.
-    pub(super) ends: BTreeMap<Place<'static>, Offset>,
+    pub(super) ends: BTreeMap<NamedPartition<'static>, Offset>,
     transactions: u64,
     /// The producer of the open transaction, and its next sequence number.
     open: Option<(ProducerIdentity, i32)>,
 }
 
 impl Producer {
-    /// Its requests may fail.
-    pub(super) fn step(&mut self, pair: &mut Pair, history: &mut History) -> Result<(), Wrong> {
-        let (_, place) = *pair.core.random.pick(&QUEUES);
-        if place != TRANSACTIONAL {
-            return self.write(pair, place, None).map(drop);
+    /// Writes a batch, or begins or ends a transaction. Its requests may fail.
+    pub(super) fn step(&mut self, pair: &mut Pair, history: &mut History) -> Result<(), RunError> {
+        let (_, target) = *pair.core.random.pick(&QUEUES);
+        if target != TRANSACTIONAL {
+            return self.write(pair, target, None).map(drop);
         }
         let Some((producer, sequence)) = self.open.take() else {
             // This also aborts a transaction that has failed.
@@ -149,7 +149,7 @@ impl Producer {
             return Ok(());
         };
         if sequence == 0 || pair.core.chance(600) {
-            let count = self.write(pair, place, Some((producer, sequence)))?;
+            let count = self.write(pair, target, Some((producer, sequence)))?;
             self.open = count.ok().map(|count| (producer, sequence + count));
             return Ok(());
         }
@@ -167,7 +167,7 @@ impl Producer {
     pub(super) fn write(
         &mut self,
         pair: &mut Pair,
-        place: Place<'static>,
+        target: NamedPartition<'static>,
         author: Option<(ProducerIdentity, i32)>,
     ) -> Called<i32> {
         let compression = *pair.core.random.pick(&[Compression::None, Compression::Lz4]);
@@ -183,7 +183,7 @@ impl Producer {
             let (key, value) =
                 (pair.core.draw(0, 7).to_string(), format!("{}{origin}", self.written));
             let now_ms = EPOCH_MS + pair.core.now_ms();
-            let is_delayed = pair.are_faults_on && place.0 == JOBS && pair.core.chance(150);
+            let is_delayed = pair.are_faults_on && target.0 == JOBS && pair.core.chance(150);
             let due = is_delayed.then(|| RecordHeader {
                 key: DELIVER_AT_HEADER.to_owned(),
                 value: Some((now_ms + pair.core.draw(0, 6_000)).to_string().into()),
@@ -196,14 +196,14 @@ impl Producer {
             );
         }
         let batch = builder.build().expect("small records are a batch");
-        let written = pair.produce(Side::East, place, &batch, author.map(|_| TRANSACTIONAL_ID))?;
+        let written = pair.produce(Side::East, target, &batch, author.map(|_| TRANSACTIONAL_ID))?;
         let Ok(offset) = written else { return Ok(not_yet("the write has failed")) };
-        self.ends.insert(place, offset + count);
+        self.ends.insert(target, offset + count);
         Ok(Ok(i32::try_from(count).expect("it is small")))
     }
 
     /// Aborts the open transaction.
-    pub(super) fn close(pair: &mut Pair) -> Result<(), Wrong> {
-        pair.insist(("L9", "an abort"), |pair| init(pair, Some(TRANSACTIONAL_ID))).map(drop)
+    pub(super) fn close(pair: &mut Pair) -> Result<(), RunError> {
+        pair.retry(("L9", "an abort"), |pair| init(pair, Some(TRANSACTIONAL_ID))).map(drop)
     }
 }

@@ -30,17 +30,17 @@ use crate::{
     },
 };
 
-/// Two for each queue.
+/// Each queue has two workers.
 const WORKERS: usize = 2 * QUEUES.len();
-const PATIENCE_US: Micros = 5 * SECOND;
+const TIMEOUT_US: Micros = 5 * SECOND;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Mode {
     #[default]
     Unreliable,
-    /// They fetch nothing.
+    /// The workers send no fetches.
     Paused,
-    /// They accept everything at once.
+    /// The workers accept every record immediately.
     Reliable,
 }
 
@@ -82,11 +82,11 @@ impl Flight {
         }
     }
 
-    /// `None` while it lasts, and `Some(None)` if it has failed.
+    /// Returns `None` while the request is outstanding, and `Some(None)` if it has failed.
     #[expect(clippy::option_option, reason = "the outer one is that of a poll")]
     fn poll(self, pair: &mut Pair) -> Option<Option<Frame>> {
         let is_over =
-            pair.has_ended(self.connection) || pair.core.now_us() > self.sent_us + PATIENCE_US;
+            pair.has_ended(self.connection) || pair.core.now_us() > self.sent_us + TIMEOUT_US;
         is_over.then(|| pair.end(self.connection).ok())
     }
 }

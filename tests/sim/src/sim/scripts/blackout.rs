@@ -5,13 +5,13 @@ use tidemark_protocol::{
     messages::{ElectLeadersRequest, Election},
 };
 
-use super::{PATIENCE_US, Scripted, Stop};
+use super::{Scripted, Stop, TIMEOUT_US};
 use crate::{
-    oracle::{Shadow, Violation, violation},
+    oracle::{ReplicaState, Violation, violation},
     sim::{
         calls::TIMEOUT_MS,
         core::{MS, Micros, SECOND},
-        heal::Wrong,
+        heal::RunError,
         trace::Who,
         world::World,
     },
@@ -26,7 +26,7 @@ impl World {
         let was_settled = self.core.chance(600) && self.settle()?;
         self.core.figures.fault("blackout");
         self.core.note(Who::World, "blackout", [0, 0], String::new);
-        let (index, partitions) = (self.ghost.metadata.end(), self.partitions());
+        let (index, partitions) = (self.model.metadata.end(), self.partitions());
         let stop = *self.core.random.pick(&[Stop::Kill, Stop::PowerLoss, Stop::PowerLoss]);
         let order = self.pick_nodes(self.shape.nodes.len() as u64);
         order.iter().try_for_each(|id| self.take_down(*id, stop))?;
@@ -54,15 +54,16 @@ impl World {
     /// L16: partitions that were in sync when the metadata log ended at `index` are served by the
     /// nodes that have returned.
     fn unserved(&self, partitions: &[TopicPartition], index: u64) -> Option<Violation> {
-        let metadata = &self.ghost.metadata;
+        let metadata = &self.model.metadata;
         if metadata.term(index) == metadata.term(index.checked_sub(1)?) {
-            // An entry was under way, which may have removed a replica from an ISR.
+            // An entry was in flight during the blackout, and may have removed a replica from an
+            // ISR.
             return None;
         }
         partitions.iter().find_map(|partition| {
             let assigned = metadata.partition(*partition)?;
-            let shadow = assigned.leader.and_then(|id| self.ghost.replicas.get(&(id, *partition)));
-            let led = shadow.and_then(|shadow| shadow.led.as_ref());
+            let replica = assigned.leader.and_then(|id| self.model.replicas.get(&(id, *partition)));
+            let led = replica.and_then(|replica| replica.led.as_ref());
             let text = || format!("{partition} is not served after a blackout: {assigned:?}");
             led.is_none_or(|led| led.isr.len() < 2).then(|| violation("L16", text()))
         })
@@ -75,16 +76,16 @@ impl World {
             return Ok(());
         }
         let mut partitions = self.partitions();
-        partitions.retain(|it| self.is_plain(*it) && !self.ghost.is_beyond_promise(*it));
+        partitions.retain(|it| self.is_plain(*it) && !self.model.may_have_lost_data(*it));
         if partitions.is_empty() {
             return Ok(());
         }
         let partition = *self.core.random.pick(&partitions);
-        let assigned = self.ghost.metadata.partition(partition).expect("it was just listed");
+        let assigned = self.model.metadata.partition(partition).expect("it was just listed");
         let [stale, second, third] = assigned.replicas[..] else { return Ok(()) };
         self.take_down(stale, Stop::Kill)?;
-        let end = self.ghost.replicas.get(&(stale, partition)).map_or(0, Shadow::end);
-        if !self.wait_until(5 * SECOND, |world| world.ghost.true_end(partition) > end)? {
+        let end = self.model.replicas.get(&(stale, partition)).map_or(0, ReplicaState::end);
+        if !self.wait_until(5 * SECOND, |world| world.model.committed_end(partition) > end)? {
             return Ok(());
         }
         self.take_down(second, Stop::PowerLoss)?;
@@ -93,18 +94,20 @@ impl World {
         let returning = if loses_records { vec![stale] } else { vec![stale, second] };
         returning.iter().try_for_each(|id| self.bring_back(*id))?;
         let is_offline = |world: &mut Self| {
-            let metadata = &world.ghost.metadata;
-            returning.iter().all(|id| metadata.is_live(*id) && !world.ghost.loss.is_unheard(*id))
+            let metadata = &world.model.metadata;
+            returning
+                .iter()
+                .all(|id| metadata.is_live(*id) && !world.model.loss.has_unreported_crash(*id))
                 && !metadata.is_live(third)
                 && (!loses_records || !metadata.is_live(second))
                 && metadata.partition(partition).is_some_and(|it| it.leader.is_none())
         };
-        if !self.wait_until(PATIENCE_US, is_offline)? {
+        if !self.wait_until(TIMEOUT_US, is_offline)? {
             return Ok(());
         }
         self.core.figures.fault("unclean election");
-        self.ghost.unclean.insert(partition);
-        self.ghost.lost.extend(loses_records.then_some(partition));
+        self.model.unclean.insert(partition);
+        self.model.lost.extend(loses_records.then_some(partition));
         self.request_unclean_election(stale, partition)?;
         self.wait_up_to(2 * SECOND)
     }
@@ -114,11 +117,11 @@ impl World {
         let request =
             ElectLeadersRequest { election, partitions, to: None, timeout_ms: TIMEOUT_MS };
         let deadline_us = self.core.now_us() + ELECTION_US;
-        while self.ghost.unclean.contains(&partition) {
+        while self.model.unclean.contains(&partition) {
             let response = self.call(id, &request)?;
             if self.core.now_us() > deadline_us {
                 let text = format!("an unclean election of {partition} fails: {response:?}");
-                return Err(Wrong::Liveness(violation("L3", text)));
+                return Err(RunError::Liveness(violation("L3", text)));
             }
             self.wait(200 * MS)?;
         }

@@ -12,13 +12,13 @@ use tidemark_protocol::{
 
 use super::{
     Scripted,
-    files::{Harm, Target, content},
+    files::{Damage, Target, content},
 };
 use crate::{
     oracle::violation,
     sim::{
         core::{MS, Micros, SECOND},
-        heal::Wrong,
+        heal::RunError,
         world::World,
     },
 };
@@ -42,32 +42,32 @@ impl World {
         }
         let partitions = self.partitions();
         let partition = *self.core.random.pick(&partitions);
-        let assigned = self.ghost.metadata.partition(partition).expect("it was just listed");
+        let assigned = self.model.metadata.partition(partition).expect("it was just listed");
         let mut victims = assigned.replicas.clone();
         victims.sort_by_key(|id| assigned.leader != Some(*id));
         victims.truncate(*self.core.random.pick(&[1, 2, usize::MAX]));
-        let (mut spoiled, mut offsets) = (Vec::<Range<Offset>>::new(), Vec::new());
+        let (mut corrupt_ranges, mut offsets) = (Vec::<Range<Offset>>::new(), Vec::new());
         for id in victims {
-            let harm = *self.core.random.pick(&[Harm::Flip, Harm::ReadError]);
-            let reach = |it: &Stored| {
-                if harm == Harm::Flip { it.offsets.clone() } else { it.segment.clone() }
+            let damage = *self.core.random.pick(&[Damage::Flip, Damage::ReadError]);
+            let scope = |it: &Stored| {
+                if damage == Damage::Flip { it.offsets.clone() } else { it.segment.clone() }
             };
             let mut stored = self.replicated_batches(id, partition);
             stored.retain(|it| {
-                spoiled
+                corrupt_ranges
                     .iter()
-                    .all(|other| other.end <= reach(it).start || reach(it).end <= other.start)
+                    .all(|other| other.end <= scope(it).start || scope(it).end <= other.start)
             });
             if stored.is_empty() {
                 continue;
             }
             let mut batch = self.core.random.pick(&stored).clone();
-            if harm == Harm::Flip {
+            if damage == Damage::Flip {
                 batch.target.bytes.start += BatchHeader::BYTES as u64;
             }
-            self.ghost.spoil((id, partition), reach(&batch));
-            self.harm(id, &batch.target, harm);
-            spoiled.push(reach(&batch));
+            self.model.mark_corrupt((id, partition), scope(&batch));
+            self.apply_damage(id, &batch.target, damage);
+            corrupt_ranges.push(scope(&batch));
             offsets.push(batch.offsets.start);
         }
         self.core.figures.fault_times("several replicas corrupted", (offsets.len() > 1).into());
@@ -77,10 +77,11 @@ impl World {
 
     /// The batches of a replica that have records, and that every replica has flushed.
     fn replicated_batches(&self, id: NodeId, partition: TopicPartition) -> Vec<Stored> {
-        let shadows = self.ghost.replicas.iter().filter(|((_, of), _)| *of == partition);
-        let (start, end) = shadows.fold((0, self.ghost.true_end(partition)), |all, (_, it)| {
-            (all.0.max(it.start), all.1.min(it.flushed))
-        });
+        let replicas = self.model.replicas.iter().filter(|((_, of), _)| *of == partition);
+        let (start, end) = replicas
+            .fold((0, self.model.committed_end(partition)), |all, (_, it)| {
+                (all.0.max(it.start), all.1.min(it.flushed))
+            });
         let (disk, dir) = (&self.nodes[&id].disk, self.log_dir(partition));
         let mut all = Vec::new();
         for (path, _) in disk.files() {
@@ -109,7 +110,7 @@ impl World {
         let deadline_us = self.core.now_us() + READ_US;
         let mut outcome = None;
         while self.core.now_us() < deadline_us {
-            let image = &self.ghost.metadata.image;
+            let image = &self.model.metadata.image;
             let topic = image.topic_by_id(partition.topic_id);
             if topic.is_none_or(|topic| is_internal_topic(&topic.name)) {
                 return Ok(());
@@ -128,6 +129,6 @@ impl World {
             self.wait(200 * MS)?;
         }
         let text = format!("a consumer of {partition} does not get past {offset}: {outcome:?}");
-        Err(Wrong::Liveness(violation("L17", text)))
+        Err(RunError::Liveness(violation("L17", text)))
     }
 }

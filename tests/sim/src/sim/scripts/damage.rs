@@ -2,7 +2,7 @@
 
 use tidemark_protocol::NodeId;
 
-use super::{PATIENCE_US, Scripted};
+use super::{Scripted, TIMEOUT_US};
 use crate::sim::{
     core::{Micros, SECOND},
     world::World,
@@ -29,17 +29,18 @@ impl World {
         self.await_repair()
     }
 
-    /// Returns whether a node may be damaged, if necessary after a time without faults.
+    /// Returns whether a node may be damaged. If it may not, first suspends the faults and waits
+    /// for that to change.
     pub(super) fn await_tolerance(&mut self, id: NodeId) -> Scripted<bool> {
         if self.may_damage(id) {
             return Ok(true);
         }
         self.suspend_faults()?;
-        self.wait_until(PATIENCE_US, |world| world.may_damage(id))
+        self.wait_until(TIMEOUT_US, |world| world.may_damage(id))
     }
 
-    /// L15. The random faults go on for a while, if they are not suspended. Damage that only a
-    /// start can find is followed by a restart.
+    /// L15: waits for the repair. The random faults continue for a while, unless they are
+    /// suspended. If only a start can find the damage, the node is restarted.
     pub(super) fn await_repair(&mut self) -> Scripted {
         let faulty_us = self.core.draw(SECOND, 6 * SECOND);
         self.wait_until(faulty_us, |world| world.unrepaired().is_none())?;

@@ -12,7 +12,7 @@ use tidemark_storage::{
     log_dir_owner,
 };
 
-use super::model::Reach;
+use super::model::DamageScope;
 use crate::sim::{node::root, trace::Who, world::World};
 
 const SECTOR_BYTES: u64 = 512;
@@ -24,14 +24,14 @@ const FRAME_MAGIC: &[u8] = b"TDMJ";
 const FRAME_HEADER_BYTES: u64 = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Harm {
+pub(super) enum Damage {
     Flip,
     Truncation,
     Deletion,
     ReadError,
 }
 
-impl Harm {
+impl Damage {
     const ALL: [Self; 4] = [Self::Flip, Self::Truncation, Self::Deletion, Self::ReadError];
 
     const fn name(self) -> &'static str {
@@ -44,7 +44,7 @@ impl Harm {
     }
 }
 
-/// Bytes of a file that matter.
+/// A file, and the range of its bytes that are in use.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) path: PathBuf,
@@ -52,7 +52,8 @@ pub(super) struct Target {
 }
 
 impl World {
-    /// Damages a file of any kind, with so many of a thousand chances one that has records.
+    /// Damages a random file. With a probability of `records_per_mille` in a thousand, it chooses
+    /// only among segments and journal files.
     pub(super) fn damage_file(&mut self, id: NodeId, records_per_mille: u64) {
         let disk = self.nodes[&id].disk.clone();
         let mut by_kind = BTreeMap::<_, Vec<_>>::new();
@@ -68,22 +69,24 @@ impl World {
         }
         let (kind, paths) = self.core.random.pick(&kinds);
         let mut target = self.choose_target(&disk, kind, paths);
-        let mut harm = *self.core.random.pick(&Harm::ALL);
+        let mut damage = *self.core.random.pick(&Damage::ALL);
         if target.bytes.is_empty() {
-            harm = Harm::Deletion;
+            damage = Damage::Deletion;
         }
         let is_up = self.nodes[&id].is_up();
-        // The scrubber reads segments. Nothing reads the other files, or misses an open one.
-        let needs_start = !is_up || kind != SEGMENT || harm == Harm::Deletion;
-        if harm == Harm::Deletion && !is_up && self.core.chance(200) {
+        // A running broker finds damage only by scrubbing segments. It does not read the other
+        // files, or notice that an open file was deleted.
+        let needs_start = !is_up || kind != SEGMENT || damage == Damage::Deletion;
+        if damage == Damage::Deletion && !is_up && self.core.chance(200) {
             let dirs: Vec<_> = target.path.ancestors().take_while(|it| *it != root()).collect();
             target.path = self.core.random.pick(&dirs).to_path_buf();
         }
-        self.set_damaged(id, reach_of(&disk, &target.path), needs_start);
-        self.harm(id, &target, harm);
+        self.set_damaged(id, scope_of(&disk, &target.path), needs_start);
+        self.apply_damage(id, &target, damage);
     }
 
-    /// Often the oldest or the newest records, which recovery treats differently from the others.
+    /// Chooses the bytes to damage. It prefers the oldest and the newest records, which recovery
+    /// treats differently from the others.
     fn choose_target(&mut self, disk: &SimDisk, kind: &str, paths: &[PathBuf]) -> Target {
         let mut path = self.core.random.pick(paths);
         let mut siblings = paths.iter().filter(|it| it.parent() == path.parent());
@@ -106,8 +109,9 @@ impl World {
         Target { path: path.clone(), bytes: 0..used as u64 }
     }
 
-    /// Where repairs are verified, the page cache gets the flip too. A dirty page would hide it from
-    /// the verification, and a power loss would bring it back.
+    /// Flips a bit on disk. In runs that verify repairs, the bit also flips in the page cache.
+    /// Otherwise a dirty page would hide the damage from the verification, and a power loss would
+    /// bring it back.
     pub(in crate::sim) fn flip_bit(&self, id: NodeId, path: &Path, at: u64, bit: u8) {
         let disk = &self.nodes[&id].disk;
         if self.shape.survives_damage {
@@ -117,21 +121,21 @@ impl World {
         }
     }
 
-    pub(super) fn harm(&mut self, id: NodeId, target: &Target, harm: Harm) {
+    pub(super) fn apply_damage(&mut self, id: NodeId, target: &Target, damage: Damage) {
         let (disk, Target { path, bytes }) = (self.nodes[&id].disk.clone(), target);
         let at = self.core.draw(bytes.start, bytes.end.max(1) - 1);
-        self.core.figures.fault(harm.name());
+        self.core.figures.fault(damage.name());
         self.core.note(Who::Node(id), "damage", [at, 0], || {
-            format!("{}: {} at {at} of {bytes:?}", harm.name(), path.display())
+            format!("{}: {} at {at} of {bytes:?}", damage.name(), path.display())
         });
-        match harm {
-            Harm::Flip => {
-                let bit = u8::try_from(self.core.draw(0, 7)).expect("one of eight");
+        match damage {
+            Damage::Flip => {
+                let bit = u8::try_from(self.core.draw(0, 7)).expect("a bit index is below 8");
                 self.flip_bit(id, path, at, bit);
             }
-            Harm::Truncation => disk.truncate(path, if self.core.chance(200) { 0 } else { at }),
-            Harm::Deletion => disk.delete(path),
-            Harm::ReadError => {
+            Damage::Truncation => disk.truncate(path, if self.core.chance(200) { 0 } else { at }),
+            Damage::Deletion => disk.delete(path),
+            Damage::ReadError => {
                 let start = at - at % SECTOR_BYTES;
                 let end = start + SECTOR_BYTES * self.core.draw(1, 16);
                 disk.make_unreadable(path, start.max(bytes.start)..end.min(bytes.end));
@@ -153,21 +157,24 @@ fn kind_of(path: &Path) -> String {
     parts.join("/").replace(|it: char| it.is_ascii_digit(), "")
 }
 
-fn reach_of(disk: &SimDisk, path: &Path) -> Reach {
+fn scope_of(disk: &SimDisk, path: &Path) -> DamageScope {
     let below = path.strip_prefix(root()).unwrap_or(path);
     match below.iter().next().and_then(|top| top.to_str()) {
         Some("topics") => {
             let dir = root().join(below.iter().take(3).collect::<PathBuf>());
-            log_dir_owner(disk, &dir).ok().flatten().map_or(Reach::AllPartitions, Reach::Partition)
+            log_dir_owner(disk, &dir)
+                .ok()
+                .flatten()
+                .map_or(DamageScope::AllPartitions, DamageScope::Partition)
         }
-        Some("journal" | "journal-state") => Reach::AllPartitions,
-        Some("metadata") => Reach::Metadata,
-        Some("format") => Reach::Everything,
-        _ => Reach::Nothing,
+        Some("journal" | "journal-state") => DamageScope::AllPartitions,
+        Some("metadata") => DamageScope::Metadata,
+        Some("format") => DamageScope::Everything,
+        _ => DamageScope::Nothing,
     }
 }
 
-/// Nothing if the file cannot be read.
+/// The content of a file, which is empty if the file cannot be read.
 pub(super) fn content(disk: &SimDisk, path: &Path) -> Vec<u8> {
     disk.read_file(path, FILE_BYTES_MAX).ok().flatten().unwrap_or_default()
 }

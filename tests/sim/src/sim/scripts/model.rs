@@ -14,7 +14,7 @@ use crate::{
 
 /// What damage may have destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum DamageScope {
     /// No record and no metadata.
     Nothing,
     Partition(TopicPartition),
@@ -27,8 +27,8 @@ pub(super) enum Reach {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Damaged {
     pub(super) node: NodeId,
-    pub(super) reach: Reach,
-    /// If only a start can find the damage: the last process that started before it.
+    pub(super) scope: DamageScope,
+    /// If only a start can find the damage: the last incarnation that started before it.
     pub(super) hidden_from: Option<u64>,
 }
 
@@ -39,21 +39,21 @@ impl Scripts {
 }
 
 impl World {
-    /// Nodes that may lack something that they have stored.
+    /// The nodes that may have lost data that they had stored.
     pub(super) fn damaged_nodes(&self) -> BTreeSet<NodeId> {
-        let mut nodes: BTreeSet<_> = self.ghost.damaged.iter().map(|(id, _)| *id).collect();
+        let mut nodes: BTreeSet<_> = self.model.damaged.iter().map(|(id, _)| *id).collect();
         nodes.extend(self.scripts.damaged.map(|damaged| damaged.node));
-        nodes.extend(self.wiped.iter().chain(&self.ghost.replaced));
+        nodes.extend(self.wiped.iter().chain(&self.model.replaced));
         for partition in self.partitions() {
-            let assigned = self.ghost.metadata.partition(partition).expect("it was just listed");
-            let is_flagged = |id: &&NodeId| self.ghost.loss.is_flagged(**id, partition);
+            let assigned = self.model.metadata.partition(partition).expect("it was just listed");
+            let is_flagged = |id: &&NodeId| self.model.loss.is_flagged(**id, partition);
             nodes.extend(assigned.replicas.iter().filter(is_flagged));
         }
         nodes
     }
 
     /// Whether a random fault may destroy data on this node, as far as the scripts are concerned.
-    pub(in crate::sim) fn is_within_model(&mut self, id: NodeId) -> bool {
+    pub(in crate::sim) fn is_within_fault_model(&mut self, id: NodeId) -> bool {
         !self.shape.survives_damage || self.scripts.damaged.is_none() && self.may_damage(id)
     }
 
@@ -65,7 +65,7 @@ impl World {
 
     /// Whether another electable replica has all committed records, and will have the next ones.
     fn has_other_copy(&mut self, id: NodeId, partition: TopicPartition) -> bool {
-        let image = &self.ghost.metadata.image;
+        let image = &self.model.metadata.image;
         let Some(topic) = image.topic_by_id(partition.topic_id) else { return true };
         let Some(assigned) = image.partition(partition) else { return true };
         let others = assigned.isr.iter().chain(&assigned.elr).filter(|other| **other != id);
@@ -73,77 +73,77 @@ impl World {
         topic.config.min_insync_replicas >= 2
             && others
                 .into_iter()
-                .any(|key| self.ghost.is_beyond_promise(partition) || self.ghost.is_complete(key))
+                .any(|key| self.model.may_have_lost_data(partition) || self.model.is_complete(key))
     }
 
-    pub(super) fn set_damaged(&mut self, node: NodeId, reach: Reach, needs_start: bool) {
-        let hidden_from = needs_start.then_some(self.nodes[&node].life);
-        self.scripts.damaged = Some(Damaged { node, reach, hidden_from });
-        self.spoil(node, reach);
+    pub(super) fn set_damaged(&mut self, node: NodeId, scope: DamageScope, needs_start: bool) {
+        let hidden_from = needs_start.then_some(self.nodes[&node].incarnation);
+        self.scripts.damaged = Some(Damaged { node, scope, hidden_from });
+        self.mark_corrupt(node, scope);
     }
 
     /// Tells the oracles what the process that starts next may find missing.
     pub(in crate::sim) fn note_damage(&mut self, id: NodeId) {
-        let Some(Damaged { reach, .. }) = self.scripts.damaged.filter(|it| it.node == id) else {
+        let Some(Damaged { scope, .. }) = self.scripts.damaged.filter(|it| it.node == id) else {
             return;
         };
-        self.spoil(id, reach);
+        self.mark_corrupt(id, scope);
         // Its last shutdown may have been clean, but the controller cannot know what is left.
-        self.ghost.loss.crashed(id);
-        if matches!(reach, Reach::Metadata | Reach::Everything) {
-            self.ghost.raft.loses_all(id);
-            self.ghost.metadata.damaged = Some((id, self.nodes[&id].life + 1));
+        self.model.loss.crashed(id);
+        if matches!(scope, DamageScope::Metadata | DamageScope::Everything) {
+            self.model.raft.loses_all(id);
+            self.model.metadata.damaged = Some((id, self.nodes[&id].incarnation + 1));
         }
     }
 
-    fn spoil(&mut self, id: NodeId, reach: Reach) {
-        let partitions = match reach {
-            Reach::Nothing | Reach::Metadata => Vec::new(),
-            Reach::Partition(partition) => vec![partition],
-            Reach::AllPartitions | Reach::Everything => {
-                [self.ghost.kept_by(id), self.replicas_on(id)].concat()
+    fn mark_corrupt(&mut self, id: NodeId, scope: DamageScope) {
+        let partitions = match scope {
+            DamageScope::Nothing | DamageScope::Metadata => Vec::new(),
+            DamageScope::Partition(partition) => vec![partition],
+            DamageScope::AllPartitions | DamageScope::Everything => {
+                [self.model.kept_by(id), self.replicas_on(id)].concat()
             }
         };
         for partition in partitions {
-            self.ghost.spoil((id, partition), 0..Offset::MAX);
+            self.model.mark_corrupt((id, partition), 0..Offset::MAX);
         }
     }
 
-    /// Whether the damaged node has yet to start again before it can know.
+    /// Whether the node is damaged in a way that only its next start can detect.
     pub(super) fn is_damage_hidden(&self, id: NodeId) -> bool {
-        let life = self.nodes[&id].life;
-        self.scripts.damaged.is_some_and(|it| it.node == id && it.hidden_from == Some(life))
+        let incarnation = self.nodes[&id].incarnation;
+        self.scripts.damaged.is_some_and(|it| it.node == id && it.hidden_from == Some(incarnation))
     }
 
     /// Notes the repairs that have completed.
-    pub(in crate::sim) fn tend_damage(&mut self) {
+    pub(in crate::sim) fn note_repairs(&mut self) {
         if !self.shape.survives_damage {
             return;
         }
-        for (id, partition) in self.ghost.damaged.clone() {
-            self.tend_replica(id, partition);
+        for (id, partition) in self.model.damaged.clone() {
+            self.note_replica_repair(id, partition);
         }
         let Some(Damaged { node, .. }) = self.scripts.damaged else { return };
-        if self.is_back(node) && self.ghost.damaged.iter().all(|(id, _)| *id != node) {
+        if self.is_back(node) && self.model.damaged.iter().all(|(id, _)| *id != node) {
             self.core.note(Who::Node(node), "repaired", [0, 0], String::new);
             self.core.figures.happened("nodes repaired");
             self.scripts.damaged = None;
         }
     }
 
-    fn tend_replica(&mut self, id: NodeId, partition: TopicPartition) {
+    fn note_replica_repair(&mut self, id: NodeId, partition: TopicPartition) {
         let Some(process) = self.nodes[&id].process().filter(|_| self.has_registered(id)) else {
             return;
         };
-        let assigned = self.ghost.metadata.partition(partition);
+        let assigned = self.model.metadata.partition(partition);
         let Some(assigned) = assigned.filter(|it| it.replicas.contains(&id)) else {
             if !process.broker.holds(partition) {
-                self.ghost.removed((id, partition));
-                self.ghost.forget_damage((id, partition));
+                self.model.removed((id, partition));
+                self.model.forget_damage((id, partition));
             }
             return;
         };
-        let is_open = self.ghost.replicas.get(&(id, partition)).is_some_and(|it| it.is_running);
+        let is_open = self.model.replicas.get(&(id, partition)).is_some_and(|it| it.is_running);
         if !is_open
             || !assigned.isr.contains(&id)
             || process.broker.damaged_from(partition).is_some()
@@ -156,25 +156,27 @@ impl World {
         disk.crash();
         disk.evict();
         if let Ok(stored) = recover(&disk, &dir, partition, None)
-            && self.ghost.note_repair((id, partition), stored)
+            && self.model.note_repair((id, partition), stored)
         {
             self.core.figures.happened("replicas repaired");
         }
     }
 
-    /// Whether the controller has heard from a process that could find the node's damage.
+    /// Whether a process that was able to detect the node's damage has registered with the
+    /// controller.
     fn has_registered(&self, id: NodeId) -> bool {
         !self.is_damage_hidden(id)
-            && !self.ghost.loss.is_unheard(id)
+            && !self.model.loss.has_unreported_crash(id)
             && self.nodes[&id].process().is_some_and(|process| process.broker.is_active())
     }
 
-    /// Whether a node serves again, and as a controller has its vote and the whole metadata log.
+    /// Whether a node is active again. A controller must also be a voter and have the whole
+    /// metadata log.
     fn is_back(&self, id: NodeId) -> bool {
         let node = &self.nodes[&id];
         let quorum = node.process().and_then(|process| process.broker.quorum());
         let votes = quorum.is_none_or(|status| {
-            status.committed_index >= self.ghost.metadata.end()
+            status.committed_index >= self.model.metadata.end()
                 && node.is_among(&status)
                 && status.voters.len() == self.shape.controllers.len()
         });
@@ -186,10 +188,10 @@ impl World {
         if !self.shape.survives_damage {
             return None;
         }
-        self.tend_damage();
-        if let Some(&(id, partition)) = self.ghost.damaged.first() {
+        self.note_repairs();
+        if let Some(&(id, partition)) = self.model.damaged.first() {
             let known = self.nodes[&id].process().map(|it| it.broker.damaged_from(partition));
-            let assigned = self.ghost.metadata.partition(partition);
+            let assigned = self.model.metadata.partition(partition);
             let text = format!(
                 "{partition} on node {id} is not repaired; it knows of damage from {known:?}: {assigned:?}"
             );

@@ -19,11 +19,11 @@ use crate::{
 impl World {
     /// Trims a partition, often while its followers stall, and then kills its leader.
     pub(super) fn trim_and_fail_over(&mut self) -> Scripted {
-        let Some(topic) = self.ghost.metadata.image.topic(TRIMMED) else { return Ok(()) };
+        let Some(topic) = self.model.metadata.image.topic(TRIMMED) else { return Ok(()) };
         let at = self.core.draw(0, u64::from(topic.partition_count()) - 1);
-        let at = u32::try_from(at).expect("a few");
+        let at = u32::try_from(at).expect("the number is small");
         let partition = TopicPartition { topic_id: topic.id, partition: at };
-        let leader = self.ghost.metadata.partition(partition).and_then(|it| it.leader);
+        let leader = self.model.metadata.partition(partition).and_then(|it| it.leader);
         let Some(leader) = leader.filter(|id| self.nodes[id].is_up()) else { return Ok(()) };
         let fails_over = self.core.chance(400);
         if fails_over {
@@ -46,15 +46,15 @@ impl World {
         partition: TopicPartition,
         leader: NodeId,
     ) -> Result<bool, Violation> {
-        let topic = self.ghost.metadata.image.topic(TRIMMED);
+        let topic = self.model.metadata.image.topic(TRIMMED);
         if topic.is_none_or(|topic| topic.id != partition.topic_id) {
             return Ok(false);
         }
-        let end = self.ghost.true_end(partition);
-        let start = self.ghost.replicas.get(&(leader, partition)).map_or(0, |it| it.start.min(end));
+        let end = self.model.committed_end(partition);
+        let start = self.model.replicas.get(&(leader, partition)).map_or(0, |it| it.start.min(end));
         let least = if self.core.chance(500) { start } else { 0 };
         let before = self.core.draw(least, end);
-        self.ghost.trim_requested(partition, before);
+        self.model.trim_requested(partition, before);
         if let Some(backup) = &mut self.backup {
             backup.tiers.may_delete(partition, before);
         }
@@ -65,7 +65,7 @@ impl World {
             return Ok(false);
         }
         self.core.figures.check("trims");
-        self.ghost.trim_acknowledged(partition, before)?;
+        self.model.trim_acknowledged(partition, before)?;
         self.audit_trim(partition, before)?;
         Ok(true)
     }

@@ -3,7 +3,7 @@
 use tidemark_protocol::{DirectoryId, NodeId};
 use tidemark_storage::disk::{Faults, SimDisk};
 
-use super::{Scripted, Stop, model::Reach};
+use super::{Scripted, Stop, model::DamageScope};
 use crate::sim::{core::SECOND, trace::Who, world::World};
 
 impl World {
@@ -47,18 +47,18 @@ impl World {
         let stop = self.draw_stop();
         self.take_down(id, stop)?;
         // The controller may never have heard of the other directory.
-        self.ghost.replaced.remove(&id);
+        self.model.replaced.remove(&id);
         self.start_on(id, volume, directory)
     }
 
     fn start_on(&mut self, id: NodeId, disk: SimDisk, directory: DirectoryId) -> Scripted {
         self.core.note(Who::Node(id), "old volume", [0, 0], String::new);
         disk.set_faults(Faults::default());
-        self.nodes.get_mut(&id).expect("it is there").mount(disk, directory, &mut self.core);
-        for partition in self.ghost.kept_by(id) {
-            self.ghost.removed((id, partition));
+        self.nodes.get_mut(&id).expect("the node exists").mount(disk, directory, &mut self.core);
+        for partition in self.model.kept_by(id) {
+            self.model.removed((id, partition));
         }
-        self.set_damaged(id, Reach::Everything, true);
+        self.set_damaged(id, DamageScope::Everything, true);
         self.bring_back(id)?;
         self.await_repair()
     }

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// The first versions with record batches, and the last ones.
+/// The version ranges, from the first version with record batches to the latest.
 const PRODUCE: (u64, u64) = (3, 13);
 pub(super) const FETCH: (u64, u64) = (4, 18);
 /// The first version of both requests that names topics by id.
@@ -39,7 +39,7 @@ const WITH_RACK: u64 = 11;
 pub(in crate::sim) const ACKS_ALL: i16 = -1;
 pub(in crate::sim) const READ_COMMITTED: i8 = 1;
 
-/// The same request in Kafka's protocol. `None`: it is neither a produce nor a fetch request.
+/// Translates a produce or fetch request to the Kafka protocol. Returns `None` for other requests.
 pub(in crate::sim::client) fn translate(
     request: &Request,
     topics: &[TopicView],
@@ -94,8 +94,8 @@ pub(in crate::sim::client) fn translate(
     }
 }
 
-/// Draws a version, and returns the topic's name if the version needs it. Topics that are deleted
-/// and created again go by id, because the history tells them apart by it.
+/// Draws a version, and returns the topic's name if that version needs it. Topics that are deleted
+/// and created again always use ids, because the history distinguishes them by id.
 fn version(
     (first, last): (u64, u64),
     id: TopicId,
@@ -113,12 +113,12 @@ pub(super) fn uuid<U: TryFrom<Vec<u8>>>(id: TopicId) -> U {
     U::try_from(id.0.to_vec()).ok().expect("sixteen bytes")
 }
 
-/// The offset of the first record.
+/// Decodes a produce response, and returns the offset of the first record.
 pub(in crate::sim) fn produced(version: i16, bytes: Bytes) -> Result<Offset, Failure> {
-    let answer: ProduceResponse = response(version, bytes);
-    let partition = &answer.responses[0].partition_responses[0];
+    let reply: ProduceResponse = response(version, bytes);
+    let partition = &reply.responses[0].partition_responses[0];
     if partition.error_code == ResponseError::NotLeaderOrFollower.code() {
-        // Kafka's code does not say whether the batch was appended before.
+        // Kafka's error code does not say whether the batch was appended first.
         return Err(Failure::new(ErrorCode::NotLeaderAfterAppend, "it may be in the log"));
     }
     check(partition.error_code)?;
@@ -130,9 +130,9 @@ pub(in crate::sim) fn fetched(
     request: &FetchRequest,
     bytes: Bytes,
 ) -> Result<Fetched, Failure> {
-    let answer: FetchResponse = response(version, bytes);
-    check(answer.error_code)?;
-    let partition = &answer.responses[0].partitions[0];
+    let reply: FetchResponse = response(version, bytes);
+    check(reply.error_code)?;
+    let partition = &reply.responses[0].partitions[0];
     check(partition.error_code)?;
     let bytes = partition.records.clone().unwrap_or_default();
     let stable = (request.isolation_level == READ_COMMITTED).then(|| {

@@ -27,17 +27,17 @@ use crate::sim::{
 /// The leader epoch and the offset to fetch from, for each partition.
 pub(in crate::sim::client) type Wanted = BTreeMap<TopicPartition, (LeaderEpoch, Offset)>;
 
-/// The default has no session yet, and begins one with a full request.
+/// The default value has no session yet, and opens one with a full request.
 #[derive(Debug, Default)]
 pub(in crate::sim::client) struct FetchSession {
     id: i32,
     epoch: i32,
-    /// What the broker was told.
+    /// The partitions and offsets that the broker's session has.
     sent: Wanted,
 }
 
 impl FetchSession {
-    /// A request that lists only what differs from the last one.
+    /// Builds an incremental request, which lists only the changes since the previous one.
     pub(in crate::sim::client) fn request(
         &mut self,
         wanted: Wanted,
@@ -73,8 +73,8 @@ impl FetchSession {
         KafkaRequest::SessionFetch(i16::try_from(version).expect("a version"), request)
     }
 
-    /// The request was answered with this session id; 0 if the broker keeps no session.
-    pub(in crate::sim::client) fn answered(&mut self, id: i32) {
+    /// Handles the session id of a response. It is 0 if the broker keeps no session.
+    pub(in crate::sim::client) fn on_reply(&mut self, id: i32) {
         if id == 0 {
             *self = Self::default();
         } else {
@@ -84,12 +84,12 @@ impl FetchSession {
 }
 
 pub(in crate::sim) fn fetched(version: i16, bytes: Bytes) -> Result<SessionFetched, Failure> {
-    let answer: FetchResponse = response(version, bytes);
-    if answer.error_code == ResponseError::FetchSessionIdNotFound.code() {
+    let reply: FetchResponse = response(version, bytes);
+    if reply.error_code == ResponseError::FetchSessionIdNotFound.code() {
         return Err(Failure::new(ErrorCode::NotReady, "the fetch session is gone"));
     }
-    check(answer.error_code)?;
-    let partitions = answer.responses.iter().flat_map(|topic| {
+    check(reply.error_code)?;
+    let partitions = reply.responses.iter().flat_map(|topic| {
         topic.partitions.iter().map(|found| {
             let topic_id = TopicId(topic.topic_id.into_bytes());
             let fetched = check(found.error_code).map(|()| {
@@ -100,5 +100,5 @@ pub(in crate::sim) fn fetched(version: i16, bytes: Bytes) -> Result<SessionFetch
             (TopicPartition { topic_id, partition: found.partition_index.cast_unsigned() }, fetched)
         })
     });
-    Ok(SessionFetched { session_id: answer.session_id, partitions: partitions.collect() })
+    Ok(SessionFetched { session_id: reply.session_id, partitions: partitions.collect() })
 }

@@ -13,7 +13,7 @@ use tidemark_protocol::{
     messages::Isolation,
 };
 
-use super::{Kind, Promise, Request};
+use super::{Kind, Reported, Request};
 use crate::{
     oracle::{rights::Granted, waiting::Waiting},
     sim::{
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// What it takes to understand the response.
+/// The parts of a request that are needed to decode its response.
 #[derive(Debug)]
 pub(super) enum Original {
     Produce { version: i16, records: u32 },
@@ -30,7 +30,7 @@ pub(super) enum Original {
 }
 
 impl Original {
-    pub(super) fn promise(&self, response: Bytes) -> Result<Promise, Failure> {
+    pub(super) fn reported(&self, response: Bytes) -> Result<Reported, Failure> {
         let offset = match self {
             Self::Produce { version, records } => {
                 Some(records::produced(*version, response)? + u64::from(*records))
@@ -41,12 +41,12 @@ impl Original {
             }
         };
         // The response does not name the leader epoch.
-        Ok(Promise { offset, granted: Granted::InEpoch(0) })
+        Ok(Reported { offset, granted: Granted::InEpoch(0) })
     }
 }
 
-/// The request in a message, with its correlation id. `None`: it is another request, or names a topic
-/// that the broker does not know.
+/// Decodes the request in a message, with its correlation id. Returns `None` if it is neither a
+/// produce nor a fetch request, or names a topic that the broker does not know.
 pub(super) fn request(message: &Message, image: &Image) -> Option<(u64, Request)> {
     let (api, version, bytes) = unframe(message)?;
     let partition = |name: &str, id: [u8; 16], index: i32| {

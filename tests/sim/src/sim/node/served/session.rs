@@ -57,9 +57,9 @@ impl Session {
         self.unanswered = Some(asked);
     }
 
-    /// All partitions of the session, listed in the request or not, while it may wait for records.
-    /// None while one of them has acknowledged records before their fsync: the whole response waits
-    /// for it.
+    /// All partitions of the session, whether or not the request lists them, while a fetch may be
+    /// waiting for records. Returns none while any of them has acknowledged records before their
+    /// fsync, because the whole response waits for that fsync.
     pub(super) fn waiting(
         &self,
         broker: &SimBroker,
@@ -70,7 +70,7 @@ impl Session {
     }
 
     /// The ACL decisions that a response shows.
-    pub(super) fn answered(&mut self, response: Bytes, metadata_index: u64) -> Vec<Decision> {
+    pub(super) fn on_response(&mut self, response: Bytes, metadata_index: u64) -> Vec<Decision> {
         let asked = self.unanswered.take().expect("a response has a request");
         let partitions = fetched(asked.version, response).map(|fetched| fetched.partitions);
         let decisions = partitions.into_iter().flatten().filter_map(|(partition, outcome)| {

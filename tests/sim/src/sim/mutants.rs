@@ -1,8 +1,8 @@
-//! Mutation testing: checks that the simulator still finds every known bug.
+//! Mutation testing: checks that the simulator still detects every mutant.
 //!
-//! Each bug is a patch in `tests/mutants/`, so the production source contains only the correct
+//! Each mutant is a patch in `tests/mutants/`, so the production source contains only the correct
 //! logic. The run applies all patches to a copy of the source and builds it once; `TIDEMARK_BUG`
-//! then selects which bug a process enables.
+//! then selects which mutant a process enables.
 
 use std::{
     fs, io,
@@ -17,25 +17,25 @@ use tidemark_tidy::{
     repository::{root, tracked},
 };
 
-/// The variable that names the bug of a process.
-const CHOICE: &str = "TIDEMARK_BUG";
+/// The environment variable that selects a process's mutant.
+const MUTANT_VARIABLE: &str = "TIDEMARK_BUG";
 
-/// What a hunt found.
+/// The result of testing one mutant.
 #[derive(Clone, Debug)]
-pub struct Hunted {
-    /// Where the bug was found, or that it was not.
+pub struct MutantResult {
+    /// The simulator's report: the seed that detected the mutant, or that none did.
     pub outcome: String,
     pub took: Duration,
 }
 
-/// A build of the simulator that has all known bugs to choose from.
+/// A build of the simulator that contains all mutants.
 #[derive(Debug)]
-pub struct BuggyBuild {
+pub struct MutantBuild {
     program: PathBuf,
 }
 
-impl BuggyBuild {
-    /// Builds it under `target/mutants`, where the next hunt finds what has not changed.
+impl MutantBuild {
+    /// Builds it under `target/mutants`, where later builds reuse whatever has not changed.
     pub fn make() -> io::Result<Self> {
         let folder = root().canonicalize()?.join("target/mutants");
         let (fresh, source) = (folder.join("fresh"), folder.join("source"));
@@ -46,7 +46,7 @@ impl BuggyBuild {
             copy(&root().join(&path), &fresh.join(&path))?;
         }
         apply_patches(&fresh)?;
-        // Only what differs is written, so that Cargo builds no more than it must.
+        // Only changed files are written, so that Cargo does not rebuild the rest.
         for path in files_below(&fresh)? {
             let to = source.join(path.strip_prefix(&fresh).map_err(io::Error::other)?);
             if fs::read(&to).ok() != Some(fs::read(&path)?) {
@@ -59,30 +59,31 @@ impl BuggyBuild {
             .env("CARGO_TARGET_DIR", folder.join("build"))
             .status()?;
         if !status.success() {
-            return Err(io::Error::other("the source with the known bugs in it does not compile"));
+            return Err(io::Error::other("the source with the mutants does not compile"));
         }
         Ok(Self { program: folder.join("build/sim/sim") })
     }
 
-    /// Runs the simulator with one bug and these arguments, until it finds the bug or has used up its time.
-    pub fn hunt(&self, bug: &str, arguments: &[String]) -> io::Result<Hunted> {
+    /// Runs the simulator with one mutant and these arguments, until it detects the mutant or runs
+    /// out of time or seeds.
+    pub fn test(&self, bug: &str, arguments: &[String]) -> io::Result<MutantResult> {
         let began = Instant::now();
         let output = Command::new(&self.program)
             .args(arguments)
             .arg("--hunt")
-            .env(CHOICE, bug)
+            .env(MUTANT_VARIABLE, bug)
             .stdin(Stdio::null())
             .stderr(Stdio::null())
             .output()?;
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         let outcome = printed.lines().next().unwrap_or("the simulator printed nothing").to_owned();
-        Ok(Hunted { outcome, took: began.elapsed() })
+        Ok(MutantResult { outcome, took: began.elapsed() })
     }
 }
 
-/// The start of a command that replays a run of this process: which bug it has, if it has one.
+/// The prefix of a replay command that selects this process's mutant. It is empty if there is none.
 pub(super) fn replay_prefix() -> String {
-    std::env::var(CHOICE).map_or(String::new(), |bug| format!("{CHOICE}={bug} "))
+    std::env::var(MUTANT_VARIABLE).map_or(String::new(), |bug| format!("{MUTANT_VARIABLE}={bug} "))
 }
 
 fn copy(from: &Path, to: &Path) -> io::Result<()> {

@@ -4,7 +4,7 @@ use tidemark_protocol::NodeId;
 use tidemark_storage::{Extent, log_dir_owner};
 
 use super::{
-    core::{Event, MS, Mend, Micros},
+    core::{Event, FaultStep, MS, Micros},
     node::Node,
     trace::Who,
     world::World,
@@ -12,8 +12,7 @@ use super::{
 use crate::oracle::{Observed, Verdict, violation};
 
 impl World {
-    /// Starts a node's process. One that does not start although its disk is in order is a
-    /// violation.
+    /// Starts a node's process. It is a violation if the start fails without a disk fault.
     pub fn start(&mut self, id: NodeId) -> Verdict {
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
         if node.is_up() || self.scripts.held_down.contains(&id) {
@@ -21,17 +20,17 @@ impl World {
         }
         let voter = node.voter();
         let voters = self.founders.contains(&voter).then(|| self.founders.clone());
-        self.core.note(Who::Node(id), "start", [node.life, 0], String::new);
+        self.core.note(Who::Node(id), "start", [node.incarnation, 0], String::new);
         self.note_truncations(id);
         self.note_damage(id);
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
         let fault_counts = node.disk.fault_counts();
-        self.ghost.syncs_again(id);
+        self.model.syncs_again(id);
         match node.start(&mut self.core, &mut self.net, &self.shape, voters) {
             Ok(()) => {
                 if let Some(process) = node.process() {
-                    self.ghost.loss.started(id, process.broker.incarnation());
-                    self.ghost.levels.started(process.broker.incarnation(), process.level);
+                    self.model.loss.started(id, process.broker.incarnation());
+                    self.model.levels.started(process.broker.incarnation(), process.level);
                 }
                 self.after_node(id)
             }
@@ -42,17 +41,17 @@ impl World {
         }
     }
 
-    /// Has the oracles know which truncations the process that starts next has to complete.
+    /// Tells the oracles which truncations the node's next process has to complete.
     fn note_truncations(&mut self, id: NodeId) {
         let disk = self.nodes[&id].disk.clone();
-        for partition in self.ghost.kept_by(id) {
+        for partition in self.model.kept_by(id) {
             let Some(dir) = self.log_dir(partition) else { continue };
             let is_its =
                 matches!(log_dir_owner(&disk, &dir), Ok(Some(owner)) if owner == partition);
             if let Ok(Extent { cut: Some(cut), .. }) = Extent::read(&disk, &dir)
                 && is_its
             {
-                self.ghost.is_being_cut((id, partition), cut);
+                self.model.is_being_cut((id, partition), cut);
             }
         }
     }
@@ -64,21 +63,21 @@ impl World {
         if was_in_order && !node.disk.is_stopped() {
             return Err(violation("start", format!("node {id} does not start: {error}")));
         }
-        self.nodes.get_mut(&id).expect("it is there").disk.crash();
-        self.core.after(1_000 * MS, Event::Mend { mend: Mend::Start { node: id } });
+        self.nodes.get_mut(&id).expect("the node exists").disk.crash();
+        self.core.after(1_000 * MS, Event::FaultStep(FaultStep::Start { node: id }));
         Ok(())
     }
 
-    /// Takes away a process that has stopped in order, and starts the next.
+    /// Removes a process that has exited by itself, and schedules the next start.
     pub(super) fn reap(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        self.core.note(Who::Node(id), "stop", [node.life, 0], String::new);
+        self.core.note(Who::Node(id), "stop", [node.incarnation, 0], String::new);
         node.reap(&mut self.core, &mut self.net);
         let outcome = if node.has_stopped { "clean shutdowns" } else { "unclean shutdowns" };
         self.core.figures.happened(outcome);
-        self.ghost.ended(id);
+        self.model.ended(id);
         if !node.has_stopped {
-            self.ghost.loss.crashed(id);
+            self.model.loss.crashed(id);
         }
         self.start_later(id, 3_000 * MS);
     }
@@ -86,13 +85,13 @@ impl World {
     pub(super) fn crashed_midway(&mut self, id: NodeId) -> Verdict {
         if let Some(process) = self.nodes.get_mut(&id).and_then(Node::process_mut) {
             for (replica, followers) in process.broker.observe() {
-                self.ghost.died(id, &Observed::of(id, &replica, &followers))?;
+                self.model.died(id, &Observed::of(id, &replica, &followers))?;
             }
         }
         self.core.figures.fault("crash midway");
         self.check_interrupted(id)?;
         // The interrupted write may have torn the page of the commit index.
-        self.ghost.raft.loses_unsynced(id);
+        self.model.raft.loses_unsynced(id);
         self.crash(id);
         self.start_later(id, 3_000 * MS);
         Ok(())
@@ -101,15 +100,15 @@ impl World {
     /// Kills a process.
     pub fn crash(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        self.core.note(Who::Node(id), "crash", [node.life, 0], String::new);
+        self.core.note(Who::Node(id), "crash", [node.incarnation, 0], String::new);
         node.crash(&mut self.core, &mut self.net);
-        self.ghost.ended(id);
-        self.ghost.loss.crashed(id);
-        self.check_promises(id);
+        self.model.ended(id);
+        self.model.loss.crashed(id);
+        self.mark_lossy_partitions(id);
     }
 
     pub fn start_later(&mut self, id: NodeId, within_us: Micros) {
         let delay_us = self.core.draw(10 * MS, within_us);
-        self.core.after(delay_us, Event::Mend { mend: Mend::Start { node: id } });
+        self.core.after(delay_us, Event::FaultStep(FaultStep::Start { node: id }));
     }
 }

@@ -13,14 +13,14 @@ use tidemark_broker::clock::Clock;
 
 use super::{codec, schema::Api};
 
-/// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// What every request names as its client.
+/// How long to wait for a response.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The client id of every request.
 pub const CLIENT: &str = "someone";
-/// What stands for an answer when the other side closes the connection.
+/// Takes the place of the response when the server closes the connection.
 pub const CLOSED: &str = "closed";
-/// The longest answer that is read.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// The size limit of a response.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Milliseconds since 1970.
 pub fn now_ms() -> i64 {
@@ -31,26 +31,27 @@ pub fn now_ms() -> i64 {
 pub struct Connection<'a> {
     stream: TcpStream,
     correlation: i32,
-    /// Requests that will be answered, and the versions that they were sent in.
+    /// The API and version of each request that awaits a response.
     sent: VecDeque<(&'a Api, i16)>,
 }
 
 impl<'a> Connection<'a> {
     pub fn open(address: SocketAddr) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(Self { stream, correlation: 0, sent: VecDeque::new() })
     }
 
-    /// Sends a request. `is_answered`: whether the other side answers it when all goes well.
+    /// Sends a request. `expects_response` says whether the server responds if the request
+    /// succeeds.
     pub fn send(
         &mut self,
         api: &'a Api,
         version: i16,
         body: &Value,
-        is_answered: bool,
+        expects_response: bool,
     ) -> Result<()> {
         let request = &api.request;
         self.correlation += 1;
@@ -66,11 +67,11 @@ impl<'a> Connection<'a> {
         frame.extend(codec::encode(request, version, body)?);
         let length = u32::try_from(frame.len() - 4)?;
         frame[..4].copy_from_slice(&length.to_be_bytes());
-        if is_answered {
+        if expects_response {
             self.sent.push_back((api, version));
         }
         match self.stream.write_all(&frame) {
-            // Closed before: the next answer tells.
+            // The server has already closed the connection, which the next `receive` reports.
             Err(error)
                 if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) =>
             {
@@ -80,9 +81,9 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// The answer to the oldest request that has none, or [`CLOSED`].
+    /// Receives the response to the oldest outstanding request, or [`CLOSED`].
     pub fn receive(&mut self) -> Result<Value> {
-        let (api, version) = self.sent.pop_front().context("nothing was asked")?;
+        let (api, version) = self.sent.pop_front().context("no request is outstanding")?;
         let mut length = [0; 4];
         match self.stream.read_exact(&mut length) {
             Err(error)
@@ -93,18 +94,22 @@ impl<'a> Connection<'a> {
             {
                 return Ok(CLOSED.into());
             }
-            other => other.with_context(|| format!("no answer to {}", api.request.name))?,
+            other => other.with_context(|| format!("no response to {}", api.request.name))?,
         }
         let length = u32::from_be_bytes(length) as usize;
-        ensure!((4..=ANSWER_BYTES_MAX).contains(&length), "an answer of {length} bytes");
+        ensure!(
+            (4..=RESPONSE_BYTES_MAX).contains(&length),
+            "invalid response length: {length} bytes"
+        );
         let mut frame = vec![0; length];
         self.stream.read_exact(&mut frame)?;
         let response = &api.response;
-        // Clients learn the versions with it, so its header never changes, and who asks in an unknown version gets the first.
-        let is_greeting = response.name == "ApiVersionsResponse";
+        // Clients use `ApiVersions` to learn the versions, so its response header never has tags,
+        // and a request in an unknown version gets a response in version 0.
+        let is_api_versions = response.name == "ApiVersionsResponse";
         let version =
-            if is_greeting && !response.valid_versions.contains(version) { 0 } else { version };
-        let has_tags = response.flexible_versions.contains(version) && !is_greeting;
+            if is_api_versions && !response.valid_versions.contains(version) { 0 } else { version };
+        let has_tags = response.flexible_versions.contains(version) && !is_api_versions;
         codec::decode(response, version, &frame[if has_tags { 5 } else { 4 }..])
             .with_context(|| format!("{} {version}", response.name))
     }

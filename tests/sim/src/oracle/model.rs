@@ -1,5 +1,6 @@
-//! The oracles' ghost state: every replica's content as it was appended, everything ever committed,
-//! and the agreed metadata. Each step adds its changes; the sibling modules check the properties.
+//! The oracles' model of the cluster: every replica's content as it was appended, everything ever
+//! committed, and the agreed metadata. Each step adds its changes; the sibling modules check the
+//! properties.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -13,8 +14,8 @@ use tidemark_protocol::{BrokerId, LeaderEpoch, NodeId, Offset, TopicPartition};
 use tidemark_replication::FollowerStatus;
 
 use super::{
-    Claims, CommittedOffsets, Generations, Handed, Verdict, bounds, candidate_completeness,
-    commit_immutable,
+    Claims, CommittedOffsets, Generations, GroupDeliveries, Verdict, bounds,
+    candidate_completeness, commit_immutable,
     deletions::{self, Trims},
     epochs, leader_completeness, log_matching,
     marks::Held,
@@ -42,7 +43,7 @@ pub struct Mark {
     pub hash: u64,
 }
 
-/// A replica as it is after a step.
+/// The state of a replica after a step.
 #[derive(Clone, Debug)]
 pub struct Observed {
     pub partition: TopicPartition,
@@ -63,7 +64,7 @@ pub struct Observed {
 pub struct Led {
     pub epoch: LeaderEpoch,
     pub isr: Vec<BrokerId>,
-    /// The in-sync set, with proposed members.
+    /// The ISR, including the replicas that the leader has proposed to add.
     pub maximal_isr: Vec<BrokerId>,
     pub min_insync_replicas: usize,
     pub is_watermark_known: bool,
@@ -88,13 +89,13 @@ impl fmt::Display for Observed {
 }
 
 impl Observed {
-    /// A replica that this leader has proposed for the in-sync set.
-    pub fn newcomer(&self) -> Option<BrokerId> {
+    /// A replica that this leader has proposed for the ISR.
+    pub fn joiner(&self) -> Option<BrokerId> {
         let led = self.led.as_ref()?;
         led.maximal_isr.iter().find(|id| !led.isr.contains(id)).copied()
     }
 
-    /// Built from a broker's snapshot.
+    /// Builds the observation from a broker's snapshot of a replica.
     pub fn of(node: NodeId, replica: &ReplicaSnapshot, followers: &[FollowerStatus]) -> Self {
         let members = |is_in: fn(&FollowerStatus) -> bool| {
             let others = followers.iter().filter(|follower| is_in(follower)).map(|it| it.id);
@@ -121,32 +122,33 @@ impl Observed {
     }
 }
 
-/// A replica as the oracles remember it.
+/// The model's copy of a replica.
 #[derive(Clone, Debug, Default)]
-pub struct Shadow {
-    /// The process in which it was seen.
-    pub life: u64,
+pub struct ReplicaState {
+    /// The incarnation of the node in which the replica was last observed.
+    pub incarnation: u64,
     pub is_running: bool,
     pub start: Offset,
-    /// `None`: damaged, so its content is unknown.
+    /// The fingerprint of each record, or `None` where the record is damaged.
     pub marks: VecDeque<Option<Mark>>,
     pub flushed: Offset,
     pub removals_end: Offset,
     pub high_watermark: Offset,
     pub led: Option<Led>,
-    /// Up to here the replica agrees with the committed records.
+    /// The replica matches the committed records up to this offset.
     pub agrees_to: Offset,
-    /// Number of missing marks, at least. 0: none is missing.
+    /// The number of marks that were found missing. If it is 0, none is missing.
     pub damaged: usize,
-    /// Its node was removed from the replicas for a while. Its process deletes the log when it
-    /// learns that, even if it is a replica again by then, and may be killed halfway. Set until the
-    /// replica is in sync again.
+    /// Set from the time that the node is removed from the partition's replicas until the replica
+    /// is in sync again. The broker deletes the log when it learns of the removal, even if it is a
+    /// replica again by then, and may be killed halfway.
     pub may_be_gone: bool,
-    /// Its process ended during a truncation to this offset, which the next process completes.
+    /// The target of a truncation that was interrupted by the end of the process. The next process
+    /// completes it.
     pub cut: Option<Offset>,
 }
 
-impl Shadow {
+impl ReplicaState {
     pub fn end(&self) -> Offset {
         self.start + self.marks.len() as u64
     }
@@ -163,13 +165,13 @@ impl Shadow {
 
     fn truncate(&mut self, end: Offset) {
         let keep = end.saturating_sub(self.start);
-        self.marks.truncate(usize::try_from(keep).expect("a log in memory"));
+        self.marks.truncate(usize::try_from(keep).expect("the log fits in memory"));
         self.agrees_to = self.agrees_to.min(end);
     }
 
     fn begin_at(&mut self, start: Offset) {
         let gone = start.saturating_sub(self.start);
-        let gone = usize::try_from(gone).expect("a log in memory").min(self.marks.len());
+        let gone = usize::try_from(gone).expect("the log fits in memory").min(self.marks.len());
         self.marks.drain(..gone);
         self.start = start;
         self.agrees_to = self.agrees_to.max(start);
@@ -178,13 +180,14 @@ impl Shadow {
 
 /// The committed records of one partition.
 #[derive(Clone, Debug, Default)]
-pub struct Truth {
-    /// `None`: the leader that committed it could not read it any more.
+pub struct CommittedLog {
+    /// The fingerprint of each record, or `None` if the leader could not read it when it was
+    /// committed.
     marks: Vec<Option<Mark>>,
 }
 
-impl Truth {
-    /// The true high watermark: exclusive end of what some leader has committed.
+impl CommittedLog {
+    /// The highest high watermark that any leader has reached.
     pub fn end(&self) -> Offset {
         self.marks.len() as u64
     }
@@ -198,11 +201,11 @@ impl Truth {
     }
 }
 
-/// All knowledge of the oracles.
+/// Everything that the oracles know about the cluster.
 #[derive(Debug, Default)]
-pub struct Ghost {
-    pub replicas: BTreeMap<ReplicaKey, Shadow>,
-    pub truths: BTreeMap<TopicPartition, Truth>,
+pub struct Model {
+    pub replicas: BTreeMap<ReplicaKey, ReplicaState>,
+    pub committed_logs: BTreeMap<TopicPartition, CommittedLog>,
     pub metadata: Metadata,
     pub raft: Raft,
     pub loss: Loss,
@@ -212,14 +215,14 @@ pub struct Ghost {
     pub(super) followed: BTreeSet<(ReplicaKey, LeaderEpoch)>,
     pub(super) leaders: single_leader::Leaders,
     pub(super) observers: epochs::Observers,
-    /// Partitions that may lose data, because their topics are durable in memory only and lost more
-    /// replicas than they promise to survive.
+    /// Partitions that may lose data, because they have `durability=memory` and have lost more
+    /// replicas than that tolerates.
     pub lossy: BTreeSet<TopicPartition>,
     /// Partitions whose last complete replica lost its disk.
     pub lost: BTreeSet<TopicPartition>,
     /// Partitions with a replica whose disk was replaced.
     pub wiped: BTreeSet<TopicPartition>,
-    /// Nodes whose disk was replaced while the controller does not know it yet.
+    /// Nodes whose disk was replaced without the controller knowing it yet.
     pub replaced: BTreeSet<NodeId>,
     /// Nodes with a failed flush since their process started.
     pub unsynced: BTreeSet<NodeId>,
@@ -228,10 +231,11 @@ pub struct Ghost {
     unflushed: BTreeMap<ReplicaKey, Range<Offset>>,
     /// Replicas with damaged data on disk.
     pub damaged: BTreeSet<ReplicaKey>,
-    /// The offsets at which a damaged replica does not count as a copy, whether its node knows it
-    /// or not.
-    pub(super) spoiled: BTreeMap<ReplicaKey, Range<Offset>>,
-    /// Whether the faults leave an intact copy of every record, so that no damage excuses a loss.
+    /// The offsets at which a damaged replica does not count as a copy, whether or not its broker
+    /// has detected the damage.
+    pub(super) corrupt_ranges: BTreeMap<ReplicaKey, Range<Offset>>,
+    /// Whether the run's faults always leave an intact copy of every record, so that damage never
+    /// justifies a loss.
     pub(super) keeps_a_copy: bool,
     /// Partitions for which the operator has requested an unclean election.
     pub unclean: BTreeSet<TopicPartition>,
@@ -239,19 +243,20 @@ pub struct Ghost {
     pub(super) unreported: super::health::Unreported,
     /// The committed records, decoded.
     pub scan: Scan,
-    /// How far any replica of a partition has been compacted, or is about to be. Below it a log
-    /// need not hold what was appended (S24 says what it must hold), and other replicas may have
-    /// received the compacted records.
+    /// How far any replica of a partition has been compacted, or is about to be. Below that offset
+    /// a log may differ from what was appended (S24 says what it must contain), and other replicas
+    /// may have received the compacted records.
     pub compacted: BTreeMap<TopicPartition, Offset>,
-    /// Logs with a new start, to be checked once the committed records are read.
+    /// Replicas with a new log start offset, which is checked after the committed records have been
+    /// scanned.
     pub begun: Vec<(ReplicaKey, Offset)>,
     pub claims: Claims,
     pub generations: Generations,
-    pub handed: Handed,
+    pub deliveries: GroupDeliveries,
     pub offsets: CommittedOffsets,
 }
 
-impl Ghost {
+impl Model {
     pub fn new(keeps_a_copy: bool) -> Self {
         Self { keeps_a_copy, ..Self::default() }
     }
@@ -260,7 +265,7 @@ impl Ghost {
     pub fn observe(
         &mut self,
         node: NodeId,
-        life: u64,
+        incarnation: u64,
         seen: &Observed,
         read: impl FnOnce(Offset, Offset) -> Bytes,
         figures: &mut Figures,
@@ -271,23 +276,23 @@ impl Ghost {
         bounds::check(node, seen)?;
         self.followed.extend(seen.followed.map(|(_, epoch)| (key, epoch)));
         self.agree(key);
-        let shadow = self.replicas.entry(key).or_default();
-        if seen.log_start_offset > shadow.start {
+        let replica = self.replicas.entry(key).or_default();
+        if seen.log_start_offset > replica.start {
             self.begun.push((key, seen.log_start_offset));
         }
-        let reopened = shadow.life != life || !shadow.is_running;
+        let reopened = replica.incarnation != incarnation || !replica.is_running;
         if reopened {
-            // After a restart everything is read again, for the oracle of recoveries.
+            // After a restart the whole log is read again, to check its recovery (S26).
             let readable = read(seen.log_start_offset, seen.log_end_offset);
-            self.opened(key, life, seen, readable, figures)?;
+            self.opened(key, incarnation, seen, readable, figures)?;
         } else {
-            self.went_on(key, seen, read, figures)?;
+            self.observe_open_log(key, seen, read, figures)?;
         }
-        let shadow = self.replicas.get_mut(&key).expect("it was just looked at");
-        let led_before = std::mem::replace(&mut shadow.led, seen.led.clone());
-        let watermark_before = std::mem::replace(&mut shadow.high_watermark, seen.high_watermark);
-        shadow.flushed = seen.flushed_offset;
-        shadow.removals_end = seen.removals_end;
+        let replica = self.replicas.get_mut(&key).expect("it was inserted or found above");
+        let led_before = std::mem::replace(&mut replica.led, seen.led.clone());
+        let watermark_before = std::mem::replace(&mut replica.high_watermark, seen.high_watermark);
+        replica.flushed = seen.flushed_offset;
+        replica.removals_end = seen.removals_end;
         if !reopened {
             watermark::check(key, &led_before, watermark_before, seen)?;
             min_isr_gate::check(key, &led_before, watermark_before, seen)?;
@@ -299,7 +304,7 @@ impl Ghost {
     fn opened(
         &mut self,
         key: ReplicaKey,
-        life: u64,
+        incarnation: u64,
         seen: &Observed,
         readable: Bytes,
         figures: &mut Figures,
@@ -308,14 +313,14 @@ impl Ghost {
         let start = seen.log_start_offset;
         let mut held = Held::read(readable, (start, seen.log_end_offset));
         self.trust(key, start, &mut held);
-        let shadow = &self.replicas[&key];
-        if self.is_owed(key) {
-            recovery::check(&self.leaders, key, shadow, seen, &held.marks)?;
-            let is_whole = recovery::is_whole(shadow, seen, self.true_end(partition));
+        let replica = &self.replicas[&key];
+        if self.is_required(key) {
+            recovery::check(&self.leaders, key, replica, seen, &held.marks)?;
+            let is_whole = recovery::is_whole(replica, seen, self.committed_end(partition));
             require(is_whole || self.damaged.contains(&key), "S26", || {
-                format!("node {node} had {partition} flushed to {}: {seen}", shadow.flushed)
+                format!("node {node} had {partition} flushed to {}: {seen}", replica.flushed)
             })?;
-            if shadow.cut.is_some() && seen.log_end_offset < shadow.end() {
+            if replica.cut.is_some() && seen.log_end_offset < replica.end() {
                 log_matching::check_truncation(self, key, seen)?;
             }
         }
@@ -326,57 +331,64 @@ impl Ghost {
             figures.happened("damaged replicas found");
         }
         let may_be_gone = self.replicas[&key].may_be_gone;
-        let opened = Shadow { life, is_running: true, start, marks, damaged, ..Shadow::default() };
-        self.replicas.insert(key, Shadow { agrees_to: start, may_be_gone, ..opened });
+        let opened = ReplicaState {
+            incarnation,
+            is_running: true,
+            start,
+            marks,
+            damaged,
+            ..ReplicaState::default()
+        };
+        self.replicas.insert(key, ReplicaState { agrees_to: start, may_be_gone, ..opened });
         Ok(())
     }
 
-    /// Handles a log that may have been truncated, restarted, appended to or trimmed, in this
-    /// order.
-    fn went_on(
+    /// Handles a log that stayed open. It may have been truncated, reset to a new start, appended
+    /// to and trimmed, in this order.
+    fn observe_open_log(
         &mut self,
         key: ReplicaKey,
         seen: &Observed,
         read: impl FnOnce(Offset, Offset) -> Bytes,
         figures: &mut Figures,
     ) -> Verdict {
-        let shadow = &self.replicas[&key];
-        if seen.log_end_offset < shadow.end() {
+        let replica = &self.replicas[&key];
+        if seen.log_end_offset < replica.end() {
             figures.happened("truncations");
             if log_matching::misses_removals(self, key) {
                 figures.happened("started over behind removals");
             }
-            if shadow.damaged > 0 || self.damaged.contains(&key) {
+            if replica.damaged > 0 || self.damaged.contains(&key) {
                 figures.happened("truncations of damaged replicas");
             }
             log_matching::check_truncation(self, key, seen)?;
         }
-        let shadow = self.replicas.get_mut(&key).expect("it was just looked at");
-        if seen.log_end_offset < shadow.end() {
-            shadow.truncate(seen.log_end_offset);
+        let replica = self.replicas.get_mut(&key).expect("it was inserted or found above");
+        if seen.log_end_offset < replica.end() {
+            replica.truncate(seen.log_end_offset);
         }
-        if seen.log_start_offset > shadow.end() {
+        if seen.log_start_offset > replica.end() {
             figures.happened("started over");
-            shadow.marks.clear();
-            shadow.start = seen.log_start_offset;
-            shadow.agrees_to = seen.log_start_offset;
+            replica.marks.clear();
+            replica.start = seen.log_start_offset;
+            replica.agrees_to = seen.log_start_offset;
         }
-        let from = shadow.end();
+        let from = replica.end();
         if seen.log_end_offset > from {
             let end = seen.log_end_offset;
             let mut held = Held::read(read(from, end), (from, end));
             self.trust(key, from, &mut held);
-            let shadow = &self.replicas[&key];
-            epochs::check_appended(key, shadow, &held.marks)?;
+            let replica = &self.replicas[&key];
+            epochs::check_appended(key, replica, &held.marks)?;
             single_leader::check(&mut self.leaders, key, seen, from, &held.marks)?;
             self.check_readable(key, from, &held)?;
             let marks = held.marks;
-            let shadow = self.replicas.get_mut(&key).expect("it was just looked at");
-            shadow.damaged += marks.iter().filter(|mark| mark.is_none()).count();
-            shadow.marks.extend(marks);
+            let replica = self.replicas.get_mut(&key).expect("it was inserted or found above");
+            replica.damaged += marks.iter().filter(|mark| mark.is_none()).count();
+            replica.marks.extend(marks);
         }
-        let shadow = self.replicas.get_mut(&key).expect("it was just looked at");
-        shadow.begin_at(seen.log_start_offset);
+        let replica = self.replicas.get_mut(&key).expect("it was inserted or found above");
+        replica.begin_at(seen.log_start_offset);
         Ok(())
     }
 
@@ -384,45 +396,49 @@ impl Ghost {
     /// the replica's earlier records instead if committed records may have been lost, or if the
     /// committed record is unknown because the leader's copy counted as corrupt at the commit.
     pub(super) fn trust(&self, key: ReplicaKey, from: Offset, held: &mut Held) {
-        let Some(truth) = self.truths.get(&key.1) else { return };
+        let Some(committed_log) = self.committed_logs.get(&key.1) else { return };
         let Some(&until) = self.compacted.get(&key.1) else { return };
         let earlier = |offset| self.replicas.get(&key)?.mark(offset);
-        let committed = 0..until.min(truth.end());
-        held.trust(from, committed.map(|offset| truth.mark(offset).or_else(|| earlier(offset))));
-        if self.is_beyond_promise(key.1) {
+        let committed = 0..until.min(committed_log.end());
+        held.trust(
+            from,
+            committed.map(|offset| committed_log.mark(offset).or_else(|| earlier(offset))),
+        );
+        if self.may_have_lost_data(key.1) {
             held.trust(from, (0..until).map(earlier));
         }
     }
 
-    /// Whether a replica must exist. A process that starts with older metadata looks for logs that
-    /// were deleted later.
-    pub(super) fn is_owed(&self, key: ReplicaKey) -> bool {
+    /// Whether a node is required to have this replica. It is not required to have logs that were
+    /// deleted, although a process that starts with older metadata still looks for them.
+    pub(super) fn is_required(&self, key: ReplicaKey) -> bool {
         let (node, partition) = key;
         let assigned = self.metadata.partition(partition);
         let is_replica = assigned.is_some_and(|it| it.replicas.contains(&node));
-        let is_known = |shadow: &Shadow| shadow.life > 0 && !shadow.may_be_gone;
+        let is_known = |replica: &ReplicaState| replica.incarnation > 0 && !replica.may_be_gone;
         is_replica && self.replicas.get(&key).is_some_and(is_known)
     }
 
-    /// A new process starts on a node, so its flushes have not failed.
+    /// Clears a node's fsync failure when a new process starts, and remembers which offsets were
+    /// left unflushed.
     pub fn syncs_again(&mut self, node: NodeId) {
         if self.unsynced.remove(&node) {
             let own = self.replicas.iter().filter(|(key, _)| key.0 == node);
-            self.unflushed.extend(own.map(|(key, shadow)| (*key, shadow.flushed..shadow.end())));
+            self.unflushed.extend(own.map(|(key, replica)| (*key, replica.flushed..replica.end())));
         }
     }
 
-    /// Checks that a replica may have these holes. A damaged disk excuses them, and so does a
-    /// failed flush in this process, behind the last durable offset.
+    /// Checks that a log's unreadable records are justified, either by a damaged disk or by a
+    /// failed flush of records after the last durable offset.
     fn check_readable(&self, key: ReplicaKey, from: Offset, held: &Held) -> Verdict {
         let Some(fault) = &held.fault else { return Ok(()) };
         let (node, partition) = key;
-        let durable = self.replicas.get(&key).map_or(0, |shadow| shadow.flushed);
+        let durable = self.replicas.get(&key).map_or(0, |replica| replica.flushed);
         let hole = from + held.readable();
         let is_unflushed = (self.unsynced.contains(&node) && hole >= durable)
             || self.unflushed.get(&key).is_some_and(|offsets| offsets.contains(&hole));
-        let is_excused = !self.is_owed(key) || self.damaged.contains(&key) || is_unflushed;
-        require(is_excused, "S26", || format!("node {node} does not hold {partition}: {fault}"))
+        let is_excused = !self.is_required(key) || self.damaged.contains(&key) || is_unflushed;
+        require(is_excused, "S26", || format!("node {node} cannot read {partition}: {fault}"))
     }
 
     /// Updates everything that depends on a replica's state.
@@ -434,7 +450,7 @@ impl Ghost {
         figures: &mut Figures,
     ) -> Verdict {
         let (_, partition) = key;
-        let truth_before = self.true_end(partition);
+        let truth_before = self.committed_end(partition);
         if seen.led.is_some() {
             commit_immutable::advance(self, key, seen)?;
         } else if led_before.is_some() && seen.followed.is_none() {
@@ -451,41 +467,42 @@ impl Ghost {
             }
             deletions::check_leader(self, partition)?;
             quorum_superset::check(self, key, led)?;
-            quorum_superset::check_newcomers(self, key, led)?;
+            quorum_superset::check_joiners(self, key, led)?;
         }
-        if self.true_end(partition) > truth_before {
+        if self.committed_end(partition) > truth_before {
             figures.check("commits");
             candidate_completeness::check_partition(self, partition)?;
         }
         Ok(())
     }
 
-    /// Handles a process that was killed during a step. What its high watermark had passed counts,
-    /// because other nodes may know it. What it appended in that step is unknown to all.
+    /// Handles a process that was killed during a step. Records below its high watermark count as
+    /// committed, because other nodes may have learned of them. Records that it appended in that
+    /// step are ignored.
     pub fn died(&mut self, node: NodeId, seen: &Observed) -> Verdict {
         let key = (node, seen.partition);
         self.followed.extend(seen.followed.map(|(_, epoch)| (key, epoch)));
-        let Some(shadow) = self.replicas.get(&key) else { return Ok(()) };
+        let Some(replica) = self.replicas.get(&key) else { return Ok(()) };
         let epoch = |led: &Option<Led>| led.as_ref().map(|led| led.epoch);
-        if seen.led.is_none() || epoch(&shadow.led) != epoch(&seen.led) {
+        if seen.led.is_none() || epoch(&replica.led) != epoch(&seen.led) {
             return Ok(());
         }
-        let high_watermark = seen.high_watermark.min(shadow.end());
+        let high_watermark = seen.high_watermark.min(replica.end());
         commit_immutable::advance(self, key, &Observed { high_watermark, ..seen.clone() })
     }
 
     /// Handles the end of a process. Its logs stay as they were until the next one opens them.
     pub fn ended(&mut self, node: NodeId) {
-        for (_, shadow) in self.replicas.range_mut((node, first())..=(node, last())) {
-            shadow.is_running = false;
-            shadow.led = None;
+        for (_, replica) in self.replicas.range_mut((node, first())..=(node, last())) {
+            replica.is_running = false;
+            replica.led = None;
         }
     }
 
     /// Records that a truncation to `cut` is incomplete on the disk of a node that is down.
     pub fn is_being_cut(&mut self, key: ReplicaKey, cut: Offset) {
-        if let Some(shadow) = self.replicas.get_mut(&key) {
-            shadow.cut = Some(shadow.cut.map_or(cut, |before| before.min(cut)));
+        if let Some(replica) = self.replicas.get_mut(&key) {
+            replica.cut = Some(replica.cut.map_or(cut, |before| before.min(cut)));
         }
     }
 
@@ -493,50 +510,51 @@ impl Ghost {
     pub fn removed(&mut self, key: ReplicaKey) {
         self.replicas.remove(&key);
         self.damaged.remove(&key);
-        self.spoiled.remove(&key);
+        self.corrupt_ranges.remove(&key);
     }
 
-    /// Replicas on the disk of a node, whether it runs or not.
+    /// The replicas on a node's disk, whether or not the node is running.
     pub fn kept_by(&self, node: NodeId) -> Vec<TopicPartition> {
         self.replicas.range((node, first())..=(node, last())).map(|((_, id), _)| *id).collect()
     }
 
-    /// Replicas of a node that are known.
+    /// The replicas that a node's running process has opened.
     pub fn held_by(&self, node: NodeId) -> Vec<TopicPartition> {
         let held = self.replicas.range((node, first())..=(node, last()));
-        held.filter(|(_, shadow)| shadow.is_running).map(|((_, id), _)| *id).collect()
+        held.filter(|(_, replica)| replica.is_running).map(|((_, id), _)| *id).collect()
     }
 
-    /// Whether committed records may be lost, because more failed than the topic promises to
-    /// survive.
-    pub fn is_beyond_promise(&self, partition: TopicPartition) -> bool {
+    /// Whether a partition may have lost committed records, because it suffered more faults than
+    /// its durability tolerates.
+    pub fn may_have_lost_data(&self, partition: TopicPartition) -> bool {
         self.lossy.contains(&partition) || self.lost.contains(&partition)
     }
 
-    pub fn true_end(&self, partition: TopicPartition) -> Offset {
-        self.truths.get(&partition).map_or(0, Truth::end)
+    pub fn committed_end(&self, partition: TopicPartition) -> Offset {
+        self.committed_logs.get(&partition).map_or(0, CommittedLog::end)
     }
 
     /// Compares the new part of a replica with the committed records.
     pub(super) fn agree(&mut self, key: ReplicaKey) {
-        let Some(truth) = self.truths.get(&key.1) else { return };
-        let Some(shadow) = self.replicas.get_mut(&key) else { return };
-        let until = truth.end().min(shadow.end());
-        while shadow.agrees_to < until {
-            let at = shadow.agrees_to;
-            let is_known = at >= shadow.start && !shadow.is_damaged(at) && truth.mark(at).is_some();
-            if is_known && shadow.mark(at) != truth.mark(at) {
+        let Some(committed_log) = self.committed_logs.get(&key.1) else { return };
+        let Some(replica) = self.replicas.get_mut(&key) else { return };
+        let until = committed_log.end().min(replica.end());
+        while replica.agrees_to < until {
+            let at = replica.agrees_to;
+            let is_known =
+                at >= replica.start && !replica.is_damaged(at) && committed_log.mark(at).is_some();
+            if is_known && replica.mark(at) != committed_log.mark(at) {
                 break;
             }
-            shadow.agrees_to += 1;
+            replica.agrees_to += 1;
         }
     }
 
     /// Whether a replica has all committed records.
     pub fn is_complete(&mut self, key: ReplicaKey) -> bool {
         self.agree(key);
-        let end = self.true_end(key.1);
-        self.replicas.get(&key).is_some_and(|shadow| shadow.agrees_to >= end)
+        let end = self.committed_end(key.1);
+        self.replicas.get(&key).is_some_and(|replica| replica.agrees_to >= end)
     }
 }
 

@@ -13,12 +13,12 @@ use tidemark_protocol::{
 };
 
 use super::{
-    calls::{Called, Place, TIMEOUT_MS, at_coordinator, init, submit},
+    calls::{Called, NamedPartition, TIMEOUT_MS, at_coordinator, init, submit},
     pair::{Pair, Side},
 };
 use crate::sim::{
     core::{MS, SECOND},
-    heal::Wrong,
+    heal::RunError,
     shape::TopicShape,
     trace::Who,
     world::EPOCH_MS,
@@ -28,10 +28,10 @@ pub(super) const PLAIN: &str = "plain";
 pub(super) const LEDGER: &str = "ledger";
 pub(super) const KEYED: &str = "keyed";
 pub(super) const TRIMMED: &str = "trimmed";
-/// Loses committed records in unclean elections.
+/// This topic loses committed records in unclean elections.
 pub(super) const TRUNCATED: &str = "truncated";
 pub(super) const REPLACED: &str = "replaced";
-pub(super) const PLACES: [Place<'static>; 8] = [
+pub(super) const PARTITIONS: [NamedPartition<'static>; 8] = [
     (PLAIN, 0),
     (PLAIN, 1),
     (LEDGER, 0),
@@ -43,28 +43,29 @@ pub(super) const PLACES: [Place<'static>; 8] = [
 ];
 /// The group that reads the first partition of [`PLAIN`].
 pub(super) const GROUP: &str = "billing";
-/// How the values begin that are written to the copy.
+/// The prefix of the values that are written directly to the copy.
 pub(super) const LOCAL: &str = "local";
-/// It has an id as Kafka and earlier releases give them, and writes the first batch of [`PLAIN`].
+/// A producer with a sequential id, as Kafka and earlier releases assign them. It writes the first
+/// batch of [`PLAIN`].
 pub(super) const COUNTED_PRODUCER: ProducerIdentity = ProducerIdentity { producer_id: 0, epoch: 0 };
 const TRANSACTIONAL_ID: &str = "payments";
 
-/// Who writes a batch, and its first sequence number.
+/// The producer of a batch and its first sequence number, if the batch is idempotent.
 pub(super) type Author = Option<(ProducerIdentity, i32)>;
 
 #[derive(Default)]
-pub(super) struct Shop {
+pub(super) struct Workload {
     written: u64,
     /// The offset after the last acknowledged record.
-    pub(super) ends: BTreeMap<Place<'static>, Offset>,
+    pub(super) ends: BTreeMap<NamedPartition<'static>, Offset>,
     /// The highest offset that [`GROUP`] has tried to commit.
     pub(super) committed: Offset,
     /// The producer of the open transaction, and its next sequence number in each partition.
     transaction: Option<(ProducerIdentity, [i32; 2])>,
 }
 
-impl Shop {
-    pub(super) fn open(pair: &mut Pair) -> Result<Self, Wrong> {
+impl Workload {
+    pub(super) fn open(pair: &mut Pair) -> Result<Self, RunError> {
         for name in [PLAIN, LEDGER, KEYED, TRIMMED, TRUNCATED, REPLACED] {
             create(pair, name)?;
         }
@@ -72,13 +73,13 @@ impl Shop {
             // The first request creates the internal topic.
             let request =
                 FindCoordinatorRequest { kind, key: GROUP.to_owned(), timeout_ms: TIMEOUT_MS };
-            pair.insist(("L3", "a coordinator"), |pair| pair.call(1, &request, &[]))?;
+            pair.retry(("L3", "a coordinator"), |pair| pair.call(1, &request, &[]))?;
         }
-        let mut shop = Self::default();
+        let mut workload = Self::default();
         let author = Some((COUNTED_PRODUCER, 0));
-        let first = |pair: &mut Pair| shop.write(pair, Side::East, PLACES[0], author);
-        pair.insist(("L11", "the first record"), first)?;
-        Ok(shop)
+        let first = |pair: &mut Pair| workload.write(pair, Side::East, PARTITIONS[0], author);
+        pair.retry(("L11", "the first record"), first)?;
+        Ok(workload)
     }
 
     /// Writes one batch with new values. Returns its offset.
@@ -86,12 +87,12 @@ impl Shop {
         &mut self,
         pair: &mut Pair,
         side: Side,
-        place: Place<'static>,
+        target: NamedPartition<'static>,
         author: Author,
     ) -> Called<Offset> {
         let compression = *pair.core.random.pick(&[Compression::None, Compression::Lz4]);
         let mut builder = BatchBuilder::new(compression);
-        let is_transactional = author.is_some() && place.0 == LEDGER;
+        let is_transactional = author.is_some() && target.0 == LEDGER;
         if let Some((producer, sequence)) = author {
             builder.set_producer(producer.producer_id, producer.epoch, sequence);
         }
@@ -104,7 +105,7 @@ impl Shop {
             let origin = if side == Side::East { "source" } else { LOCAL };
             let (key, value) =
                 (pair.core.draw(0, 5).to_string(), format!("{origin} {}", self.written));
-            let is_tombstone = side == Side::East && place.0 == KEYED && pair.core.chance(200);
+            let is_tombstone = side == Side::East && target.0 == KEYED && pair.core.chance(200);
             let now_ms = (EPOCH_MS + pair.core.now_ms()).cast_signed();
             builder.push(
                 now_ms,
@@ -115,27 +116,27 @@ impl Shop {
         }
         let batch = builder.build().expect("small records are a batch");
         let written =
-            pair.produce(side, place, &batch, is_transactional.then_some(TRANSACTIONAL_ID))?;
+            pair.produce(side, target, &batch, is_transactional.then_some(TRANSACTIONAL_ID))?;
         if let (Ok(offset), Side::East) = (&written, side) {
-            self.ends.insert(place, offset + count);
+            self.ends.insert(target, offset + count);
         }
         Ok(written)
     }
 
     /// One step of the workload. Its requests may fail.
-    pub(super) fn work(&mut self, pair: &mut Pair) -> Result<(), Wrong> {
-        let place = *pair.core.random.pick(&PLACES);
-        let end = self.ends.get(&place).copied().unwrap_or(0);
-        match (place.0, pair.core.draw(0, 39)) {
-            (LEDGER, _) => self.transact(pair, place)?,
-            (PLAIN, 0..10) if place.1 == 0 => {
+    pub(super) fn work(&mut self, pair: &mut Pair) -> Result<(), RunError> {
+        let target = *pair.core.random.pick(&PARTITIONS);
+        let end = self.ends.get(&target).copied().unwrap_or(0);
+        match (target.0, pair.core.draw(0, 39)) {
+            (LEDGER, _) => self.transact(pair, target)?,
+            (PLAIN, 0..10) if target.1 == 0 => {
                 self.committed = end;
                 drop(commit(pair, Side::East, GROUP, end)?);
             }
             (TRIMMED, 0..10) => {
                 let before_offset = Some(end.saturating_sub(pair.core.draw(0, 4)));
                 pair.core.figures.fault("source trimmed");
-                drop(pair.at_leader(Side::East, place, |pair, node, partition| {
+                drop(pair.at_leader(Side::East, target, |pair, node, partition| {
                     let partitions = vec![DeleteRecordsPartition { partition, before_offset }];
                     pair.call(
                         node,
@@ -150,14 +151,18 @@ impl Shop {
                 submit(pair, &delete, ErrorCode::UnknownTopicOrPartition)?;
                 create(pair, REPLACED)?;
             }
-            (TRUNCATED, 0..3) => self.truncate(pair, place)?,
-            _ => drop(self.write(pair, Side::East, place, None)?),
+            (TRUNCATED, 0..3) => self.truncate(pair, target)?,
+            _ => drop(self.write(pair, Side::East, target, None)?),
         }
         let pause_us = pair.core.draw(0, 100 * MS);
-        pair.wait(pause_us).map_err(Wrong::Safety)
+        pair.wait(pause_us).map_err(RunError::Safety)
     }
 
-    fn transact(&mut self, pair: &mut Pair, place: Place<'static>) -> Result<(), Wrong> {
+    fn transact(
+        &mut self,
+        pair: &mut Pair,
+        target: NamedPartition<'static>,
+    ) -> Result<(), RunError> {
         let Some((producer, mut sequences)) = self.transaction.take() else {
             // This also aborts a transaction that has failed.
             self.transaction = init(pair, Some(TRANSACTIONAL_ID))?.ok().map(|it| (it, [0; 2]));
@@ -180,8 +185,8 @@ impl Shop {
             }
             return Ok(());
         }
-        let sequence = &mut sequences[place.1 as usize];
-        if self.write(pair, Side::East, place, Some((producer, *sequence)))?.is_ok() {
+        let sequence = &mut sequences[target.1 as usize];
+        if self.write(pair, Side::East, target, Some((producer, *sequence)))?.is_ok() {
             *sequence += 1;
             self.transaction = Some((producer, sequences));
         }
@@ -189,12 +194,17 @@ impl Shop {
     }
 
     /// Aborts the open transaction.
-    pub(super) fn close(pair: &mut Pair) -> Result<(), Wrong> {
-        pair.insist(("L9", "an abort"), |pair| init(pair, Some(TRANSACTIONAL_ID))).map(drop)
+    pub(super) fn close(pair: &mut Pair) -> Result<(), RunError> {
+        pair.retry(("L9", "an abort"), |pair| init(pair, Some(TRANSACTIONAL_ID))).map(drop)
     }
 
-    /// The leader commits alone and dies. Its follower then leads, and writes other records.
-    fn truncate(&mut self, pair: &mut Pair, place: Place<'static>) -> Result<(), Wrong> {
+    /// Makes the source lose committed records. The leader commits alone and is killed; its
+    /// follower then leads and writes other records.
+    fn truncate(
+        &mut self,
+        pair: &mut Pair,
+        target: NamedPartition<'static>,
+    ) -> Result<(), RunError> {
         let image = pair.image(Side::East);
         let Some(state) = image.topic(TRUNCATED).and_then(|it| it.partition(0)) else {
             return Ok(());
@@ -206,19 +216,19 @@ impl Shop {
         for (down, writes) in [(follower, 1), (leader, pair.core.draw(0, 4))] {
             pair.kill(down);
             pair.gone = vec![down];
-            pair.start(follower).map_err(Wrong::Safety)?;
+            pair.start(follower).map_err(RunError::Safety)?;
             for _ in 0..writes {
-                pair.insist(("L11", "a write"), |pair| self.write(pair, Side::East, place, None))?;
+                pair.retry(("L11", "a write"), |pair| self.write(pair, Side::East, target, None))?;
             }
             let copying_us = pair.core.draw(0, 3 * SECOND);
-            pair.wait(copying_us).map_err(Wrong::Safety)?;
+            pair.wait(copying_us).map_err(RunError::Safety)?;
         }
         pair.gone.clear();
-        pair.start(leader).map_err(Wrong::Safety)
+        pair.start(leader).map_err(RunError::Safety)
     }
 }
 
-fn create(pair: &mut Pair, name: &str) -> Result<(), Wrong> {
+fn create(pair: &mut Pair, name: &str) -> Result<(), RunError> {
     let replication_factor = if name == TRUNCATED { 2 } else { 3 };
     let shape = TopicShape {
         name: name.to_owned(),
@@ -229,7 +239,7 @@ fn create(pair: &mut Pair, name: &str) -> Result<(), Wrong> {
         segment_ms: pair.core.draw(300, 3_000),
         retention_ms: None,
         retention_bytes: None,
-        // The short time makes a copy stale during an outage.
+        // With the shorter time, a copy becomes stale during an outage.
         delete_retention_ms: (name == KEYED).then(|| *pair.core.random.pick(&[1_501, 600_001])),
         local_retention: None,
     };
@@ -242,7 +252,7 @@ fn create(pair: &mut Pair, name: &str) -> Result<(), Wrong> {
 
 /// Commits an offset in the first partition of [`PLAIN`].
 pub(super) fn commit(pair: &mut Pair, side: Side, group: &str, offset: Offset) -> Called<()> {
-    pair.at_leader(side, PLACES[0], |pair, _, partition| {
+    pair.at_leader(side, PARTITIONS[0], |pair, _, partition| {
         let offsets =
             vec![OffsetToCommit { partition, offset, leader_epoch: None, metadata: String::new() }];
         let request = CommitOffsetsRequest {

@@ -11,7 +11,7 @@ use super::{Verdict, group_fencing::OfGroup, require};
 /// The records of a partition that a group received.
 #[derive(Debug, Default)]
 struct Read {
-    /// Received ranges, by their start. No two touch.
+    /// The ends of the received ranges, by their start. Adjacent ranges are merged.
     ranges: BTreeMap<Offset, Offset>,
     /// The position of each member since it started to read.
     members: BTreeMap<String, Offset>,
@@ -19,33 +19,33 @@ struct Read {
 
 /// The records that all groups received.
 #[derive(Debug, Default)]
-pub struct Handed {
+pub struct GroupDeliveries {
     groups: BTreeMap<OfGroup, Read>,
 }
 
-impl Handed {
-    /// A member starts to read.
+impl GroupDeliveries {
+    /// Resets a member's position, because it starts to read a newly assigned partition.
     pub fn located(&mut self, of: &OfGroup, member: &str) {
         if let Some(read) = self.groups.get_mut(of) {
             read.members.remove(member);
         }
     }
 
-    /// Checks records that a member received while `committed` was the high watermark.
-    pub fn handed(
+    /// Checks the records that a member received against its position and the committed end offset.
+    pub fn record_delivery(
         &mut self,
         of: OfGroup,
         member: &str,
         records: Range<Offset>,
-        true_end: Offset,
+        committed_end: Offset,
     ) -> Verdict {
-        require(records.end <= true_end, "S9", || {
-            format!("{member} is handed {records:?} of {of:?}; {true_end} are committed")
+        require(records.end <= committed_end, "S9", || {
+            format!("{member} receives {records:?} of {of:?}; {committed_end} are committed")
         })?;
         let read = self.groups.entry(of).or_default();
         let before = read.members.insert(member.to_owned(), records.end).unwrap_or(0);
         require(records.start >= before, "S9", || {
-            format!("{member} is handed {records:?} when it was at {before}")
+            format!("{member} receives {records:?} when it was at {before}")
         })?;
         let Range { mut start, mut end } = records;
         while let Some((from, to)) =
@@ -84,29 +84,29 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_was_handed_is_missing() {
-        let mut handed = Handed::default();
-        assert_eq!(handed.missing(&of(), 0), None);
-        assert_eq!(handed.missing(&of(), 4), Some(0..4));
+    fn missing_returns_the_first_undelivered_range() {
+        let mut deliveries = GroupDeliveries::default();
+        assert_eq!(deliveries.missing(&of(), 0), None);
+        assert_eq!(deliveries.missing(&of(), 4), Some(0..4));
         for (member, records) in [("a", 2..4), ("b", 6..9), ("c", 3..5)] {
-            handed.handed(of(), member, records, 9).unwrap();
+            deliveries.record_delivery(of(), member, records, 9).unwrap();
         }
-        assert_eq!(handed.missing(&of(), 9), Some(0..2));
-        handed.handed(of(), "d", 0..2, 9).unwrap();
-        assert_eq!(handed.missing(&of(), 9), Some(5..6));
-        assert_eq!(handed.missing(&of(), 5), None);
-        handed.handed(of(), "e", 5..6, 9).unwrap();
-        assert_eq!(handed.missing(&of(), 9), None);
-        assert_eq!(handed.missing(&of(), 10), Some(9..10));
+        assert_eq!(deliveries.missing(&of(), 9), Some(0..2));
+        deliveries.record_delivery(of(), "d", 0..2, 9).unwrap();
+        assert_eq!(deliveries.missing(&of(), 9), Some(5..6));
+        assert_eq!(deliveries.missing(&of(), 5), None);
+        deliveries.record_delivery(of(), "e", 5..6, 9).unwrap();
+        assert_eq!(deliveries.missing(&of(), 9), None);
+        assert_eq!(deliveries.missing(&of(), 10), Some(9..10));
     }
 
     #[test]
-    fn nobody_is_handed_a_record_twice_or_too_early() {
-        let mut handed = Handed::default();
-        handed.handed(of(), "a", 0..4, 4).unwrap();
-        handed.handed(of(), "a", 3..4, 4).unwrap_err();
-        handed.handed(of(), "b", 3..5, 4).unwrap_err();
-        handed.located(&of(), "a");
-        handed.handed(of(), "a", 2..4, 4).unwrap();
+    fn repeated_and_uncommitted_deliveries_are_violations() {
+        let mut deliveries = GroupDeliveries::default();
+        deliveries.record_delivery(of(), "a", 0..4, 4).unwrap();
+        deliveries.record_delivery(of(), "a", 3..4, 4).unwrap_err();
+        deliveries.record_delivery(of(), "b", 3..5, 4).unwrap_err();
+        deliveries.located(&of(), "a");
+        deliveries.record_delivery(of(), "a", 2..4, 4).unwrap();
     }
 }
