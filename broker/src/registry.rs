@@ -93,7 +93,7 @@ impl Registry {
                     return None;
                 }
                 failures += 1;
-                sleep(pause(failures)).await;
+                sleep(pause(failures, self.node.id)).await;
             }
         };
         let outcome = self.node.tasks.shutdown().or_stop(timeout_at(deadline, asking)).await;

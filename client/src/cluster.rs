@@ -149,7 +149,7 @@ impl Cluster {
     }
 
     pub(crate) fn backoff(&self) -> Backoff {
-        Backoff::new(self.config.retry_backoff, self.config.retry_backoff_max)
+        Backoff::new(self.config.retry_schedule())
     }
 
     pub(crate) fn metadata(&self) -> Arc<Metadata> {

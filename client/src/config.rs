@@ -2,7 +2,10 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
-use tidemark_protocol::messages::{ActForRequest, DeclareActorRequest};
+use tidemark_protocol::{
+    backoff::Schedule,
+    messages::{ActForRequest, DeclareActorRequest},
+};
 
 use crate::{login::Login, routes::Routes, security::Security};
 
@@ -36,6 +39,10 @@ pub struct ClientConfig {
 }
 
 impl ClientConfig {
+    pub(crate) fn retry_schedule(&self) -> Schedule {
+        Schedule::gradual(self.retry_backoff, self.retry_backoff_max)
+    }
+
     /// The defaults, with `bootstrap` (`host:port`) as the only address to connect to first.
     pub fn new(bootstrap: impl Into<String>) -> Self {
         Self { bootstrap: vec![bootstrap.into()], ..Self::default() }

@@ -86,9 +86,8 @@ impl Pool {
             }
             Err(error) => {
                 link.failures = link.failures.saturating_add(1);
-                let (first, longest) = (self.config.retry_backoff, self.config.retry_backoff_max);
-                link.not_before =
-                    Some(Instant::now() + tasks::pause(first, longest, link.failures));
+                let pause = self.config.retry_schedule().pause(link.failures, tasks::random_u64());
+                link.not_before = Some(Instant::now() + pause);
                 Err(error)
             }
         }

@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 
 use bytes::{Bytes, BytesMut};
 
-pub use builder::BatchBuilder;
+pub use builder::{BatchBuilder, put_record};
 pub use filler::{
     barrier, barrier_keeping, emptied_barrier, fillers, is_barrier, is_barrier_header,
     kept_by_barrier,
@@ -198,11 +198,7 @@ impl Batch {
 
     fn with_header(&self, mut header: BatchHeader) -> Self {
         let mut bytes = BytesMut::from(&self.bytes[..]);
-        let head = bytes.first_chunk_mut().expect("a batch begins with its header");
-        header.write(head);
-        header.crc = crc32c(&bytes[BatchHeader::CRC_FROM..]);
-        bytes[BatchHeader::CRC_AT..BatchHeader::CRC_FROM]
-            .copy_from_slice(&header.crc.to_be_bytes());
+        header.seal(&mut bytes);
         Self { header, bytes: bytes.freeze() }
     }
 

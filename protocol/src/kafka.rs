@@ -15,7 +15,8 @@ pub mod message_set;
 pub mod produce;
 mod rewrite;
 pub mod share;
-mod writer;
+#[doc(hidden)]
+pub mod writer;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub use kafka_protocol::{
@@ -163,10 +164,10 @@ fn open(mut frame: Bytes, wire_bytes: usize) -> Result<Request, RequestError> {
         text.unwrap_or_else(|_| StrBytes::from_string(String::from_utf8_lossy(id).into_owned()))
     });
     frame.advance(HEAD_BYTES + length);
-    api.check(version, &frame).map_err(|error| RequestError::Malformed {
+    api.check(version, &frame).map_err(|reason| RequestError::Malformed {
         api: api.key,
         version,
-        reason: error.to_string(),
+        reason,
     })?;
     let (is_served, body) = (true, frame);
     Ok(Request { api, version, is_served, correlation, client_id, body, wire_bytes })

@@ -6,6 +6,8 @@
 //! Reading order: [`ids`], [`error`], [`frame`], [`messagepack`], [`message`], [`messages`],
 //! [`batch`], [`compression`], [`partitioner`], [`scram`], [`kafka`].
 
+#[doc(hidden)]
+pub mod backoff;
 pub mod batch;
 pub mod compression;
 pub mod error;
@@ -20,6 +22,8 @@ pub mod messages;
 pub mod partitioner;
 pub mod quantity;
 pub mod queue;
+#[doc(hidden)]
+pub mod random;
 pub mod scram;
 pub mod subject;
 pub mod wildcard;

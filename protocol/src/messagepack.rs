@@ -1,5 +1,5 @@
-//! Encodes and decodes MessagePack headers. Decoding is forward compatible and safe on malicious
-//! input.
+//! Encodes and decodes MessagePack, for headers and state files. Decoding is forward compatible and
+//! safe on malicious input.
 //!
 //! Encoding uses `rmp-serde`. Decoding uses a custom deserializer, for two reasons. First, its
 //! rules differ: extra trailing elements of a known structure are skipped, list lengths and nesting

@@ -4,6 +4,8 @@
 //! A quantity is a decimal number and a unit, optionally separated by spaces. Units are
 //! case-insensitive. Fractions are computed in integers and rounded down.
 
+use std::time::Duration;
+
 /// A single letter is a binary unit, as in `dd` and Java's `-Xmx`.
 const BYTE_UNITS: &[(&[&str], u64)] = &[
     (&["", "B"], 1),
@@ -71,6 +73,12 @@ fn take_quantity<'a>(text: &'a str, units: &[(&[&str], u64)]) -> Option<(u64, &'
 
 fn split_while(text: &str, matches: fn(&char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !matches(&c)).unwrap_or(text.len()))
+}
+
+/// A duration in whole milliseconds, as state machines count time. It saturates.
+#[doc(hidden)]
+pub fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -18,6 +18,8 @@ pub mod config;
 pub mod data_dir;
 mod directories;
 pub mod disk;
+#[doc(hidden)]
+pub mod envelope;
 pub mod epochs;
 pub mod error;
 mod file_names;

@@ -329,12 +329,7 @@ impl<D: Disk> Log<D> {
 
     /// Newest timestamp in the log, [`NO_TIMESTAMP`] when there is none.
     pub fn max_timestamp_ms(&self) -> TimestampMs {
-        let segments = self.shared.segments.load();
-        segments
-            .iter()
-            .map(|segment| segment.max_timestamp())
-            .max()
-            .map_or(NO_TIMESTAMP, external_timestamp)
+        self.reader().max_timestamp_ms()
     }
 
     /// What is durable now, for [`crate::DataDir::write_checkpoints`]. Reads nothing from disk.

@@ -3,19 +3,23 @@
 //! `"TDMK" | u16 format version | u16 kind | u32 payload bytes | payload (MessagePack) | u32
 //! CRC-32` (big-endian; the CRC covers everything before it). A reader gets either the value or the
 //! reason why the file is not valid.
+//!
+//! A reader skips unknown fields at the end of a structure. A new field that an earlier release must
+//! not ignore therefore needs a new format version.
 
 use std::path::Path;
 
 use serde::{Serialize, de::DeserializeOwned};
+use tidemark_protocol::messagepack;
 
 use crate::{
     disk::{Disk, DiskError},
+    envelope,
     error::OpenError,
 };
 
 const MAGIC: [u8; 4] = *b"TDMK";
 const HEAD_BYTES: usize = 12;
-const CRC_BYTES: usize = 4;
 
 /// The kind of a state file. It is stored in the file, so that a file under the name of another
 /// kind is refused.
@@ -68,17 +72,10 @@ pub(crate) fn encode<T: Serialize>(kind: Kind, value: &T) -> Vec<u8> {
 
 /// Like [`encode`], with another format version.
 pub(crate) fn encode_as<T: Serialize>(kind: Kind, version: u16, value: &T) -> Vec<u8> {
-    let payload = rmp_serde::to_vec(value).expect("plain structs of numbers always serialise");
+    let mut payload = Vec::new();
+    messagepack::encode(value, &mut payload).expect("plain structs of numbers always serialise");
     let length = u32::try_from(payload.len()).expect("state files are far below 4 GiB");
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + payload.len() + CRC_BYTES);
-    bytes.extend_from_slice(&MAGIC);
-    bytes.extend_from_slice(&version.to_be_bytes());
-    bytes.extend_from_slice(&(kind as u16).to_be_bytes());
-    bytes.extend_from_slice(&length.to_be_bytes());
-    bytes.extend_from_slice(&payload);
-    let crc = crc32fast::hash(&bytes);
-    bytes.extend_from_slice(&crc.to_be_bytes());
-    bytes
+    envelope::seal(MAGIC, version, &[&(kind as u16).to_be_bytes(), &length.to_be_bytes(), &payload])
 }
 
 /// The format version of a state file, without any check.
@@ -89,32 +86,19 @@ pub(crate) fn version_of(bytes: &[u8]) -> Option<u16> {
 /// Decodes what [`encode`] wrote.
 pub(crate) fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, StateFileError> {
     let damaged = |reason: &str| StateFileError::Damaged(reason.to_owned());
-    let Some((head, rest)) = bytes.split_first_chunk::<HEAD_BYTES>() else {
-        return Err(damaged("it is too short"));
-    };
-    if head[..4] != MAGIC {
-        return Err(damaged("it does not start with the magic number"));
-    }
-    let Some((payload, crc)) = rest.split_last_chunk::<CRC_BYTES>() else {
-        return Err(damaged("it is too short"));
-    };
-    if crc32fast::hash(&bytes[..bytes.len() - CRC_BYTES]) != u32::from_be_bytes(*crc) {
-        return Err(damaged("its checksum does not match"));
-    }
-    // The version is believed only if the checksum is right. Otherwise the file is damaged, not
-    // newer.
-    let version = u16::from_be_bytes([head[4], head[5]]);
+    let (version, [k0, k1, length @ ..], payload) =
+        envelope::open::<6>(MAGIC, bytes).map_err(damaged)?;
     if version > kind.version_max() {
         return Err(StateFileError::Newer(version));
     }
-    if u16::from_be_bytes([head[6], head[7]]) != kind as u16 {
+    if u16::from_be_bytes([k0, k1]) != kind as u16 {
         return Err(damaged("it is a state file of another kind"));
     }
-    let length = u32::from_be_bytes([head[8], head[9], head[10], head[11]]);
-    if usize::try_from(length) != Ok(payload.len()) {
+    if usize::try_from(u32::from_be_bytes(length)) != Ok(payload.len()) {
         return Err(damaged("its length does not match"));
     }
-    rmp_serde::from_slice(payload).map_err(|error| StateFileError::Damaged(error.to_string()))
+    // Only the size of the file limits its lists: an element takes at least one byte.
+    messagepack::decode(payload, payload.len()).map_err(|error| damaged(&error.to_string()))
 }
 
 /// Replaces the file; durable when it returns `Ok`.
@@ -172,6 +156,12 @@ mod tests {
     }
 
     #[test]
+    fn a_list_may_fill_its_file() {
+        let long = vec![0_u64; 1_100_000];
+        assert!(decode(Kind::Index, &encode(Kind::Index, &long)) == Ok(long));
+    }
+
+    #[test]
     fn every_flipped_bit_is_found() {
         let bytes = encode(Kind::Epochs, &vec![(1_u32, 2_u64), (3, 4)]);
         for bit in 0..bytes.len() * 8 {
@@ -185,7 +175,7 @@ mod tests {
     fn another_kind_and_a_newer_version_are_refused() {
         let bytes = encode(Kind::Epochs, &1_u8);
         assert!(decode::<u8>(Kind::Quarantine, &bytes).is_err());
-        let mut newer = bytes[..bytes.len() - CRC_BYTES].to_vec();
+        let mut newer = bytes[..bytes.len() - 4].to_vec();
         newer[5] = 9;
         newer.extend_from_slice(&crc32fast::hash(&newer).to_be_bytes());
         assert_eq!(decode::<u8>(Kind::Epochs, &newer), Err(StateFileError::Newer(9)));

@@ -12,7 +12,6 @@ mod entry;
 mod generation;
 mod membership;
 mod raft;
-mod random;
 mod snapshots;
 mod store;
 pub mod testing;

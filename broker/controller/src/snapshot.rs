@@ -19,6 +19,7 @@ use tidemark_protocol::{
     messagepack::{self, MessageError},
     messages::TopicSettings,
 };
+use tidemark_storage::envelope;
 
 use self::positional::Positional;
 use crate::{
@@ -37,8 +38,6 @@ use crate::{
 const MAGIC: [u8; 4] = *b"TDMI";
 /// The first version whose payload is a [`Snapshot`].
 const WITH_SECTIONS: FeatureLevel = FeatureLevel::V4;
-const HEAD_BYTES: usize = 10;
-const CRC_BYTES: usize = 4;
 /// Longest list in a snapshot: neither a topic nor the cluster has more partitions.
 const LIST_ELEMENTS_MAX: usize = CLUSTER_PARTITIONS_MAX as usize;
 
@@ -290,36 +289,17 @@ fn encode(snapshot: &impl Serialize, level: FeatureLevel) -> Vec<u8> {
     messagepack::encode(snapshot, &mut payload).expect("plain data encodes into a vector");
     let length =
         u32::try_from(payload.len()).expect("the number of partitions bounds it far below 4 GiB");
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + payload.len() + CRC_BYTES);
-    bytes.extend_from_slice(&MAGIC);
-    bytes.extend_from_slice(&u16::from(level.number()).to_be_bytes());
-    bytes.extend_from_slice(&length.to_be_bytes());
-    bytes.append(&mut payload);
-    let crc = crc32fast::hash(&bytes);
-    bytes.extend_from_slice(&crc.to_be_bytes());
-    bytes
+    envelope::seal(MAGIC, level.number().into(), &[&length.to_be_bytes(), &payload])
 }
 
 fn payload(bytes: &[u8]) -> Result<(FeatureLevel, &[u8]), SnapshotError> {
     let damaged = SnapshotError::Damaged;
-    let (checked, crc) = bytes.split_last_chunk::<CRC_BYTES>().ok_or(damaged("it is too short"))?;
-    let (head, payload) =
-        checked.split_first_chunk::<HEAD_BYTES>().ok_or(damaged("it is too short"))?;
-    let [m0, m1, m2, m3, v0, v1, l0, l1, l2, l3] = *head;
-    if [m0, m1, m2, m3] != MAGIC {
-        return Err(damaged("it does not start with the magic number"));
-    }
-    if crc32fast::hash(checked) != u32::from_be_bytes(*crc) {
-        return Err(damaged("its checksum does not match"));
-    }
-    // The version counts only if the checksum matches: otherwise a damaged file could pass for a
-    // newer one.
-    let found = u16::from_be_bytes([v0, v1]);
+    let (found, length, payload) = envelope::open(MAGIC, bytes).map_err(damaged)?;
     let level = u8::try_from(found).ok().and_then(FeatureLevel::new);
     let Some(level) = level.filter(|level| *level <= FeatureLevel::LATEST) else {
         return Err(SnapshotError::Newer { found });
     };
-    if usize::try_from(u32::from_be_bytes([l0, l1, l2, l3])) != Ok(payload.len()) {
+    if usize::try_from(u32::from_be_bytes(length)) != Ok(payload.len()) {
         return Err(damaged("its length does not match"));
     }
     Ok((level, payload))

@@ -85,7 +85,7 @@ pub fn encode_as<C: Call>(client_id: &str, call: &C, (version, correlation): (i1
     out.put_i16(version);
     out.put_i32(correlation);
     out.string(client_id);
-    out.is_flexible = version >= C::FLEXIBLE_FROM;
+    out.fields.is_flexible = version >= C::FLEXIBLE_FROM;
     out.end();
     call.write(&mut out);
     out.end();

@@ -10,7 +10,11 @@
 //! own copy and the replica is not electable: the controller and the leader rely on the log of an
 //! electable replica, even if part of it is damaged.
 
-use tidemark_protocol::{BrokerId, LeaderEpoch, Offset, messages::Position};
+use std::time::Duration;
+
+use tidemark_protocol::{
+    BrokerId, LeaderEpoch, Offset, backoff::Schedule, messages::Position, quantity::millis,
+};
 
 use crate::{
     core::Core,
@@ -20,16 +24,15 @@ use crate::{
 /// The pause before the next fetch after a refusal. It starts short, because a leader that has not
 /// received the metadata of its epoch yet will do so soon, and doubles up to the maximum, because
 /// each attempt during a long failure is logged.
-const RETRY_MIN_MS: u64 = 25;
-const RETRY_MAX_MS: u64 = 800;
+const RETRY: Schedule = Schedule::doubling(Duration::from_millis(25), Duration::from_millis(800));
 
 #[derive(Debug)]
 pub(crate) struct Follower {
     pub(crate) leader: BrokerId,
     pub(crate) epoch: LeaderEpoch,
     state: FollowerState,
-    /// The length of the last pause; 0 after a success.
-    pause_ms: u64,
+    /// Failed fetches in a row.
+    failures: u32,
     membership: Membership,
     /// A position was sent to the leader in this epoch, so it may know where this log ends.
     has_reported: bool,
@@ -108,7 +111,7 @@ impl Follower {
             leader,
             epoch,
             state,
-            pause_ms: 0,
+            failures: 0,
             fallback,
             membership,
             has_reported: false,
@@ -261,8 +264,10 @@ impl Follower {
     }
 
     fn pause(&mut self, core: &Core) {
-        self.pause_ms = (self.pause_ms * 2).clamp(RETRY_MIN_MS, RETRY_MAX_MS);
-        self.state = FollowerState::Paused { until_ms: core.now_ms.saturating_add(self.pause_ms) };
+        self.failures = self.failures.saturating_add(1);
+        // Without jitter, so that partitions that were refused together are fetched together.
+        let pause_ms = millis(RETRY.step(self.failures));
+        self.state = FollowerState::Paused { until_ms: core.now_ms.saturating_add(pause_ms) };
     }
 
     fn fetched(&mut self, core: &mut Core, fetched: &Fetched, effects: &mut Vec<Effect>) {
@@ -287,7 +292,7 @@ impl Follower {
                 effects.push(Effect::Append { leader_epoch: self.epoch, removals_end });
             }
             Answer::Watermark => {
-                self.pause_ms = 0;
+                self.failures = 0;
                 apply_leader_offsets(core, high_watermark, log_start_offset, effects);
             }
             Answer::Diverging { leader, own } => {
@@ -319,7 +324,7 @@ impl Follower {
             panic!("no append was requested: {self:?}");
         };
         assert!(end_offset > core.log.log_end_offset, "an empty append at {end_offset}");
-        self.pause_ms = 0;
+        self.failures = 0;
         core.log.log_end_offset = end_offset;
         core.log.last_epoch = Some(last_epoch);
         // Fetch before the flush, so that the leader can send more while the flush runs.

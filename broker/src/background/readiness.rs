@@ -140,7 +140,7 @@ pub(crate) async fn reach_active_controller(node: &Node) {
         {
             return;
         }
-        sleep(pause(failures)).await;
+        sleep(pause(failures, node.id)).await;
     }
 }
 

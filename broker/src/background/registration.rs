@@ -10,6 +10,7 @@ use tidemark_controller::RegisterBroker;
 use tidemark_protocol::{
     BrokerEpoch, ErrorCode, Failure,
     messages::{HeartbeatRequest, HeartbeatResponse, WantedState},
+    quantity::millis,
 };
 
 pub(crate) use self::task::RegistrationTask;
@@ -162,7 +163,7 @@ impl Registration {
     fn failed(&mut self, now_ms: u64, failure: &Failure) {
         self.failures = self.failures.saturating_add(1);
         self.timeouts = if failure.code == ErrorCode::Timeout { self.timeouts + 1 } else { 0 };
-        let pause_ms = u64::try_from(pause(self.failures).as_millis()).unwrap_or(u64::MAX);
+        let pause_ms = millis(pause(self.failures, self.register.broker_id));
         self.next_ms = Some(now_ms + pause_ms.min(self.heartbeat_interval_ms()));
         tracing::debug!(%failure, "the controller did not respond");
     }

@@ -8,7 +8,7 @@ mod segment;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
-use tidemark_protocol::{Failure, LeaderEpoch, Offset, TopicPartition};
+use tidemark_protocol::{Failure, LeaderEpoch, Offset, TopicPartition, backoff::Schedule};
 use tidemark_replication::Fallback;
 use tokio::time::{Instant, sleep};
 
@@ -23,15 +23,15 @@ use crate::{
 
 /// How often the logs are checked. Also the first pause after a failed attempt.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The longest pause between two attempts for one partition.
-const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// The pauses between the attempts for one partition.
+const RETRY: Schedule = Schedule::doubling(INTERVAL, Duration::from_secs(8));
 /// Bytes per second that repairs write at most.
 const BYTES_PER_SECOND: u64 = 128 << 20;
 
 /// When a partition is tried again.
 struct Retry {
     at: Instant,
-    pause: Duration,
+    failures: u32,
     /// A new leader epoch ends the pause, because a follower waits for the next attempt.
     leader_epoch: Option<LeaderEpoch>,
 }
@@ -66,13 +66,14 @@ async fn round(node: &Node, retries: &mut BTreeMap<TopicPartition, Retry>) -> bo
         let is_due = retry.is_none_or(|retry| retry.at <= Instant::now());
         if is_due && node.disk_watch.state() != DiskState::Failed {
             let attempt = attempt(node, &view, &mut others).await;
-            let pause = if attempt == Ok(true) {
+            let (failures, pause) = if attempt == Ok(true) {
                 has_progressed = true;
-                Duration::ZERO
+                (0, Duration::ZERO)
             } else {
-                retry.map_or(INTERVAL, |it| it.pause * 2).clamp(INTERVAL, PAUSE_MAX)
+                let failures = retry.map_or(1, |it| it.failures.saturating_add(1));
+                (failures, RETRY.pause(failures, node.id.into()))
             };
-            retries.insert(view.id, Retry { at: Instant::now() + pause, pause, leader_epoch });
+            retries.insert(view.id, Retry { at: Instant::now() + pause, failures, leader_epoch });
         }
         if view.reader.ranges_to_repair().is_empty() {
             retries.remove(&view.id);

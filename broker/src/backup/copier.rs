@@ -7,10 +7,12 @@ use std::{sync::Arc, time::Duration};
 
 use tidemark_bucket::{BucketError, Intact, Manifest, Moment, Sweeper, Writer, layout};
 use tidemark_controller::{BucketConfig, Image, Topic};
-use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, TimestampMs, is_internal_topic};
+use tidemark_protocol::{
+    ErrorCode, Failure, LeaderEpoch, Offset, TimestampMs, backoff::Schedule, is_internal_topic,
+};
 use tokio::time::Instant;
 
-use super::{Context, compacted::Jobs};
+use super::{Context, compacted::Jobs, progress::digest};
 use crate::{
     bucket::millis,
     partitions::{
@@ -142,8 +144,8 @@ impl Copier {
         let handle = context.handle;
         let (waited, interval) = (self.stepped_at.elapsed(), handle.timing.commit);
         if self.failures > 0 {
-            let pause = RETRY_PAUSE.saturating_mul(1 << (self.failures - 1).min(16));
-            return waited >= pause.min(interval.max(RETRY_PAUSE * 10));
+            let retry = Schedule::doubling(RETRY_PAUSE, interval.max(RETRY_PAUSE * 10));
+            return waited >= retry.pause(self.failures, digest(self.view.id, self.epoch));
         }
         if self.awaits_check {
             return waited >= interval || handle.state().is_writable;

@@ -6,6 +6,7 @@ use tidemark_bucket::{BackupKey, layout};
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TopicPartition,
     messages::{BackupProgressRequest, BackupProgressResponse},
+    random::Random,
 };
 
 use crate::{
@@ -99,15 +100,13 @@ fn add_partitions(
     handle.state().trimmed_partitions = response.trims.len();
 }
 
-/// Sums of these tell sets of leaderships apart. It is the finalizer of `SplitMix64`.
+/// Sums of these tell sets of leaderships apart.
 pub(super) fn digest(id: TopicPartition, epoch: LeaderEpoch) -> u64 {
     let topic = u128::from_be_bytes(id.topic_id.0);
     let words =
         [topic >> 64, topic].map(|it| u64::try_from(it & u128::from(u64::MAX)).expect("masked"));
-    words.into_iter().chain([id.partition.into(), epoch.into()]).fold(0, |hash: u64, word: u64| {
-        let hash = (hash ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        hash ^ (hash >> 31)
-    })
+    words
+        .into_iter()
+        .chain([id.partition.into(), epoch.into()])
+        .fold(0, |hash: u64, word: u64| Random::new(hash ^ word).next_u64())
 }

@@ -9,6 +9,7 @@ use tidemark_controller::{Answer, Command, Image, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     messages::{ControllerCommandRequest, ControllerCommandResponse},
+    quantity::millis,
 };
 use tokio::{
     sync::watch,
@@ -75,16 +76,16 @@ impl ControllerClient {
         wait: Duration,
     ) -> Result<Committed, Failure> {
         let began = Instant::now();
-        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let mut pending = PendingCommand::new(command, ms(wait));
+        let mut pending = PendingCommand::new(command, millis(wait));
         loop {
             let leader = self.known_leader(began + wait).await?;
-            let timeout_ms = pending.attempt_timeout_ms(ms(began.elapsed()));
+            let timeout_ms = pending.attempt_timeout_ms(millis(began.elapsed()));
             let failure = match self.attempt(leader, pending.command(), timeout_ms).await {
                 Ok(committed) => return Ok(committed),
                 Err(failure) => failure,
             };
-            let Some(pause_ms) = pending.retry_in_ms(ms(began.elapsed()), &failure) else {
+            let Some(pause_ms) = pending.retry_in_ms(self.me, millis(began.elapsed()), &failure)
+            else {
                 return Err(failure);
             };
             tracing::debug!(leader, %failure, "a command is tried again");
@@ -122,11 +123,11 @@ impl ControllerClient {
             if let Err(failure) = outcome {
                 failures += 1;
                 if !is_worth_another_try(failure.code)
-                    || Instant::now() + pause(failures) >= deadline
+                    || Instant::now() + pause(failures, self.me) >= deadline
                 {
                     return Err(failure);
                 }
-                sleep(pause(failures)).await;
+                sleep(pause(failures, self.me)).await;
             }
         }
         Ok(())

@@ -120,7 +120,7 @@ impl MetadataFeed {
                         }
                     }
                 }
-                sleep(pause(failures.max(1))).await;
+                sleep(pause(failures, self.me.node)).await;
             }
         }
     }

@@ -18,6 +18,7 @@ use std::{
 use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
+    backoff::Schedule,
     message::{AddedRequest, Request},
     messages::{Introduction, MetadataRequest},
 };
@@ -28,9 +29,8 @@ use crate::{
     process::tasks::Tasks,
 };
 
-/// Pause after the first failure to connect to a node, and the longest.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses after failures to reach a node.
+const RETRY: Schedule = Schedule::doubling(Duration::from_millis(20), Duration::from_millis(500));
 /// How often a node that is connected is asked for a sign of life, and how long it may take.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -254,7 +254,8 @@ impl Peers {
             link.is_dialing = false;
             if connected.is_err() {
                 link.failures = link.failures.saturating_add(1);
-                link.not_before = Some(Instant::now() + pause(link.failures));
+                let pause = RETRY.pause(link.failures, peers.shared.tasks.random_seed());
+                link.not_before = Some(Instant::now() + pause);
             }
         });
     }
@@ -308,9 +309,9 @@ async fn silence(peer: &Peer) {
     }
 }
 
-/// How long to leave a node alone after so many failures in a row.
-pub(crate) fn pause(failures: u32) -> Duration {
-    PAUSE_MIN.saturating_mul(1 << failures.saturating_sub(1).min(8)).min(PAUSE_MAX)
+/// How long the node `me` waits after so many failures in a row to reach another.
+pub(crate) fn pause(failures: u32, me: NodeId) -> Duration {
+    RETRY.pause(failures, me.into())
 }
 
 #[cfg(test)]

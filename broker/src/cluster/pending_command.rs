@@ -2,7 +2,7 @@
 //! retry, and when to give up. It does no I/O; the controller client sends the attempts.
 
 use tidemark_controller::Command;
-use tidemark_protocol::{ErrorCode, Failure};
+use tidemark_protocol::{ErrorCode, Failure, NodeId, quantity::millis};
 
 use super::peers::pause;
 
@@ -34,9 +34,14 @@ impl PendingCommand {
     }
 
     /// An attempt has failed. Gives the pause before the next one; `None`: the failure is final.
-    pub(crate) fn retry_in_ms(&mut self, now_ms: u64, failure: &Failure) -> Option<u64> {
+    pub(crate) fn retry_in_ms(
+        &mut self,
+        me: NodeId,
+        now_ms: u64,
+        failure: &Failure,
+    ) -> Option<u64> {
         self.failures += 1;
-        let pause_ms = u64::try_from(pause(self.failures).as_millis()).unwrap_or(u64::MAX);
+        let pause_ms = millis(pause(self.failures, me));
         if !is_worth_another_try(failure.code) || now_ms + pause_ms >= self.deadline_ms {
             return None;
         }

@@ -12,10 +12,11 @@ use tidemark_coordinator::{
 };
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, PartitionIndex, TopicPartition, kafka::decode_assignment,
+    quantity::millis,
 };
 use tokio::{sync::oneshot, time::timeout};
 
-use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, ms, topics};
+use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, topics};
 use crate::{access::readers, memory::state::Share, node::Node};
 
 /// Longest wait until a decision about share groups is committed.
@@ -163,17 +164,17 @@ impl CarryOut for GroupCoordinator {
             return sandbox.limits().groups.clone();
         }
         let config = &node.config;
-        let retention_ms = ms(config.group_offset_retention);
+        let retention_ms = millis(config.group_offset_retention);
         let defaults = GroupConfig::default();
         let (_, session_max_ms) = defaults.classic_session_timeout_ms;
-        let session_min_ms = u32::try_from(ms(config.added.group_session_timeout_min));
+        let session_min_ms = u32::try_from(millis(config.added.group_session_timeout_min));
         let session_min_ms = session_min_ms.unwrap_or(u32::MAX).min(session_max_ms);
         GroupConfig {
             classic_session_timeout_ms: (session_min_ms, session_max_ms),
-            session_timeout_ms: ms(config.group_session_timeout),
-            heartbeat_interval_ms: ms(config.group_heartbeat_interval),
+            session_timeout_ms: millis(config.group_session_timeout),
+            heartbeat_interval_ms: millis(config.group_heartbeat_interval),
             members_max: config.group_members_max as usize,
-            initial_rebalance_delay_ms: ms(config.group_initial_rebalance_delay),
+            initial_rebalance_delay_ms: millis(config.group_initial_rebalance_delay),
             offset_retention_ms: (retention_ms > 0).then_some(retention_ms),
             ..defaults
         }

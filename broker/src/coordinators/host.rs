@@ -7,11 +7,14 @@
 
 mod parked;
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tidemark_controller::Image;
 use tidemark_coordinator::Now;
-use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex, TopicPartition};
+use tidemark_protocol::{
+    ErrorCode, Failure, LeaderEpoch, Offset, PartitionIndex, TopicPartition, backoff::Schedule,
+    quantity::millis,
+};
 
 use self::parked::Parked;
 use super::{
@@ -29,8 +32,8 @@ use crate::process::long_scan::long_scan;
 
 /// Pause before a coordinator that failed, or could not be loaded, is loaded again. It doubles with
 /// every failure in a row.
-const RELOAD_PAUSE_MS: u64 = 100;
-pub(super) const RELOAD_PAUSE_MAX_MS: u64 = 3_000;
+const RELOAD: Schedule = Schedule::doubling(Duration::from_millis(100), RELOAD_PAUSE_MAX);
+const RELOAD_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// Time from a change of the metadata until coordinators learn of it, so that a burst of changes
 /// costs one look.
 const METADATA_PAUSE_MS: u64 = 50;
@@ -456,8 +459,8 @@ impl<C: Coordinator> Host<C> {
     /// The state after a failure.
     fn pausing(&mut self, now: Now, at: usize, why: String) -> State<C> {
         let Slot { partition, failures, .. } = &mut self.slots[at];
-        let pause_ms = (RELOAD_PAUSE_MS << (*failures).min(16)).min(RELOAD_PAUSE_MAX_MS);
         *failures += 1;
+        let pause_ms = millis(RELOAD.pause(*failures, at as u64));
         match partition.as_ref().and_then(|(view, _)| view.too_few_in_sync()) {
             // It is loaded as soon as that changes.
             Some(why) => State::TooFewInSync { why },

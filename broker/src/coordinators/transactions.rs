@@ -16,10 +16,11 @@ use tidemark_coordinator::{
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, Offset, PartitionIndex, TopicPartition,
     messages::{WriteMarkersRequest, WriteMarkersResponse},
+    quantity::millis,
 };
 use tokio::time::sleep;
 
-use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, ms, topics};
+use super::{CarryOut, Coordinator, Coordinators, DecisionOf, Start, topics};
 use crate::{
     coordinators::{markers::write_markers, producer_ids},
     memory::state::Share,
@@ -93,12 +94,12 @@ impl CarryOut for TransactionCoordinator {
         if let Some(sandbox) = &node.tasks.sandbox {
             return sandbox.limits().transactions.clone();
         }
-        let timeout_ms_max = ms(node.config.transaction_timeout_max);
+        let timeout_ms_max = millis(node.config.transaction_timeout_max);
         // One broker may come to lead all coordinators.
         let bytes = node.memory.state.transactions.limit_bytes / topics::PARTITIONS as usize;
         TransactionConfig {
             ids_max: (bytes / TRANSACTIONAL_ID_BYTES).min(TRANSACTIONS_MAX),
-            ended_kept_ms: ms(node.config.added.producer_idle_timeout)
+            ended_kept_ms: millis(node.config.added.producer_idle_timeout)
                 .max(TransactionConfig::default().ended_kept_ms),
             timeout_ms_max: u32::try_from(timeout_ms_max).unwrap_or(u32::MAX),
             ..TransactionConfig::default()

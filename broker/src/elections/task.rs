@@ -49,7 +49,7 @@ async fn watch(node: &Node) {
             biased;
             Ok(()) = controller.changed() => {}
             Ok(()) = images.changed() => {}
-            () = sleep(pause(rounds)), if rounds > 0 => {}
+            () = sleep(pause(rounds, node.id)), if rounds > 0 => {}
             else => return,
         }
     }

@@ -9,12 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tidemark_protocol::backoff::Schedule;
+
 use super::{Reason, Refused, Sasl};
 use crate::access::network;
 
-/// The first refusal of an address. Each further one takes twice as long.
-const WAIT: Duration = Duration::from_millis(100);
-const WAIT_MAX: Duration = Duration::from_secs(2);
+/// The delays of an address's refusals. They have no jitter, which would shorten them.
+const WAITS: Schedule = Schedule::doubling(Duration::from_millis(100), Duration::from_secs(2));
 /// After this long without a refusal, the count of an address is reset.
 const FORGOTTEN_AFTER: Duration = Duration::from_mins(1);
 /// Addresses whose refusals are counted.
@@ -85,12 +86,11 @@ impl Refusals {
         }
         let client = network(client);
         let known = self.addresses.get(&client).filter(|recent| is_recent(recent));
-        let count = known.map_or(0, |recent| recent.count);
+        let count = known.map_or(1, |recent| recent.count.saturating_add(1));
         if self.addresses.len() < ADDRESSES_MAX || self.addresses.contains_key(&client) {
-            let count = count.saturating_add(1);
             self.addresses.insert(client, Recent { count, last: now });
         }
-        WAIT.saturating_mul(1 << count.min(10)).min(WAIT_MAX)
+        WAITS.step(count)
     }
 }
 

@@ -157,7 +157,7 @@ impl Tasks {
         self.sandbox.as_ref().map_or_else(Uuid::new_v4, |sandbox| sandbox.next_id())
     }
 
-    /// A seed for the controller's placement of replicas.
+    /// A seed for the controller's placement of replicas, or for jitter.
     pub(crate) fn random_seed(&self) -> u64 {
         let (high, low) = self.random_id().as_u64_pair();
         high ^ low

@@ -28,7 +28,7 @@ pub(super) async fn run(queue: Arc<Queue>) {
             }
         }
         failures += 1;
-        sleep(pause(failures)).await;
+        sleep(pause(failures, queue.shared.node.id)).await;
     }
 }
 

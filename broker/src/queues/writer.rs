@@ -96,7 +96,7 @@ async fn run(shared: Arc<Shared>, coordinator: PartitionIndex) {
                     shared.enqueue_write(coordinator, queue);
                 }
                 failures += 1;
-                sleep(pause(failures)).await;
+                sleep(pause(failures, shared.node.id)).await;
             }
         }
     }

@@ -185,7 +185,7 @@ impl Stream {
                     tracing::debug!(leader = self.leader, %failure, "cannot follow");
                 }
             }
-            sleep(pause(failures.max(1))).await;
+            sleep(pause(failures, node.id)).await;
         }
     }
 

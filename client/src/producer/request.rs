@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use bytes::Bytes;
 use tidemark_protocol::{
     ErrorCode, Failure, LeaderEpoch, TopicPartition,
+    backoff::Schedule,
     messages::{
         Acks, ProducePartition, ProduceReceipt, ProduceRequest, ProduceResponse, ProducerIdentity,
     },
@@ -24,13 +25,12 @@ use crate::{
     cluster::Cluster,
     error::{ProduceError, RequestError},
     metadata::Metadata,
+    tasks,
 };
 
-/// After this much silence from the broker, the metadata is refreshed: another broker may lead by
-/// now.
-const REFRESH_AFTER: Duration = Duration::from_millis(500);
-/// Longest pause before the metadata is refreshed again; pauses double.
-const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// After how much silence from the broker the metadata is refreshed, and refreshed again: another
+/// broker may lead by now.
+const REFRESHES: Schedule = Schedule::doubling(Duration::from_millis(500), Duration::from_secs(5));
 /// How long a deposed leader may still take to answer the request.
 const FINAL_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -206,13 +206,15 @@ impl RequestDraft {
     /// otherwise delay the records for the whole timeout.
     async fn leaders_moved(&self, cluster: &Cluster) {
         let mut known = cluster.watch_metadata();
-        let mut pause = REFRESH_AFTER;
+        // Every request gets here, so the first pause draws no random number.
+        let (mut round, mut pause) = (1, REFRESHES.step(1));
         while !self.has_moved(&cluster.metadata()) {
             tokio::select! {
                 // The sending half lives as long as the cluster.
                 _ = known.changed() => {}
                 () = sleep(pause) => {
-                    pause = (pause * 2).min(REFRESH_PAUSE_MAX);
+                    round += 1;
+                    pause = REFRESHES.pause(round, tasks::random_u64());
                     let topics: BTreeSet<_> =
                         self.partitions.iter().map(|part| part.queue.topic.clone()).collect();
                     let topics: Vec<_> = topics.into_iter().collect();

@@ -9,7 +9,6 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     slice,
     sync::Arc,
-    time::Duration,
 };
 
 use tidemark_protocol::{
@@ -282,10 +281,8 @@ impl Sender {
         for batch in &mut batches {
             batch.last_error = Some(last_error.clone());
         }
-        let client = self.shared.cluster.config();
-        let pause = |failures: u32| -> Duration {
-            tasks::pause(client.retry_backoff, client.retry_backoff_max, failures)
-        };
+        let schedule = self.shared.cluster.config().retry_schedule();
+        let pause = |failures| schedule.pause(failures, tasks::random_u64());
         let again = if alone {
             RetryMode::Alone
         } else if moved {

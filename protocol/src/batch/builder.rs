@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
     BatchError, BatchHeader, CONTROL_BIT, Compression, NO_PRODUCER_EPOCH, NO_PRODUCER_ID,
-    NO_SEQUENCE, RecordHeader, TRANSACTIONAL_BIT, crc32c,
+    NO_SEQUENCE, Record, RecordHeader, TRANSACTIONAL_BIT,
     varint::{self, VARLONG_BYTES_MAX},
 };
 use crate::{TimestampMs, limits};
@@ -91,33 +91,12 @@ impl BatchBuilder {
         self.max_timestamp = self.max_timestamp.max(timestamp_ms);
         self.headers_max = self.headers_max.max(headers.len());
 
-        let timestamp_delta = timestamp_ms.wrapping_sub(self.base_timestamp);
-        let body_bytes = 1
-            + varint::encoded_bytes(timestamp_delta)
-            + varint::encoded_bytes(i64::from(delta))
-            + optional_bytes(key)
-            + optional_bytes(value)
-            + headers_bytes(headers);
-        self.buffer.reserve(VARLONG_BYTES_MAX + body_bytes);
-
-        let mut head = [0; RECORD_HEAD_BYTES_MAX];
-        let mut end = varint::write(&mut head, 0, length(body_bytes));
-        // One byte of attributes, none of them in use.
-        end += 1;
-        end = varint::write(&mut head, end, timestamp_delta);
-        end = varint::write(&mut head, end, i64::from(delta));
-        end = varint::write(&mut head, end, optional_length(key));
-        self.buffer.put_slice(&head[..end]);
-        self.buffer.put_slice(key.unwrap_or_default());
-        self.put_varint(optional_length(value));
-        self.buffer.put_slice(value.unwrap_or_default());
-        self.put_varint(length(headers.len()));
+        let deltas = (timestamp_ms.wrapping_sub(self.base_timestamp), i64::from(delta));
+        let out = &mut self.buffer;
+        begin_record(out, deltas, (key, value), headers.len(), headers_bytes(headers));
         for header in headers {
-            self.put_varint(length(header.key.len()));
-            self.buffer.put_slice(header.key.as_bytes());
-            let value = header.value.as_deref();
-            self.put_varint(optional_length(value));
-            self.buffer.put_slice(value.unwrap_or_default());
+            put_optional(out, Some(header.key.as_bytes()));
+            put_optional(out, header.value.as_deref());
         }
         self.record_count += 1;
         delta
@@ -174,7 +153,7 @@ impl BatchBuilder {
     fn finish(&self, batch: &mut [u8], last_offset_delta: u32) -> Result<(), BatchError> {
         check_bytes(batch.len(), limits::BATCH_BYTES_MAX)?;
         let (producer_id, producer_epoch, base_sequence) = self.producer;
-        let header = BatchHeader {
+        let mut header = BatchHeader {
             base_offset: 0,
             batch_bytes: batch.len(),
             leader_epoch: NO_LEADER_EPOCH,
@@ -188,18 +167,68 @@ impl BatchBuilder {
             base_sequence,
             record_count: self.record_count,
         };
-        let room = batch.first_chunk_mut().expect("room for the header was made first");
-        header.write(room);
-        let crc = crc32c(&batch[BatchHeader::CRC_FROM..]);
-        batch[BatchHeader::CRC_AT..BatchHeader::CRC_FROM].copy_from_slice(&crc.to_be_bytes());
+        header.seal(batch);
         Ok(())
     }
+}
 
-    fn put_varint(&mut self, value: i64) {
-        let mut bytes = [0; VARLONG_BYTES_MAX];
-        let end = varint::write(&mut bytes, 0, value);
-        self.buffer.put_slice(&bytes[..end]);
-    }
+/// Appends a record of another batch to `out`, with new deltas. `raw_headers` are those of
+/// [`super::Records::raw_headers`], because decoding replaces invalid UTF-8 in their names.
+#[doc(hidden)]
+pub fn put_record(
+    out: &mut BytesMut,
+    (timestamp_delta, offset_delta): (i64, u64),
+    record: &Record,
+    raw_headers: &[u8],
+) {
+    let deltas = (timestamp_delta, offset_delta.cast_signed());
+    let content = (record.key.as_deref(), record.value.as_deref());
+    begin_record(out, deltas, content, record.headers.len(), raw_headers.len());
+    out.put_slice(raw_headers);
+}
+
+/// Writes a record up to the number of its headers. The caller appends their `headers_bytes`.
+#[expect(clippy::inline_always, reason = "a producer runs it for every record")]
+#[inline(always)]
+fn begin_record(
+    out: &mut BytesMut,
+    (timestamp_delta, offset_delta): (i64, i64),
+    (key, value): (Option<&[u8]>, Option<&[u8]>),
+    header_count: usize,
+    headers_bytes: usize,
+) {
+    let body_bytes = 1
+        + varint::encoded_bytes(timestamp_delta)
+        + varint::encoded_bytes(offset_delta)
+        + optional_bytes(key)
+        + optional_bytes(value)
+        + varint::encoded_bytes(length(header_count))
+        + headers_bytes;
+    out.reserve(VARLONG_BYTES_MAX + body_bytes);
+
+    let mut head = [0; RECORD_HEAD_BYTES_MAX];
+    let mut end = varint::write(&mut head, 0, length(body_bytes));
+    // One byte of attributes, none of them in use.
+    end += 1;
+    end = varint::write(&mut head, end, timestamp_delta);
+    end = varint::write(&mut head, end, offset_delta);
+    end = varint::write(&mut head, end, optional_length(key));
+    out.put_slice(&head[..end]);
+    out.put_slice(key.unwrap_or_default());
+    put_optional(out, value);
+    put_varint(out, length(header_count));
+}
+
+#[inline]
+fn put_optional(out: &mut BytesMut, bytes: Option<&[u8]>) {
+    put_varint(out, optional_length(bytes));
+    out.put_slice(bytes.unwrap_or_default());
+}
+
+fn put_varint(out: &mut BytesMut, value: i64) {
+    let mut bytes = [0; VARLONG_BYTES_MAX];
+    let end = varint::write(&mut bytes, 0, value);
+    out.put_slice(&bytes[..end]);
 }
 
 fn check_bytes(batch_bytes: usize, limit_bytes: usize) -> Result<(), BatchError> {
@@ -226,5 +255,5 @@ fn headers_bytes(headers: &[RecordHeader]) -> usize {
     let each = headers.iter().map(|header| {
         optional_bytes(Some(header.key.as_bytes())) + optional_bytes(header.value.as_deref())
     });
-    varint::encoded_bytes(length(headers.len())) + each.sum::<usize>()
+    each.sum()
 }

@@ -4,10 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{
-    Batch, BatchBuilder, BatchHeader, CONTROL_BIT, Compression, NO_PRODUCER_EPOCH, NO_PRODUCER_ID,
-    NO_SEQUENCE,
-};
+use super::{Batch, BatchBuilder, BatchHeader, CONTROL_BIT, Compression};
 use crate::{Offset, TimestampMs, ids::NO_TIMESTAMP};
 
 /// Most offsets that one batch can span.
@@ -22,20 +19,7 @@ pub fn fillers(offsets: Range<Offset>) -> impl Iterator<Item = Batch> {
     let end = offsets.end;
     offsets.step_by(SPAN_MAX as usize).map(move |base_offset| {
         let span = u32::try_from(end - base_offset).map_or(SPAN_MAX, |span| span.min(SPAN_MAX));
-        let header = BatchHeader {
-            base_offset,
-            batch_bytes: BatchHeader::BYTES,
-            leader_epoch: 0,
-            crc: 0,
-            attributes: 0,
-            last_offset_delta: span - 1,
-            base_timestamp: NO_TIMESTAMP,
-            max_timestamp: NO_TIMESTAMP,
-            producer_id: NO_PRODUCER_ID,
-            producer_epoch: NO_PRODUCER_EPOCH,
-            base_sequence: NO_SEQUENCE,
-            record_count: 0,
-        };
+        let header = BatchHeader::empty(base_offset, 0, span - 1, NO_TIMESTAMP);
         Batch { header, bytes: Bytes::from_static(&[0; BatchHeader::BYTES]) }.with_header(header)
     })
 }

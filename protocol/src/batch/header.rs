@@ -1,7 +1,7 @@
 //! The 61-byte batch header. Parsing checks bounds, but nothing that requires the rest of the
 //! batch.
 
-use super::BatchError;
+use super::{BatchError, crc32c};
 use crate::{Compression, LeaderEpoch, Offset, TimestampMs, limits};
 
 /// The producer id of batches whose producer is not idempotent.
@@ -123,7 +123,40 @@ impl BatchHeader {
         Ok(())
     }
 
-    pub(super) fn write(&self, out: &mut [u8; Self::BYTES]) {
+    /// The header of a batch without records or producer.
+    #[doc(hidden)]
+    pub fn empty(
+        base_offset: Offset,
+        leader_epoch: LeaderEpoch,
+        last_offset_delta: u32,
+        timestamp: TimestampMs,
+    ) -> Self {
+        Self {
+            base_offset,
+            batch_bytes: Self::BYTES,
+            leader_epoch,
+            crc: 0,
+            attributes: 0,
+            last_offset_delta,
+            base_timestamp: timestamp,
+            max_timestamp: timestamp,
+            producer_id: NO_PRODUCER_ID,
+            producer_epoch: NO_PRODUCER_EPOCH,
+            base_sequence: NO_SEQUENCE,
+            record_count: 0,
+        }
+    }
+
+    /// Writes this header over the first bytes of `batch`, and sets the length and the CRC in both.
+    #[doc(hidden)]
+    pub fn seal(&mut self, batch: &mut [u8]) {
+        self.batch_bytes = batch.len();
+        self.write(batch.first_chunk_mut().expect("a batch begins with its header"));
+        self.crc = crc32c(&batch[Self::CRC_FROM..]);
+        batch[Self::CRC_AT..Self::CRC_FROM].copy_from_slice(&self.crc.to_be_bytes());
+    }
+
+    fn write(&self, out: &mut [u8; Self::BYTES]) {
         let length = u32::try_from(self.batch_bytes - Self::LENGTH_EXCLUDES)
             .expect("a batch is at most BATCH_BYTES_MAX long");
         out[0..8].copy_from_slice(&self.base_offset.to_be_bytes());

@@ -37,8 +37,9 @@ impl Batch {
             return Err(BatchError::TooLarge { batch_bytes, limit_bytes: BATCH_BYTES_MAX });
         }
         let attributes = self.header.attributes & !COMPRESSION_BITS;
-        let header = BatchHeader { batch_bytes, attributes, record_count, ..self.header };
-        Ok(Self { header, bytes: bytes.freeze() }.with_header(header))
+        let mut header = BatchHeader { attributes, record_count, ..self.header };
+        header.seal(&mut bytes);
+        Ok(Self { header, bytes: bytes.freeze() })
     }
 }
 

@@ -7,20 +7,27 @@ use kafka_protocol::{
     protocol::{Decodable, Encodable, Message},
 };
 
-use super::layout;
+use super::layout::{self, Field, Kind, Layout, layout};
+
+const ASSIGNMENT: Layout =
+    layout!(assigned_partitions: {topic: String, partitions: [i32]}, user_data: Bytes);
+const SUBSCRIPTION: Layout = layout!(
+    topics: [String], user_data: Bytes, owned_partitions: {topic: String, partitions: [i32]} @1+,
+    generation_id: i32 @2+, rack_id: String @3+
+);
 
 /// The partitions that the leader of a classic group has assigned to a member, if both use the
 /// format of Kafka's consumers.
 pub fn decode_assignment(bytes: Bytes) -> Option<ConsumerProtocolAssignment> {
-    decode(bytes, "{S [4]} B")
+    decode(bytes, ASSIGNMENT)
 }
 
 /// What a member of a classic group wants to consume, if it uses the format of Kafka's consumers.
 pub fn decode_subscription(bytes: Bytes) -> Option<ConsumerProtocolSubscription> {
-    decode(bytes, "[S] B {S [4]}@1.. 4@2.. S@3..")
+    decode(bytes, SUBSCRIPTION)
 }
 
-fn decode<M: Decodable + Message>(mut bytes: Bytes, layout: &'static str) -> Option<M> {
+fn decode<M: Decodable + Message>(mut bytes: Bytes, layout: Layout) -> Option<M> {
     let version = i16::from_be_bytes(*bytes.first_chunk()?);
     bytes.advance(size_of_val(&version));
     // Later versions would add fields at the end.

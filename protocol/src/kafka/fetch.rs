@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use kafka_protocol::{messages::fetch_response::EpochEndOffset, protocol::StrBytes};
 
 #[doc(hidden)]
 pub use super::first_release::{encode_fetch, encode_throttled_fetch};
 pub use super::writer::Endpoint;
-use super::{end_response, writer::Writer};
+use super::writer::Writer;
 use crate::TopicId;
 
 /// The first versions that have each field or encoding.
@@ -149,14 +149,7 @@ pub fn encode_fetch_response(
         writer.no_tagged_fields();
     }
     writer.tagged_endpoints(if version >= WITH_ENDPOINTS { endpoints } else { &[] });
-    if done.is_empty() {
-        return Ok(vec![writer.finish()?]);
-    }
-    done.push(writer.out.freeze());
-    let mut first = BytesMut::from(done[0].as_ref());
-    end_response(&mut first, done.iter().map(Bytes::len).sum())?;
-    done[0] = first.freeze();
-    Ok(done)
+    writer.finish_after(done)
 }
 
 /// Writes the tagged fields of a partition: one field of 13 bytes, the diverging epoch.

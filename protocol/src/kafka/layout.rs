@@ -1,20 +1,22 @@
 //! Request layouts, used to validate lengths before decoding.
 //!
 //! The decoders of `kafka-protocol` allocate according to an array's declared count. A count of two
-//! billion would abort the process, so every count is first checked against the remaining bytes. A
-//! layout is a line of text:
+//! billion would abort the process, so every count is first checked against the remaining bytes.
 //!
-//! | Token | Field |
+//! A layout lists a message's fields, with the names and versions of Kafka's message definitions:
+//!
+//! | In `layout!` | Field |
 //! |---|---|
-//! | `4` | that many bytes |
-//! | `S` | a nullable string |
-//! | `N` | the same, but in older versions that lack it, it defaults to null instead of empty |
-//! | `T@..9` | a topic: its name in these versions, its id in others |
-//! | `B` | nullable bytes |
-//! | `[4]` | an array of such values |
-//! | `{S 4}` | an array of structures |
-//! | `(S 4)` | a nullable structure |
-//! | `S@3..5` | a field present only in these versions; either bound may be omitted |
+//! | `i32`, `bool`, `Uuid` | a value of that size |
+//! | `9` | that many bytes |
+//! | `String` | a nullable string |
+//! | `Nullable` | the same, but in versions that lack it, it defaults to null instead of empty |
+//! | `Topic @0-9` | a topic: its name in these versions, its id in others |
+//! | `Bytes` | nullable bytes |
+//! | `[i32]` | an array of such values |
+//! | `{name: String, count: i32}` | an array of structures |
+//! | `(name: String, count: i32)` | a nullable structure |
+//! | `String @3-5`, `String @3+` | a field present only in these versions |
 //!
 //! In flexible versions (KIP-482), lengths are varints and structures end with tagged fields.
 
@@ -42,16 +44,67 @@ pub enum LayoutError {
     Response(i16),
 }
 
-/// Checks all lengths of `body`. Returns how many bytes follow the last field.
+/// The fields of a message or of a structure in it, in order.
+pub(super) type Layout = &'static [Field];
+
+#[derive(Debug)]
+pub(super) struct Field {
+    pub(super) name: &'static str,
+    pub(super) kind: Kind,
+    pub(super) versions: RangeInclusive<i16>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Kind {
+    Fixed(usize),
+    String,
+    Nullable,
+    Topic,
+    Bytes,
+    /// An array whose elements have no tagged fields.
+    Values(&'static Kind),
+    Structures(Layout),
+    Structure(Layout),
+}
+
+/// Builds a constant [`Layout`]. [`Field`] and [`Kind`] must be in scope.
+macro_rules! layout {
+    ($($name:ident: $kind:tt $(@ $min:literal $(+)? $(- $max:literal)?)?),*) => {
+        &[$(Field {
+            name: stringify!($name),
+            kind: layout!(@kind $kind),
+            versions: layout!(@versions $($min $(, $max)?)?),
+        }),*]
+    };
+    (@versions) => { i16::MIN..=i16::MAX };
+    (@versions $min:literal) => { $min..=i16::MAX };
+    (@versions $min:literal, $max:literal) => { $min..=$max };
+    (@kind String) => { Kind::String };
+    (@kind Nullable) => { Kind::Nullable };
+    (@kind Topic) => { Kind::Topic };
+    (@kind Bytes) => { Kind::Bytes };
+    (@kind [$kind:tt]) => { Kind::Values(&layout!(@kind $kind)) };
+    (@kind {$($fields:tt)*}) => { Kind::Structures(layout!($($fields)*)) };
+    (@kind ($($fields:tt)*)) => { Kind::Structure(layout!($($fields)*)) };
+    (@kind $bytes:literal) => { Kind::Fixed($bytes) };
+    (@kind $value:ty) => { Kind::Fixed(size_of::<$value>()) };
+}
+pub(super) use layout;
+
+/// Checks all lengths of `body`. Returns how many bytes follow the last field. An error names the
+/// field.
 pub(super) fn check(
-    layout: &'static str,
+    layout: Layout,
     version: i16,
     is_flexible: bool,
     body: &[u8],
-) -> Result<usize, LayoutError> {
+) -> Result<usize, String> {
     let mut cursor = Cursor::new(body, version, is_flexible);
-    cursor.structure(layout)?;
-    Ok(cursor.rest.len())
+    match cursor.structure(layout) {
+        Ok(()) => Ok(cursor.rest.len()),
+        Err(error) if cursor.failed_path.is_empty() => Err(error.to_string()),
+        Err(error) => Err(format!("`{}`: {error}", cursor.failed_path.join("."))),
+    }
 }
 
 /// The client's id behind a request's key, version and correlation id, and how many bytes the rest
@@ -75,20 +128,8 @@ pub(super) struct Cursor<'a> {
     version: i16,
     is_flexible: bool,
     elements: usize,
-}
-
-/// One field of a layout.
-#[derive(Clone, Copy)]
-pub(super) enum Field {
-    Fixed(usize),
-    String,
-    Nullable,
-    Topic,
-    Bytes,
-    /// Of one field, without tagged fields.
-    Values(&'static str),
-    Structures(&'static str),
-    Structure(&'static str),
+    /// After an error, the names of the fields that contain it, outermost first.
+    failed_path: Vec<&'static str>,
 }
 
 /// In front of a structure that may be missing.
@@ -96,7 +137,7 @@ const IS_THERE: u8 = 1;
 
 impl<'a> Cursor<'a> {
     pub(super) fn new(rest: &'a [u8], version: i16, is_flexible: bool) -> Self {
-        Self { rest, version, is_flexible, elements: 0 }
+        Self { rest, version, is_flexible, elements: 0, failed_path: Vec::new() }
     }
 
     /// What has not been read yet.
@@ -112,15 +153,14 @@ impl<'a> Cursor<'a> {
         self.is_flexible
     }
 
-    fn structure(&mut self, layout: &'static str) -> Result<(), LayoutError> {
-        let mut rest = layout;
-        while let Some((field, versions, behind)) = next_field(rest) {
-            rest = behind;
-            if versions.contains(&self.version) {
-                self.field(field)?;
-            } else if matches!(field, Field::Topic) {
-                self.skip(ID_BYTES)?;
-            }
+    fn structure(&mut self, layout: Layout) -> Result<(), LayoutError> {
+        for Field { name, kind, versions } in layout {
+            let skipped = match kind {
+                _ if versions.contains(&self.version) => self.field(*kind),
+                Kind::Topic => self.skip(ID_BYTES),
+                _ => continue,
+            };
+            skipped.inspect_err(|_| self.failed_path.insert(0, name))?;
         }
         self.end_structure()
     }
@@ -129,17 +169,14 @@ impl<'a> Cursor<'a> {
         if self.is_flexible { self.tagged_fields() } else { Ok(()) }
     }
 
-    pub(super) fn field(&mut self, field: Field) -> Result<(), LayoutError> {
-        match field {
-            Field::Fixed(bytes) => self.skip(bytes),
-            Field::String | Field::Nullable | Field::Topic => self.string().map(drop),
-            Field::Bytes => self.bytes().map(drop),
-            Field::Values(inner) => {
-                let (field, _, _) = next_field(inner).expect("an array has elements");
-                self.array(|cursor| cursor.field(field))
-            }
-            Field::Structures(inner) => self.array(|cursor| cursor.structure(inner)),
-            Field::Structure(inner) => {
+    pub(super) fn field(&mut self, kind: Kind) -> Result<(), LayoutError> {
+        match kind {
+            Kind::Fixed(bytes) => self.skip(bytes),
+            Kind::String | Kind::Nullable | Kind::Topic => self.string().map(drop),
+            Kind::Bytes => self.bytes().map(drop),
+            Kind::Values(element) => self.array(|cursor| cursor.field(*element)),
+            Kind::Structures(inner) => self.array(|cursor| cursor.structure(inner)),
+            Kind::Structure(inner) => {
                 let [mark] = self.take()?;
                 if mark == IS_THERE { self.structure(inner) } else { Ok(()) }
             }
@@ -268,64 +305,9 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// The first field of a layout, the versions that have it, and what is behind it. It runs for each
-/// field of each request, so it looks at bytes: `str`'s searches take longer to set up than these do.
-///
-/// # Panics
-/// When the layout is malformed. Layouts are constants, and a test parses all of them.
-pub(super) fn next_field(
-    layout: &'static str,
-) -> Option<(Field, RangeInclusive<i16>, &'static str)> {
-    let layout = layout.trim_ascii_start();
-    let inside = |field: fn(&'static str) -> Field| {
-        let end = closing(layout);
-        (field(&layout[1..end]), &layout[end + 1..])
-    };
-    let (field, behind) = match layout.as_bytes().first()? {
-        b'[' => inside(Field::Values),
-        b'{' => inside(Field::Structures),
-        b'(' => inside(Field::Structure),
-        b'S' => (Field::String, &layout[1..]),
-        b'N' => (Field::Nullable, &layout[1..]),
-        b'T' => (Field::Topic, &layout[1..]),
-        b'B' => (Field::Bytes, &layout[1..]),
-        _ => {
-            let (bytes, behind) = number(layout);
-            let bytes = bytes.expect("a layout has numbers where there is nothing else");
-            (Field::Fixed(bytes.into()), behind)
-        }
-    };
-    let Some(versions) = behind.strip_prefix('@') else {
-        return Some((field, i16::MIN..=i16::MAX, behind));
-    };
-    let (first, behind) = number(versions);
-    let (last, behind) = number(behind.strip_prefix("..").expect("versions are a range"));
-    Some((field, first.map_or(i16::MIN, i16::from)..=last.map_or(i16::MAX, i16::from), behind))
-}
-
-/// The number that `text` begins with, if any, and what is behind it.
-fn number(text: &str) -> (Option<u8>, &str) {
-    let (digits, behind) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-    (digits.bytes().map(|digit| digit - b'0').reduce(|tens, ones| tens * 10 + ones), behind)
-}
-
-/// The place of the bracket that closes the one that `layout` begins with.
-fn closing(layout: &str) -> usize {
-    let mut depth = 0;
-    let is_last = |byte| {
-        match byte {
-            b'[' | b'{' | b'(' => depth += 1,
-            b']' | b'}' | b')' => depth -= 1,
-            _ => {}
-        }
-        depth == 0
-    };
-    layout.bytes().position(is_last).expect("a layout closes its brackets")
-}
-
 /// Encodes a request by its layout, with two elements in every array.
 #[cfg(any(test, feature = "kafka-examples"))]
-pub(super) fn example(layout: &'static str, version: i16, is_flexible: bool, byte: u8) -> Vec<u8> {
+pub(super) fn example(layout: Layout, version: i16, is_flexible: bool, byte: u8) -> Vec<u8> {
     let mut example = Example { out: Vec::new(), version, is_flexible, byte };
     example.structure(layout);
     example.out
@@ -341,14 +323,12 @@ struct Example {
 
 #[cfg(any(test, feature = "kafka-examples"))]
 impl Example {
-    fn structure(&mut self, layout: &'static str) {
-        let mut rest = layout;
-        while let Some((field, versions, behind)) = next_field(rest) {
-            rest = behind;
+    fn structure(&mut self, layout: Layout) {
+        for Field { kind, versions, .. } in layout {
             if versions.contains(&self.version) {
-                self.field(field);
-            } else if matches!(field, Field::Topic) {
-                self.field(Field::Fixed(ID_BYTES));
+                self.field(*kind);
+            } else if matches!(kind, Kind::Topic) {
+                self.field(Kind::Fixed(ID_BYTES));
             }
         }
         if self.is_flexible {
@@ -356,27 +336,26 @@ impl Example {
         }
     }
 
-    fn field(&mut self, field: Field) {
-        match field {
-            Field::Fixed(bytes) => self.out.extend(vec![self.byte; bytes]),
-            Field::String | Field::Nullable | Field::Topic => {
+    fn field(&mut self, kind: Kind) {
+        match kind {
+            Kind::Fixed(bytes) => self.out.extend(vec![self.byte; bytes]),
+            Kind::String | Kind::Nullable | Kind::Topic => {
                 self.length(3, 2);
                 self.out.extend(b"abc");
             }
-            Field::Bytes => {
+            Kind::Bytes => {
                 self.length(5, 4);
                 self.out.extend(b"12345");
             }
-            Field::Values(inner) => {
-                let (field, _, _) = next_field(inner).expect("an array has elements");
+            Kind::Values(element) => {
                 self.length(2, 4);
-                (0..2).for_each(|_| self.field(field));
+                (0..2).for_each(|_| self.field(*element));
             }
-            Field::Structures(inner) => {
+            Kind::Structures(inner) => {
                 self.length(2, 4);
                 (0..2).for_each(|_| self.structure(inner));
             }
-            Field::Structure(inner) => {
+            Kind::Structure(inner) => {
                 self.out.push(IS_THERE);
                 self.structure(inner);
             }

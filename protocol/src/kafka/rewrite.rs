@@ -15,88 +15,142 @@ use bytes::{BufMut, BytesMut};
 use kafka_protocol::messages::ApiKey;
 use uuid::Uuid;
 
-use super::layout::{Cursor, Field, LayoutError, next_field};
+use super::{
+    layout::{Cursor, Field, Kind, Layout, LayoutError, layout},
+    writer::{STRING_BYTES_MAX, Writer},
+};
 
 /// Length of a topic's id.
 pub(super) const ID_BYTES: usize = 16;
 
+macro_rules! responses {
+    ($($key:ident {$($fields:tt)*})*) => { &[$((ApiKey::$key, layout!($($fields)*))),*] };
+}
+
 /// The layouts of responses in versions that the crate does not write, from there to the nearest
 /// that it does.
-const RESPONSES: &[(ApiKey, &str)] = &[
-    (ApiKey::Produce, "{S {4 2 8 8@2..}} 4@1.."),
+const RESPONSES: &[(ApiKey, Layout)] = responses! {
+    Produce {responses: {name: String,
+            partition_responses: {index: i32, error_code: i16, base_offset: i64, log_append_time_ms: i64 @2+}},
+        throttle_time_ms: i32 @1+}
     // The broker writes these itself.
-    (ApiKey::Fetch, "4@1.. {S {4 2 8 8@4.. {8 8}@4.. B}}"),
+    Fetch {throttle_time_ms: i32 @1+,
+        responses: {topic: String,
+            partitions: {partition_index: i32, error_code: i16, high_watermark: i64, last_stable_offset: i64 @4+,
+                aborted_transactions: {producer_id: i64, first_offset: i64} @4+, records: Bytes}}}
     // Version 0 has the number of offsets where the others have the lower half of the timestamp.
-    (ApiKey::ListOffsets, "4@2.. {S {4 2 4@1.. 4 8 4@4..}}"),
-    (ApiKey::OffsetCommit, "4@3.. {T@..9 {4 2}}"),
-    (ApiKey::OffsetFetch, "4@3.. {S {4 8 4@5.. N 2}}@..7 2@2..7 {S {T@..9 {4 8 4 N 2}} 2}@8.."),
-    (ApiKey::ApiVersions, "2 {2 2 2} 4@1.."),
-    (ApiKey::CreateTopics, "4@2.. {S 2 N@1..}"),
-    (ApiKey::DeleteTopics, "4@1.. {S 2}"),
-    (ApiKey::OffsetForLeaderEpoch, "4@2.. {S {2 4 4@1.. 8}}"),
-    (ApiKey::WriteTxnMarkers, "{8 {S {4 2}}}"),
-    (ApiKey::TxnOffsetCommit, "4 {T@..5 {4 2}}"),
-    (ApiKey::DescribeAcls, "4 2 N {1 S 1@1.. {S S 1 1}}"),
-    (ApiKey::CreateAcls, "4 {2 N}"),
-    (ApiKey::DeleteAcls, "4 {2 N {2 N 1 S 1@1.. S S 1 1}}"),
-    (ApiKey::AlterReplicaLogDirs, "4 {S {4 2}}"),
-    (ApiKey::CreateDelegationToken, "2 S S 8 8 8 S B 4"),
-    (ApiKey::RenewDelegationToken, "2 8 4"),
-    (ApiKey::ExpireDelegationToken, "2 8 4"),
-    (ApiKey::DescribeDelegationToken, "2 {S S 8 8 8 S B {S S}} 4"),
-    (ApiKey::DescribeConfigs, "4 {2 N 1 S {S N 1 1 1 {S N 1}@1..}}"),
-    (ApiKey::DescribeLogDirs, "4 2@3.. {2 S {S {4 8 8 1}} 8@4.. 8@4.. 1@5..}"),
-    (ApiKey::DeleteGroups, "4 {S 2 N@3..}"),
+    ListOffsets {throttle_time_ms: i32 @2+,
+        topics: {name: String,
+            partitions: {partition_index: i32, error_code: i16, timestamp_high: i32 @1+, timestamp_low: i32, offset: i64,
+                leader_epoch: i32 @4+}}}
+    OffsetCommit {throttle_time_ms: i32 @3+, topics: {name: Topic @0-9, partitions: {partition_index: i32, error_code: i16}}}
+    OffsetFetch {throttle_time_ms: i32 @3+,
+        topics: {name: String,
+            partitions: {partition_index: i32, committed_offset: i64, committed_leader_epoch: i32 @5+, metadata: Nullable,
+                error_code: i16}} @0-7,
+        error_code: i16 @2-7,
+        groups: {group_id: String,
+            topics: {name: Topic @0-9,
+                partitions: {partition_index: i32, committed_offset: i64, committed_leader_epoch: i32, metadata: Nullable,
+                    error_code: i16}},
+            error_code: i16} @8+}
+    ApiVersions {error_code: i16, api_keys: {api_key: i16, min_version: i16, max_version: i16}, throttle_time_ms: i32 @1+}
+    CreateTopics {throttle_time_ms: i32 @2+, topics: {name: String, error_code: i16, error_message: Nullable @1+}}
+    DeleteTopics {throttle_time_ms: i32 @1+, responses: {name: String, error_code: i16}}
+    OffsetForLeaderEpoch {throttle_time_ms: i32 @2+,
+        topics: {topic: String, partitions: {error_code: i16, partition: i32, leader_epoch: i32 @1+, end_offset: i64}}}
+    WriteTxnMarkers {markers: {producer_id: i64, topics: {name: String, partitions: {partition_index: i32, error_code: i16}}}}
+    TxnOffsetCommit {throttle_time_ms: i32, topics: {name: Topic @0-5, partitions: {partition_index: i32, error_code: i16}}}
+    DescribeAcls {throttle_time_ms: i32, error_code: i16, error_message: Nullable,
+        resources: {resource_type: i8, resource_name: String, pattern_type: i8 @1+,
+            acls: {principal: String, host: String, operation: i8, permission_type: i8}}}
+    CreateAcls {throttle_time_ms: i32, results: {error_code: i16, error_message: Nullable}}
+    DeleteAcls {throttle_time_ms: i32,
+        filter_results: {error_code: i16, error_message: Nullable,
+            matching_acls: {error_code: i16, error_message: Nullable, resource_type: i8, resource_name: String,
+                pattern_type: i8 @1+, principal: String, host: String, operation: i8, permission_type: i8}}}
+    AlterReplicaLogDirs {throttle_time_ms: i32,
+        results: {topic_name: String, partitions: {partition_index: i32, error_code: i16}}}
+    CreateDelegationToken {error_code: i16, principal_type: String, principal_name: String, issue_timestamp_ms: i64,
+        expiry_timestamp_ms: i64, max_timestamp_ms: i64, token_id: String, hmac: Bytes, throttle_time_ms: i32}
+    RenewDelegationToken {error_code: i16, expiry_timestamp_ms: i64, throttle_time_ms: i32}
+    ExpireDelegationToken {error_code: i16, expiry_timestamp_ms: i64, throttle_time_ms: i32}
+    DescribeDelegationToken {error_code: i16,
+        tokens: {principal_type: String, principal_name: String, issue_timestamp: i64, expiry_timestamp: i64,
+            max_timestamp: i64, token_id: String, hmac: Bytes, renewers: {principal_type: String, principal_name: String}},
+        throttle_time_ms: i32}
+    DescribeConfigs {throttle_time_ms: i32,
+        results: {error_code: i16, error_message: Nullable, resource_type: i8, resource_name: String,
+            configs: {name: String, value: Nullable, read_only: bool, config_source: i8, is_sensitive: bool,
+                synonyms: {name: String, value: Nullable, source: i8} @1+}}}
+    DescribeLogDirs {throttle_time_ms: i32, error_code: i16 @3+,
+        results: {error_code: i16, log_dir: String,
+            topics: {name: String,
+                partitions: {partition_index: i32, partition_size: i64, offset_lag: i64, is_future_key: bool}},
+            total_bytes: i64 @4+, usable_bytes: i64 @4+, is_cordoned: bool @5+}}
+    DeleteGroups {throttle_time_ms: i32, results: {group_id: String, error_code: i16, error_message: Nullable @3+}}
     // The broker writes these itself. The 9 bytes are a leader with its epoch and no tagged fields.
-    (ApiKey::ShareFetch, "4 2 N 4 {16 {4 2 N 2 N 9 B {8 8 2}}} {4 S 4 N}"),
-    (ApiKey::ShareAcknowledge, "4 2 N 4@2.. {16 {4 2 N 9}} {4 S 4 N}"),
-    (ApiKey::DescribeShareGroupOffsets, "4 {S {S 16 {4 8 4 8@1.. 2 N}} 2 N}"),
-];
+    ShareFetch {throttle_time_ms: i32, error_code: i16, error_message: Nullable, acquisition_lock_timeout_ms: i32,
+        responses: {topic_id: Uuid,
+            partitions: {partition_index: i32, error_code: i16, error_message: Nullable, acknowledge_error_code: i16,
+                acknowledge_error_message: Nullable, current_leader: 9, records: Bytes,
+                acquired_records: {first_offset: i64, last_offset: i64, delivery_count: i16}}},
+        node_endpoints: {node_id: i32, host: String, port: i32, rack: Nullable}}
+    ShareAcknowledge {throttle_time_ms: i32, error_code: i16, error_message: Nullable, acquisition_lock_timeout_ms: i32 @2+,
+        responses: {topic_id: Uuid,
+            partitions: {partition_index: i32, error_code: i16, error_message: Nullable, current_leader: 9}},
+        node_endpoints: {node_id: i32, host: String, port: i32, rack: Nullable}}
+    DescribeShareGroupOffsets {throttle_time_ms: i32,
+        groups: {group_id: String,
+            topics: {topic_name: String, topic_id: Uuid,
+                partitions: {partition_index: i32, start_offset: i64, leader_epoch: i32, lag: i64 @1+, error_code: i16,
+                    error_message: Nullable}},
+            error_code: i16, error_message: Nullable}}
+};
 
 /// The layout of an API's responses, if it has versions that the crate does not write.
-pub(super) fn response_layout(key: ApiKey) -> Option<&'static str> {
+pub(super) fn response_layout(key: ApiKey) -> Option<Layout> {
     RESPONSES.iter().find(|(known, _)| *known == key).map(|(_, layout)| *layout)
 }
 
 /// The body of a message in version `to`, made from that in version `from`. Either both are
 /// flexible or none.
 pub(super) fn rewrite(
-    layout: &'static str,
+    layout: Layout,
     is_flexible: bool,
     (from, to): (i16, i16),
     body: &[u8],
 ) -> Result<BytesMut, LayoutError> {
     let cursor = Cursor::new(body, from, is_flexible);
-    let mut rewriter = Rewriter { cursor, to, out: BytesMut::with_capacity(body.len() + 64) };
+    let writer = Writer { out: BytesMut::with_capacity(body.len() + 64), is_flexible };
+    let mut rewriter = Rewriter { cursor, to, writer };
     rewriter.structure(layout)?;
-    rewriter.out.put_slice(rewriter.cursor.rest());
-    Ok(rewriter.out)
+    rewriter.writer.out.put_slice(rewriter.cursor.rest());
+    Ok(rewriter.writer.out)
 }
 
 struct Rewriter<'a> {
     cursor: Cursor<'a>,
     to: i16,
-    out: BytesMut,
+    writer: Writer,
 }
 
 impl<'a> Rewriter<'a> {
-    fn structure(&mut self, layout: &'static str) -> Result<(), LayoutError> {
-        let mut rest = layout;
-        while let Some((field, versions, behind)) = next_field(rest) {
-            rest = behind;
+    fn structure(&mut self, layout: Layout) -> Result<(), LayoutError> {
+        for &Field { kind, ref versions, .. } in layout {
             let is_read = versions.contains(&self.cursor.version());
             let is_written = versions.contains(&self.to);
-            match field {
-                Field::Topic => self.topic(is_read, is_written)?,
-                _ if is_read && is_written => self.copy(field)?,
-                _ if is_read => drop(self.skipped(|cursor| cursor.field(field))?),
-                _ if is_written => self.insert(field),
+            match kind {
+                Kind::Topic => self.topic(is_read, is_written)?,
+                _ if is_read && is_written => self.copy(kind)?,
+                _ if is_read => drop(self.skipped(|cursor| cursor.field(kind))?),
+                _ if is_written => self.insert(kind),
                 _ => {}
             }
         }
         if self.cursor.is_flexible() {
             let tagged = self.skipped(Cursor::tagged_fields)?;
-            self.out.put_slice(tagged);
+            self.writer.out.put_slice(tagged);
         }
         Ok(())
     }
@@ -111,20 +165,17 @@ impl<'a> Rewriter<'a> {
         Ok(&before[..before.len() - self.cursor.rest().len()])
     }
 
-    fn copy(&mut self, field: Field) -> Result<(), LayoutError> {
-        match field {
-            Field::String | Field::Nullable => {
+    fn copy(&mut self, kind: Kind) -> Result<(), LayoutError> {
+        match kind {
+            Kind::String | Kind::Nullable => {
                 let text = self.cursor.string()?;
                 self.string(text.map(String::from_utf8_lossy).as_deref())
             }
-            Field::Values(inner) => {
-                let (field, _, _) = next_field(inner).expect("an array has elements");
-                self.array(|rewriter| rewriter.copy(field))
-            }
-            Field::Structures(inner) => self.array(|rewriter| rewriter.structure(inner)),
-            Field::Fixed(_) | Field::Bytes | Field::Topic | Field::Structure(_) => {
-                let bytes = self.skipped(|cursor| cursor.field(field))?;
-                self.out.put_slice(bytes);
+            Kind::Values(element) => self.array(|rewriter| rewriter.copy(*element)),
+            Kind::Structures(inner) => self.array(|rewriter| rewriter.structure(inner)),
+            Kind::Fixed(_) | Kind::Bytes | Kind::Topic | Kind::Structure(_) => {
+                let bytes = self.skipped(|cursor| cursor.field(kind))?;
+                self.writer.out.put_slice(bytes);
                 Ok(())
             }
         }
@@ -139,7 +190,7 @@ impl<'a> Rewriter<'a> {
             count = cursor.count()?;
             Ok(())
         })?;
-        self.out.put_slice(length);
+        self.writer.out.put_slice(length);
         (0..count).try_for_each(|_| element(self))
     }
 
@@ -147,8 +198,8 @@ impl<'a> Rewriter<'a> {
     /// id as a text.
     fn topic(&mut self, reads_name: bool, writes_name: bool) -> Result<(), LayoutError> {
         match (reads_name, writes_name) {
-            (true, true) => self.copy(Field::String),
-            (false, false) => self.copy(Field::Fixed(ID_BYTES)),
+            (true, true) => self.copy(Kind::String),
+            (false, false) => self.copy(Kind::Fixed(ID_BYTES)),
             (false, true) => {
                 let id = Uuid::from_bytes(self.cursor.take()?);
                 self.string(Some(&id.to_string()))
@@ -156,51 +207,30 @@ impl<'a> Rewriter<'a> {
             (true, false) => {
                 let text = self.cursor.string()?.and_then(|text| str::from_utf8(text).ok());
                 let id = text.and_then(|text| text.parse::<Uuid>().ok());
-                self.out.put_slice(id.ok_or(LayoutError::TopicId)?.as_bytes());
+                self.writer.out.put_slice(id.ok_or(LayoutError::TopicId)?.as_bytes());
                 Ok(())
             }
         }
     }
 
     /// A value that means nothing: -1, `false`, no text, no elements.
-    fn insert(&mut self, field: Field) {
-        match field {
-            Field::Fixed(bytes @ (4 | 8)) => self.out.put_bytes(0xff, bytes),
-            Field::Fixed(bytes) => self.out.put_bytes(0, bytes),
-            Field::Nullable | Field::Topic => self.no_string(),
-            Field::String if self.cursor.is_flexible() => self.out.put_u8(1),
-            Field::String => self.out.put_u16(0),
-            Field::Structure(_) => self.out.put_u8(0xff),
-            Field::Bytes | Field::Values(_) | Field::Structures(_) => {
-                self.out.put_slice(if self.cursor.is_flexible() { &[1] } else { &[0; 4] });
-            }
+    fn insert(&mut self, kind: Kind) {
+        match kind {
+            Kind::Fixed(bytes @ (4 | 8)) => self.writer.out.put_bytes(0xff, bytes),
+            Kind::Fixed(bytes) => self.writer.out.put_bytes(0, bytes),
+            Kind::Nullable | Kind::Topic => self.writer.nullable_string(None),
+            Kind::String => self.writer.string(""),
+            Kind::Structure(_) => self.writer.out.put_u8(0xff),
+            Kind::Bytes | Kind::Values(_) | Kind::Structures(_) => self.writer.count(0),
         }
     }
 
     fn string(&mut self, text: Option<&str>) -> Result<(), LayoutError> {
-        let Some(text) = text else {
-            self.no_string();
-            return Ok(());
-        };
-        let too_long = |_| LayoutError::Text(text.len());
-        let length = u16::try_from(i16::try_from(text.len()).map_err(too_long)?);
-        let length = length.expect("a length is not negative");
-        if self.cursor.is_flexible() {
-            let mut left = length + 1;
-            while left >= 0x80 {
-                self.out.put_u8(left.to_le_bytes()[0] | 0x80);
-                left >>= 7;
-            }
-            self.out.put_u8(left.to_le_bytes()[0]);
-        } else {
-            self.out.put_u16(length);
+        if let Some(text) = text.filter(|text| text.len() > STRING_BYTES_MAX) {
+            return Err(LayoutError::Text(text.len()));
         }
-        self.out.put_slice(text.as_bytes());
+        self.writer.nullable_string(text);
         Ok(())
-    }
-
-    fn no_string(&mut self) {
-        self.out.put_slice(if self.cursor.is_flexible() { &[0] } else { &[0xff; 2] });
     }
 }
 

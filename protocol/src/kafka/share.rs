@@ -1,11 +1,11 @@
 //! The parts of the share group APIs (KIP-932) that `kafka-protocol` lacks: the fields of their newest
 //! versions, a `ShareFetch` response that does not copy records, and the reading of acknowledgements.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use kafka_protocol::messages::{ApiKey, DescribeShareGroupOffsetsResponse};
 
 use super::{
-    Request, end_response,
+    Request,
     layout::Cursor,
     writer::{Endpoint, Writer},
 };
@@ -149,11 +149,7 @@ impl ShareResponse {
         }
         writer.endpoints(&self.endpoints);
         writer.no_tagged_fields();
-        done.push(writer.out.freeze());
-        let mut first = BytesMut::from(done[0].as_ref());
-        end_response(&mut first, done.iter().map(Bytes::len).sum())?;
-        done[0] = first.freeze();
-        Ok(done)
+        writer.finish_after(done)
     }
 }
 

@@ -149,6 +149,19 @@ fn what_cannot_be_answered_is_refused_with_a_reason() {
 }
 
 #[test]
+fn a_wrong_length_is_reported_with_its_field() {
+    for (key, version, path) in
+        [(0, 7, "topic_data.partition_data.records"), (11, 5, "protocols.metadata")]
+    {
+        let mut body = apis::find(key).unwrap().example(version, 1);
+        body.pop();
+        let error = decode_request(&mut frame(key, version, 1, &body), 1000).unwrap_err();
+        let reason = format!("`{path}`: invalid length or count 5 with 4 bytes remaining");
+        assert!(error.to_string().ends_with(&reason), "{error}");
+    }
+}
+
+#[test]
 fn a_client_that_asks_in_a_version_of_the_future_can_be_told() {
     let request = decode_request(&mut frame(18, 99, 2, b"whatever"), 1000).unwrap().unwrap();
     assert_eq!((request.is_served, request.version), (false, 0));

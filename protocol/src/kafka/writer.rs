@@ -1,4 +1,4 @@
-//! A field writer for the responses that are encoded without `kafka-protocol`.
+//! A field writer for the messages that are encoded without `kafka-protocol`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -7,7 +7,7 @@ use super::{begin_response, end_response};
 /// Tag of the field with the leaders' addresses, in Fetch and in Produce.
 const ENDPOINTS_TAG: u8 = 0;
 /// Kafka's clients refuse longer strings in every version.
-const STRING_BYTES_MAX: usize = i16::MAX as usize;
+pub(super) const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
 /// Where a leader is found that a partition of the response names.
 #[derive(Clone, Debug)]
@@ -19,28 +19,34 @@ pub struct Endpoint {
 }
 
 #[derive(Debug)]
-pub(super) struct Writer {
-    pub(super) out: BytesMut,
-    pub(super) is_flexible: bool,
+#[non_exhaustive]
+pub struct Writer {
+    pub out: BytesMut,
+    pub is_flexible: bool,
 }
 
 impl Writer {
+    /// Appends to `out`.
+    pub fn onto(out: BytesMut, is_flexible: bool) -> Self {
+        Self { out, is_flexible }
+    }
+
     /// Begins a response with its header.
     pub(super) fn new(correlation: i32, is_flexible: bool) -> Self {
         Self { out: begin_response(i16::from(is_flexible), correlation), is_flexible }
     }
 
     /// The length of an array or of bytes.
-    pub(super) fn count(&mut self, count: usize) {
+    pub fn count(&mut self, count: usize) {
         if self.is_flexible {
             return self.unsigned(count + 1);
         }
-        self.out.put_u32(u32::try_from(count).expect("a response is far below 4 GiB"));
+        self.out.put_u32(u32::try_from(count).expect("a message is far below 4 GiB"));
     }
 
     /// A variable integer.
     fn unsigned(&mut self, number: usize) {
-        let mut left = u32::try_from(number).expect("a response is far below 4 GiB");
+        let mut left = u32::try_from(number).expect("a message is far below 4 GiB");
         while left >= 0x80 {
             self.out.put_u8(left.to_le_bytes()[0] | 0x80);
             left >>= 7;
@@ -49,7 +55,7 @@ impl Writer {
     }
 
     /// Cuts a string that is too long, as a message can be that repeats a name from the request.
-    pub(super) fn string(&mut self, string: &str) {
+    pub fn string(&mut self, string: &str) {
         let string = &string[..string.floor_char_boundary(STRING_BYTES_MAX)];
         if self.is_flexible {
             self.count(string.len());
@@ -59,7 +65,7 @@ impl Writer {
         self.out.put_slice(string.as_bytes());
     }
 
-    pub(super) fn nullable_string(&mut self, string: Option<&str>) {
+    pub fn nullable_string(&mut self, string: Option<&str>) {
         match string {
             Some(string) => self.string(string),
             None if self.is_flexible => self.out.put_u8(0),
@@ -67,7 +73,7 @@ impl Writer {
         }
     }
 
-    pub(super) fn no_tagged_fields(&mut self) {
+    pub fn no_tagged_fields(&mut self) {
         if self.is_flexible {
             self.out.put_u8(0);
         }
@@ -106,6 +112,18 @@ impl Writer {
             self.nullable_string(endpoint.rack.as_deref());
             self.no_tagged_fields();
         }
+    }
+
+    /// The response as a list of slices, of which `done` are those before what is written here.
+    pub(super) fn finish_after(self, mut done: Vec<Bytes>) -> Result<Vec<Bytes>, String> {
+        if done.is_empty() {
+            return Ok(vec![self.finish()?]);
+        }
+        done.push(self.out.freeze());
+        let mut first = BytesMut::from(done[0].as_ref());
+        end_response(&mut first, done.iter().map(Bytes::len).sum())?;
+        done[0] = first.freeze();
+        Ok(done)
     }
 
     /// The response, if all of it was written here.

@@ -12,10 +12,10 @@
 
 use std::ops::Range;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use tidemark_protocol::{
     LeaderEpoch, Offset, TimestampMs,
-    batch::{Batch, BatchError, BatchHeader, Record, TimestampType, crc32c},
+    batch::{Batch, BatchError, BatchHeader, Record, TimestampType, put_record},
     ids::NO_TIMESTAMP,
     limits,
 };
@@ -180,18 +180,9 @@ pub(super) fn with_delete_horizon(
 
 /// The batch as one that belongs to no transaction. It keeps its producer and its sequences.
 pub(super) fn without_transaction(batch: &[u8]) -> Result<Bytes, BatchError> {
-    let BatchHeader {
-        attributes,
-        last_offset_delta,
-        base_timestamp,
-        max_timestamp,
-        record_count,
-        ..
-    } = BatchHeader::parse(batch)?;
-    let attributes = attributes & !TRANSACTIONAL_BIT;
-    let mut bytes = batch.to_vec();
-    Patch { attributes, last_offset_delta, base_timestamp, max_timestamp, record_count }
-        .apply(&mut bytes);
+    let (mut header, mut bytes) = (BatchHeader::parse(batch)?, batch.to_vec());
+    header.attributes &= !TRANSACTIONAL_BIT;
+    header.seal(&mut bytes);
     Ok(bytes.into())
 }
 
@@ -212,8 +203,7 @@ fn encode(
     let base_timestamp = delete_horizon.unwrap_or(header.base_timestamp);
     let mut body = BytesMut::new();
     let mut max_timestamp = NO_TIMESTAMP;
-    for kept in records {
-        let (record, _) = kept;
+    for (record, raw_headers) in records {
         max_timestamp = max_timestamp.max(record.timestamp_ms);
         let delta = if append_time {
             0
@@ -223,10 +213,10 @@ fn encode(
                 None => return Ok(None),
             }
         };
-        put_record(&mut body, kept, delta, record.offset - header.base_offset);
+        put_record(&mut body, (delta, record.offset - header.base_offset), record, raw_headers);
     }
     let mut bytes = Vec::with_capacity(BatchHeader::BYTES + body.len());
-    bytes.extend_from_slice(&batch.bytes()[..BatchHeader::BYTES]);
+    bytes.resize(BatchHeader::BYTES, 0);
     if body.len() > limits::BATCH_DECOMPRESSED_BYTES_MAX {
         return Ok(None);
     }
@@ -243,9 +233,8 @@ fn encode(
     if delete_horizon.is_some() {
         attributes |= BatchHeader::DELETE_HORIZON_BIT;
     }
-    let patch = Patch {
+    let mut rewritten = BatchHeader {
         attributes,
-        last_offset_delta: header.last_offset_delta,
         base_timestamp,
         max_timestamp: if records.is_empty() {
             // Retention by age uses this timestamp. The batch keeps its age, but a timestamp in the
@@ -257,8 +246,9 @@ fn encode(
             max_timestamp
         },
         record_count: u32::try_from(records.len()).expect("no more than there were"),
+        ..*header
     };
-    patch.apply(&mut bytes);
+    rewritten.seal(&mut bytes);
     Ok(Some(bytes.into()))
 }
 
@@ -303,89 +293,9 @@ pub(crate) fn empty(
     max_timestamp: TimestampMs,
 ) -> Bytes {
     let mut bytes = vec![0; BatchHeader::BYTES];
-    bytes[0..8].copy_from_slice(&base_offset.to_be_bytes());
-    bytes[12..16].copy_from_slice(&leader_epoch.to_be_bytes());
-    bytes[16] = 2;
-    // No producer: -1 in all three fields.
-    bytes[43..57].fill(0xff);
-    let patch = Patch {
-        attributes: 0,
-        last_offset_delta,
-        base_timestamp: max_timestamp,
-        max_timestamp,
-        record_count: 0,
-    };
-    patch.apply(&mut bytes);
+    BatchHeader::empty(base_offset, leader_epoch, last_offset_delta, max_timestamp)
+        .seal(&mut bytes);
     bytes.into()
-}
-
-/// The header fields that change. Length and CRC are computed from the result.
-struct Patch {
-    attributes: u16,
-    last_offset_delta: u32,
-    base_timestamp: TimestampMs,
-    max_timestamp: TimestampMs,
-    record_count: u32,
-}
-
-impl Patch {
-    fn apply(&self, batch: &mut [u8]) {
-        let length = u32::try_from(batch.len() - LENGTH_EXCLUDES).expect("checked before");
-        batch[8..12].copy_from_slice(&length.to_be_bytes());
-        batch[21..23].copy_from_slice(&self.attributes.to_be_bytes());
-        batch[23..27].copy_from_slice(&self.last_offset_delta.to_be_bytes());
-        batch[27..35].copy_from_slice(&self.base_timestamp.to_be_bytes());
-        batch[35..43].copy_from_slice(&self.max_timestamp.to_be_bytes());
-        batch[57..61].copy_from_slice(&self.record_count.to_be_bytes());
-        let crc = crc32c(&batch[CRC_FROM..]);
-        batch[17..21].copy_from_slice(&crc.to_be_bytes());
-    }
-}
-
-/// The bytes that the length field of a batch does not count: the base offset and the field itself.
-const LENGTH_EXCLUDES: usize = 12;
-/// The CRC covers everything from here on, beginning with the attributes.
-const CRC_FROM: usize = 21;
-
-fn put_record(
-    out: &mut BytesMut,
-    (record, raw_headers): &Kept,
-    timestamp_delta: i64,
-    offset_delta: u64,
-) {
-    let mut body = BytesMut::with_capacity(
-        32 + record.key.as_ref().map_or(0, Bytes::len)
-            + record.value.as_ref().map_or(0, Bytes::len),
-    );
-    // One byte of attributes, none of them in use.
-    body.put_u8(0);
-    put_varint(&mut body, timestamp_delta);
-    put_varint(&mut body, offset_delta.cast_signed());
-    put_optional(&mut body, record.key.as_deref());
-    put_optional(&mut body, record.value.as_deref());
-    put_varint(&mut body, signed(record.headers.len()));
-    body.put_slice(raw_headers);
-    put_varint(out, signed(body.len()));
-    out.put_slice(&body);
-}
-
-fn put_optional(out: &mut BytesMut, bytes: Option<&[u8]>) {
-    put_varint(out, bytes.map_or(-1, |bytes| signed(bytes.len())));
-    out.put_slice(bytes.unwrap_or_default());
-}
-
-/// Zigzag, then groups of seven bits, lowest first.
-fn put_varint(out: &mut BytesMut, value: i64) {
-    let mut rest = ((value << 1) ^ (value >> 63)).cast_unsigned();
-    while rest >= 0x80 {
-        out.put_u8(rest.to_le_bytes()[0] | 0x80);
-        rest >>= 7;
-    }
-    out.put_u8(rest.to_le_bytes()[0]);
-}
-
-fn signed(len: usize) -> i64 {
-    i64::try_from(len).expect("no slice is longer than isize::MAX")
 }
 
 #[cfg(test)]
@@ -478,8 +388,7 @@ mod tests {
         let mut bytes = batch(Compression::None).bytes().to_vec();
         let name = bytes.windows(4).position(|bytes| bytes == [2, b'h', 2, b'v']).unwrap() + 1;
         bytes[name] = 0xe9;
-        let crc = crc32c(&bytes[CRC_FROM..]);
-        bytes[17..21].copy_from_slice(&crc.to_be_bytes());
+        BatchHeader::parse(&bytes).unwrap().seal(&mut bytes);
         let latest = noted(&[("a", 103), ("b", 101), ("c", 200)]);
         let out = rewrite(&parse(bytes.into()), &rules(&latest, NOW, 0)).unwrap();
         let mut records = parse(out.bytes).iter_records().unwrap();

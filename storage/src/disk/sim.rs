@@ -23,6 +23,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use tidemark_protocol::random::Random;
+
 pub use self::file::SimFile;
 use self::{
     file::Handle,
@@ -66,7 +68,7 @@ struct State {
     image: Image,
     fault_counts: FaultCounts,
     faults: Faults,
-    rng: Rng,
+    rng: Random,
     /// The number of crashes so far. Handles from before the last one do not work any more.
     generation: u64,
     /// The number of operations so far that changed something, or would have.
@@ -88,7 +90,7 @@ impl SimDisk {
             image: Image::new(),
             fault_counts: FaultCounts::default(),
             faults: Faults::default(),
-            rng: Rng(seed),
+            rng: Random::new(seed),
             generation: 0,
             operations: 0,
             stop_at: None,
@@ -108,7 +110,7 @@ impl SimDisk {
             image: state.image.clone(),
             fault_counts: FaultCounts::default(),
             faults: state.faults.clone(),
-            rng: Rng(seed),
+            rng: Random::new(seed),
             generation: state.generation + 1,
             operations: state.operations,
             stop_at: state.stop_at,
@@ -532,23 +534,5 @@ impl Drop for SimLock {
         if state.generation == self.generation {
             state.locks.retain(|locked| **locked != *self.path);
         }
-    }
-}
-
-/// `SplitMix64`, the only source of randomness.
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// Uniform in `0..bound`.
-    fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
     }
 }

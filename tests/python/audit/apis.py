@@ -102,7 +102,7 @@ def declared() -> set[str]:
     changing_route = r'(?:"(?:POST|PUT|PATCH|DELETE)"|\(method), \[.*=> \{?\s*self\.(\w+)\('
     return {
         *found("native", r'= \d+, "(\w+)";', read("protocol/src/message.rs")),
-        *found("kafka", r"api\(ApiKey::(\w+),", read("protocol/src/kafka/apis.rs")),
+        *found("kafka", r"(?m)^    (\w+) \d+-\d+ \{", read("protocol/src/kafka/apis.rs")),
         *http,
         *grpc,
         *found("registry", changing_route, read("broker/src/api/confluent.rs")),

@@ -14,7 +14,7 @@ use crate::{
     command::RegisterBroker,
     feature_level::{Feature, FeatureLevel},
     group_settings::{ChangeGroupSettings, SHARE_GROUPS},
-    image::Broker,
+    image::{Broker, Image},
     listeners::{LISTENERS, SetListeners},
     mirror::{ChangeMirror, MIRRORS},
     quorum::{Quorum, VoterStatus},
@@ -136,7 +136,7 @@ impl<Q: Quorum> ControllerMachine<Q> {
     }
 
     /// Proposes to raise the cluster's level to that of `feature`, for data that is stored outside
-    /// the metadata. The feature may be used once a committed [`Image`](crate::Image) has the level;
+    /// the metadata. The feature may be used once a committed [`Image`] has the level;
     /// if leadership changes before that, ask again.
     pub fn raise_feature_level(&mut self, now_ms: u64, feature: &Feature) -> Result<(), Failure> {
         self.extend_sessions_after_stall(now_ms);
@@ -152,37 +152,19 @@ impl<Q: Quorum> ControllerMachine<Q> {
     }
 
     /// Proposes a broker's additional listeners, with the level that they need. They are in effect
-    /// once a committed [`Image`](crate::Image) has them; if leadership changes before that, ask again.
+    /// once a committed [`Image`] has them; if leadership changes before that, ask again.
     pub fn set_listeners(&mut self, now_ms: u64, command: &SetListeners) -> Result<(), Failure> {
-        self.extend_sessions_after_stall(now_ms);
-        let records = self.require_active()?.image.decide_listeners(command)?;
-        if !records.is_empty() {
-            self.check_support(now_ms, &LISTENERS)?;
-            self.propose(records)?;
-        }
-        Ok(())
+        self.propose_decided(now_ms, Some(&LISTENERS), |image| image.decide_listeners(command))
     }
 
     /// Like [`Self::set_listeners`], for a change of what is in the bucket.
     pub fn change_tiering(&mut self, now_ms: u64, change: &ChangeTiering) -> Result<(), Failure> {
-        self.extend_sessions_after_stall(now_ms);
-        let records = self.require_active()?.image.decide_tiering(change)?;
-        if !records.is_empty() {
-            self.check_support(now_ms, &TIERING)?;
-            self.propose(records)?;
-        }
-        Ok(())
+        self.propose_decided(now_ms, Some(&TIERING), |image| image.decide_tiering(change))
     }
 
     /// Like [`Self::set_listeners`], for a change of a mirror.
     pub fn change_mirror(&mut self, now_ms: u64, change: &ChangeMirror) -> Result<(), Failure> {
-        self.extend_sessions_after_stall(now_ms);
-        let records = self.require_active()?.image.decide_mirror(change)?;
-        if !records.is_empty() {
-            self.check_support(now_ms, &MIRRORS)?;
-            self.propose(records)?;
-        }
-        Ok(())
+        self.propose_decided(now_ms, Some(&MIRRORS), |image| image.decide_mirror(change))
     }
 
     /// Like [`Self::set_listeners`], for the settings of a share group.
@@ -191,13 +173,9 @@ impl<Q: Quorum> ControllerMachine<Q> {
         now_ms: u64,
         change: &ChangeGroupSettings,
     ) -> Result<(), Failure> {
-        self.extend_sessions_after_stall(now_ms);
-        let records = self.require_active()?.image.decide_group_settings(change)?;
-        if !records.is_empty() {
-            self.check_support(now_ms, &SHARE_GROUPS)?;
-            self.propose(records)?;
-        }
-        Ok(())
+        self.propose_decided(now_ms, Some(&SHARE_GROUPS), |image| {
+            image.decide_group_settings(change)
+        })
     }
 
     /// Like [`Self::set_listeners`], for the cluster-wide topic defaults. It never raises the level.
@@ -207,9 +185,20 @@ impl<Q: Quorum> ControllerMachine<Q> {
         now_ms: u64,
         change: &ChangeTopicDefaults,
     ) -> Result<(), Failure> {
+        self.propose_decided(now_ms, None, |image| image.decide_topic_defaults(change))
+    }
+
+    /// Proposes the records of `decide`, if there are any and all nodes support their feature.
+    fn propose_decided(
+        &mut self,
+        now_ms: u64,
+        feature: Option<&Feature>,
+        decide: impl FnOnce(&Image) -> Result<Vec<Record>, Failure>,
+    ) -> Result<(), Failure> {
         self.extend_sessions_after_stall(now_ms);
-        let records = self.require_active()?.image.decide_topic_defaults(change)?;
+        let records = decide(&self.require_active()?.image)?;
         if !records.is_empty() {
+            feature.map_or(Ok(()), |feature| self.check_support(now_ms, feature))?;
             self.propose(records)?;
         }
         Ok(())

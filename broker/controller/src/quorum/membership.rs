@@ -10,9 +10,8 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
     messagepack::{self, MessageError},
     messages::VoterId,
+    random::mix,
 };
-
-use super::random::mix;
 
 /// Most voters and learners together.
 pub const CONTROLLERS_MAX: usize = 16;

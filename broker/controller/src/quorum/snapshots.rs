@@ -13,7 +13,7 @@ use tidemark_protocol::{
     messagepack::{self, MessageError},
     messages::VoterId,
 };
-use tidemark_storage::{Disk, DiskError};
+use tidemark_storage::{Disk, DiskError, envelope};
 
 use super::{
     Boxed,
@@ -27,8 +27,6 @@ pub(super) const SNAPSHOT_BYTES_MAX: usize = 1 << 30;
 
 const MAGIC: [u8; 4] = *b"TDMS";
 const VERSION: u16 = 1;
-const FIXED_BYTES: usize = 10;
-const CRC_BYTES: usize = 4;
 const SUFFIX: &str = ".snapshot";
 /// Suffix of a leader's snapshot until the log continues it.
 const RECEIVED_SUFFIX: &str = ".arrived";
@@ -80,14 +78,11 @@ impl Snapshot {
         messagepack::encode(&head, &mut encoded).expect("plain data encodes into a vector");
         let head_bytes =
             u32::try_from(encoded.len()).expect("the number of controllers is bounded");
-        let mut bytes = Vec::new();
-        bytes.extend_from_slice(&MAGIC);
-        bytes.extend_from_slice(&VERSION.to_be_bytes());
-        bytes.extend_from_slice(&head_bytes.to_be_bytes());
-        bytes.extend_from_slice(&encoded);
-        bytes.extend_from_slice(&image.to_snapshot());
-        let crc = crc32fast::hash(&bytes);
-        bytes.extend_from_slice(&crc.to_be_bytes());
+        let bytes = envelope::seal(
+            MAGIC,
+            VERSION,
+            &[&head_bytes.to_be_bytes(), &encoded, &image.to_snapshot()],
+        );
         Self {
             end: image.metadata_index(),
             term,
@@ -100,8 +95,8 @@ impl Snapshot {
     /// Decodes a file or a leader's snapshot; refuses invalid bytes.
     pub(super) fn parse(bytes: Bytes) -> Result<Self, SnapshotFileError> {
         let (head, image) = split(&bytes)?;
-        let head: Head = messagepack::decode(&bytes[head], CONTROLLERS_MAX)?;
-        let image = Image::from_snapshot(&bytes[image])?;
+        let head: Head = messagepack::decode(head, CONTROLLERS_MAX)?;
+        let image = Image::from_snapshot(image)?;
         let membership = Membership::new(&head.voters, &head.learners)
             .filter(|membership| membership.voters().len() > 0)
             .ok_or(SnapshotFileError::Damaged("it has no valid set of voters"))?;
@@ -114,7 +109,7 @@ impl Snapshot {
     /// The encoded image.
     pub(super) fn image_bytes(&self) -> Bytes {
         let (_, image) = split(&self.bytes).expect("checked when it was decoded or created");
-        self.bytes.slice(image)
+        self.bytes.slice_ref(image)
     }
 
     pub(super) fn position(&self) -> SnapshotPosition {
@@ -126,32 +121,15 @@ impl Snapshot {
     }
 }
 
-type Span = std::ops::Range<usize>;
-
-/// The ranges of head and image.
-fn split(bytes: &[u8]) -> Result<(Span, Span), SnapshotFileError> {
+/// The encoded head and image.
+fn split(bytes: &[u8]) -> Result<(&[u8], &[u8]), SnapshotFileError> {
     let damaged = SnapshotFileError::Damaged;
-    let (checked, crc) = bytes.split_last_chunk::<CRC_BYTES>().ok_or(damaged("it is too short"))?;
-    let fixed = checked.first_chunk::<FIXED_BYTES>().ok_or(damaged("it is too short"))?;
-    let [m0, m1, m2, m3, v0, v1, l0, l1, l2, l3] = *fixed;
-    if [m0, m1, m2, m3] != MAGIC {
-        return Err(damaged("it does not start with the magic number"));
-    }
-    if crc32fast::hash(checked) != u32::from_be_bytes(*crc) {
-        return Err(damaged("its checksum does not match"));
-    }
-    // The version counts only if the checksum matches: otherwise a damaged file could pass for a
-    // newer one.
-    let found = u16::from_be_bytes([v0, v1]);
+    let (found, head_bytes, rest) = envelope::open(MAGIC, bytes).map_err(damaged)?;
     if found != VERSION {
         return Err(SnapshotFileError::Newer { found });
     }
-    let head_bytes = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
-    let head_end = FIXED_BYTES.saturating_add(head_bytes);
-    if head_end > checked.len() {
-        return Err(damaged("its header is too long"));
-    }
-    Ok((FIXED_BYTES..head_end, head_end..checked.len()))
+    let head_bytes = u32::from_be_bytes(head_bytes) as usize;
+    rest.split_at_checked(head_bytes).ok_or(damaged("its header is too long"))
 }
 
 /// The snapshots in a directory.
@@ -223,7 +201,7 @@ impl<D: Disk> Snapshots<D> {
             Err(error) if error.is_unreadable() => return Ok(None),
             other => other?.unwrap_or_default(),
         };
-        let head = split(&bytes).ok().map(|(head, _)| &bytes[head]);
+        let head = split(&bytes).ok().map(|(head, _)| head);
         let head = head.and_then(|head| messagepack::decode::<Head>(head, CONTROLLERS_MAX).ok());
         Ok(head.map(|head| head.term))
     }

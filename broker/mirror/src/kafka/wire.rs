@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use tidemark_protocol::TopicId;
+use tidemark_protocol::{TopicId, kafka::writer};
 
 /// Most elements in all arrays of a response: below 100 MB once decoded.
 const ELEMENTS_MAX: usize = 1 << 20;
@@ -198,60 +198,48 @@ impl Reader {
 /// Numbers are written through [`bytes::BufMut`].
 #[derive(Debug)]
 pub struct Writer {
-    out: BytesMut,
+    pub(super) fields: writer::Writer,
     pub(super) version: i16,
-    pub(super) is_flexible: bool,
 }
 
 impl Deref for Writer {
     type Target = BytesMut;
 
     fn deref(&self) -> &BytesMut {
-        &self.out
+        &self.fields.out
     }
 }
 
 impl DerefMut for Writer {
     fn deref_mut(&mut self) -> &mut BytesMut {
-        &mut self.out
+        &mut self.fields.out
     }
 }
 
 impl Writer {
     pub(super) fn new(version: i16, is_flexible: bool) -> Self {
-        Self { out: BytesMut::with_capacity(256), version, is_flexible }
+        Self { fields: writer::Writer::onto(BytesMut::with_capacity(256), is_flexible), version }
     }
 
     pub(super) fn finish(self) -> Bytes {
-        self.out.freeze()
+        self.fields.out.freeze()
     }
 
     /// Of an array or bytes. `None`: null.
     pub(super) fn length(&mut self, length: Option<usize>) {
-        if !self.is_flexible {
-            let length = length.map_or(Ok(-1), i32::try_from);
-            return self.put_i32(length.expect("a request is far below 2 GiB"));
+        match length {
+            Some(length) => self.fields.count(length),
+            None if self.fields.is_flexible => self.put_u8(0),
+            None => self.put_i32(-1),
         }
-        let mut rest = length.map_or(0, |length| length + 1);
-        while rest >= 0x80 {
-            self.put_u8(rest.to_le_bytes()[0] | 0x80);
-            rest >>= 7;
-        }
-        self.put_u8(rest.to_le_bytes()[0]);
     }
 
     pub(super) fn string(&mut self, text: &str) {
-        let text = &text[..text.floor_char_boundary(i16::MAX as usize)];
-        if self.is_flexible {
-            self.length(Some(text.len()));
-        } else {
-            self.put_i16(text.len().try_into().expect("it was cut"));
-        }
-        self.put_slice(text.as_bytes());
+        self.fields.string(text);
     }
 
     pub(super) fn null_string(&mut self) {
-        if self.is_flexible { self.put_u8(0) } else { self.put_i16(-1) }
+        self.fields.nullable_string(None);
     }
 
     /// An array of structures.
@@ -265,8 +253,6 @@ impl Writer {
 
     /// Ends a structure, without tagged fields.
     pub(super) fn end(&mut self) {
-        if self.is_flexible {
-            self.put_u8(0);
-        }
+        self.fields.no_tagged_fields();
     }
 }

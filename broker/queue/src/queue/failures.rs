@@ -1,9 +1,12 @@
 //! What becomes of records that were not processed: retries, dead letters, and an operator's redrive and
 //! skip.
 
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
-use tidemark_protocol::{ErrorCode, Failure, Offset, messages::RecordChange, queue::setting};
+use tidemark_protocol::{
+    ErrorCode, Failure, Offset, backoff::Schedule, messages::RecordChange, quantity::millis,
+    queue::setting,
+};
 
 use super::Queue;
 use crate::{
@@ -40,13 +43,10 @@ impl Queue {
     /// The wait doubles with each delivery. Up to a fifth is added, so that records which have failed
     /// together do not all return together.
     fn backoff_ms(&self, offset: Offset, deliveries: u16) -> u64 {
-        let first_ms = self.settings.backoff_ms;
-        let doubled_ms = first_ms.saturating_mul(1 << (deliveries - 1).min(40));
-        // Fibonacci hashing.
-        let jitter =
-            (offset ^ u64::from(deliveries) << 48).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 24;
-        let wait_ms = doubled_ms.min(self.settings.backoff_max_ms.max(first_ms));
-        wait_ms + jitter % (wait_ms / 5 + 1)
+        let first = Duration::from_millis(self.settings.backoff_ms);
+        let longest = Duration::from_millis(self.settings.backoff_max_ms).max(first);
+        let (schedule, failures) = (Schedule::doubling(first, longest), deliveries.into());
+        millis(schedule.step(failures) + schedule.jitter(failures, offset))
     }
 
     pub(super) fn fail(&mut self, offsets: Range<Offset>, deliveries: u16, is_rejected: bool) {

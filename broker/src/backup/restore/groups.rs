@@ -285,7 +285,7 @@ async fn commit(
             }
             Err(failure) if is_transient(&failure) => {
                 failures += 1;
-                tokio::time::sleep(pause(failures)).await;
+                tokio::time::sleep(pause(failures, broker.id)).await;
             }
             Err(failure) => return Err(failure),
         }

@@ -130,6 +130,6 @@ async fn send(
             Err(failure) if is_transient(&failure) => failures += 1,
             outcome => return outcome,
         }
-        tokio::time::sleep(pause(failures)).await;
+        tokio::time::sleep(pause(failures, broker.id)).await;
     }
 }

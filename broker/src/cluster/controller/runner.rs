@@ -20,6 +20,7 @@ use tidemark_controller::{
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     messages::{HeartbeatResponse, QuorumMessageRequest, VoterId},
+    quantity::millis,
 };
 use tokio::{
     sync::{oneshot, watch},
@@ -544,8 +545,4 @@ impl Runner {
 fn post(peers: &Peers, config: &RunnerConfig, (from, to): (VoterId, VoterId), message: Bytes) {
     let request = QuorumMessageRequest { cluster_id: config.cluster_id.clone(), from, to };
     peers.post(to.node, &request, message);
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

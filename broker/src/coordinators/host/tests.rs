@@ -12,13 +12,12 @@ use tidemark_protocol::{
 
 use self::bench::{Bench, ID, ME, rot};
 use super::{
-    RELOAD_PAUSE_MAX_MS, State, Ticket,
+    RELOAD_PAUSE_MAX, State, Ticket,
     parked::{PARKED_MAX, PARKED_MAX_MS},
 };
 use crate::process::tasks::Shutdown;
 
 const BOTH: &[u32] = &[1, 2];
-const RELOAD_PAUSE_MAX: Duration = Duration::from_millis(RELOAD_PAUSE_MAX_MS);
 
 #[test]
 fn a_request_before_the_log_is_read_says_which_partition_it_waits_for() {

@@ -102,10 +102,10 @@ async fn elect_unclean(
             elections::elect(broker, &pending, Rule::Unclean { to: request.to }, wait).await?;
         outcomes.extend(pending.iter().copied().zip(elected));
         pending.retain(|id| outcomes[id].as_ref().is_err_and(|it| it.code == ErrorCode::NotReady));
-        if pending.is_empty() || Instant::now() + pause(attempt) >= deadline {
+        if pending.is_empty() || Instant::now() + pause(attempt, broker.id) >= deadline {
             break;
         }
-        sleep(pause(attempt)).await;
+        sleep(pause(attempt, broker.id)).await;
     }
     let image = broker.image();
     let outcome = |id: TopicPartition| {

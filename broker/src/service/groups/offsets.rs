@@ -183,7 +183,7 @@ async fn ask_coordinator(
         match found {
             Err(failure) if is_worth_another_try(failure.code) => {
                 failures += 1;
-                tokio::time::sleep(pause(failures)).await;
+                tokio::time::sleep(pause(failures, broker.id)).await;
             }
             found => return found,
         }

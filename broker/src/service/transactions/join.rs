@@ -55,7 +55,7 @@ pub(crate) async fn join(
             return Err(failure);
         }
         failures += 1;
-        let again = Instant::now() + pause(failures);
+        let again = Instant::now() + pause(failures, broker.id);
         if again >= deadline {
             let message = format!(
                 "{partition}: the coordinator of {transactional_id:?} did not respond: {}",

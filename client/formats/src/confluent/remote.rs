@@ -16,7 +16,11 @@ use reqwest::{
     redirect::Policy,
 };
 use serde::{Deserialize, de::DeserializeOwned};
-use tidemark_protocol::subject::{context_of, split};
+use tidemark_protocol::{
+    backoff::Schedule,
+    batch::crc32c,
+    subject::{context_of, split},
+};
 
 use super::{ACCEPTS_UNKNOWN_HEADER, CONTENT_TYPE, ConfigBody, SchemaBody};
 
@@ -24,9 +28,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 const SUBJECTS_IN_FLIGHT: usize = 8;
 const PAGE_SUBJECTS: usize = 5_000;
-/// Attempts of a request that is throttled or fails on the server. The pause doubles each time.
+/// Attempts of a request that is throttled or fails on the server.
 const ATTEMPTS: u32 = 6;
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const RETRY: Schedule = Schedule::doubling(Duration::from_millis(250), Duration::from_secs(4));
 /// About the headers of a request and its response.
 const HEADER_BYTES: u64 = 500;
 
@@ -234,7 +238,7 @@ impl Remote {
             {
                 break (status, body);
             }
-            tokio::time::sleep(FIRST_PAUSE * (1 << (attempt - 1))).await;
+            tokio::time::sleep(RETRY.pause(attempt, crc32c(url.path().as_bytes()).into())).await;
         };
         match status {
             StatusCode::OK => serde_json::from_slice(&body).map_err(|error| {

@@ -12,16 +12,14 @@ use std::{
     time::Duration,
 };
 
-use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, TopicPartition};
+use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, TopicPartition, backoff::Schedule};
 use tokio::time::{Instant, sleep};
 
 use super::Worker;
-use crate::{cluster::Cluster, error::RequestError};
+use crate::{cluster::Cluster, error::RequestError, tasks::Backoff};
 
-/// After this much silence the metadata is refreshed.
-const REFRESH_AFTER: Duration = Duration::from_secs(1);
-/// Longest pause before the metadata is refreshed again; pauses double.
-const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// After how much silence the metadata is refreshed, and refreshed again.
+const REFRESHES: Schedule = Schedule::doubling(Duration::from_secs(1), Duration::from_secs(30));
 /// How long a deposed leader may still take to report that itself.
 const FINAL_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -44,9 +42,9 @@ impl LeaderWatch {
 
     /// Returns when the session is silent and another broker leads one of its partitions.
     pub(super) async fn leaders_moved(self) -> RequestError {
-        let mut pause = REFRESH_AFTER;
+        let mut backoff = Backoff::new(REFRESHES);
         loop {
-            self.silence(&mut pause).await;
+            self.silence(&mut backoff).await;
             self.refresh().await;
             if !self.has_moved() {
                 continue;
@@ -61,14 +59,13 @@ impl LeaderWatch {
 
     /// Returns when the session was silent for the whole pause. Every sign of life starts the pause
     /// anew.
-    async fn silence(&self, pause: &mut Duration) {
+    async fn silence(&self, backoff: &mut Backoff) {
         loop {
-            sleep(*pause).await;
+            sleep(backoff.after_failure()).await;
             if !self.had_activity.swap(false, Ordering::Relaxed) {
-                *pause = (*pause * 2).min(REFRESH_PAUSE_MAX);
                 return;
             }
-            *pause = REFRESH_AFTER;
+            backoff.reset();
         }
     }
 

@@ -6,14 +6,14 @@
 
 use std::{collections::BTreeSet, convert::Infallible, future::pending, sync::Arc, time::Duration};
 
+use tidemark_protocol::backoff::Schedule;
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{Event, Reading, SessionId, Worker};
-use crate::{cluster::Cluster, consumer::source::Source};
+use crate::{cluster::Cluster, consumer::source::Source, tasks::Backoff};
 
-/// The first pause between two checks, and the longest; pauses double.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The pauses between two checks.
+const CHECKS: Schedule = Schedule::doubling(Duration::from_secs(1), Duration::from_secs(10));
 
 /// Watches one session.
 pub(super) struct RackWatch {
@@ -54,10 +54,9 @@ impl RackWatch {
     async fn await_change(&self) {
         let topics: BTreeSet<_> = self.readings.iter().map(|(topic, _)| topic.clone()).collect();
         let topics = Vec::from_iter(topics);
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(CHECKS);
         loop {
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff.after_failure()).await;
             // If no broker answers, the next round asks again.
             let Ok(metadata) = self.cluster.refresh(&topics, self.cluster.deadline()).await else {
                 continue;

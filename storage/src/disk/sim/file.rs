@@ -53,7 +53,7 @@ impl SimFile {
             state.image.write(self.handle.inode, range.start, bytes);
         } else if was_running && !bytes.is_empty() {
             // The process is killed during the copy, which may run in any order.
-            let cut = usize::try_from(state.rng.below(bytes.len() as u64)).expect("below a usize");
+            let cut = state.rng.index(bytes.len());
             let (at, part) = if state.rng.below(2) == 0 {
                 (range.start, &bytes[..cut])
             } else {

@@ -13,8 +13,10 @@ use std::{
     sync::Arc,
 };
 
+use tidemark_protocol::random::Random;
+
 use self::damage::Damage;
-use super::{FaultCounts, Rng};
+use super::FaultCounts;
 use crate::disk::{DirEntry, DiskError, Operation, PAGE_BYTES, Result};
 
 pub(super) type InodeId = u64;
@@ -450,7 +452,7 @@ impl Image {
 
     /// Simulates a write-back error. Every dirty page counts as clean afterwards. Its new content
     /// may or may not be on the medium; if it is not, it may or may not still be in the cache.
-    pub(super) fn fail_sync(&mut self, inode: InodeId, rng: &mut Rng) {
+    pub(super) fn fail_sync(&mut self, inode: InodeId, rng: &mut Random) {
         for page in self.file_mut(inode).pages.iter_mut().filter(|page| page.dirty) {
             page.dirty = false;
             match rng.below(3) {
@@ -477,7 +479,7 @@ impl Image {
 /// Loss of power.
 impl Image {
     /// Decides for every unsynced page and name whether it is kept. Then both images are the same.
-    pub(super) fn lose_power(&mut self, rng: &mut Rng, fault_counts: &mut FaultCounts) {
+    pub(super) fn lose_power(&mut self, rng: &mut Random, fault_counts: &mut FaultCounts) {
         for change in std::mem::take(&mut self.unsynced_names) {
             if rng.below(2) == 0 {
                 self.apply(&change, true);
@@ -495,7 +497,7 @@ impl Image {
 }
 
 impl FileImage {
-    fn lose_power(&mut self, rng: &mut Rng, zero: &PageContent, fault_counts: &mut FaultCounts) {
+    fn lose_power(&mut self, rng: &mut Random, zero: &PageContent, fault_counts: &mut FaultCounts) {
         let keeps_len = self.durable_len == self.len || rng.below(2) == 0;
         if !keeps_len {
             self.len = self.durable_len;
@@ -531,7 +533,7 @@ impl FileImage {
 }
 
 /// A page whose sectors are each old, new, or garbage where the two differ.
-fn torn(old: &PageContent, new: &PageContent, rng: &mut Rng) -> PageContent {
+fn torn(old: &PageContent, new: &PageContent, rng: &mut Random) -> PageContent {
     let mut page = [0; PAGE];
     for start in (0..PAGE).step_by(SECTOR) {
         let fate = rng.below(3);
@@ -540,7 +542,7 @@ fn torn(old: &PageContent, new: &PageContent, rng: &mut Rng) -> PageContent {
                 0 => old[at],
                 1 => new[at],
                 _ if old[at] == new[at] => new[at],
-                _ => rng.next().to_le_bytes()[0],
+                _ => rng.next_u64().to_le_bytes()[0],
             };
         }
     }

@@ -5,6 +5,7 @@ mod documents;
 mod features;
 mod layers;
 mod mutants;
+mod single;
 mod source;
 mod test_layout;
 mod vocabulary;

@@ -6,14 +6,13 @@
 use std::collections::BTreeMap;
 
 use raft::{INVALID_ID, ProgressState, RawNode, SnapshotStatus, StateRole};
-use tidemark_protocol::NodeId;
+use tidemark_protocol::{NodeId, random::Random};
 use tidemark_storage::Disk;
 
 use super::RaftQuorum;
 use crate::quorum::{
     Action,
     config::{QuorumConfig, Ticks},
-    random::Random,
     store::Store,
     transfer::Progress,
     wire,
@@ -72,7 +71,7 @@ impl Elections {
 
     fn draw(&mut self) {
         let spread = self.ticks.election_max - self.ticks.election_min;
-        self.timeout_ticks = self.ticks.election_min + self.random.below(spread);
+        self.timeout_ticks = self.ticks.election_min + self.random.index(spread);
     }
 
     /// Stands for election at the next tick.

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
-use tidemark_protocol::{DirectoryId, TopicId, messages::VoterId};
+use tidemark_protocol::{DirectoryId, TopicId, messages::VoterId, random::Random};
 use tidemark_storage::testing::SimDisk;
 
 use super::{DiskState, RaftQuorum};
@@ -15,7 +15,6 @@ use crate::{
     quorum::{
         ProposeError, Quorum, QuorumAction, QuorumConfig, QuorumEvent, entry,
         membership::raft_id,
-        random::Random,
         wire::{self, Ack, Part},
     },
     record::{MetadataRecord, PartitionChange},
@@ -143,26 +142,26 @@ fn plain(index: u64, term: u64) -> Entry {
 
 /// A number near the expected value, or an extreme one.
 fn number(random: &mut Random, near: u64) -> u64 {
-    match random.below(8) {
+    match random.index(8) {
         0 => 0,
         1 => u64::MAX,
         2 => u64::MAX / 2,
         3 => u64::from(u32::MAX),
-        _ => near.saturating_add(random.below(6) as u64).saturating_sub(3),
+        _ => near.saturating_add(random.below(6)).saturating_sub(3),
     }
 }
 
 fn nonsense(random: &mut Random, node: &Node) -> Vec<Bytes> {
     let (term, last, to) = (node.term(), node.last(), raft_id(&voter(1)));
     // Terms only increase: after too many extreme ones nothing else could be tested.
-    let term = if random.below(4) == 0 { number(random, term) } else { term };
-    match random.below(12) {
+    let term = if random.index(4) == 0 { number(random, term) } else { term };
+    match random.index(12) {
         0 => {
             let part = Part {
                 end: number(random, last),
                 total_bytes: number(random, 10),
                 at: number(random, 0),
-                bytes: vec![7; random.below(12)],
+                bytes: vec![7; random.index(12)],
             };
             return vec![wire::encode_part(to, term, part)];
         }
@@ -184,19 +183,19 @@ fn nonsense(random: &mut Random, node: &Node) -> Vec<Bytes> {
         MessageType::MsgTimeoutNow,
     ];
     let mut message = Message::default();
-    message.set_msg_type(kinds[random.below(kinds.len())]);
+    message.set_msg_type(kinds[random.index(kinds.len())]);
     (message.to, message.term) = (to, term);
     message.index = number(random, last);
     message.log_term = number(random, term);
     message.commit = number(random, last);
     message.commit_term = number(random, term);
-    message.reject = random.below(2) == 0;
+    message.reject = random.index(2) == 0;
     message.reject_hint = number(random, last);
-    if random.below(4) == 0 {
+    if random.index(4) == 0 {
         message.context = Bytes::from_static(b"CampaignTransfer");
     }
     let first = message.index.wrapping_add(1);
-    let terms: Vec<u64> = (0..random.below(4)).map(|_| number(random, term)).collect();
+    let terms: Vec<u64> = (0..random.index(4)).map(|_| number(random, term)).collect();
     let entries = terms.iter().zip(0_u64..).map(|(term, place)| {
         let mut entry = Entry::default();
         (entry.index, entry.term) = (first.wrapping_add(place), *term);
@@ -220,7 +219,7 @@ fn invalid_messages_do_not_cause_a_panic() {
         }
         for _ in 0..200 {
             for message in nonsense(&mut random, &node) {
-                let from = u32::try_from(2 + random.below(3)).unwrap();
+                let from = u32::try_from(2 + random.index(3)).unwrap();
                 node.receive(from, message);
                 if node.quorum.has_lost_entries() || node.quorum.has_diverged() {
                     // It would ignore all further messages.
@@ -228,7 +227,7 @@ fn invalid_messages_do_not_cause_a_panic() {
                         (DiskState::Working, false);
                 }
             }
-            match random.below(10) {
+            match random.index(10) {
                 0 => node.step(QuorumEvent::Tick),
                 1 => drop(node.quorum.propose(&[])),
                 _ => {}
