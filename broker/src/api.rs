@@ -1,11 +1,8 @@
 //! HTTP on the data port: the schema registry, and the gateway for the HTTP and gRPC API.
 //!
-//! [`connection`] serves a socket. Each request passes [`origins`] and [`gate`], and then goes to
-//! [`confluent`] or to the gateway. [`budget`] accounts for its body and its response.
+//! Each request passes [`origins`] and [`gate`], and then goes to [`confluent`] or to the gateway.
 
-mod budget;
 mod confluent;
-pub(crate) mod connection;
 mod gate;
 mod origins;
 
@@ -18,19 +15,31 @@ use axum::{
     body::Body,
     http::{HeaderValue, Request, Response, StatusCode, header},
 };
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use tidemark_api::{ApiError, Gateway, Host, Reservation, is_api_path, is_grpc, is_health_check};
 use tidemark_protocol::{ErrorCode, Failure};
 use tokio::sync::Semaphore;
 
-use self::{budget::Upload, connection::Peer, gate::HostRules};
-use crate::broker::Broker;
+use self::gate::HostRules;
+use crate::{
+    access::{Caller, ConnectionSlot},
+    broker::Broker,
+    connection::Closed,
+    http_server::{
+        CHALLENGE, Peer,
+        budget::{Ledger, Upload},
+        connection::{self, Handler, Socket, Timeouts, Version},
+    },
+    process::tasks::Shutdown,
+};
 
+/// It is longer than the idle timeouts of load balancers, so that they close a connection first.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request waits while the pool is exhausted, before it is refused.
 const MEMORY_WAIT: Duration = Duration::from_secs(5);
 /// Requests that collect a list of the registry at the same time.
 const LISTS_MAX: usize = 4;
-const CHALLENGE: &str = "Basic realm=\"tidemark\", charset=\"UTF-8\"";
 
 /// What the HTTP connections of a broker share.
 #[derive(Debug)]
@@ -38,12 +47,25 @@ pub(crate) struct Api {
     broker: Arc<Broker>,
     /// Where the gateway reaches this broker.
     address: String,
-    /// Made on first use.
+    /// It is created on first use.
     gateway: OnceLock<Gateway>,
     /// The names of this node that anonymous requests may use.
     hosts: Vec<String>,
     host_rules: HostRules,
     lists: Semaphore,
+}
+
+/// The API as one connection uses it.
+struct Routes(Arc<Api>, ConnectionSlot);
+
+impl Handler for Routes {
+    fn handle<'a>(
+        &'a self,
+        peer: &'a Arc<Peer>,
+        request: Request<Body>,
+    ) -> BoxFuture<'a, Response<Body>> {
+        self.0.respond(peer, &self.1, request).boxed()
+    }
 }
 
 /// Which of the APIs a request is for. Each has its own form of errors.
@@ -87,13 +109,34 @@ impl Api {
         Self { broker, address, gateway, hosts, host_rules, lists }
     }
 
-    async fn serve(&self, peer: &Peer, request: Request<Body>) -> Response<Body> {
+    /// Serves a connection until it ends. `None`: `close` has ended it.
+    pub(crate) async fn serve(
+        self: &Arc<Self>,
+        (socket, version): (Socket, Version),
+        caller: Caller,
+        (close, slot): (Shutdown, ConnectionSlot),
+    ) -> Option<Closed> {
+        let (broker, is_encrypted) = (&self.broker, matches!(socket, Socket::Right(_)));
+        let ledger = Ledger::new(broker.memory.api.clone());
+        let peer = Peer { caller, is_encrypted, version, close, ledger };
+        let (send, idle) = (broker.config.send_timeout, broker.config.idle_timeout);
+        let timeouts = Timeouts { header: HEADER_TIMEOUT, send, idle, close: CLOSE_TIMEOUT };
+        let routes = Arc::new(Routes(Arc::clone(self), slot));
+        connection::serve(socket, peer, routes, timeouts, &broker.tasks).await
+    }
+
+    async fn respond(
+        &self,
+        peer: &Peer,
+        slot: &ConnectionSlot,
+        request: Request<Body>,
+    ) -> Response<Body> {
         let kind = Kind::of(&request);
         let origin = origins::check(&self.broker.config.added.api_origins, &request);
         let mut response = match &origin {
             Err(failure) => kind.refuse(failure.clone()),
             Ok(Some(_)) if origins::is_preflight(&request) => origins::preflight(request.headers()),
-            Ok(_) => Box::pin(self.dispatch(peer, kind, request))
+            Ok(_) => Box::pin(self.dispatch(peer, slot, kind, request))
                 .await
                 .unwrap_or_else(|it| kind.refuse(it)),
         };
@@ -102,8 +145,8 @@ impl Api {
         // A response depends on its user, and holds other users' text.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        if status == StatusCode::UNAUTHORIZED && peer.is_private(&self.broker) {
-            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(CHALLENGE));
+        if status == StatusCode::UNAUTHORIZED && self.is_private(peer) {
+            headers.insert(header::WWW_AUTHENTICATE, CHALLENGE);
         }
         let outcome = match headers.get("grpc-status").map(HeaderValue::as_bytes) {
             // DEADLINE_EXCEEDED, INTERNAL, UNAVAILABLE and DATA_LOSS.
@@ -114,12 +157,13 @@ impl Api {
             _ => "ok",
         };
         self.broker.metrics.api().responded(kind.name(), outcome);
-        response.map(|body| peer.ledger.account(body))
+        response
     }
 
     async fn dispatch(
         &self,
         peer: &Peer,
+        slot: &ConnectionSlot,
         kind: Kind,
         request: Request<Body>,
     ) -> Result<Response<Body>, Failure> {
@@ -129,7 +173,7 @@ impl Api {
         let login = if is_probe {
             self.anonymous(peer)
         } else {
-            self.authenticate(peer, &parts, kind.name()).await?
+            self.authenticate(peer, slot, &parts, kind.name()).await?
         };
         let pool = &self.broker.memory.api;
         if pool.is_exhausted()
@@ -167,7 +211,7 @@ impl Api {
 struct GatewayHost(Arc<Broker>);
 
 impl Host for GatewayHost {
-    /// Leaves a quarter of the pool to requests, which streams could otherwise keep out for good.
+    /// Leaves a quarter of the pool to requests, so that streams cannot starve them.
     fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let pool = &self.0.memory.api;
         let fits = pool.used_bytes().saturating_add(bytes) <= pool.capacity_bytes() / 4 * 3;

@@ -28,6 +28,7 @@ mod elections;
 mod first_release;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod http_server;
 mod inventory;
 mod kafka;
 mod lag;

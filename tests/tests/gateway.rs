@@ -62,6 +62,11 @@ fn every_protocol_applies_the_same_acls() -> Result<()> {
 }
 
 #[test]
+fn a_new_host_acl_separates_the_addresses_of_its_users_only() -> Result<()> {
+    run(&["hosts"])
+}
+
+#[test]
 fn oversized_and_recursive_input_is_refused_in_bounded_memory() -> Result<()> {
     run(&["limits"])
 }

@@ -12,7 +12,7 @@ use tidemark_protocol::messages::{
 
 use self::effective::{ANY, Verdict};
 use crate::{
-    failure::{Answer, Failure, answer},
+    failure::{Failure, Outcome, respond},
     paging::Page,
     session::Session,
 };
@@ -38,10 +38,10 @@ impl ListQuery {
         is_enforced: bool,
         rows: impl Iterator<Item = T>,
         names: impl Fn(&T) -> String,
-    ) -> Answer {
+    ) -> Outcome {
         let text = self.search.to_lowercase();
         let rows = rows.filter(|row| names(row).to_lowercase().contains(&text));
-        answer(&Listed { is_enforced, page: Page::of(rows, self.skip, ROWS_PER_PAGE) })
+        respond(&Listed { is_enforced, page: Page::of(rows, self.skip, ROWS_PER_PAGE) })
     }
 }
 
@@ -71,7 +71,7 @@ struct Principal<'a> {
 }
 
 /// The users, and all other principals that ACLs name.
-pub(crate) async fn users(session: Session, Query(query): Query<ListQuery>) -> Answer {
+pub(crate) async fn users(session: Session, Query(query): Query<ListQuery>) -> Outcome {
     let access = describe(&session, query.user.as_deref()).await?;
     let mut principals = BTreeMap::new();
     for UserDescription { name, verifiers } in &access.users {
@@ -114,7 +114,7 @@ impl From<Rule> for Acl {
     }
 }
 
-pub(crate) async fn acls(session: Session, Query(query): Query<ListQuery>) -> Answer {
+pub(crate) async fn acls(session: Session, Query(query): Query<ListQuery>) -> Outcome {
     let DescribeAccessResponse { enforced, mut rules, .. } =
         describe(&session, query.user.as_deref()).await?;
     if let Some(user) = query.user.as_deref().filter(|user| *user != ANY) {
@@ -139,7 +139,7 @@ struct Limited {
     quota: Quota,
 }
 
-pub(crate) async fn quotas(session: Session, Query(query): Query<ListQuery>) -> Answer {
+pub(crate) async fn quotas(session: Session, Query(query): Query<ListQuery>) -> Outcome {
     let DescribeAccessResponse { enforced, mut quotas, .. } =
         describe(&session, query.user.as_deref()).await?;
     if query.user.as_ref().is_some_and(|user| !user.is_empty()) {
@@ -167,7 +167,7 @@ struct Rights<'a> {
 }
 
 /// What each principal that the topic's ACLs name may do to it.
-pub(crate) async fn topic(session: Session, Query(query): Query<TopicQuery>) -> Answer {
+pub(crate) async fn topic(session: Session, Query(query): Query<TopicQuery>) -> Outcome {
     let TopicQuery { topic, skip } = query;
     let access = describe(&session, None).await?;
     let decides = |rule: &&Rule| effective::decides_topic(rule, &topic);
@@ -188,7 +188,7 @@ pub(crate) async fn topic(session: Session, Query(query): Query<TopicQuery>) -> 
         own.extend(rules.iter().filter(|rule| effective::is_inherited(rule, name)));
         *operations = effective::verdicts(&own);
     }
-    answer(&Listed { is_enforced: access.enforced, page })
+    respond(&Listed { is_enforced: access.enforced, page })
 }
 
 /// Whether the principal is a certificate's subject or alternative name.

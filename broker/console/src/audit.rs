@@ -10,7 +10,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    failure::{Answer, Failure, answer},
+    failure::{Failure, Outcome, respond},
     paging::Page,
     session::Session,
 };
@@ -48,7 +48,7 @@ struct Found {
     gaps: Vec<String>,
 }
 
-pub(crate) async fn search(session: Session, Query(search): Query<Search>) -> Answer {
+pub(crate) async fn search(session: Session, Query(search): Query<Search>) -> Outcome {
     session.require_login_or_read("Audit events")?;
     #[expect(clippy::disallowed_methods, reason = "the console is never simulated")]
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -69,7 +69,7 @@ pub(crate) async fn search(session: Session, Query(search): Query<Search>) -> An
     let result = admin.search_audit(&query).await?;
     // Another node's clock may be ahead of this one.
     let newest_ms = result.events.last().map_or(now_ms, |newest| newest.time_ms.max(now_ms));
-    answer(&Found {
+    respond(&Found {
         since_ms: query.since_ms,
         until_ms: query.until_ms.unwrap_or(newest_ms.saturating_add(1)),
         matches: result.events.len() as u64 + result.omitted,

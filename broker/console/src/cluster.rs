@@ -5,7 +5,7 @@ use serde::Serialize;
 use tidemark_client::{Admin, Health, protocol::messages::BrokerMetadata};
 
 use crate::{
-    failure::{Answer, answer},
+    failure::{Outcome, respond},
     session::Session,
 };
 
@@ -40,7 +40,7 @@ struct Broker {
     disk_total_bytes: Option<u64>,
 }
 
-pub(crate) async fn show(session: Session) -> Answer {
+pub(crate) async fn show(session: Session) -> Outcome {
     let admin = session.admin().await?;
     let may_describe = session.may_describe_cluster();
     let (metadata, health) = if may_describe {
@@ -54,9 +54,9 @@ pub(crate) async fn show(session: Session) -> Answer {
     let brokers = metadata.brokers.iter();
     let admin = may_describe.then_some(&admin);
     let brokers = brokers.map(|broker| describe(admin, broker, metadata.controller_id));
-    answer(&Cluster {
+    respond(&Cluster {
         version: env!("CARGO_PKG_VERSION"),
-        // Any broker may have answered.
+        // Any broker may have responded.
         broker_id: session.console.shared.broker_id,
         address: session.console.address()?,
         access: session.console.access().name(),
@@ -77,12 +77,12 @@ async fn describe(
     broker: &BrokerMetadata,
     controller: Option<u32>,
 ) -> Broker {
-    // The row of a broker that does not answer has no disk.
+    // The row of a broker that does not respond has no disk.
     let dirs = match admin.filter(|_| !broker.fenced) {
         Some(admin) => admin.describe_disks(Some(broker.id)).await.ok(),
         None => None,
     };
-    let disk = dirs.as_ref().and_then(|answer| answer.dirs.first());
+    let disk = dirs.as_ref().and_then(|response| response.dirs.first());
     let host = &broker.host;
     let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
     Broker {

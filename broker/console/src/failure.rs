@@ -6,21 +6,22 @@ use axum::{
 };
 use serde::Serialize;
 use serde_json::json;
-use tidemark_client::{AdminError, ConnectError, ConsumeError, ErrorCode, ProduceError};
+use tidemark_api::SessionError;
+use tidemark_client::{AdminError, ConsumeError, ErrorCode, ProduceError};
 
 /// A response depends on its user, so neither a proxy nor the browser may keep it.
 const HEADERS: [(HeaderName, &str); 2] =
     [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
 
-/// An answer that the page shows as an error.
+/// A response that the page shows as an error.
 #[derive(Debug)]
 pub(crate) struct Failure {
     status: StatusCode,
     message: String,
 }
 
-/// A JSON answer.
-pub(crate) type Answer = Result<Response, Failure>;
+/// The JSON response of a handler, or its error.
+pub(crate) type Outcome = Result<Response, Failure>;
 
 impl Failure {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
@@ -65,8 +66,8 @@ impl IntoResponse for Failure {
     }
 }
 
-/// Turns a value into a JSON answer.
-pub(crate) fn answer(value: &impl Serialize) -> Answer {
+/// Turns a value into a JSON response.
+pub(crate) fn respond(value: &impl Serialize) -> Outcome {
     let body = serde_json::to_vec(value).map_err(|error| {
         Failure::new(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -87,9 +88,13 @@ impl From<AdminError> for Failure {
     }
 }
 
-impl From<ConnectError> for Failure {
-    fn from(error: ConnectError) -> Self {
-        Self::new(StatusCode::BAD_GATEWAY, error.to_string())
+impl From<SessionError> for Failure {
+    fn from(error: SessionError) -> Self {
+        let status = match error {
+            SessionError::Connect(_) => StatusCode::BAD_GATEWAY,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, error.to_string())
     }
 }
 

@@ -5,25 +5,24 @@ use std::{collections::BTreeMap, sync::Arc};
 use axum::extract::Query;
 use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
+use tidemark_api::describe::{state_name, topic_names};
 use tidemark_client::{
     Admin, AdminError,
     protocol::{
         TopicId, TopicPartition,
-        messages::{
-            GroupLag, GroupSeek, GroupState, MemberDescription, OffsetChange, RemovalReason,
-        },
+        messages::{GroupLag, GroupSeek, MemberDescription, OffsetChange, RemovalReason},
         queue::SHARE,
     },
 };
 
 use crate::{
-    failure::{Answer, answer},
+    failure::{Outcome, respond},
     session::Session,
 };
 
 /// Groups whose lag is looked up for the list. Further ones are listed without.
 const LAGS_MAX: usize = 1_000;
-/// Groups that are asked for at the same time.
+/// Groups whose lag is requested at the same time.
 const LAGS_IN_FLIGHT: usize = 32;
 
 #[derive(Serialize)]
@@ -67,7 +66,7 @@ impl Sum {
     }
 }
 
-pub(crate) async fn list(session: Session) -> Answer {
+pub(crate) async fn list(session: Session) -> Outcome {
     let admin = session.admin().await?;
     let list = admin.list_groups().await?;
     let is_complete = list.unavailable.is_empty() && list.unreachable.is_empty();
@@ -75,16 +74,16 @@ pub(crate) async fn list(session: Session) -> Answer {
         let lags = if at < LAGS_MAX { lags(&session, &group.group).await } else { None };
         Listed {
             name: group.group,
-            state: state(group.state),
+            state: state_name(group.state),
             members: group.members,
             lag: lags.map(|lags| Sum::of(&lags)),
         }
     });
     let groups = stream::iter(listed).buffered(LAGS_IN_FLIGHT).collect().await;
-    answer(&List { groups, is_complete })
+    respond(&List { groups, is_complete })
 }
 
-/// `None`: the coordinator does not answer.
+/// `None`: the coordinator does not respond.
 async fn lags(session: &Session, group: &str) -> Option<Vec<GroupLag>> {
     // An `Admin` remembers the coordinator of one group only.
     session.admin().await.ok()?.group_lag(group).await.ok()
@@ -107,7 +106,7 @@ struct Reader {
 }
 
 /// The groups that have committed offsets of a topic, or whose members read it.
-pub(crate) async fn readers(session: Session, Query(query): Query<Name>) -> Answer {
+pub(crate) async fn readers(session: Session, Query(query): Query<Name>) -> Outcome {
     let admin = session.admin().await?;
     let topics = admin.metadata(Some(vec![query.name])).await?.topics;
     let id = topics.first().map(|topic| topic.id);
@@ -118,20 +117,10 @@ pub(crate) async fn readers(session: Session, Query(query): Query<Name>) -> Answ
         let mut lags = lags(&session, &group.group).await?;
         lags.retain(|lag| Some(lag.partition.topic_id) == id);
         let lag = (!lags.is_empty()).then(|| Sum::of(&lags))?;
-        Some(Reader { name: group.group, state: state(group.state), lag })
+        Some(Reader { name: group.group, state: state_name(group.state), lag })
     });
     let groups = stream::iter(asked).buffered(LAGS_IN_FLIGHT).filter_map(std::future::ready);
-    answer(&Readers { groups: groups.collect().await, is_complete })
-}
-
-pub(crate) fn state(state: GroupState) -> &'static str {
-    match state {
-        GroupState::Empty => "empty",
-        GroupState::Stable => "stable",
-        GroupState::Reconciling
-        | GroupState::PreparingRebalance
-        | GroupState::CompletingRebalance => "rebalancing",
-    }
+    respond(&Readers { groups: groups.collect().await, is_complete })
 }
 
 #[derive(Deserialize)]
@@ -202,7 +191,7 @@ struct Change {
     after: Option<u64>,
 }
 
-pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer {
+pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Outcome {
     let admin = session.admin().await?;
     let group = admin.describe_group(&query.name).await?;
     let lags = admin.group_lag(&query.name).await?;
@@ -225,9 +214,9 @@ pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer 
     let mut partitions: Vec<_> = lags.iter().map(|lag| partition(lag, &names)).collect();
     partitions
         .sort_by(|left, right| (&left.topic, left.partition).cmp(&(&right.topic, right.partition)));
-    answer(&Described {
+    respond(&Described {
         name: group.group,
-        state: state(group.state),
+        state: state_name(group.state),
         coordinator: group.coordinator,
         is_share_group: !group.is_classic && group.protocol.as_deref() == Some(SHARE),
         members: group.members.into_iter().map(member).collect(),
@@ -274,10 +263,7 @@ impl Names {
         admin: &Admin,
         partitions: impl Iterator<Item = TopicPartition>,
     ) -> Result<Self, AdminError> {
-        let mut ids: Vec<_> = partitions.map(|partition| partition.topic_id).collect();
-        ids.sort_unstable();
-        ids.dedup();
-        Ok(Self(admin.topic_names(ids).await?))
+        Ok(Self(topic_names(admin, partitions.collect()).await?))
     }
 
     pub(crate) fn get(&self, partition: TopicPartition) -> String {

@@ -8,7 +8,7 @@ use tidemark_protocol::messages::TrafficSample;
 use tokio::time::Instant;
 
 use crate::{
-    failure::{Answer, Failure, answer},
+    failure::{Failure, Outcome, respond},
     samples::{Chart, POINTS_MAX, Samples, latest_at, millis, point_ages},
     session::Session,
 };
@@ -24,7 +24,7 @@ pub struct Totals {
     /// Bytes of records sent to consumers.
     pub bytes_out: u64,
     pub records_out: u64,
-    /// Produce requests that were answered, and the microseconds that all of them took together.
+    /// Produce requests that were completed, and the microseconds that all of them took together.
     pub produces: u64,
     pub produces_us: u64,
 }
@@ -122,13 +122,13 @@ fn merge(Samples { brokers, mut notes }: Samples) -> (Vec<Option<Point>>, Vec<St
     (point_ages(ages).map(point).collect(), notes)
 }
 
-pub(crate) async fn show(session: Session) -> Answer {
+pub(crate) async fn show(session: Session) -> Outcome {
     if !session.may_describe_cluster() {
         let message = "traffic is shown only to users with the ACL `describe cluster`";
         return Err(Failure::new(StatusCode::FORBIDDEN, message));
     }
     let (points, notes) = merge(Samples::collect(&session, None).await);
-    answer(&Chart::new(points, notes))
+    respond(&Chart::new(points, notes))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use tidemark_protocol::messages::{LagSample, Operation, ResourceKind};
 use tokio::time::Instant;
 
 use crate::{
-    failure::{Answer, answer},
+    failure::{Outcome, respond},
     groups::Name,
     samples::{Chart, POINTS_MAX, Samples, latest_at, millis, point_ages},
     session::Session,
@@ -70,7 +70,7 @@ fn merge(Samples { brokers, .. }: &Samples) -> Vec<Option<u64>> {
 
 /// A curve adds up all topics of its group, also those that the user may not describe. So it needs the
 /// right that shows the same numbers in `/metrics`, besides that to the group.
-pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer {
+pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Outcome {
     let is_allowed = session.may_describe_cluster()
         && session.may(Operation::Describe, ResourceKind::Group, &query.name);
     let samples = if is_allowed {
@@ -79,7 +79,7 @@ pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer 
         Samples::default()
     };
     let points = Some(merge(&samples)).filter(|points| !points.is_empty());
-    answer(&Chart::new(points, samples.notes))
+    respond(&Chart::new(points, samples.notes))
 }
 
 #[cfg(test)]

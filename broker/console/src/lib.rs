@@ -11,7 +11,6 @@
 mod access;
 mod assets;
 mod audit;
-mod clients;
 mod cluster;
 mod failure;
 mod groups;
@@ -31,28 +30,30 @@ mod write;
 use std::{
     fmt,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use axum::{
-    Router,
-    http::StatusCode,
-    middleware,
+    Router, middleware,
     response::Response,
     routing::{get, post},
 };
-use tidemark_client::{Client, ClientConfig, Security};
+use tidemark_api::Sessions;
+pub use tidemark_api::is_own_host;
+use tidemark_client::ClientConfig;
 use tidemark_formats::schemas::Schemas;
-use tidemark_protocol::messages::{ActForRequest, AuditActor, DescribeHistoryResponse};
+use tidemark_protocol::messages::DescribeHistoryResponse;
 use tokio::sync::Semaphore;
 
-use self::{clients::Clients, failure::Failure, history::History, lags::Lags};
-pub use self::{guard::is_own_host, history::Totals, session::User};
+use self::{failure::Failure, history::History, lags::Lags};
+pub use self::{history::Totals, session::User};
 
-/// Longest wait for the cluster's answer to one request of the page.
+/// Longest wait for the cluster's response to one request of the page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pages that read records or format schemas at the same time. More wait: a search reads much.
+/// The console has a client for each user and address, so that the audit log can name both.
+const SESSIONS_MAX: usize = 64;
+/// Pages that read records or format schemas at the same time. Others wait, because a search is expensive.
 const READERS_MAX: usize = 4;
 /// The cache of parsed schemas.
 const SCHEMAS_BYTES_MAX: usize = 4 << 20;
@@ -95,8 +96,7 @@ struct Shared {
     broker_id: u32,
     /// Where the broker listens, once it does.
     broker: Box<dyn Fn() -> Option<String> + Send + Sync>,
-    security_dir: Option<PathBuf>,
-    clients: Mutex<Clients>,
+    sessions: Sessions,
     readers: Arc<Semaphore>,
     schemas: Arc<Schemas>,
     history: Mutex<History>,
@@ -138,8 +138,7 @@ impl Console {
             access,
             broker_id,
             broker: Box::new(broker),
-            security_dir,
-            clients: Mutex::default(),
+            sessions: Sessions::new(SESSIONS_MAX, client_config, security_dir),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             schemas: Schemas::new(SCHEMAS_BYTES_MAX),
             history: Mutex::default(),
@@ -204,11 +203,11 @@ impl Console {
         (self.shared.access > Access::Off).then(assets::page)
     }
 
-    /// Takes the broker's counters for the curves. Call it every [`Self::record_interval`], also while no page is open.
+    /// Takes the broker's counters for the charts. Call it every [`Self::record_interval`], also while no page is open.
     /// It also closes connections that no page has needed for a while.
     pub fn record(&self, totals: Totals) {
         self.shared.history.lock().unwrap_or_else(PoisonError::into_inner).record(totals);
-        self.clients().drop_idle();
+        self.shared.sessions.drop_idle();
     }
 
     /// Takes the unread records of the groups that this broker coordinates, each time that [`Self::record`] is called.
@@ -242,30 +241,13 @@ impl Console {
     fn address(&self) -> Result<String, Failure> {
         (self.shared.broker)().ok_or_else(Failure::starting)
     }
+}
 
-    fn clients(&self) -> MutexGuard<'_, Clients> {
-        self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// A new client that acts for `principal`, or else with the console's own rights.
-    async fn connect(
-        &self,
-        principal: Option<&ActForRequest>,
-        actor: Option<&AuditActor>,
-    ) -> Result<Client, Failure> {
-        let config = ClientConfig {
-            client_id: "tidemark-console".to_owned(),
-            connect_timeout: REQUEST_TIMEOUT,
-            request_timeout: REQUEST_TIMEOUT,
-            ..ClientConfig::new(self.address()?)
-        };
-        let security = match &self.shared.security_dir {
-            // Read each time: the file may have been replaced.
-            Some(dir) => Security::administrator(dir).map_err(|error| {
-                Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
-            })?,
-            None => Security::default(),
-        };
-        Ok(Client::connect_gateway(config, security, principal.cloned(), actor.cloned()).await?)
+fn client_config(address: &str) -> ClientConfig {
+    ClientConfig {
+        client_id: "tidemark-console".to_owned(),
+        connect_timeout: REQUEST_TIMEOUT,
+        request_timeout: REQUEST_TIMEOUT,
+        ..ClientConfig::new(address)
     }
 }

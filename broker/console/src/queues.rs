@@ -11,7 +11,7 @@ use tidemark_client::{
 };
 
 use crate::{
-    failure::{Answer, Failure, answer},
+    failure::{Failure, Outcome, respond},
     groups::{Name, Names},
     session::Session,
     write::parse,
@@ -33,7 +33,7 @@ struct Row {
     stall: Option<QueueStall>,
 }
 
-pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer {
+pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Outcome {
     let admin = session.admin().await?;
     let described = admin.describe_queue(&query.name).await?.partitions;
     let names = Names::of(&admin, described.iter().map(|one| one.partition)).await?;
@@ -48,7 +48,7 @@ pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer 
     partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
     let mut settings = admin.queue_settings(&query.name).await.unwrap_or_default().given;
     let dead_letter_topic = settings.remove(setting::DEAD_LETTER_TOPIC).filter(|it| !it.is_empty());
-    answer(&Described { partitions, dead_letter_topic })
+    respond(&Described { partitions, dead_letter_topic })
 }
 
 #[derive(Deserialize)]
@@ -63,7 +63,7 @@ struct Redriven {
     missing: u64,
 }
 
-pub(crate) async fn redrive(session: Session, body: Bytes) -> Answer {
+pub(crate) async fn redrive(session: Session, body: Bytes) -> Outcome {
     let (request, mut what): (Request, _) = (parse(&body)?, Redrive::default());
     what.dry_run = request.dry_run;
     let admin = session.admin().await?;
@@ -73,5 +73,5 @@ pub(crate) async fn redrive(session: Session, body: Bytes) -> Answer {
             RedriveError::Consume(error) => error.into(),
             _ => Failure::bad_request(error.to_string()),
         })?;
-    answer(&Redriven { requeued: done.requeued, missing: done.missing })
+    respond(&Redriven { requeued: done.requeued, missing: done.missing })
 }

@@ -4,7 +4,6 @@
 //! page starts, so the server keeps no state between requests. A search scans backwards for a
 //! limited time, returns its matches so far, and resumes on the next request.
 
-mod backwards;
 mod decode;
 mod range;
 mod view;
@@ -13,23 +12,24 @@ use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
 use axum::{extract::Query, http::StatusCode};
 use serde::{Deserialize, Serialize};
-use tidemark_client::{Admin, OffsetSpec, protocol::PartitionIndex};
+use tidemark_api::describe;
+use tidemark_client::{Admin, ConsumedRecord, OffsetSpec, protocol::PartitionIndex};
+use tidemark_formats::newest::Newest;
 use tokio::{sync::SemaphorePermit, time::Instant};
 
 pub(crate) use self::range::read_one;
 use self::{
-    backwards::Backwards,
     decode::Decoding,
     range::read,
     view::{Filter, RecordView},
 };
 use crate::{
-    failure::{Answer, Failure, answer},
+    failure::{Failure, Outcome, respond},
     session::Session,
     text::Extent,
 };
 
-/// Most records in one answer.
+/// Most records in one response.
 const RECORDS_MAX: usize = 500;
 /// Longest time that one request reads for.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
@@ -94,7 +94,7 @@ struct List {
     reached_ms: Option<i64>,
 }
 
-pub(crate) async fn list(session: Session, Query(query): Query<ListQuery>) -> Answer {
+pub(crate) async fn list(session: Session, Query(query): Query<ListQuery>) -> Outcome {
     let _permit = permit(&session).await?;
     let until = Instant::now() + READ_TIME_MAX;
     let client = session.client().await?;
@@ -116,33 +116,34 @@ pub(crate) async fn list(session: Session, Query(query): Query<ListQuery>) -> An
     let extent = if query.whole { IN_DOWNLOAD } else { IN_LIST };
     let mut filter = Filter::new(&query.search, &query.field);
     let limit = query.limit.unwrap_or(50).clamp(1, RECORDS_MAX);
-    let mut backwards = Backwards::new(&starts, &ends, limit, filter.is_some());
+    let ranges = ends.iter().filter_map(|(at, end)| Some((*at, *starts.get(at)?..*end)));
+    let mut newest = Newest::page(ranges.collect(), limit, filter.is_some());
     let mut decoding = Decoding::new(&session, &client);
-    while let Some(windows) = backwards.wanted() {
+    let (mut scanned, mut reached_ms) = (0, None::<i64>);
+    while let Some(windows) = newest.wanted() {
         if Instant::now() >= until {
             break;
         }
         let read = read(&client, &query.topic, &windows, &mut decoding, |record| {
+            let ConsumedRecord { partition, offset, timestamp_ms, .. } = record.record;
+            scanned += 1;
+            reached_ms = Some(reached_ms.map_or(timestamp_ms, |ms| ms.min(timestamp_ms)));
             let is_match = filter.as_mut().is_none_or(|filter| filter.matches(&record));
-            backwards.take(&record.record, is_match.then(|| RecordView::new(&record, extent)));
+            let view = is_match.then(|| RecordView::new(&record, extent));
+            newest.add(&partition, offset, timestamp_ms, view.map(|it| (it.shown_bytes(), it)));
         });
         read.await?;
-        backwards.loaded(&windows);
+        newest.loaded(&windows);
     }
-    answer(&List {
-        cursor: write_cursor(&backwards.cursor()),
-        is_end: backwards.is_end(),
-        scanned: backwards.scanned,
-        reached_ms: backwards.reached_ms,
-        records: backwards.into_records(),
-    })
+    let (cursor, is_end) = (write_cursor(&newest.cursor()), newest.is_end());
+    respond(&List { records: newest.into_items(), cursor, is_end, scanned, reached_ms })
 }
 
 #[derive(Deserialize)]
 pub(crate) struct FollowQuery {
     topic: String,
     partition: Option<PartitionIndex>,
-    /// Where the last answer ended; empty: at the end of the topic.
+    /// Where the last response ended; empty: at the end of the topic.
     #[serde(default)]
     cursor: String,
     #[serde(default)]
@@ -152,17 +153,17 @@ pub(crate) struct FollowQuery {
 }
 
 #[derive(Serialize)]
-struct News {
+struct NewRecords {
     /// In order of time.
     records: Vec<RecordView>,
     cursor: String,
-    /// Records that came too quickly to be read by people, and were left out.
+    /// Records that were left out, because they arrived faster than a person can read.
     skipped: u64,
 }
 
 /// New records since the last request. Of a busy topic it reads the newest only, so that a page costs the broker the
 /// same whatever is written.
-pub(crate) async fn follow(session: Session, Query(query): Query<FollowQuery>) -> Answer {
+pub(crate) async fn follow(session: Session, Query(query): Query<FollowQuery>) -> Outcome {
     let _permit = permit(&session).await?;
     let client = session.client().await?;
     let admin = client.admin();
@@ -187,22 +188,22 @@ pub(crate) async fn follow(session: Session, Query(query): Query<FollowQuery>) -
         }
     });
     read.await?;
-    records.sort_by_key(RecordView::place);
-    answer(&News { records, cursor: write_cursor(&ends), skipped })
+    records.sort_by_key(RecordView::sort_key);
+    respond(&NewRecords { records, cursor: write_cursor(&ends), skipped })
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct RecordQuery {
     topic: String,
     partition: PartitionIndex,
     offset: u64,
 }
 
-pub(crate) async fn show(session: Session, Query(place): Query<Place>) -> Answer {
+pub(crate) async fn show(session: Session, Query(query): Query<RecordQuery>) -> Outcome {
     let _permit = permit(&session).await?;
     let client = session.client().await?;
-    let record = read_one(&client, &place.topic, place.partition, place.offset).await?;
-    answer(&RecordView::new(&Decoding::new(&session, &client).decode(record).await, ALONE))
+    let record = read_one(&client, &query.topic, query.partition, query.offset).await?;
+    respond(&RecordView::new(&Decoding::new(&session, &client).decode(record).await, ALONE))
 }
 
 async fn permit(session: &Session) -> Result<SemaphorePermit<'_>, Failure> {
@@ -237,8 +238,8 @@ async fn offsets(
     partitions: &[PartitionIndex],
     spec: OffsetSpec,
 ) -> Result<Cursor, Failure> {
-    let questions: Vec<_> = partitions.iter().map(|partition| (topic, *partition, spec)).collect();
-    let found = admin.list_offsets(&questions).await?.into_iter().zip(partitions);
+    let named: Vec<_> = partitions.iter().map(|partition| (topic, *partition)).collect();
+    let found = describe::offsets(admin, &named, spec).await?.into_iter().zip(partitions);
     found.map(|(found, partition)| Ok((*partition, found?.offset))).collect()
 }
 

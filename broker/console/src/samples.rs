@@ -17,7 +17,7 @@ pub(crate) const POINTS_MAX: usize = 360;
 /// How long a sample stands for its broker. More than an interval, since samples can be late.
 const HOLD_MS: u64 = INTERVAL_MS * 3 / 2;
 /// How long a chart waits for a broker.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The samples of the brokers that responded.
 #[derive(Debug, Default)]
@@ -47,8 +47,8 @@ impl Samples {
     /// Asks all brokers, with the user's ACLs. The caller has authorized the user for the serving
     /// broker's samples, which come from memory and so are available even without a cluster.
     pub(crate) async fn collect(session: &Session, group: Option<&str>) -> Self {
-        let responses = match timeout(PATIENCE, session.admin()).await {
-            Ok(Ok(admin)) => admin.with_timeout(PATIENCE).describe_history(group).await.ok(),
+        let responses = match timeout(TIMEOUT, session.admin()).await {
+            Ok(Ok(admin)) => admin.with_timeout(TIMEOUT).describe_history(group).await.ok(),
             Ok(Err(_)) | Err(_) => None,
         };
         let console = &session.console;

@@ -20,7 +20,7 @@ use tidemark_protocol::{
 
 use self::rows::Row;
 use crate::{
-    failure::{Answer, Failure, answer},
+    failure::{Failure, Outcome, respond},
     groups::Name,
     paging::Page,
     session::Session,
@@ -47,13 +47,13 @@ struct Listed {
     is_deleted: bool,
 }
 
-pub(crate) async fn subject(session: Session, Query(Name { name }): Query<Name>) -> Answer {
+pub(crate) async fn subject(session: Session, Query(Name { name }): Query<Name>) -> Outcome {
     let admin = session.admin().await?;
     let versions = admin.schema_versions(VersionFilter::Subject(name.clone())).await?;
     let settings = admin.registry(RegistryCall::Settings { scope: name.clone() }).await?;
     let brief =
         |it: SchemaVersion| Listed { version: it.version, id: it.id, is_deleted: it.is_deleted };
-    answer(&Subject {
+    respond(&Subject {
         topic: subject::topic_of(&name),
         compatibility: settings.effective.compatibility.map(Compatibility::name),
         is_compatibility_inherited: settings.own.compatibility.is_none(),
@@ -90,7 +90,7 @@ struct Reference {
     version: u32,
 }
 
-pub(crate) async fn version(session: Session, Query(query): Query<VersionQuery>) -> Answer {
+pub(crate) async fn version(session: Session, Query(query): Query<VersionQuery>) -> Outcome {
     let VersionQuery { name, version, skip } = query;
     let admin = session.admin().await?;
     let StoredSchema { id, guid, definition, .. } = stored(&admin, &name, version).await?;
@@ -101,7 +101,7 @@ pub(crate) async fn version(session: Session, Query(query): Query<VersionQuery>)
         subject: subject::qualified(&id.context, &it.subject),
         version: it.version,
     });
-    answer(&Shown {
+    respond(&Shown {
         version,
         id: id.id,
         guid: format_guid(&guid),
@@ -122,11 +122,11 @@ pub(crate) struct DiffQuery {
     skip: usize,
 }
 
-pub(crate) async fn difference(session: Session, Query(query): Query<DiffQuery>) -> Answer {
+pub(crate) async fn difference(session: Session, Query(query): Query<DiffQuery>) -> Outcome {
     let admin = session.admin().await?;
     let old = stored(&admin, &query.name, query.from).await?.definition;
     let new = stored(&admin, &query.name, query.to).await?.definition;
-    answer(&compute(&session, move || rows::of_difference(&old, &new, query.skip)).await?)
+    respond(&compute(&session, move || rows::of_difference(&old, &new, query.skip)).await?)
 }
 
 /// The schema of a version, which may be soft-deleted.

@@ -6,6 +6,7 @@ use axum::{
     extract::FromRequestParts,
     http::{StatusCode, request::Parts},
 };
+use tidemark_api::describe::author;
 use tidemark_client::{Admin, Client};
 use tidemark_protocol::messages::{ActForRequest, AuditActor, Operation, ResourceKind};
 
@@ -13,8 +14,6 @@ use crate::{Access, Console, failure::Failure};
 
 /// The cluster's name in ACLs.
 pub(crate) const CLUSTER: &str = "kafka-cluster";
-/// Longest part of a user's name in a group's history of offset changes, which takes 249 bytes.
-const AUTHOR_BYTES_MAX: usize = 200;
 
 type Authorizer = dyn Fn(Operation, ResourceKind, &str) -> bool + Send + Sync;
 
@@ -43,7 +42,7 @@ impl fmt::Debug for User {
     }
 }
 
-/// The console as the sender of one request may use it. Handlers get their client only from here.
+/// The console with the permissions of one request's sender. Handlers get their client only from here.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) console: Console,
@@ -67,9 +66,9 @@ impl FromRequestParts<Console> for Session {
 
 impl Session {
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
-        let principal = self.user.as_ref().map(|user| &user.principal);
-        let slot = self.console.clients().slot(principal, self.actor.as_ref());
-        slot.get_or_try_init(|| self.console.connect(principal, self.actor.as_ref())).await.cloned()
+        let (sessions, address) = (&self.console.shared.sessions, self.console.address()?);
+        let principal = self.user.as_ref().map(|user| user.principal.clone());
+        Ok(sessions.client(&address, principal, self.actor.clone()).await?)
     }
 
     pub(crate) async fn admin(&self) -> Result<Admin, Failure> {
@@ -82,18 +81,15 @@ impl Session {
 
     /// Who made a change, for a group's history.
     pub(crate) fn author(&self) -> String {
-        self.user_name().map_or_else(
-            || "console".to_owned(),
-            |name| format!("{} (console)", &name[..name.floor_char_boundary(AUTHOR_BYTES_MAX)]),
-        )
+        self.user_name().map_or_else(|| "console".to_owned(), |name| author(name, "console"))
     }
 
-    /// Asking first also keeps a page that polls from filling the brokers' logs with refusals.
+    /// Checking first also keeps a page that polls from filling the brokers' logs with denials.
     pub(crate) fn may(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
         self.user.as_ref().is_none_or(|user| (user.authorizer)(operation, kind, name))
     }
 
-    /// Keeps `what` from anonymous visitors of a console that only gives an overview.
+    /// Hides `what` from anonymous users of a console that only gives an overview.
     pub(crate) fn require_login_or_read(&self, what: &str) -> Result<(), Failure> {
         if self.user.is_some() || self.console.access() >= Access::Read {
             return Ok(());
@@ -105,7 +101,7 @@ impl Session {
         Err(Failure::new(StatusCode::FORBIDDEN, message))
     }
 
-    /// The right that `/metrics` needs, too.
+    /// `/metrics` needs the same permission.
     pub(crate) fn may_describe_cluster(&self) -> bool {
         self.may(Operation::Describe, ResourceKind::Cluster, CLUSTER)
     }

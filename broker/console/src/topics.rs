@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 
 use axum::extract::Query;
 use serde::{Deserialize, Serialize};
+use tidemark_api::describe::{self, known_offsets, offsets};
 use tidemark_client::{
-    Admin, AdminError, OffsetSpec,
+    Admin, OffsetSpec,
     protocol::{
         is_internal_topic,
-        messages::{ListedOffset, Operation, ResourceKind, SettingValue, TopicMetadata},
+        messages::{Operation, ResourceKind, SettingValue, TopicMetadata},
     },
 };
 
 use crate::{
-    failure::{Answer, Failure, answer},
+    failure::{Failure, Outcome, respond},
     session::Session,
 };
 
-/// Most topics in one request for figures, and most partitions that they may have together.
+/// Most topics in one request for statistics, and most partitions that they may have together.
 const FIGURES_TOPICS_MAX: usize = 100;
 const FIGURES_PARTITIONS_MAX: usize = 5_000;
 
@@ -35,16 +36,16 @@ struct Listed<'a> {
     without_leader: usize,
 }
 
-pub(crate) async fn list(session: Session) -> Answer {
+pub(crate) async fn list(session: Session) -> Outcome {
     let admin = session.admin().await?;
     let metadata = admin.metadata(None).await?;
     let mut sizes: BTreeMap<String, u64> = BTreeMap::new();
     let has_sizes = session.may_describe_cluster();
-    let answers = if has_sizes { admin.describe_all_log_dirs().await.ok() } else { None };
-    for (_broker, answer) in answers.into_iter().flatten() {
-        // The sizes lack the replicas of brokers that do not answer; the list is useful anyway.
-        let Ok(answer) = answer else { continue };
-        for topic in answer.dirs.into_iter().flat_map(|dir| dir.topics) {
+    let responses = if has_sizes { admin.describe_all_log_dirs().await.ok() } else { None };
+    for (_broker, response) in responses.into_iter().flatten() {
+        // The sizes lack the replicas of brokers that do not respond; the list is useful anyway.
+        let Ok(response) = response else { continue };
+        for topic in response.dirs.into_iter().flat_map(|dir| dir.topics) {
             *sizes.entry(topic.name).or_default() += topic.size_bytes;
         }
     }
@@ -62,10 +63,10 @@ pub(crate) async fn list(session: Session) -> Answer {
         is_internal: is_internal_topic(&topic.name),
         without_leader: topic.partitions.iter().filter(|one| one.leader.is_none()).count(),
     });
-    answer(&listed.collect::<Vec<_>>())
+    respond(&listed.collect::<Vec<_>>())
 }
 
-/// What topics have that do not set it: the metadata has only what differs.
+/// The default retention. The metadata contains only the settings that differ from their defaults.
 async fn retention_default(admin: &Admin, sample: Option<&TopicMetadata>) -> Option<String> {
     let described = admin.describe_topic(&sample?.name).await.ok()?;
     let mut settings = described.settings.into_iter();
@@ -86,15 +87,15 @@ pub(crate) struct Names {
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Figures {
-    /// Offsets between start and end: at most so many records.
+    /// The number of offsets between start and end, an upper bound on the records.
     pub(crate) records: u64,
     /// The sum of all ends: it grows with every record.
     pub(crate) written: u64,
-    /// Of the newest record.
+    /// The timestamp of the newest record.
     newest_ms: Option<i64>,
 }
 
-pub(crate) async fn figures(session: Session, Query(names): Query<Names>) -> Answer {
+pub(crate) async fn figures(session: Session, Query(names): Query<Names>) -> Outcome {
     let names = names.topics.split(',').filter(|name| !name.is_empty()).map(str::to_owned);
     let names: Vec<_> = names.take(FIGURES_TOPICS_MAX + 1).collect();
     if names.len() > FIGURES_TOPICS_MAX {
@@ -103,17 +104,17 @@ pub(crate) async fn figures(session: Session, Query(names): Query<Names>) -> Ans
     let admin = session.admin().await?;
     let topics = admin.metadata(Some(names)).await?.topics;
     let mut figures: BTreeMap<&str, Figures> = BTreeMap::new();
-    let mut questions = Vec::new();
+    let mut partitions = Vec::new();
     for topic in &topics {
-        if questions.len() + topic.partitions.len() <= FIGURES_PARTITIONS_MAX {
+        if partitions.len() + topic.partitions.len() <= FIGURES_PARTITIONS_MAX {
             figures.insert(&topic.name, Figures::default());
-            questions.extend((0..).zip(&topic.partitions).map(|(at, _)| (topic.name.as_str(), at)));
+            partitions.extend(describe::partitions(topic));
         }
     }
-    let starts = offsets(&admin, &questions, OffsetSpec::Earliest).await?;
-    let ends = offsets(&admin, &questions, OffsetSpec::Latest).await?;
-    let newest = offsets(&admin, &questions, OffsetSpec::MaxTimestamp).await?;
-    for (at, (name, _)) in questions.iter().enumerate() {
+    let starts = offsets(&admin, &partitions, OffsetSpec::Earliest).await?;
+    let ends = offsets(&admin, &partitions, OffsetSpec::Latest).await?;
+    let newest = offsets(&admin, &partitions, OffsetSpec::MaxTimestamp).await?;
+    for (at, (name, _)) in partitions.iter().enumerate() {
         let Some(figures) = figures.get_mut(name) else { continue };
         // A partition without a leader counts as empty.
         let (Ok(start), Ok(end)) = (&starts[at], &ends[at]) else { continue };
@@ -122,17 +123,7 @@ pub(crate) async fn figures(session: Session, Query(names): Query<Names>) -> Ans
         let newest = newest[at].as_ref().ok().map(|found| found.timestamp_ms);
         figures.newest_ms = figures.newest_ms.max(newest.filter(|ms| *ms >= 0));
     }
-    answer(&figures)
-}
-
-/// The same offset of many partitions.
-async fn offsets(
-    admin: &Admin,
-    partitions: &[(&str, u32)],
-    spec: OffsetSpec,
-) -> Result<Vec<Result<ListedOffset, AdminError>>, AdminError> {
-    let questions: Vec<_> = partitions.iter().map(|(name, at)| (*name, *at, spec)).collect();
-    admin.list_offsets(&questions).await
+    respond(&figures)
 }
 
 #[derive(Deserialize)]
@@ -145,7 +136,7 @@ struct Described {
     name: String,
     id: String,
     partitions: Vec<Partition>,
-    /// Those that differ from their defaults first.
+    /// Settings that differ from their defaults come first.
     settings: Vec<SettingValue>,
 }
 
@@ -158,23 +149,21 @@ struct Partition {
     end: Option<u64>,
 }
 
-pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Answer {
+pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Outcome {
     let admin = session.admin().await?;
     let described = admin.describe_topic(&query.name).await?;
     let mut settings = described.settings;
     settings.sort_by_key(|setting| setting.value == setting.default);
+    let starts = known_offsets(&admin, &described.topic, OffsetSpec::Earliest).await?;
+    let ends = known_offsets(&admin, &described.topic, OffsetSpec::Latest).await?;
     let TopicMetadata { name, id, partitions, .. } = described.topic;
-    let numbered: Vec<_> = (0..).zip(&partitions).map(|(at, _)| (name.as_str(), at)).collect();
-    let starts = offsets(&admin, &numbered, OffsetSpec::Earliest).await?;
-    let ends = offsets(&admin, &numbered, OffsetSpec::Latest).await?;
-    let offset = |found: Result<ListedOffset, AdminError>| found.ok().map(|found| found.offset);
     let partitions = partitions.into_iter().zip(starts.into_iter().zip(ends));
     let partitions = partitions.map(|(partition, (start, end))| Partition {
         leader: partition.leader,
         replicas: partition.replicas,
         isr: partition.isr,
-        start: offset(start),
-        end: offset(end),
+        start,
+        end,
     });
-    answer(&Described { partitions: partitions.collect(), id: id.to_string(), name, settings })
+    respond(&Described { partitions: partitions.collect(), id: id.to_string(), name, settings })
 }

@@ -3,13 +3,14 @@
 use axum::body::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tidemark_api::describe;
 use tidemark_client::{
     Admin, Client, OffsetSpec, ProducerConfig, ProducerRecord, RecordHeader,
     protocol::{Offset, PartitionIndex, TopicPartition},
 };
 
 use crate::{
-    failure::{Answer, Failure, answer},
+    failure::{Failure, Outcome, respond},
     groups::Names,
     records::read_one,
     session::Session,
@@ -42,7 +43,7 @@ struct NewRecord {
     headers: Vec<(String, Option<String>)>,
 }
 
-/// Where a record is that is sent again as it was, byte for byte.
+/// The location of a record that is sent again, byte for byte.
 #[derive(Deserialize)]
 struct Original {
     topic: String,
@@ -56,7 +57,7 @@ struct Written {
     offset: Option<Offset>,
 }
 
-pub(crate) async fn records(session: Session, body: Bytes) -> Answer {
+pub(crate) async fn records(session: Session, body: Bytes) -> Outcome {
     let write: Write = parse(&body)?;
     if write.records.len() + write.copies.len() > RECORDS_MAX {
         return Err(Failure::bad_request(format!("at most {RECORDS_MAX} records at once")));
@@ -89,7 +90,7 @@ pub(crate) async fn records(session: Session, body: Bytes) -> Answer {
         let delivered = delivery?;
         written.push(Written { partition: delivered.partition, offset: delivered.offset });
     }
-    answer(&written)
+    respond(&written)
 }
 
 async fn copy(
@@ -115,7 +116,7 @@ struct SeekTo {
     group: String,
     topics: Vec<String>,
     to: Target,
-    /// Answer with what would change, and change nothing.
+    /// Respond with what would change, and change nothing.
     dry_run: bool,
 }
 
@@ -127,7 +128,7 @@ enum Target {
     TimestampMs(i64),
 }
 
-pub(crate) async fn seek(session: Session, body: Bytes) -> Answer {
+pub(crate) async fn seek(session: Session, body: Bytes) -> Outcome {
     let seek: SeekTo = parse(&body)?;
     let admin = session.admin().await?;
     let spec = match seek.to {
@@ -138,7 +139,7 @@ pub(crate) async fn seek(session: Session, body: Bytes) -> Answer {
     let offsets = offsets(&admin, seek.topics, spec).await?;
     let done = admin.seek_group(&seek.group, &session.author(), offsets, seek.dry_run).await?;
     let names = Names::of(&admin, done.changes.iter().map(|change| change.partition)).await?;
-    answer(&names.seek(done))
+    respond(&names.seek(done))
 }
 
 /// Where every partition of these topics is at `spec`.
@@ -150,12 +151,9 @@ async fn offsets(
     let topics = admin.metadata(Some(topics)).await?.topics;
     let mut offsets = Vec::new();
     for topic in &topics {
-        let partitions = 0..u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-        let questions: Vec<_> = partitions.map(|at| (topic.name.as_str(), at, spec)).collect();
-        for (found, (_, partition, _)) in
-            admin.list_offsets(&questions).await?.into_iter().zip(&questions)
-        {
-            let partition = TopicPartition { topic_id: topic.id, partition: *partition };
+        let listed = describe::offsets(admin, &describe::partitions(topic), spec).await?;
+        for (partition, found) in (0..).zip(listed) {
+            let partition = TopicPartition { topic_id: topic.id, partition };
             offsets.push((partition, found?.offset));
         }
     }
@@ -170,10 +168,10 @@ struct Undo {
     dry_run: bool,
 }
 
-pub(crate) async fn undo(session: Session, body: Bytes) -> Answer {
+pub(crate) async fn undo(session: Session, body: Bytes) -> Outcome {
     let undo: Undo = parse(&body)?;
     let admin = session.admin().await?;
     let done = admin.undo_seek(&undo.group, &session.author(), undo.id, undo.dry_run).await?;
     let names = Names::of(&admin, done.changes.iter().map(|change| change.partition)).await?;
-    answer(&names.seek(done))
+    respond(&names.seek(done))
 }

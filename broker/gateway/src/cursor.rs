@@ -17,14 +17,14 @@ const VERSION: u8 = 1;
 const TEXT_BYTES_MAX: usize = 256 << 10;
 
 /// A partition, by the name of its topic.
-pub(crate) type Place = (Arc<str>, PartitionIndex);
+pub(crate) type PartitionKey = (Arc<str>, PartitionIndex);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cursor {
     /// The ids tell a topic from a later one of the same name.
     pub(crate) topics: BTreeMap<Arc<str>, TopicId>,
     /// The next offset to read.
-    pub(crate) offsets: BTreeMap<Place, Offset>,
+    pub(crate) offsets: BTreeMap<PartitionKey, Offset>,
     /// Whether the reader has chosen its partitions. If not, it also reads those that are added.
     pub(crate) is_partial: bool,
     /// Empty: none.

@@ -15,6 +15,7 @@ use tonic::{Code, Status, metadata::MetadataValue};
 use crate::{
     http::json_response,
     messages::{ProduceResponse, RecordResult},
+    sessions::SessionError,
 };
 
 /// Clients refuse trailers of more than 8 KiB in all.
@@ -193,6 +194,15 @@ impl From<ConnectError> for ApiError {
         let code =
             matches!(error, ConnectError::LoginRefused { .. }).then_some(ErrorCode::NotAuthorized);
         Self::of_client(&error, code, true)
+    }
+}
+
+impl From<SessionError> for ApiError {
+    fn from(error: SessionError) -> Self {
+        match error {
+            SessionError::Certificate(why) => Self::new(ErrorCode::Internal, why),
+            SessionError::Connect(error) => error.into(),
+        }
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) use self::standard::descriptors;
 pub(crate) use self::standard::{PROTO, Standard};
 use crate::{
     ApiError, Call,
-    cursor::Place,
+    cursor::PartitionKey,
     messages::{
         self, CommitRequest, ConsumeRequest, Empty, FetchRequest, Header, Job, JobList, Partitions,
         ProduceRequest, ReceiveRequest, Record, RecordList, SubscribeRequest, TopicPartition,
@@ -211,8 +211,8 @@ async fn events(
                 let records = records.into_iter().map(Record::from).collect();
                 message.records = Some(RecordList { records, cursor });
             }
-            Event::Assigned(places) => message.assigned = Some(Partitions::of(&places, &cursor)),
-            Event::Revoking(places) => message.revoking = Some(Partitions::of(&places, &cursor)),
+            Event::Assigned(keys) => message.assigned = Some(Partitions::of(&keys, &cursor)),
+            Event::Revoking(keys) => message.revoking = Some(Partitions::of(&keys, &cursor)),
             Event::KeepAlive => {
                 message.keep_alive = Some(RecordList { records: Vec::new(), cursor });
             }
@@ -223,12 +223,12 @@ async fn events(
 }
 
 impl Partitions {
-    pub(crate) fn of(places: &[Place], cursor: &str) -> Self {
-        let named = |(topic, partition): &Place| TopicPartition {
+    pub(crate) fn of(keys: &[PartitionKey], cursor: &str) -> Self {
+        let named = |(topic, partition): &PartitionKey| TopicPartition {
             topic: topic.to_string(),
             partition: *partition,
         };
-        Self { partitions: places.iter().map(named).collect(), cursor: cursor.to_owned() }
+        Self { partitions: keys.iter().map(named).collect(), cursor: cursor.to_owned() }
     }
 }
 

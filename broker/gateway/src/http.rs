@@ -28,7 +28,7 @@ const SMALL_BYTES_MAX: usize = 256 << 10;
 type Outcome = Result<Response<Body>, ApiError>;
 
 pub(crate) async fn serve(call: Call, request: Request<Body>) -> Response<Body> {
-    Box::pin(route(call, request)).await.unwrap_or_else(ApiError::into_http)
+    route(call, request).await.unwrap_or_else(ApiError::into_http)
 }
 
 async fn route(call: Call, request: Request<Body>) -> Outcome {

@@ -4,12 +4,17 @@
 //! connects to the cluster as the caller, so that ACLs and quotas apply at each partition's leader. It
 //! keeps nothing between requests that another broker would need: the position of a reader is in its
 //! cursor. The broker that embeds it authenticates requests, and supplies [`Host`] and [`Caller`].
+//!
+//! The console shares the client cache, the host check and the lookups in `describe`.
 
 mod cursor;
+#[doc(hidden)]
+pub mod describe;
 mod error;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod grpc;
+mod hosts;
 mod http;
 mod manage;
 mod messages;
@@ -26,6 +31,7 @@ use axum::{
     http::{HeaderMap, Request, Response, header},
 };
 use futures_util::{FutureExt as _, future::BoxFuture};
+use tidemark_client::{Admin, ClientConfig};
 use tidemark_formats::schemas::Schemas;
 use tidemark_protocol::{
     Failure,
@@ -33,14 +39,26 @@ use tidemark_protocol::{
 };
 use tokio::sync::Semaphore;
 
-use self::sessions::{Session, Sessions};
-pub use self::{error::ApiError, http::read_body, target::Target};
+use self::sessions::Session;
+pub use self::{error::ApiError, hosts::is_own_host, http::read_body, target::Target};
+#[doc(hidden)]
+pub use self::{
+    hosts::unknown_host,
+    sessions::{SessionError, Sessions},
+};
 
 /// Largest body of an HTTP request, and largest gRPC message.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Requests whose records are encoded with a schema at the same time.
 const ENCODINGS_MAX: usize = 2;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+const SESSIONS_MAX: usize = 256;
+/// Long enough for a failover, and shorter than the timeouts of common proxies.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Bounds how long two brokers can disagree on a topic's partition count.
+const METADATA_MAX_AGE: Duration = Duration::from_secs(10);
+const REQUESTS_IN_FLIGHT: usize = 1024;
 
 /// Memory of the broker's budget, which is released when this is dropped.
 pub type Reservation = Box<dyn Any + Send + Sync>;
@@ -76,6 +94,8 @@ pub struct Gateway(Arc<Shared>);
 
 struct Shared {
     host: Box<dyn Host>,
+    /// The broker that new clients connect to.
+    address: String,
     sessions: Sessions,
     schemas: Arc<Schemas>,
     encodings: Semaphore,
@@ -106,7 +126,8 @@ impl Gateway {
     ) -> Self {
         let shared = Arc::new(Shared {
             host: Box::new(host),
-            sessions: Sessions::new(address, security_dir),
+            address,
+            sessions: Sessions::new(SESSIONS_MAX, client_config, security_dir),
             schemas: Schemas::new(schema_bytes),
             encodings: Semaphore::new(ENCODINGS_MAX),
             services: grpc::Standard::default(),
@@ -125,27 +146,55 @@ impl Gateway {
 
     /// Serves a request of gRPC, or one whose path [`is_api_path`].
     pub async fn serve(&self, caller: Arc<dyn Caller>, request: Request<Body>) -> Response<Body> {
-        let call = Call { shared: Arc::clone(&self.0), caller };
-        if is_grpc(request.headers()) {
-            grpc::serve(call, request).await
-        } else {
-            http::serve(call, request).await
-        }
+        Call { shared: Arc::clone(&self.0), caller }.serve(request).await
     }
 }
 
 impl Call {
+    /// An `async fn` is compiled in the crate that awaits it. The box keeps the gateway's code in this one.
+    #[inline(never)]
+    fn serve(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        if is_grpc(request.headers()) {
+            grpc::serve(self, request).boxed()
+        } else {
+            http::serve(self, request).boxed()
+        }
+    }
+
+    /// The session for records. It serves all addresses that have the same principal, so the audit log
+    /// gets no address from it.
     async fn session(&self) -> Result<Arc<Session>, ApiError> {
-        // All addresses of a user share it.
         let mut actor = self.caller.actor();
         if let Some(actor) = &mut actor {
             (actor.address, actor.protocol) = (None, "http".to_owned());
         }
-        self.shared.sessions.get(self.caller.principal(), actor).await
+        let key = (self.caller.principal().cloned(), actor);
+        Ok(self.shared.sessions.get(&self.shared.address, key).await?)
+    }
+
+    /// The client for administrative requests. They are audited and authorized with the caller's address.
+    async fn admin(&self) -> Result<Admin, ApiError> {
+        let (mut principal, actor) = (self.caller.principal().cloned(), self.caller.actor());
+        let address = actor.as_ref().and_then(|actor| actor.address.as_ref());
+        if let (Some(principal), Some(address)) = (&mut principal, address) {
+            principal.address.clone_from(address);
+        }
+        Ok(self.shared.sessions.get(&self.shared.address, (principal, actor)).await?.admin())
     }
 
     fn reserve(&self, bytes: usize) -> Result<Reservation, ApiError> {
         self.shared.host.reserve(bytes).ok_or_else(ApiError::out_of_memory)
+    }
+}
+
+fn client_config(address: &str) -> ClientConfig {
+    ClientConfig {
+        client_id: "tidemark-api".to_owned(),
+        connect_timeout: CONNECT_TIMEOUT,
+        request_timeout: REQUEST_TIMEOUT,
+        metadata_max_age: METADATA_MAX_AGE,
+        max_in_flight: REQUESTS_IN_FLIGHT,
+        ..ClientConfig::new(address)
     }
 }
 

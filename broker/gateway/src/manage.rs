@@ -1,15 +1,16 @@
 //! Topics and groups.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use tidemark_client::{Admin, AdminError, NewTopic, OffsetSpec, TopicChanges};
+use tidemark_client::{AdminError, NewTopic, OffsetSpec, TopicChanges};
 use tidemark_protocol::{
     ErrorCode, is_internal_topic,
-    messages::{GroupState, Operation, ResourceKind, TopicMetadata},
+    messages::{Operation, ResourceKind, TopicMetadata},
 };
 
 use crate::{
     ApiError, Call,
+    describe::{author, known_offsets, state_name, topic_names},
     messages::{
         AlterTopicRequest, CreateTopicRequest, Empty, Group, GroupList, GroupOffset, Member, Name,
         Partition, SeekGroupRequest, Topic, TopicList, TopicPartition,
@@ -19,15 +20,8 @@ use crate::{
 
 /// A description does not wait longer for the offsets of a partition without a leader.
 const OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest part of a user's name in a group's history of offset changes.
-const AUTHOR_BYTES_MAX: usize = 200;
 
 impl Call {
-    /// Its requests have the caller's address in the audit log.
-    pub(crate) async fn admin(&self) -> Result<Admin, ApiError> {
-        Ok(self.shared.sessions.get(self.caller.principal(), self.caller.actor()).await?.admin())
-    }
-
     pub(crate) async fn list_topics(self, Empty {}: Empty) -> Result<TopicList, ApiError> {
         let topics = self.admin().await?.list_topics().await?.into_iter();
         let topics = topics.filter(|topic| !is_internal_topic(&topic.name));
@@ -40,12 +34,8 @@ impl Call {
         let found = admin.newest_metadata(Some(vec![name.clone()])).await?.topics.pop();
         let found = found.ok_or_else(|| ApiError::unknown_topic(&name))?;
         let admin = admin.with_timeout(OFFSETS_TIMEOUT);
-        let offsets = async |spec| {
-            let questions: Vec<_> =
-                (0..).take(found.partitions.len()).map(|it| (name.clone(), it, spec)).collect();
-            let listed = admin.list_offsets(&questions).await.unwrap_or_default();
-            listed.into_iter().map(|it| Some(it.ok()?.offset)).collect::<Vec<_>>().into_iter()
-        };
+        let offsets =
+            async |spec| known_offsets(&admin, &found, spec).await.unwrap_or_default().into_iter();
         let (mut starts, mut ends) =
             tokio::join!(offsets(OffsetSpec::Earliest), offsets(OffsetSpec::Latest));
         let topic = summary(&found);
@@ -112,7 +102,7 @@ impl Call {
         let groups = listed.groups.into_iter();
         let groups = groups.map(|it| Group {
             name: it.group,
-            state: state_name(it.state),
+            state: state_name(it.state).to_owned(),
             member_count: it.members,
             ..Group::default()
         });
@@ -123,9 +113,8 @@ impl Call {
         let admin = self.admin().await?;
         let (group, lags) = (admin.describe_group(&name).await?, admin.group_lag(&name).await?);
         let assigned = group.members.iter().flat_map(|member| &member.assigned);
-        let ids: BTreeSet<_> =
-            assigned.chain(lags.iter().map(|it| &it.partition)).map(|it| it.topic_id).collect();
-        let names = admin.topic_names(ids).await?;
+        let partitions = assigned.chain(lags.iter().map(|it| &it.partition)).copied().collect();
+        let names = topic_names(&admin, partitions).await?;
         let named = |it: &tidemark_protocol::TopicPartition| {
             Some(TopicPartition {
                 topic: names.get(&it.topic_id)?.to_string(),
@@ -147,7 +136,7 @@ impl Call {
         let member_count = members.len().try_into().unwrap_or(u32::MAX);
         Ok(Group {
             name,
-            state: state_name(group.state),
+            state: state_name(group.state).to_owned(),
             member_count,
             members,
             offsets: offsets.collect(),
@@ -167,7 +156,7 @@ impl Call {
             .map(|((topic, it), next)| ((cursor.topics[topic], *it).into(), *next));
         let offsets: Vec<_> = offsets.collect();
         let user = self.caller.principal().map_or("", |principal| &principal.user);
-        let author = format!("{} (API)", &user[..user.floor_char_boundary(AUTHOR_BYTES_MAX)]);
+        let author = author(user, "API");
         admin
             .seek_group(&name, author.trim_start(), offsets, false)
             .await
@@ -197,13 +186,4 @@ fn summary(topic: &TopicMetadata) -> Topic {
         settings: topic.settings.clone(),
         partitions: Vec::new(),
     }
-}
-
-fn state_name(state: GroupState) -> String {
-    match state {
-        GroupState::Empty => "empty",
-        GroupState::Stable => "stable",
-        _ => "rebalancing",
-    }
-    .to_owned()
 }

@@ -20,8 +20,10 @@ use tidemark_protocol::{
 use tokio::sync::Semaphore;
 
 pub(super) use self::error::Error;
-use super::budget::Upload;
-use crate::service::{Guarded, registry};
+use crate::{
+    http_server::budget::Upload,
+    service::{Guarded, registry},
+};
 
 /// How long a request waits for the registry's coordinator. It covers a failover, since some clients do not
 /// retry.

@@ -2,56 +2,65 @@
 //! port, being local grants nothing.
 
 use std::{
+    collections::BTreeSet,
     future::pending,
     net::{IpAddr, Ipv4Addr},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
-use axum::http::{header, request::Parts, uri::Authority};
+use axum::http::{header, request::Parts};
 use futures_util::{FutureExt as _, future::BoxFuture};
-use tidemark_api::Reservation;
-use tidemark_console::is_own_host;
-use tidemark_controller::{Access, access::ANY};
+use tidemark_api::{Reservation, unknown_host};
+use tidemark_controller::{
+    Access,
+    access::{ANONYMOUS, ANY, canonical_principal},
+};
 use tidemark_protocol::{
     ErrorCode, Failure, TimestampMs,
     messages::{ActForRequest, AuditActor, Operation, ResourceKind},
 };
 
-use super::{
-    Api,
-    budget::Upload,
-    connection::{Peer, Version},
-};
+use super::Api;
 use crate::{
-    access::{AnonymousAccess, Caller, Identity},
-    login::{self, Login, Step},
+    access::{AnonymousAccess, Caller, ConnectionSlot, Identity},
+    http_server::{self, Peer, budget::Upload, connection::Version},
+    login::of_authorization,
     process::tasks::Shutdown,
     service::Guarded,
 };
 
-/// The broker, as the sender of a request may use it.
+/// The address in the principal of a client that serves all addresses of its user.
+const SHARED_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+
+/// The broker, restricted to the permissions of the sender of a request.
 pub(super) struct Authenticated {
     pub(super) broker: Guarded,
     /// When its token expires.
     until_ms: Option<TimestampMs>,
 }
 
-/// ACLs, and whether any of them names a host.
-type Examined = (Arc<Access>, bool);
+/// A version of the ACLs, and the principals of those ACLs that name a host.
+type Examined = (Arc<Access>, BTreeSet<String>);
 
+/// Finds the users whose permissions depend on their address. It scans the ACLs once per change.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HostRules(Arc<Mutex<Option<Examined>>>);
 
 impl HostRules {
-    fn exist(&self, access: &Arc<Access>) -> bool {
+    fn apply_to(&self, identity: &Identity, access: &Arc<Access>) -> bool {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.take_if(|(by, _)| !Arc::ptr_eq(by, access));
-        known
-            .get_or_insert_with(|| {
-                (Arc::clone(access), access.rules.iter().any(|it| it.host != ANY))
-            })
-            .1
+        known.take_if(|(examined, _)| !Arc::ptr_eq(examined, access));
+        let (_, principals) = known.get_or_insert_with(|| {
+            let mut principals = BTreeSet::new();
+            for rule in access.rules.iter().filter(|rule| rule.host != ANY) {
+                // An ACL applies to both spellings of a certificate's subject.
+                principals.insert(canonical_principal(&rule.user).into_owned());
+                principals.insert(rule.user);
+            }
+            (Arc::clone(access), principals)
+        });
+        principals.contains(ANY) || principals.contains(identity.name().unwrap_or(ANONYMOUS))
     }
 }
 
@@ -61,15 +70,23 @@ impl Api {
         Authenticated { broker: Guarded::new(Arc::clone(&self.broker), caller), until_ms: None }
     }
 
+    /// Whether the client may send a password, by the rule for SASL/PLAIN.
+    pub(super) fn is_private(&self, peer: &Peer) -> bool {
+        peer.is_encrypted
+            || peer.caller.peer_ip.to_canonical().is_loopback()
+            || self.broker.config.added.sasl_plain_without_tls
+    }
+
     pub(super) async fn authenticate(
         &self,
         peer: &Peer,
+        slot: &ConnectionSlot,
         request: &Parts,
         protocol: &'static str,
     ) -> Result<Authenticated, Failure> {
-        let (broker, client) = (&self.broker, (peer.caller.peer_ip, protocol));
+        let broker = &self.broker;
         let refuse = |message: &str| {
-            broker.audit_log.login_failed(None, client, "none", message);
+            peer.audit_missing_login(broker, protocol, message);
             Err(Failure::new(ErrorCode::NotAuthenticated, message))
         };
         broker.require_current()?;
@@ -77,23 +94,15 @@ impl Api {
         // Applications that come from another registry keep sending its credentials.
         let has_logins = access.enforced || !access.users.is_empty() || issuers.is_some();
         let authorization = request.headers.get(header::AUTHORIZATION).filter(|_| has_logins);
-        let (mut caller, mut until_ms) = (peer.caller.clone(), None);
-        if let Some(authorization) = authorization {
-            if !peer.is_private(broker) {
-                let message =
-                    "credentials are accepted only over TLS: use https:// at the same address";
-                return refuse(message);
-            }
-            let (sasl, message) = login::of_authorization(authorization.as_bytes());
-            let Step::End(end) = Login::with(sasl, issuers).next(&message, &access, "") else {
-                unreachable!("these mechanisms have one message");
-            };
-            let decided = Arc::clone(&broker.logins).decide(end, sasl, client).await;
-            let accepted = decided.map_err(|why| Failure::new(ErrorCode::NotAuthenticated, why))?;
-            (caller.identity, until_ms) = (accepted.identity, accepted.until_ms);
+        if authorization.is_some() && !self.is_private(peer) {
+            return refuse(
+                "credentials are accepted only over TLS: use https:// at the same address",
+            );
         }
+        let credentials = authorization.map(|header| of_authorization(header.as_bytes()));
+        let (caller, until_ms) = peer.authenticate(broker, credentials, protocol).await?;
         if caller.identity != Identity::Anonymous {
-            broker.mark_authenticated(&caller, &peer.slot);
+            broker.mark_authenticated(&caller, slot);
         } else if broker.anonymous_access() == AnonymousAccess::None {
             let message =
                 "authentication required: send a user's password or a token over https://";
@@ -107,14 +116,9 @@ impl Api {
     /// Refuses a name that another site could make resolve to this broker (DNS rebinding). Its pages would
     /// not get a user's credentials, and no browser speaks HTTP/2 without TLS.
     fn check_host(&self, peer: &Peer, request: &Parts) -> Result<(), Failure> {
-        let named = request.headers.get(header::HOST).map(|host| host.to_str().unwrap_or("."));
-        let Some(host) = request.uri.authority().map(Authority::as_str).or(named) else {
-            return Ok(());
-        };
-        if (peer.version == Version::Http2 && !peer.is_encrypted) || is_own_host(host, &self.hosts)
-        {
-            return Ok(());
-        }
+        let is_checked = peer.version == Version::Http1 || peer.is_encrypted;
+        let unknown = unknown_host(request.uri.authority(), &request.headers, &self.hosts);
+        let Some(host) = unknown.filter(|_| is_checked) else { return Ok(()) };
         let message = format!(
             "unknown host name {host:?}, rejected to prevent DNS rebinding: add it to the broker's setting \
              `api_hosts`, or authenticate"
@@ -122,7 +126,10 @@ impl Api {
         Err(Failure::new(ErrorCode::NotAuthorized, message))
     }
 
-    /// Callers of one user share the gateway's connections, unless an ACL could tell their addresses apart.
+    /// Callers of one user share the gateway's client, unless an ACL for that user names a host.
+    ///
+    /// Each request decides this anew, so a shared client gets no more requests once such an ACL exists,
+    /// and [`GatewayCaller`] ends its streams. The gateway's own checks always use the real address.
     pub(super) fn caller(
         &self,
         peer: &Peer,
@@ -130,17 +137,13 @@ impl Api {
         upload: Upload,
     ) -> Arc<dyn tidemark_api::Caller> {
         let (broker, caller) = (&login.broker, login.broker.caller());
-        let by_host = self.host_rules.exist(broker.image().access());
-        let address = if by_host { caller.peer_ip } else { IpAddr::V4(Ipv4Addr::UNSPECIFIED) };
-        let principal = match &caller.identity {
-            _ if broker.tls.is_none() => None,
-            Identity::Administrator | Identity::Node(_) => None,
-            Identity::Anonymous => Some(ActForRequest::anonymous(address)),
-            Identity::User(name, _) => Some(ActForRequest::user(&**name, address)),
-            Identity::External(name) => Some(ActForRequest::external(&**name, address)),
-        };
-        let (leave, host_rules) = (peer.leave.clone(), self.host_rules.clone());
-        Arc::new(GatewayCaller { login, principal, upload, leave, host_rules, by_host })
+        let by_host = self.host_rules.apply_to(&caller.identity, broker.image().access());
+        let address = if by_host { caller.peer_ip } else { SHARED_ADDRESS };
+        let principal =
+            http_server::principal(&caller.identity, address).filter(|_| broker.tls.is_some());
+        let is_shared = principal.is_some() && !by_host;
+        let (close, host_rules) = (peer.close.clone(), self.host_rules.clone());
+        Arc::new(GatewayCaller { login, principal, upload, close, host_rules, is_shared })
     }
 }
 
@@ -148,10 +151,10 @@ struct GatewayCaller {
     login: Authenticated,
     principal: Option<ActForRequest>,
     upload: Upload,
-    leave: Shutdown,
+    close: Shutdown,
     host_rules: HostRules,
-    /// Whether `principal` has the caller's address.
-    by_host: bool,
+    /// Whether `principal` has [`SHARED_ADDRESS`] instead of the caller's address.
+    is_shared: bool,
 }
 
 impl tidemark_api::Caller for GatewayCaller {
@@ -169,9 +172,9 @@ impl tidemark_api::Caller for GatewayCaller {
 
     fn ended(&self) -> BoxFuture<'static, Failure> {
         let (broker, until_ms) = (self.login.broker.clone(), self.login.until_ms);
-        let (leave, host_rules, by_host) =
-            (self.leave.clone(), self.host_rules.clone(), self.by_host);
-        let lapsed = |why: &str| Failure::new(ErrorCode::NotAuthenticated, why);
+        let (close, host_rules, is_shared) =
+            (self.close.clone(), self.host_rules.clone(), self.is_shared);
+        let expired = |why: &str| Failure::new(ErrorCode::NotAuthenticated, why);
         async move {
             let expiry = async {
                 let Some(until_ms) = until_ms else { return pending().await };
@@ -181,11 +184,12 @@ impl tidemark_api::Caller for GatewayCaller {
             let revocation = async {
                 loop {
                     let image = broker.image();
-                    let access = image.access();
-                    if broker.caller().identity.has_lapsed(access) {
-                        return lapsed("the user's password has changed");
+                    let (access, identity) = (image.access(), &broker.caller().identity);
+                    if identity.has_lapsed(access) {
+                        return expired("the user's password has changed");
                     }
-                    if (access.enforced && broker.tls.is_none()) || (!by_host && host_rules.exist(access)) {
+                    let needs_address = is_shared && host_rules.apply_to(identity, access);
+                    if needs_address || (access.enforced && broker.tls.is_none()) {
                         return Failure::new(ErrorCode::NotReady, "the ACLs have changed; start the stream again");
                     }
                     broker.rules_changed(&image).await;
@@ -193,9 +197,9 @@ impl tidemark_api::Caller for GatewayCaller {
             };
             tokio::select! {
                 biased;
-                () = expiry => lapsed("the token has expired"),
+                () = expiry => expired("the token has expired"),
                 failure = revocation => failure,
-                () = leave.started() => Failure::new(ErrorCode::NotReady, "the connection is closing; reconnect"),
+                () = close.started() => Failure::new(ErrorCode::NotReady, "the connection is closing; reconnect"),
             }
         }
         .boxed()
@@ -203,5 +207,39 @@ impl tidemark_api::Caller for GatewayCaller {
 
     fn take_upload(&self) -> Reservation {
         Box::new(self.upload.take())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::messages::{Pattern, Permission, Rule};
+
+    use super::*;
+
+    #[test]
+    fn only_the_host_acls_of_a_user_separate_its_addresses() {
+        let rule = |&(user, host): &(&str, &str)| Rule {
+            resource: ResourceKind::Topic,
+            pattern: Pattern::Literal,
+            name: "orders".to_owned(),
+            user: user.to_owned(),
+            host: host.to_owned(),
+            operation: Operation::Read,
+            permission: Permission::Deny,
+        };
+        let named = |name: &str| Identity::External(name.into());
+        let users = [named("shop"), named("CN=ann,O=Shop"), Identity::Anonymous];
+        let host_rules = HostRules::default();
+        let separated = |rules: &[(&str, &str)]| {
+            let rules: Vec<_> = rules.iter().map(rule).collect();
+            let access = Arc::new(Access { rules: rules.into(), ..Access::default() });
+            users.each_ref().map(|user| host_rules.apply_to(user, &access))
+        };
+        assert_eq!(separated(&[("shop", ANY), (ANY, ANY), ("other", "10.0.0.1")]), [false; 3]);
+        assert_eq!(separated(&[("shop", "10.0.0.0/8")]), [true, false, false]);
+        assert_eq!(separated(&[("CN=ann, O=Shop", "10.0.0.1")]), [false, true, false]);
+        assert_eq!(separated(&[(ANONYMOUS, "10.0.0.1")]), [false, false, true]);
+        assert_eq!(separated(&[(ANY, "10.0.0.1")]), [true; 3]);
+        assert_eq!(separated(&[]), [false; 3]);
     }
 }

@@ -4,8 +4,8 @@
 //! or from a URL, and the operator configures both: nothing in a token decides where the broker connects.
 
 mod config;
-mod download;
 mod keys;
+mod keys_url;
 mod remote;
 mod signature;
 

@@ -73,6 +73,11 @@ impl Pool {
         Self(Arc::new(Shared { capacity_bytes, queue, used_bytes, waiting, waiters }))
     }
 
+    /// A pool outside the budget, which is never exhausted.
+    pub(crate) fn unbounded() -> Self {
+        Self::new(usize::MAX, Queue::Fifo)
+    }
+
     pub(crate) fn capacity_bytes(&self) -> usize {
         self.0.capacity_bytes
     }

@@ -12,8 +12,8 @@ use tokio_util::either::Either;
 
 use crate::{
     access::Identity,
-    api::connection::{ALPN, Socket, Version},
     connection::{Stream, TlsSession},
+    http_server::connection::{ALPN, Socket, Version},
     native::{GreetError, greet},
     tls::Tls,
 };

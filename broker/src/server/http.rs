@@ -2,27 +2,30 @@
 //!
 //! It listens before the logs are recovered, so that a broker can report a long recovery.
 
-mod entrance;
+mod connections;
 mod gate;
-mod visits;
 
-use std::net::SocketAddr;
+use std::sync::Arc;
 
 use axum::{
     Router,
-    extract::{RawQuery, State},
+    body::{Body, Bytes},
+    extract::{RawQuery, Request, State},
     http::{HeaderMap, StatusCode, Uri, header},
     middleware,
     response::{IntoResponse, Response},
     routing::get,
 };
+use futures_util::{FutureExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use hyper::service::Service as _;
+use hyper_util::service::TowerToHyperService;
 use serde_json::{Value, json};
 use tidemark_console::Console;
 use tokio::net::TcpListener;
 
-use self::entrance::{Entrance, Visitor};
 pub use self::gate::Gate;
 use crate::{
+    http_server::{Peer, connection::Handler},
     metrics::{Metrics, ScrapeDetail},
     process::{
         health::{Health, HealthState, Reason},
@@ -33,6 +36,8 @@ use crate::{
 
 /// Content type of Prometheus' text format.
 const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// A response is sent in parts of this size, so that a client times out only if it stops reading.
+const PART_BYTES: usize = 64 << 10;
 const INDEX: &str = "\
 tidemarkd
 
@@ -47,7 +52,6 @@ tidemarkd
 #[derive(Debug)]
 pub struct HttpServer {
     listener: TcpListener,
-    address: SocketAddr,
     state: Shared,
     gate: Gate,
 }
@@ -83,7 +87,7 @@ impl HttpServer {
         let listener = TcpListener::bind(address).await.map_err(refused)?;
         let local = listener.local_addr().map_err(refused)?;
         health.set_http_address(local);
-        Ok(Self { listener, address: local, state: Shared { health, metrics, console }, gate })
+        Ok(Self { listener, state: Shared { health, metrics, console }, gate })
     }
 
     /// Serves until shutdown, then finishes the requests in progress.
@@ -97,14 +101,30 @@ impl HttpServer {
             .with_state(self.state.clone())
             .merge(self.state.console.router())
             .fallback(not_found)
-            .layer(middleware::from_fn_with_state(self.gate.clone(), gate::check))
-            .into_make_service_with_connect_info::<Visitor>();
-        let entrance = Entrance::new(self.listener, self.gate);
-        let stop = async move { shutdown.started().await };
-        if let Err(error) = axum::serve(entrance, router).with_graceful_shutdown(stop).await {
-            tracing::error!(address = %self.address, %error, "the HTTP port failed");
-        }
+            .layer(middleware::from_fn_with_state(self.gate.clone(), gate::check));
+        let routes = Arc::new(Routes(TowerToHyperService::new(router)));
+        connections::run(self.listener, self.gate, routes, shutdown).await;
     }
+}
+
+struct Routes(TowerToHyperService<Router>);
+
+impl Handler for Routes {
+    fn handle<'a>(&'a self, peer: &'a Arc<Peer>, mut request: Request) -> BoxFuture<'a, Response> {
+        request.extensions_mut().insert(Arc::clone(peer));
+        self.0.call(request).map(|Ok(response)| response.map(in_parts)).boxed()
+    }
+}
+
+/// The router has already set `Content-Length`.
+fn in_parts(body: Body) -> Body {
+    let split = |mut rest: Bytes| {
+        stream::iter(std::iter::from_fn(move || {
+            let part = rest.split_to(rest.len().min(PART_BYTES));
+            (!part.is_empty()).then_some(Ok::<_, axum::Error>(part))
+        }))
+    };
+    Body::from_stream(body.into_data_stream().map_ok(split).try_flatten())
 }
 
 /// The console for browsers, which ask for HTML, and a list of paths for everything else.
@@ -150,16 +170,16 @@ async fn live() -> Response {
 }
 
 async fn ready(State(shared): State<Shared>) -> Response {
-    answer(HealthState::is_ready, &shared.health)
+    probe(HealthState::is_ready, &shared.health)
 }
 
 async fn caught_up(State(shared): State<Shared>) -> Response {
-    answer(HealthState::has_caught_up, &shared.health)
+    probe(HealthState::has_caught_up, &shared.health)
 }
 
-fn answer(is_so: impl Fn(&HealthState) -> bool, health: &Health) -> Response {
+fn probe(passes: impl Fn(&HealthState) -> bool, health: &Health) -> Response {
     let state = &health.state();
-    let status = if is_so(state) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let status = if passes(state) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     respond(status, &ready_json(state, health.damage()))
 }
 
@@ -182,7 +202,7 @@ async fn not_found(uri: Uri) -> Response {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{net::SocketAddr, time::Duration};
 
     use tidemark_console::Access;
     use tokio::{
@@ -207,7 +227,7 @@ mod tests {
             HttpServer::bind_with("127.0.0.1:0", health.clone(), metrics, console, Gate::default())
                 .await;
         let server = bound.unwrap();
-        let address = server.address;
+        let address = server.listener.local_addr().unwrap();
         let tasks = Tasks::new(Shutdown::new());
         tasks.spawn("http", server.run(tasks.shutdown().clone()));
         Served { address, health, tasks }
@@ -247,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn metrics_are_served_and_what_is_not_there_is_said_clearly() {
+    async fn metrics_are_served_and_unknown_paths_are_explained() {
         let served = serve().await;
         let (status, body) = get(served.address, "/metrics?collect%5B%5D=partition").await;
         assert_eq!(status, "HTTP/1.1 200 OK");
@@ -284,7 +304,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silent_connections_make_room_for_a_probe() {
+    async fn idle_connections_are_evicted_for_a_probe() {
         let served = serve().await;
         let mut silent = Vec::new();
         for _ in 0..600 {
@@ -302,20 +322,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_without_an_end_is_given_up() {
+    async fn an_incomplete_request_header_times_out() {
         let served = serve().await;
         let mut stream = TcpStream::connect(served.address).await.unwrap();
-        let begun = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         stream.write_all(b"GET /health/live HTTP/1.1\r\nhost: x\r\n\r\nGET /hea").await.unwrap();
         let mut reply = Vec::new();
         stream.read_to_end(&mut reply).await.unwrap();
         assert!(reply.starts_with(b"HTTP/1.1 200 OK"));
-        let waited = begun.elapsed();
+        let waited = started_at.elapsed();
         assert!((60..120).contains(&waited.as_secs()), "{waited:?}");
     }
 
     #[tokio::test]
-    async fn an_idle_watcher_does_not_hold_up_shutdown() {
+    async fn an_idle_connection_does_not_delay_shutdown() {
         let served = serve().await;
         let _idle = TcpStream::connect(served.address).await.unwrap();
         served.tasks.shutdown().start();

@@ -21,7 +21,7 @@ use tokio::{
 
 use crate::{
     access::{AnonymousAccess, Caller, ConnectionSlot, Identity},
-    api::{self, Api},
+    api::Api,
     broker::Broker,
     config::Config,
     connection::{Closed, Connection, Limits, PUSHES_QUEUED_MAX, Stream},
@@ -75,13 +75,20 @@ fn bind_one(address: SocketAddr) -> io::Result<TcpListener> {
 pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>, api: Option<Arc<Api>>) {
     let shutdown = broker.tasks.shutdown().clone();
     let nodes = Arc::<NodeAddresses>::default();
+    while let Some((stream, peer)) = accept(&listener, &shutdown).await {
+        admit((&broker, api.clone()), &nodes, stream, peer);
+    }
+}
+
+/// Waits for the next connection. `None`: the shutdown has started.
+pub(super) async fn accept(
+    listener: &TcpListener,
+    shutdown: &Shutdown,
+) -> Option<(TcpStream, SocketAddr)> {
     let mut failing = false;
-    while let Some(accepted) = shutdown.or_stop(listener.accept()).await {
-        match accepted {
-            Ok((stream, peer)) => {
-                failing = false;
-                admit((&broker, api.clone()), &nodes, stream, peer);
-            }
+    loop {
+        match shutdown.or_stop(listener.accept()).await? {
+            Ok(accepted) => return Some(accepted),
             Err(error) => {
                 // Only the first of consecutive failures is logged.
                 if !std::mem::replace(&mut failing, true) {
@@ -203,8 +210,7 @@ async fn serve(
                 return refuse_over_quota(&broker, peer);
             };
             let caller = Caller { local_address, peer_ip: peer.ip(), identity };
-            let serving =
-                api::connection::serve(&api, (socket, version), (caller, peer), (leave, slot));
+            let serving = api.serve((socket, version), caller, (leave, slot));
             return ended(
                 &broker,
                 peer,

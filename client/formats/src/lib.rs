@@ -2,5 +2,7 @@
 
 pub mod confluent;
 pub mod json;
+#[doc(hidden)]
+pub mod newest;
 pub mod position;
 pub mod schemas;

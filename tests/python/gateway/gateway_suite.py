@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from generated import generated, generated_widely, upgraded
-from guards import limits, rights
+from guards import hosts, limits, rights
 from lost_leader import failover
 from nodes import Site
 from pages import browser
@@ -26,7 +26,9 @@ from serializers import others, python
 
 DEADLINE_S = 600
 LOG_LINES_SHOWN = 25
-SCENARIOS = {it.__name__: it for it in (routes, readable, records, rights, limits, browser, failover, python, others, grpcurl)}
+SCENARIOS = {
+    it.__name__: it for it in (routes, readable, records, rights, hosts, limits, browser, failover, python, others, grpcurl)
+}
 SCENARIOS |= {it.__name__: it for it in (cases, proxy, generated, generated_widely, upgraded)}
 
 

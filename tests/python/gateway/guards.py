@@ -1,6 +1,7 @@
 """ACLs through every protocol, pages of other origins, and input that is too large or too deep."""
 
 import contextlib
+import copy
 import json
 import re
 import socket
@@ -11,7 +12,15 @@ from typing import Any
 import grpc
 import stubs
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaError, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import (
+    AclBinding,
+    AclOperation,
+    AclPermissionType,
+    AdminClient,
+    NewTopic,
+    ResourcePatternType,
+    ResourceType,
+)
 from nodes import Nodes, Reply, Site, events
 from processes import HOST, PATIENCE_S, reserve_port, wait_until
 from record_routes import code_of
@@ -148,6 +157,48 @@ def rights(site: Site) -> None:
         with nodes.open("GET", "/v1/topics/orders/records?from=end", user="reader", accept="text/event-stream") as response:
             nodes.cli("user", "password", "reader", "--save", "renewed")
             assert [it["event"] for it in events(response)][-1] == "failure"
+
+
+def hosts(site: Site) -> None:
+    """ACLs that name hosts appear while the gateway has a client for all addresses of a user."""
+    with site.nodes("hosts", is_secured=True) as near:
+        far = copy.copy(near)
+        far.source = "127.0.0.6"
+        for topic in ("orders", "salaries"):
+            near.create_topic(topic)
+        near.create_user("admin", "--admin")
+        for user in ("shop", "billing"):
+            near.create_user(user, "--produce", "orders", "--consume", "orders", "--group", user)
+        admin = AdminClient(near.librdkafka("admin"))
+
+        def add_acl(user: str, topic: str, permission: AclPermissionType) -> None:
+            resource = (ResourceType.TOPIC, topic, ResourcePatternType.LITERAL)
+            acl = AclBinding(*resource, f"User:{user}", far.source, AclOperation.ALL, permission)
+            admin.create_acls([acl])[acl].result()
+
+        def writes(nodes: Nodes, user: str, topic: str) -> bool:
+            return is_allowed(nodes.http("POST", f"/v1/topics/{topic}", b"x", user=user))
+
+        assert all(writes(nodes, user, "orders") for nodes in (near, far) for user in ("shop", "billing"))
+        with far.open("GET", "/v1/topics/orders/records?from=end", user="shop", accept="text/event-stream") as response:
+            stream = events(response)
+            # The partition's leader allows this write only if it learns the real address.
+            add_acl("billing", "salaries", AclPermissionType.ALLOW)
+            wait_until("the ACL for billing", lambda: writes(far, "billing", "salaries"))
+            assert not writes(near, "billing", "salaries")
+            near.http("POST", "/v1/topics/orders", b"later", user="shop").json()
+            first = next(it for it in stream if it.get("event") == "failure" or "later" in it["data"])
+            assert "later" in first["data"], f"another user's ACL has ended the stream: {first}"
+
+            add_acl("*", "orders", AclPermissionType.DENY)
+            assert "the ACLs have changed" in list(stream)[-1]["data"]
+        assert (writes(near, "shop", "orders"), writes(far, "shop", "orders")) == (True, False)
+
+        def denials() -> list[str]:
+            lines = (site.directory / "hosts-1.log").read_text().splitlines()
+            return [line for line in lines if 'user="shop"' in line and 'action="topic.write"' in line]
+
+        assert all(f"client={far.source} " in line for line in wait_until("the audit event", denials))
 
 
 def nested(depth: int) -> list[dict[str, str]]:

@@ -65,6 +65,8 @@ class Nodes:
         self.security = site.directory / f"{name}-secure"
         self.ca = site.directory / f"{name}-ca.pem"
         self.variables: dict[str, str] = {}
+        # The loopback address that HTTP requests come from, if not the default one.
+        self.source = ""
         if is_secured:
             self.cli("cluster", "secure", str(self.security))
             certificate = re.search("(?s)-----BEGIN CERT.*?END CERTIFICATE-----\n", (self.security / "cluster.pem").read_text())
@@ -137,10 +139,11 @@ class Nodes:
         return wait_until(f"the replicas of {topic}", settled)
 
     def connect(self, node: int = 1) -> http.client.HTTPConnection:
+        source = (self.source, 0) if self.source else None
         if not self.is_secured:
-            return http.client.HTTPConnection(HOST, self.ports[node], timeout=PATIENCE_S)
+            return http.client.HTTPConnection(HOST, self.ports[node], PATIENCE_S, source)
         context = ssl.create_default_context(cafile=self.ca)
-        return http.client.HTTPSConnection(HOST, self.ports[node], timeout=PATIENCE_S, context=context)
+        return http.client.HTTPSConnection(HOST, self.ports[node], timeout=PATIENCE_S, source_address=source, context=context)
 
     @contextlib.contextmanager
     def open(

@@ -1,19 +1,20 @@
 //! Reads offset ranges of partitions.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use axum::http::StatusCode;
 use tidemark_client::{
     Client, ConsumedRecord, ConsumerConfig, OutOfRange, Position, Transport,
     protocol::{Offset, PartitionIndex},
 };
+use tidemark_formats::newest;
 use tokio::time::Instant;
 
 use super::decode::{Decoding, Readable};
 use crate::failure::Failure;
 
 /// Parts of partitions to read.
-pub(super) type Windows = BTreeMap<PartitionIndex, Range<Offset>>;
+pub(super) type Windows = newest::Windows<PartitionIndex>;
 
 /// Longest wait for records in one request.
 const WAIT: Duration = Duration::from_millis(200);

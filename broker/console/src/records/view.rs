@@ -38,8 +38,8 @@ impl RecordView {
         Self { partition, offset, timestamp_ms, key, value, headers, is_cut }
     }
 
-    /// Its place in a list in order of time.
-    pub(super) fn place(&self) -> (i64, u32, u64) {
+    /// Orders records by time.
+    pub(super) fn sort_key(&self) -> (i64, u32, u64) {
         (self.timestamp_ms, self.partition, self.offset)
     }
 
@@ -50,10 +50,6 @@ impl RecordView {
         };
         let headers = self.headers.iter().map(|(name, value)| name.len() + text(value));
         text(&self.key) + text(&self.value) + headers.sum::<usize>()
-    }
-
-    pub(super) fn offset(&self) -> u64 {
-        self.offset
     }
 }
 

@@ -11,7 +11,7 @@ use tidemark_protocol::{
 };
 
 use crate::{
-    failure::{Answer, Failure, answer},
+    failure::{Failure, Outcome, respond},
     session::Session,
 };
 
@@ -50,7 +50,7 @@ struct Row {
     compatibility: Option<&'static str>,
 }
 
-pub(crate) async fn list(session: Session, Query(search): Query<Search>) -> Answer {
+pub(crate) async fn list(session: Session, Query(search): Query<Search>) -> Outcome {
     let admin = session.admin().await?;
     if let Some(topic) = &search.topic {
         // A listing silently omits what the user may not see. This fails with the missing ACL.
@@ -69,7 +69,7 @@ pub(crate) async fn list(session: Session, Query(search): Query<Search>) -> Answ
         let level = own.get(&version.subject).copied().or(inherited[context]);
         subjects.push(Row { version, compatibility: level.map(Compatibility::name) });
     }
-    answer(&Found { subjects, next })
+    respond(&Found { subjects, next })
 }
 
 /// The next matches, and the subject after which there may be more.

@@ -166,11 +166,11 @@ fn encode(event: Result<&(Event, String), &ApiError>) -> Vec<u8> {
         Ok((Event::Records(records), cursor)) => {
             records.iter().flat_map(|record| message("", cursor, &output(record))).collect()
         }
-        Ok((Event::Assigned(places), cursor)) => {
-            message("assigned", cursor, &Partitions::of(places, cursor))
+        Ok((Event::Assigned(partitions), cursor)) => {
+            message("assigned", cursor, &Partitions::of(partitions, cursor))
         }
-        Ok((Event::Revoking(places), cursor)) => {
-            message("revoking", cursor, &Partitions::of(places, cursor))
+        Ok((Event::Revoking(partitions), cursor)) => {
+            message("revoking", cursor, &Partitions::of(partitions, cursor))
         }
         Ok((Event::KeepAlive, cursor)) => {
             message("keep_alive", cursor, &RecordList { records: Vec::new(), cursor })

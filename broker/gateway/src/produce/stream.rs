@@ -13,9 +13,8 @@ use tidemark_protocol::Failure;
 
 use super::{Prepared, Write, respond};
 use crate::{
-    ApiError, Call, REQUEST_BYTES_MAX, Reservation,
-    messages::ProduceResponse,
-    sessions::{REQUEST_TIMEOUT, Session},
+    ApiError, Call, REQUEST_BYTES_MAX, REQUEST_TIMEOUT, Reservation, messages::ProduceResponse,
+    sessions::Session,
 };
 
 /// The stream is not read while so much of it waits for its outcome.

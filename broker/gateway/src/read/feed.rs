@@ -12,7 +12,7 @@ use tidemark_protocol::{
 use super::unpack::{Unpacked, detach};
 use crate::{
     ApiError, Call,
-    cursor::{Cursor, Place},
+    cursor::{Cursor, PartitionKey},
 };
 
 /// The fields of a record besides its topic, key, value and headers, in either encoding.
@@ -64,7 +64,7 @@ impl Feed {
     }
 
     /// Drops the unread records of the partitions that `is_kept` refuses.
-    pub(super) fn retain(&mut self, is_kept: impl Fn(&Place) -> bool) {
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&PartitionKey) -> bool) {
         let is_kept = |batch: &ConsumedBatch| is_kept(&(Arc::clone(&batch.topic), batch.partition));
         if self.batches.front().is_some_and(|first| !is_kept(first)) {
             self.open = None;

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     ApiError, Call,
-    cursor::{Cursor, Place},
+    cursor::{Cursor, PartitionKey},
 };
 
 /// How long a revocation waits for the commit of the records that were sent.
@@ -29,11 +29,11 @@ pub(super) struct Member {
     /// Taken only by `drop`.
     consumer: Option<GroupConsumer>,
     /// For each partition, the offset after the last record that was sent, until that is committed.
-    uncommitted: BTreeMap<Place, Offset>,
+    uncommitted: BTreeMap<PartitionKey, Offset>,
     /// For each partition, how many records the stream had sent before it was assigned.
-    assigned_at: BTreeMap<Place, u64>,
+    assigned_at: BTreeMap<PartitionKey, u64>,
     /// The partitions whose revocation the client knows of, and its deadline.
-    revocation: Option<(Vec<Place>, Instant)>,
+    revocation: Option<(Vec<PartitionKey>, Instant)>,
     /// Whether the next poll gives up partitions.
     has_released: bool,
 }
@@ -71,26 +71,25 @@ impl Member {
         batches: Vec<ConsumedBatch>,
         feed: &mut Feed,
         admin: &Admin,
-    ) -> Result<Option<Vec<Place>>, ApiError> {
+    ) -> Result<Option<Vec<PartitionKey>>, ApiError> {
         self.has_released = false;
         let assigned = self.consumer().assignment();
         let has_changed = !assigned.iter().eq(self.assigned_at.keys());
         if has_changed {
-            let is_assigned = |place: &Place| assigned.binary_search(place).is_ok();
+            let is_assigned = |key: &PartitionKey| assigned.binary_search(key).is_ok();
             feed.retain(is_assigned);
-            feed.cursor.offsets.retain(|place, _| is_assigned(place));
-            self.uncommitted.retain(|place, _| is_assigned(place));
-            self.assigned_at.retain(|place, _| is_assigned(place));
-            for place in &assigned {
-                if self.assigned_at.contains_key(place) {
+            feed.cursor.offsets.retain(|key, _| is_assigned(key));
+            self.uncommitted.retain(|key, _| is_assigned(key));
+            self.assigned_at.retain(|key, _| is_assigned(key));
+            for key in &assigned {
+                if self.assigned_at.contains_key(key) {
                     continue;
                 }
-                let first =
-                    batches.iter().find(|it| (&it.topic, it.partition) == (&place.0, place.1));
+                let first = batches.iter().find(|it| (&it.topic, it.partition) == (&key.0, key.1));
                 let position =
-                    first.map(|it| it.position).or(self.consumer().position(&place.0, place.1));
-                feed.cursor.offsets.extend(position.map(|position| (place.clone(), position)));
-                self.assigned_at.insert(place.clone(), feed.cursor.sent);
+                    first.map(|it| it.position).or(self.consumer().position(&key.0, key.1));
+                feed.cursor.offsets.extend(position.map(|position| (key.clone(), position)));
+                self.assigned_at.insert(key.clone(), feed.cursor.sent);
             }
             // A topic may have been created again under its name.
             let topics = feed.cursor.topics.keys().map(ToString::to_string).collect();
@@ -102,11 +101,11 @@ impl Member {
     }
 
     /// Returns the partitions that the group wants back, once.
-    pub(super) fn begin_revocation(&mut self, feed: &mut Feed) -> Option<Vec<Place>> {
+    pub(super) fn begin_revocation(&mut self, feed: &mut Feed) -> Option<Vec<PartitionKey>> {
         let revoking = Some(self.consumer().revoking());
         let revoking = revoking.filter(|it| !it.is_empty() && self.revocation.is_none())?;
         let leaving: BTreeSet<_> = revoking.iter().collect();
-        feed.retain(|place| !leaving.contains(place));
+        feed.retain(|key| !leaving.contains(key));
         self.revocation = Some((revoking.clone(), Instant::now() + REVOCATION_WAIT));
         Some(revoking)
     }
@@ -121,17 +120,16 @@ impl Member {
         let waiting =
             revoking.iter().filter(|it| self.uncommitted.contains_key(*it)).cloned().collect();
         let committed = committed(admin, &feed.cursor, &waiting).await?;
-        let is_done =
-            waiting.iter().all(|place| committed.get(place) >= self.uncommitted.get(place));
+        let is_done = waiting.iter().all(|key| committed.get(key) >= self.uncommitted.get(key));
         if !is_done && Instant::now() < deadline {
             return Ok(());
         }
-        for place in &revoking {
+        for key in &revoking {
             // The group may have changed its mind, and the unread records have been dropped.
-            if let Some(next) = feed.cursor.offsets.get(place) {
+            if let Some(next) = feed.cursor.offsets.get(key) {
                 let position = tidemark_client::Position::Offset(*next);
                 // An error: the partition is lost already.
-                drop(self.consumer().seek(&place.0, place.1, position).await);
+                drop(self.consumer().seek(&key.0, key.1, position).await);
             }
         }
         self.consumer().release(&revoking);
@@ -145,9 +143,9 @@ impl Member {
         acked: Cursor,
         current: &Cursor,
     ) -> Result<(), ApiError> {
-        let is_due = |(place, next): &(Place, Offset)| {
-            self.assigned_at.get(place).is_some_and(|at| *at < acked.sent)
-                && Some(next) <= current.offsets.get(place)
+        let is_due = |(key, next): &(PartitionKey, Offset)| {
+            self.assigned_at.get(key).is_some_and(|at| *at < acked.sent)
+                && Some(next) <= current.offsets.get(key)
         };
         let offsets: Vec<_> = acked.offsets.into_iter().filter(is_due).collect();
         let commits = offsets
@@ -155,9 +153,9 @@ impl Member {
             .map(|((topic, it), next)| (Arc::clone(topic), *it, *next, String::new()));
         let commits: Vec<_> = commits.collect();
         self.consumer().commit_offsets(commits).await?;
-        for (place, next) in offsets {
-            if self.uncommitted.get(&place).is_some_and(|sent| *sent <= next) {
-                self.uncommitted.remove(&place);
+        for (key, next) in offsets {
+            if self.uncommitted.get(&key).is_some_and(|sent| *sent <= next) {
+                self.uncommitted.remove(&key);
             }
         }
         Ok(())

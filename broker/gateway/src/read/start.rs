@@ -15,7 +15,8 @@ use tidemark_protocol::{
 
 use crate::{
     ApiError,
-    cursor::{Cursor, Place},
+    cursor::{Cursor, PartitionKey},
+    describe,
 };
 
 const TOPICS_MAX: usize = 100;
@@ -81,10 +82,10 @@ impl Start {
         if cursor.is_partial && !self.cursor.is_empty() {
             return Ok(cursor);
         }
-        let mut missing = self.places(&topics)?;
-        missing.retain(|place| !cursor.offsets.contains_key(place));
+        let mut missing = self.keys(&topics)?;
+        missing.retain(|key| !cursor.offsets.contains_key(key));
         let committed = committed(admin, &cursor, &missing).await?;
-        let is_new = |place: &&Place| !committed.contains_key(*place);
+        let is_new = |key: &&PartitionKey| !committed.contains_key(*key);
         let new: Vec<_> = missing.iter().filter(is_new).cloned().collect();
         cursor.offsets.extend(offsets_at(admin, new, point).await?);
         // As a member of a group does, continue at the start if retention has passed the commit.
@@ -110,8 +111,8 @@ impl Start {
         Ok(Cursor { member: None, sent: 0, ..cursor })
     }
 
-    fn places(&self, topics: &[TopicMetadata]) -> Result<BTreeSet<Place>, ApiError> {
-        let mut places = BTreeSet::new();
+    fn keys(&self, topics: &[TopicMetadata]) -> Result<BTreeSet<PartitionKey>, ApiError> {
+        let mut keys = BTreeSet::new();
         for topic in topics {
             let (name, count) = (Arc::<str>::from(topic.name.as_str()), topic.partitions.len());
             if let Some(wrong) = self.partitions.iter().find(|it| **it as usize >= count) {
@@ -121,14 +122,14 @@ impl Start {
             }
             let chosen = self.partitions.iter().copied();
             let all = (0..).take(if self.partitions.is_empty() { count } else { 0 });
-            places.extend(chosen.chain(all).map(|partition| (Arc::clone(&name), partition)));
-            if places.len() > REQUEST_PARTITIONS_MAX {
+            keys.extend(chosen.chain(all).map(|partition| (Arc::clone(&name), partition)));
+            if keys.len() > REQUEST_PARTITIONS_MAX {
                 let message =
                     format!("a read can have {REQUEST_PARTITIONS_MAX} partitions; choose some");
                 return Err(ApiError::invalid(message));
             }
         }
-        Ok(places)
+        Ok(keys)
     }
 }
 
@@ -136,44 +137,43 @@ impl Start {
 pub(super) async fn committed(
     admin: &Admin,
     cursor: &Cursor,
-    places: &BTreeSet<Place>,
-) -> Result<BTreeMap<Place, Offset>, ApiError> {
+    keys: &BTreeSet<PartitionKey>,
+) -> Result<BTreeMap<PartitionKey, Offset>, ApiError> {
     let mut offsets = BTreeMap::new();
-    if cursor.group.is_empty() || places.is_empty() {
+    if cursor.group.is_empty() || keys.is_empty() {
         return Ok(offsets);
     }
-    let id = |(topic, partition): &Place| TopicPartition {
+    let id = |(topic, partition): &PartitionKey| TopicPartition {
         topic_id: cursor.topics[topic],
         partition: *partition,
     };
-    let fetched = admin.stable_offsets(&cursor.group, places.iter().map(id).collect()).await?;
-    for (place, fetched) in places.iter().zip(fetched) {
-        offsets.extend(fetched.outcome?.map(|it| (place.clone(), it.offset)));
+    let fetched = admin.stable_offsets(&cursor.group, keys.iter().map(id).collect()).await?;
+    for (key, fetched) in keys.iter().zip(fetched) {
+        offsets.extend(fetched.outcome?.map(|it| (key.clone(), it.offset)));
     }
     Ok(offsets)
 }
 
 async fn offsets_at(
     admin: &Admin,
-    places: Vec<Place>,
+    keys: Vec<PartitionKey>,
     point: Point,
-) -> Result<Vec<(Place, Offset)>, ApiError> {
+) -> Result<Vec<(PartitionKey, Offset)>, ApiError> {
     // The end does not depend on the start, which a leader may not know while its bucket is unavailable.
     let lowest = if point == Point::End { OffsetSpec::Latest } else { OffsetSpec::Earliest };
     let mut specs = vec![lowest, OffsetSpec::Latest];
     specs.extend(point.time().map(OffsetSpec::Timestamp));
+    let partitions: Vec<_> = keys.iter().map(|(topic, index)| (&**topic, *index)).collect();
     let mut columns = Vec::new();
     for spec in specs {
-        let questions: Vec<_> =
-            places.iter().map(|(topic, it)| (Arc::clone(topic), *it, spec)).collect();
-        let offsets =
-            admin.list_offsets(&questions).await?.into_iter().map(|it| it.map(|it| it.offset));
+        let listed = describe::offsets(admin, &partitions, spec).await?;
+        let offsets = listed.into_iter().map(|it| it.map(|it| it.offset));
         columns.push(offsets.collect::<Result<Vec<_>, _>>()?);
     }
-    let resolve = |(row, place)| {
+    let resolve = |(row, key)| {
         let column = |at: usize| columns.get(at).map(|offsets: &Vec<Offset>| offsets[row]);
         let (start, end) = (column(0).unwrap_or(0), column(1).unwrap_or(0));
-        (place, point.resolve(&Extent { start, end, from_time: None, to_time: None }, column(2)))
+        (key, point.resolve(&Extent { start, end, from_time: None, to_time: None }, column(2)))
     };
-    Ok(places.into_iter().enumerate().map(resolve).collect())
+    Ok(keys.into_iter().enumerate().map(resolve).collect())
 }

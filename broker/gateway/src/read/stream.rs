@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     ApiError, Call, Reservation,
-    cursor::{Cursor, Place},
+    cursor::{Cursor, PartitionKey},
     messages::SubscribeRequest,
 };
 
@@ -47,8 +47,8 @@ pub(crate) struct Pace {
 #[derive(Debug)]
 pub(crate) enum Event {
     Records(Vec<Delivered>),
-    Assigned(Vec<Place>),
-    Revoking(Vec<Place>),
+    Assigned(Vec<PartitionKey>),
+    Revoking(Vec<PartitionKey>),
     KeepAlive,
 }
 

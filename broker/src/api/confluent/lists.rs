@@ -24,7 +24,7 @@ const SCHEMAS_MAX: usize = 1_000;
 const LIST_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Serialize)]
-struct Place {
+struct SubjectVersion {
     subject: String,
     version: u32,
 }
@@ -116,7 +116,7 @@ impl Exchange<'_> {
         Ok(if with_versions {
             json(
                 &versions
-                    .map(|it| Place { subject: it.subject, version: it.version })
+                    .map(|it| SubjectVersion { subject: it.subject, version: it.version })
                     .collect::<Vec<_>>(),
             )
         } else {

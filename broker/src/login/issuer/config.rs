@@ -9,7 +9,7 @@ use std::{
 use serde::Deserialize;
 use tidemark_tls::directory::{self, DirectoryError, TOKEN_ISSUER_FILE, TOKEN_KEYS_FILE};
 
-use super::download::KeysUrl;
+use super::keys_url::KeysUrl;
 
 /// Most issuers of a cluster.
 const ISSUERS_MAX: usize = 32;

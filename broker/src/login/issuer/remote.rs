@@ -11,7 +11,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::{download::KeysUrl, keys::KeySet};
+use super::{keys::KeySet, keys_url::KeysUrl};
 
 /// When keys are fetched.
 #[derive(Clone, Copy, Debug)]

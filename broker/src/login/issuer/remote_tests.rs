@@ -8,7 +8,7 @@ use tokio::{
 };
 
 use super::{
-    download::KeysUrl,
+    keys_url::KeysUrl,
     testing::{Signer, TERMS, claims},
     *,
 };

@@ -4,17 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use hyper::{
-    Request,
-    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE},
-};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use tidemark_controller::names::quote;
 use tidemark_mirror::kafka::{SaslHandshake, SaslStep};
 use tidemark_protocol::{
     messages::Mechanism,
     scram::{self, ITERATIONS_MIN, attribute},
 };
-use tidemark_source::{Endpoint, OAuth, Password};
+use tidemark_source::{Endpoint, OAuth, Password, Tls};
 use tokio::time::{Instant, timeout};
 
 use super::Connection;
@@ -207,12 +204,12 @@ async fn token(node: &Node, oauth: &OAuth) -> Result<(String, String), String> {
 }
 
 async fn post(endpoint: &Endpoint, form: &str) -> Result<(u16, Bytes), String> {
-    let request = Request::post(endpoint.urls[0].as_str())
+    let request = http::client(endpoint.tls.as_deref().cloned())?
+        .post(endpoint.urls[0].clone())
         .header(ACCEPT, "application/json")
         .header(AUTHORIZATION, endpoint.authorization.as_deref().unwrap_or_default())
-        .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-    let request = request.body(form.to_owned()).map_err(|error| error.to_string())?;
-    let (status, body) =
-        http::send(request, endpoint.tls.clone(), TOKEN_RESPONSE_BYTES_MAX).await?;
+        .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+        .body(form.to_owned());
+    let (status, body) = http::send(request, Tls::explain, TOKEN_RESPONSE_BYTES_MAX).await?;
     Ok((status.as_u16(), body))
 }

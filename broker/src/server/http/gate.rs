@@ -5,34 +5,33 @@
 //! - Everything else requires authentication, and the console acts with that user's ACLs.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     sync::{Arc, OnceLock, Weak},
 };
 
 use axum::{
-    extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts},
+    Extension,
+    extract::{Request, State},
+    http::{HeaderMap, HeaderName, StatusCode, header, request::Parts},
     middleware::Next,
     response::{IntoResponse, Response},
 };
 use tidemark_console::User;
-use tidemark_protocol::messages::{ActForRequest, Operation};
+use tidemark_protocol::messages::Operation;
 
-use super::entrance::Visitor;
 use crate::{
     access::{CLUSTER, Caller, Identity},
     audit,
     broker::Broker,
-    login::{Login, Sasl, Step, of_authorization},
+    http_server::{self, CHALLENGE, Peer},
+    login::{Sasl, of_authorization},
     service::Guarded,
     tls::Tls,
 };
 
-/// In the audit log.
+/// The name of this port in the audit log.
 const PROTOCOL: &str = "console";
-/// Asks a browser for a password, and tells Prometheus that it needs one.
-const CHALLENGE: &str = "Basic realm=\"tidemark\", charset=\"UTF-8\"";
-/// Headers by which a proxy shows that it forwards a request, and beginnings of further ones.
+/// Headers by which a proxy shows that it forwards a request, and prefixes of more such headers.
 const FORWARDING_HEADERS: [&str; 6] =
     ["forwarded", "via", "x-real-ip", "x-client-ip", "true-client-ip", "cf-connecting-ip"];
 const FORWARDING_PREFIXES: [&str; 3] = ["x-forwarded", "x-original-", "x-envoy-"];
@@ -43,7 +42,7 @@ const USE_HTTPS: &str =
 const NO_TLS: &str = "this cluster enforces ACLs, so this page requires authentication over HTTPS: set \
      `security_dir` on the broker";
 
-/// Decides for the HTTP port, which serves before there is a broker. Clones are the same gate.
+/// Authorizes the requests of the HTTP port, which opens before the broker exists. Clones are the same gate.
 #[derive(Clone, Debug, Default)]
 pub struct Gate {
     is_secured: bool,
@@ -63,9 +62,9 @@ impl Gate {
         Self { closes_local_metrics: !is_allowed, ..self }
     }
 
-    /// From now on this broker decides.
+    /// Applies this broker's users and ACLs from now on.
     pub(crate) fn follow(&self, broker: &Arc<Broker>) {
-        // A second one would be of a second start, which no process does.
+        // A process starts only one broker.
         self.broker.get_or_init(|| Arc::downgrade(broker));
     }
 
@@ -73,7 +72,7 @@ impl Gate {
         self.is_secured
     }
 
-    /// `None`: the broker has not begun, or has ended.
+    /// `None`: the broker has not started, or has stopped.
     pub(super) fn tls(&self) -> Option<Arc<Tls>> {
         self.broker()?.tls.clone()
     }
@@ -83,15 +82,11 @@ impl Gate {
     }
 
     /// The user whose ACLs apply to the request; `None`: no ACL does.
-    async fn check(
-        &self,
-        visitor: &Visitor,
-        request: &mut Parts,
-    ) -> Result<Option<User>, HttpRejection> {
+    async fn check(&self, peer: &Peer, request: &mut Parts) -> Result<Option<User>, HttpRejection> {
         let is_metrics = request.uri.path() == "/metrics";
         // Without certificates no scraper could log in.
         let is_exempt =
-            !self.is_secured || is_direct_and_local(visitor.address.ip(), &request.headers);
+            !self.is_secured || is_direct_and_local(peer.caller.peer_ip, &request.headers);
         if request.uri.path().starts_with("/health/")
             || (is_metrics && is_exempt && !self.closes_local_metrics)
         {
@@ -102,30 +97,28 @@ impl Gate {
             let refusal = HttpRejection(StatusCode::SERVICE_UNAVAILABLE, why.to_owned());
             return if self.is_secured { Err(refusal) } else { Ok(None) };
         };
-        // Metrics are needed most when a node finds no controller. For them the rules at hand will do.
+        // Metrics are needed most when a node finds no controller. Its last known ACLs apply to them.
         if !is_metrics {
-            let known = broker.require_rules(&visitor.identity);
+            let known = broker.require_rules(&peer.caller.identity);
             known.map_err(|failure| {
                 HttpRejection(StatusCode::SERVICE_UNAVAILABLE, failure.message)
             })?;
         }
         if !broker.demands_certificates() && !broker.image().access().enforced {
-            request
-                .extensions
-                .insert(audit::actor(&caller(visitor, visitor.identity.clone()), PROTOCOL));
+            request.extensions.insert(audit::actor(&peer.caller, PROTOCOL));
             return Ok(None);
         }
-        let caller = self.authenticate(&broker, visitor, &request.headers).await?;
+        let caller = self.authenticate(&broker, peer, &request.headers).await?;
         request.extensions.insert(audit::actor(&caller, PROTOCOL));
         let access = Arc::clone(broker.image().access());
         if is_metrics && caller.may(&access, Operation::Describe, CLUSTER) {
             return Ok(None);
         }
-        let principal = match &caller.identity {
-            Identity::Anonymous => return Err(self.demand_login(&broker, visitor)),
-            Identity::Administrator | Identity::Node(_) => return Ok(None),
-            Identity::User(name, _) => ActForRequest::user(&**name, caller.peer_ip),
-            Identity::External(name) => ActForRequest::external(&**name, caller.peer_ip),
+        if caller.identity == Identity::Anonymous {
+            return Err(self.demand_login(&broker, peer));
+        }
+        let Some(principal) = http_server::principal(&caller.identity, caller.peer_ip) else {
+            return Ok(None);
         };
         if is_metrics {
             let why = caller.refusal(Operation::Describe, CLUSTER).message;
@@ -136,37 +129,36 @@ impl Gate {
         Ok(Some(User::new(principal, may)))
     }
 
-    /// The caller, by its password or else by its certificate.
+    /// Identifies the caller by its password, or else by its certificate. This port accepts no tokens.
     async fn authenticate(
         &self,
         broker: &Broker,
-        visitor: &Visitor,
+        peer: &Peer,
         headers: &HeaderMap,
     ) -> Result<Caller, HttpRejection> {
-        let identity = match credentials(headers) {
-            Some(_) if !visitor.is_secure => return Err(self.demand_login(broker, visitor)),
-            Some(message) => log_in(broker, &message, visitor.address).await?,
-            None => visitor.identity.clone(),
-        };
-        Ok(caller(visitor, identity))
+        let credentials = headers.get(header::AUTHORIZATION).map(|header| {
+            let (sasl, message) = of_authorization(header.as_bytes());
+            (Sasl::Plain, if sasl == Sasl::Plain { message } else { Vec::new() })
+        });
+        if credentials.is_some() && !peer.is_encrypted {
+            return Err(self.demand_login(broker, peer));
+        }
+        match peer.authenticate(broker, credentials, PROTOCOL).await {
+            Ok((caller, _no_expiry)) => Ok(caller),
+            Err(failure) => Err(HttpRejection(StatusCode::UNAUTHORIZED, failure.message)),
+        }
     }
 
     /// Asks for a password only where it would be encrypted.
-    fn demand_login(&self, broker: &Broker, visitor: &Visitor) -> HttpRejection {
-        let (client, reason) =
-            ((visitor.address.ip(), PROTOCOL), "no credentials were sent over TLS");
-        broker.audit_log.login_failed(None, client, "none", reason);
-        let (status, why) = if visitor.is_secure {
+    fn demand_login(&self, broker: &Broker, peer: &Peer) -> HttpRejection {
+        peer.audit_missing_login(broker, PROTOCOL, "no credentials were sent over TLS");
+        let (status, why) = if peer.is_encrypted {
             (StatusCode::UNAUTHORIZED, LOG_IN)
         } else {
             (StatusCode::FORBIDDEN, if self.is_secured { USE_HTTPS } else { NO_TLS })
         };
         HttpRejection(status, why.to_owned())
     }
-}
-
-fn caller(visitor: &Visitor, identity: Identity) -> Caller {
-    Caller { local_address: visitor.reached, peer_ip: visitor.address.ip(), identity }
 }
 
 /// Whether a program on this machine sent the request itself. Other loopback addresses do not count:
@@ -183,13 +175,12 @@ fn is_direct_and_local(peer: IpAddr, headers: &HeaderMap) -> bool {
 
 pub(super) async fn check(
     State(gate): State<Gate>,
-    ConnectInfo(visitor): ConnectInfo<Visitor>,
+    Extension(peer): Extension<Arc<Peer>>,
     request: Request,
     next: Next,
 ) -> Response {
-    let _in_progress = visitor.visit.request();
     let (mut parts, body) = request.into_parts();
-    match gate.check(&visitor, &mut parts).await {
+    match gate.check(&peer, &mut parts).await {
         Ok(user) => {
             if let Some(user) = user {
                 parts.extensions.insert(user);
@@ -200,7 +191,7 @@ pub(super) async fn check(
     }
 }
 
-/// Why a caller gets nothing, and what to do.
+/// A rejected request: its status, and a message with the cause and the remedy.
 struct HttpRejection(StatusCode, String);
 
 impl IntoResponse for HttpRejection {
@@ -208,31 +199,10 @@ impl IntoResponse for HttpRejection {
         let Self(status, why) = self;
         let mut response = (status, format!("{why}\n")).into_response();
         if status == StatusCode::UNAUTHORIZED {
-            let challenge = HeaderValue::from_static(CHALLENGE);
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, CHALLENGE);
         }
         response
     }
-}
-
-/// User and password of HTTP's basic login, as a message of PLAIN. What cannot be read is an empty message, which is refused.
-fn credentials(headers: &HeaderMap) -> Option<Vec<u8>> {
-    let (sasl, message) = of_authorization(headers.get(header::AUTHORIZATION)?.as_bytes());
-    Some(if sasl == Sasl::Plain { message } else { Vec::new() })
-}
-
-async fn log_in(
-    broker: &Broker,
-    message: &[u8],
-    client: SocketAddr,
-) -> Result<Identity, HttpRejection> {
-    let step = Login::with(Sasl::Plain, None).next(message, broker.image().access(), "");
-    let Step::End(end) = step else { unreachable!("PLAIN has one message") };
-    let decided =
-        Arc::clone(&broker.logins).decide(end, Sasl::Plain, (client.ip(), PROTOCOL)).await;
-    decided
-        .map(|accepted| accepted.identity)
-        .map_err(|why| HttpRejection(StatusCode::UNAUTHORIZED, why))
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ const ARROWS: &[(&str, &str, &[&str])] = &[
     ("formats", "client/formats", &["client", "protocol", "schema"]),
     ("api", "broker/gateway", &["client", "formats", "protocol"]),
     ("cli", "client/cli", &["bucket", "client", "formats", "protocol", "storage", "tls"]),
-    ("console", "broker/console", &["client", "formats", "protocol"]),
+    ("console", "broker/console", &["api", "client", "formats", "protocol"]),
     (
         "broker",
         "broker",
@@ -84,6 +84,7 @@ const BROKER_LAYERS: &[&str] = &[
     "backup",
     "kafka",
     "native",
+    "http_server",
     "api",
     "server",
     "program",

@@ -1,8 +1,8 @@
-//! Accounts for the bodies of a connection's requests and responses in the pool `api`.
+//! Accounts for the bodies of a connection's requests and responses in a memory pool.
 //!
 //! Their sizes are not known in advance, so bytes count as they arrive or are produced. An upload that
 //! does not fit is refused, and never waits while it holds memory. Whatever depends on the client's speed
-//! has an age, and the connection is closed when that is too high.
+//! is timed, and the connection is closed if it takes too long.
 
 use std::{
     collections::BTreeMap,
@@ -28,9 +28,9 @@ const PRESSURE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A body is in memory as it was read, as records, and as batches.
 const COPIES: usize = 3;
 
-/// What one connection holds. Clones are the same ledger.
+/// The memory and the unfinished work of one connection. Clones are the same ledger.
 #[derive(Clone, Debug)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     pool: Pool,
     state: Arc<Mutex<State>>,
 }
@@ -53,7 +53,7 @@ struct Waiting(Ledger, u64);
 pub(super) struct Busy(Ledger);
 
 impl Ledger {
-    pub(super) fn new(pool: Pool) -> Self {
+    pub(crate) fn new(pool: Pool) -> Self {
         let state =
             State { waiting: BTreeMap::new(), entries: 0, busy: 0, idle_since: Instant::now() };
         Self { pool, state: Arc::new(Mutex::new(state)) }
@@ -76,8 +76,18 @@ impl Ledger {
         Waiting(self.clone(), entry)
     }
 
+    /// The number of requests and responses in progress, and when the last one ended.
+    pub(crate) fn activity(&self) -> (usize, Instant) {
+        let state = self.state();
+        (state.busy, state.idle_since)
+    }
+
     /// Why the connection is to be closed, if it is.
-    pub(super) fn verdict(&self, send_timeout: Duration, idle_timeout: Duration) -> Option<Closed> {
+    pub(super) fn close_reason(
+        &self,
+        send_timeout: Duration,
+        idle_timeout: Duration,
+    ) -> Option<Closed> {
         let limit = if self.pool.is_exhausted() {
             send_timeout.min(PRESSURE_TIMEOUT)
         } else {
@@ -158,14 +168,14 @@ impl HttpBody for Download {
 
 /// The bytes of a request's body that have been read and not taken over. Clones are the same upload.
 #[derive(Clone, Debug)]
-pub(super) struct Upload {
+pub(crate) struct Upload {
     ledger: Ledger,
     held: Arc<Mutex<(Lease, Option<Waiting>)>>,
 }
 
 impl Upload {
     /// Returns the body to read instead.
-    pub(super) fn count(ledger: &Ledger, body: Body) -> (Self, Body) {
+    pub(crate) fn count(ledger: &Ledger, body: Body) -> (Self, Body) {
         let upload = Self {
             ledger: ledger.clone(),
             held: Arc::new(Mutex::new((ledger.pool.charge(0), None))),
@@ -174,7 +184,7 @@ impl Upload {
     }
 
     /// The memory for processing what has been read. It no longer depends on the client.
-    pub(super) fn take(&self) -> Lease {
+    pub(crate) fn take(&self) -> Lease {
         let empty = (self.ledger.pool.charge(0), None);
         let (mut lease, _) = std::mem::replace(
             &mut *self.held.lock().unwrap_or_else(PoisonError::into_inner),

@@ -2,13 +2,16 @@
 
 use std::{
     convert::Infallible,
-    net::SocketAddr,
     pin::{Pin, pin},
     sync::Arc,
     time::Duration,
 };
 
-use axum::body::Body;
+use axum::{
+    body::Body,
+    http::{Request, Response},
+};
+use futures_util::future::BoxFuture;
 use hyper::{
     rt::Executor,
     server::conn::{http1, http2},
@@ -22,18 +25,16 @@ use tokio::{
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use super::{Api, budget::Ledger};
+use super::{Peer, budget::Ledger};
 use crate::{
-    access::{Caller, ConnectionSlot},
-    broker::Broker,
     connection::Closed,
     process::tasks::{Shutdown, Tasks},
 };
 
 /// The protocols that TLS offers, the preferred one first.
 pub(crate) const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
-/// What a connection of HTTP/2 begins with, and then the methods of HTTP/1.1.
-const BEGINNINGS: [&[u8]; 11] = [
+/// The start of the HTTP/2 preface, followed by the methods of HTTP/1.1.
+const PREFIXES: [&[u8]; 11] = [
     b"PRI ",
     b"GET ",
     b"POST ",
@@ -47,16 +48,14 @@ const BEGINNINGS: [&[u8]; 11] = [
     b"CONNECT ",
 ];
 
-/// Also closes idle connections of HTTP/1.1, later than load balancers do.
-const HEADERS_TIMEOUT: Duration = Duration::from_secs(75);
 const HEADERS_BYTES_MAX: u32 = 64 << 10;
 const STREAMS_MAX: u32 = 100;
 /// What a client of HTTP/2 can send ahead of the broker's reading.
 const STREAM_WINDOW_BYTES: u32 = 512 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 const SEND_BUFFER_BYTES: usize = 128 << 10;
-/// How long requests in progress may take once a connection is to close.
-const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long requests in progress may still take after their connection has timed out.
+const TIMED_OUT_GRACE: Duration = Duration::from_secs(1);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,39 +65,38 @@ pub(crate) enum Version {
 }
 
 impl Version {
-    /// By the first bytes of a connection, however few have arrived.
+    /// Detects the version from the first bytes of a connection, however few have arrived.
     pub(crate) fn detect(first: &[u8]) -> Option<Self> {
         // The native protocol's preface begins with `T` too.
         let matches = |it: &&[u8]| {
             !matches!(first, [] | [b'T']) && (first.starts_with(it) || it.starts_with(first))
         };
-        let found = BEGINNINGS.iter().rposition(matches)?;
+        let found = PREFIXES.iter().rposition(matches)?;
         Some(if found == 0 { Self::Http2 } else { Self::Http1 })
     }
 }
 
 pub(crate) type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// The other end of a connection.
-#[derive(Debug)]
-pub(super) struct Peer {
-    /// By its certificate.
-    pub(super) caller: Caller,
-    pub(super) is_encrypted: bool,
-    pub(super) version: Version,
-    pub(super) slot: ConnectionSlot,
-    /// Started when the connection is to close.
-    pub(super) leave: Shutdown,
-    pub(super) ledger: Ledger,
+/// The routes of a port.
+pub(crate) trait Handler: Send + Sync {
+    fn handle<'a>(
+        &'a self,
+        peer: &'a Arc<Peer>,
+        request: Request<Body>,
+    ) -> BoxFuture<'a, Response<Body>>;
 }
 
-impl Peer {
-    /// Whether it may send a password, by the rule for SASL/PLAIN.
-    pub(super) fn is_private(&self, broker: &Broker) -> bool {
-        self.is_encrypted
-            || self.caller.peer_ip.to_canonical().is_loopback()
-            || broker.config.added.sasl_plain_without_tls
-    }
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timeouts {
+    /// The wait for a complete request header of HTTP/1.1. It also ends idle connections.
+    pub(crate) header: Duration,
+    /// The wait for a client to send a large body, or to read a part of a response.
+    pub(crate) send: Duration,
+    /// The time without a request in progress.
+    pub(crate) idle: Duration,
+    /// The wait for requests in progress after [`Peer::close`] has started.
+    pub(crate) close: Duration,
 }
 
 /// Runs the streams of a connection, and ends them with it.
@@ -112,36 +110,36 @@ impl<F: Future<Output: Send> + Send + 'static> Executor<F> for Streams {
     }
 }
 
-/// Serves until the connection ends. `None`: it was told to leave.
+/// Serves until the connection ends. `None`: [`Peer::close`] has ended it.
 pub(crate) async fn serve(
-    api: &Arc<Api>,
-    (socket, version): (Socket, Version),
-    (caller, address): (Caller, SocketAddr),
-    (leave, slot): (Shutdown, ConnectionSlot),
+    socket: Socket,
+    peer: Peer,
+    handler: Arc<dyn Handler>,
+    timeouts: Timeouts,
+    tasks: &Tasks,
 ) -> Option<Closed> {
-    let (broker, is_encrypted) = (&api.broker, matches!(socket, Either::Right(_)));
-    let ledger = Ledger::new(broker.memory.api.clone());
-    let peer = Arc::new(Peer { caller, is_encrypted, version, slot, leave, ledger });
-    let shared = (Arc::clone(api), Arc::clone(&peer));
-    let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        let (api, peer) = shared.clone();
+    let peer = Arc::new(peer);
+    let shared = (handler, Arc::clone(&peer));
+    let service = service_fn(move |request: Request<hyper::body::Incoming>| {
+        let (handler, peer) = shared.clone();
         Box::pin(async move {
             let _busy = peer.ledger.busy();
-            Ok::<_, Infallible>(api.serve(&peer, request.map(Body::new)).await)
+            let response = handler.handle(&peer, request.map(Body::new)).await;
+            Ok::<_, Infallible>(response.map(|body| peer.ledger.account(body)))
         })
     });
     let (socket, closed) = (TokioIo::new(socket), Shutdown::new());
-    let mut connection = pin!(match version {
+    let mut connection = pin!(match peer.version {
         Version::Http1 => {
             let mut builder = http1::Builder::new();
             builder
                 .timer(TokioTimer::new())
-                .header_read_timeout(HEADERS_TIMEOUT)
+                .header_read_timeout(timeouts.header)
                 .max_buf_size(SEND_BUFFER_BYTES);
             futures_util::future::Either::Left(builder.serve_connection(socket, service))
         }
         Version::Http2 => {
-            let mut builder = http2::Builder::new(Streams(broker.tasks.clone(), closed.clone()));
+            let mut builder = http2::Builder::new(Streams(tasks.clone(), closed.clone()));
             builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEADERS_BYTES_MAX);
             builder
                 .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -156,21 +154,22 @@ pub(crate) async fn serve(
         biased;
         ended = erased(connection.as_mut()) => {
             if let Err(error) = ended {
-                tracing::debug!(peer = %address, %error, "HTTP connection failed");
+                tracing::debug!(peer = %peer.caller.peer_ip, %error, "HTTP connection failed");
             }
             closed.start();
             return Some(Closed::ByPeer);
         }
-        () = peer.leave.started() => None,
-        reason = watch(broker, &peer.ledger) => Some(reason),
+        () = peer.close.started() => None,
+        reason = watch(&peer.ledger, timeouts) => Some(reason),
     };
-    peer.leave.start();
+    peer.close.start();
     match connection.as_mut().as_pin_mut() {
         futures_util::future::Either::Left(it) => it.graceful_shutdown(),
         futures_util::future::Either::Right(it) => it.graceful_shutdown(),
     }
-    // However it ends, it is closed next.
-    drop(timeout(CLOSING_TIMEOUT, erased(connection)).await);
+    let grace = if reason.is_some() { TIMED_OUT_GRACE } else { timeouts.close };
+    // The socket is closed next, whatever the result.
+    drop(timeout(grace, erased(connection)).await);
     closed.start();
     reason
 }
@@ -183,11 +182,10 @@ fn erased<'a>(
 }
 
 /// Returns when the connection holds memory without progress, or has been idle for too long.
-async fn watch(broker: &Broker, ledger: &Ledger) -> Closed {
+async fn watch(ledger: &Ledger, timeouts: Timeouts) -> Closed {
     loop {
         sleep(WATCH_INTERVAL).await;
-        if let Some(reason) = ledger.verdict(broker.config.send_timeout, broker.config.idle_timeout)
-        {
+        if let Some(reason) = ledger.close_reason(timeouts.send, timeouts.idle) {
             return reason;
         }
     }
@@ -198,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_methods_of_http_are_taken_for_it() {
+    fn only_http_methods_are_detected_as_http() {
         for first in [&b"G"[..], b"P", b"POST /v1", b"OPTIONS / HTTP/1.1"] {
             assert_eq!(Version::detect(first), Some(Version::Http1), "{}", first.escape_ascii());
         }

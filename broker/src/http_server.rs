@@ -1,0 +1,71 @@
+//! The HTTP server of both the data port and the monitoring port.
+//!
+//! [`connection`] serves a socket, and [`budget`] tracks its requests and responses. [`Peer`]
+//! authenticates its requests. Each port adds its own routes, and decides who has to authenticate.
+
+pub(crate) mod budget;
+pub(crate) mod connection;
+
+use std::{net::IpAddr, sync::Arc};
+
+use axum::http::HeaderValue;
+use tidemark_protocol::{ErrorCode, Failure, TimestampMs, messages::ActForRequest};
+
+use self::{budget::Ledger, connection::Version};
+use crate::{
+    access::{Caller, Identity},
+    broker::Broker,
+    login::{Login, Sasl, Step},
+    process::tasks::Shutdown,
+};
+
+/// The header `WWW-Authenticate`, which makes a browser ask for a password.
+pub(crate) const CHALLENGE: HeaderValue =
+    HeaderValue::from_static("Basic realm=\"tidemark\", charset=\"UTF-8\"");
+
+/// The client of a connection.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    /// Its identity is that of the client certificate.
+    pub(crate) caller: Caller,
+    pub(crate) is_encrypted: bool,
+    pub(crate) version: Version,
+    /// Started when the connection is to close.
+    pub(crate) close: Shutdown,
+    pub(crate) ledger: Ledger,
+}
+
+impl Peer {
+    /// Identifies the sender of a request by its credentials, or else by the client certificate. Also
+    /// returns when a token expires.
+    pub(crate) async fn authenticate(
+        &self,
+        broker: &Broker,
+        credentials: Option<(Sasl, Vec<u8>)>,
+        protocol: &'static str,
+    ) -> Result<(Caller, Option<TimestampMs>), Failure> {
+        let Some((sasl, message)) = credentials else { return Ok((self.caller.clone(), None)) };
+        let step =
+            Login::with(sasl, broker.token_issuers()).next(&message, broker.image().access(), "");
+        let Step::End(end) = step else { unreachable!("these mechanisms have one message") };
+        let client = (self.caller.peer_ip, protocol);
+        let decided = Arc::clone(&broker.logins).decide(end, sasl, client).await;
+        let accepted = decided.map_err(|why| Failure::new(ErrorCode::NotAuthenticated, why))?;
+        Ok((Caller { identity: accepted.identity, ..self.caller }, accepted.until_ms))
+    }
+
+    /// Records that a request was rejected before any credentials were checked.
+    pub(crate) fn audit_missing_login(&self, broker: &Broker, protocol: &'static str, why: &str) {
+        broker.audit_log.login_failed(None, (self.caller.peer_ip, protocol), "none", why);
+    }
+}
+
+/// The user that the gateway or the console impersonates for a client. `None`: ACLs do not restrict it.
+pub(crate) fn principal(identity: &Identity, address: IpAddr) -> Option<ActForRequest> {
+    match identity {
+        Identity::Administrator | Identity::Node(_) => None,
+        Identity::Anonymous => Some(ActForRequest::anonymous(address)),
+        Identity::User(name, _) => Some(ActForRequest::user(&**name, address)),
+        Identity::External(name) => Some(ActForRequest::external(&**name, address)),
+    }
+}
